@@ -363,10 +363,9 @@ class Fetcher:
             nursery.start_soon(ask_upstream)
             with trio.move_on_after(SLOW):
                 await ended.wait()
-            # An upstream's "not found" is final, and that of peers is ignored; so is a company's refusal.
-            is_final = any(
-                isinstance(e, NotFound | PolicyRefusal) or not isinstance(e, SourceError) for e in failures
-            )
+            # An upstream's "not found" is final, as is a company's refusal. That of `off` is nobody's word.
+            final = PolicyRefusal if self._upstream.is_offline else (NotFound, PolicyRefusal)
+            is_final = any(isinstance(e, final) or not isinstance(e, SourceError) for e in failures)
             if not found and not is_final:
                 with suppress(SourceError):
                     found.append(await peer_fetching.small_from_anyone(key))

@@ -11,7 +11,7 @@ import trio
 import trio.testing
 
 from p2pmods.errors import PeerRefused, SumdbError
-from p2pmods.fetch import replicator
+from p2pmods.fetch import peer_fetching, replicator
 from p2pmods.fetch.replicator import NOT_OURS
 from p2pmods.fetch.singleflight import SharedWork
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
@@ -108,8 +108,12 @@ async def test_seed_serves_zips_of_a_laptop_that_left(world: World, room: Room) 
     assert FileKey(WIDGET, FileKind.ZIP) in seed.node.mesh.offers.offered()  # type: ignore[union-attr]
 
 
-async def test_seed_copies_a_go_mod_fetched_by_a_home(world: World, room: Room) -> None:
+async def test_seed_copies_a_go_mod_fetched_by_a_home(
+    world: World, room: Room, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The home keeps it only in memory, so the node that requested it names it."""
+    for name in ("PATIENCE", "MOST_PATIENCE"):  # also on a busy machine it is the home's first answer that counts
+        monkeypatch.setattr(peer_fetching, name, 20.0)
     seed = await room.start("seed", seed=True, upstream="off")
     ann = await room.start("ann", seed)
     bob = await room.start("bob", seed, ann, upstream="off")

@@ -11,7 +11,7 @@ import httpx
 import pytest
 import trio
 
-from p2pmods.fetch import fetcher
+from p2pmods.fetch import fetcher, peer_fetching
 from p2pmods.fetch.peer_fetching import PeerFetching
 from p2pmods.fetch.proofs import Proofs
 from p2pmods.gomod.info import Info
@@ -388,3 +388,16 @@ async def test_a_command_is_told_how_many_colleagues_and_strangers_gave_it_somet
     await room.stop(ann)  # who has left was there all the same
     report = await bob.control("DELETE", f"sessions/{session['token']}")
     assert report["givers"] == {"colleagues": int(not is_far), "strangers": int(is_far)}
+
+
+async def test_a_node_without_an_upstream_gets_a_go_mod_from_a_colleague_that_answers_late(
+    world: World, room: Room, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(peer_fetching, "MOST_PATIENCE", 0.0)
+    ann = await room.start("ann")
+    bob = await room.start("bob", ann, upstream="off")
+    await wait_met(ann, bob)
+    for number in range(6):  # whoever is its home
+        module = world.publish(ModuleVersion(WIDGET.path, f"v1.0.{number}"))
+        assert (await bob.file(module, "mod")).status_code == 200
+    assert "GOPROXY=off" in (await bob.file(ModuleVersion(WIDGET.path, "v1.9.9"), "mod")).text
