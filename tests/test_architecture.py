@@ -32,6 +32,7 @@ LAYERS = (
     ("protocol.wire",),
     ("protocol",),
     ("sumdb",),
+    ("project",),
     ("config", "goenv", "logs", "supervision"),  # settings are parsed by gomod's rules
     ("gomod",),
     ("errors", "files", "hints", "url_secrets", "token_bucket", "bounded_dict", "onefile"),

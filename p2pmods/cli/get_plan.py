@@ -7,15 +7,15 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from p2pmods.cli.go_files import find_go_files, load_go_mod, load_go_sum, read_sums
 from p2pmods.cli.module_targets import LATEST, split_target
-from p2pmods.cli.sum_needs import required_by_all, required_modules, toolchain_of
+from p2pmods.cli.sum_needs import toolchain_of
 from p2pmods.config.gosettings import GoSettings
 from p2pmods.errors import InvalidPath, InvalidVersion, UsageError, UserError, printable
 from p2pmods.gomod.latest_version import is_of_list
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion, escape_path, escape_version
 from p2pmods.gomod.paths import check_path, paths_above, split_path_version
 from p2pmods.gomod.semver import canonical
+from p2pmods.project.files import find_go_files, load_go_mod, read_sums
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
@@ -69,7 +69,7 @@ class GetPlan:
     `named` maps the modules that were typed to the import path that was typed; `dropped` are files of those that
     turned out to be packages. `optional` are files that a build may not need: lines of a project's go.sum, and
     requirements in the go.mod of a module. `projects` are directories for go to load; True if go.sum lists all
-    required modules. `sums` are the texts of go.sum files, by the first of each project.
+    required modules. `sums` are go.sum files, by the first of each project.
     """
 
     files: dict[FileKey, None] = field(default_factory=dict)
@@ -78,7 +78,7 @@ class GetPlan:
     named: dict[ModuleVersion, str] = field(default_factory=dict)
     dropped: set[str] = field(default_factory=set)
     projects: dict[Path, bool] = field(default_factory=dict)
-    sums: dict[Path, bytes] = field(default_factory=dict)
+    sums: dict[Path, GoSum] = field(default_factory=dict)
 
     def add(
         self, module: ModuleVersion, kinds: AbstractSet[FileKind] = ALL_KINDS, *, optional: bool = False
@@ -125,7 +125,7 @@ def plan_targets(targets: Iterable[str]) -> GetPlan:
         elif path.suffix == ".mod":
             _add_go_mod(plan, path)
         elif path.suffix == ".sum":
-            _add_go_sums(plan, (path,))
+            _add_go_sum(plan, path, read_sums([path]))
         else:
             _add_module(plan, target)
     return plan
@@ -178,9 +178,10 @@ def _add_directory(plan: GetPlan, directory: Path, environ: Mapping[str, str], *
     files = find_go_files(directory, environ)
     if files is None:
         raise UserError(f"there is no go.mod or go.sum in {directory.absolute()} or above it")
-    mods = files.read_mods()
-    required = required_by_all(mods)
-    sums = _add_go_sums(plan, files.sums, mods, optional=is_project and bool(mods))
+    project = files.read()
+    mods, sums, required = project.mods, project.sums, project.required
+    if files.sums:
+        _add_go_sum(plan, files.sums[0], sums, optional=is_project and bool(mods))
     has_queries = _add_queries(plan, mods)
     if not files.sums:
         _add_all(plan, required)
@@ -196,7 +197,7 @@ def _add_directory(plan: GetPlan, directory: Path, environ: Mapping[str, str], *
 
 def _add_go_mod(plan: GetPlan, path: Path) -> None:
     mod = load_go_mod(path)
-    _add_all(plan, required_modules(mod))
+    _add_all(plan, mod.required)
     _add_queries(plan, [mod])
 
 
@@ -213,14 +214,8 @@ def _add_all(plan: GetPlan, modules: Iterable[ModuleVersion]) -> None:
         plan.add(module)
 
 
-def _add_go_sums(
-    plan: GetPlan, paths: tuple[Path, ...], mods: Iterable[ModFile] = (), *, optional: bool = False
-) -> GoSum:
-    """Add the files of every line that counts for `mods`: a zip with its go.mod and `.info`, or a go.mod alone."""
-    text = read_sums(paths, mods)
-    if paths:
-        plan.sums[paths[0]] = text
-    sums = load_go_sum(text, paths[0] if paths else "go.sum")
+def _add_go_sum(plan: GetPlan, path: Path, sums: GoSum, *, optional: bool = False) -> None:
+    """Add the files of every line: a zip with its go.mod and `.info`, or a go.mod alone."""
+    plan.sums[path] = sums
     for module, has_zip in sums.modules:
         plan.add(module, ALL_KINDS if has_zip else {FileKind.MOD}, optional=optional)
-    return sums

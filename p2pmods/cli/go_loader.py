@@ -9,24 +9,23 @@ from __future__ import annotations
 import contextlib
 import json
 import os
-import re
 import shutil
 import subprocess
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.cli.go_files import absolute_go_work, is_vendored, used_directories
 from p2pmods.cli.toolchain import newest
 from p2pmods.errors import InvalidPath, InvalidVersion, UserError, printable
 from p2pmods.gomod.module import ModuleVersion, escape_path, escape_version
+from p2pmods.project.command import split_flag, split_goflags
+from p2pmods.project.files import absolute_go_work, is_vendored, used_directories
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
 OLDEST_MAIN: Final = "1.21"  # the lowest `go` line for the go.mod of the scratch project
 DEADLINE: Final = 1800.0  # seconds; go may have to download and unpack hundreds of modules
-_FLAG: Final = re.compile(r"'([^']*)'|\"([^\"]*)\"|(\S+)")  # cmd/internal/quoted.Split
 # One line for each package: `PATH VERSION` of its module, or `!PACKAGE "error"`.
 _MODULE: Final = "{{with .Replace}}{{.Path}} {{.Version}}{{else}}{{.Path}} {{.Version}}{{end}}"
 _FORMAT: Final = (
@@ -123,8 +122,8 @@ class GoLoader:
         home = self._scratch / "new"
         home.mkdir(exist_ok=True)
         (home / "go.mod").write_text("module p2pmods.invalid/new\n")
-        flags = _flags(self._read_settings(home).get("GOFLAGS", ""))
-        kept = [flag for flag in flags if _is_of(flag, "mod", "modfile") is None]
+        flags = split_goflags(self._read_settings(home).get("GOFLAGS", ""))
+        kept = [flag for flag in flags if split_flag(flag)[0] not in ("mod", "modfile")]
         # Never empty: then the flags of `go env -w` would count.
         changes = {"GOWORK": "off", "GOFLAGS": " ".join(f"'{flag}'" if " " in flag else flag for flag in kept) or " "}
         asked = self._run(home, ["list", "-m", "-f", "{{.GoVersion}}", str(module)], changes)
@@ -162,13 +161,12 @@ class GoLoader:
 
     def _copied_go_mod(self, settings: Mapping[str, str], directory: Path, *, update: bool) -> list[str]:
         """Flags that make go write to a copy of go.mod; none if it would not write."""
-        flags = _flags(settings.get("GOFLAGS", ""))
-        mode = next((value for flag in reversed(flags) if (value := _is_of(flag, "mod"))), "")
+        flags = dict(map(split_flag, split_goflags(settings.get("GOFLAGS", ""))))
+        mode, named = flags.get("mod"), flags.get("modfile")
         root = Path(settings.get("GOMOD", ""))
         from_vendor = mode == "vendor" or (not mode and is_vendored(root))
         if not root.is_file() or from_vendor or not (update or mode == "mod"):
             return []
-        named = next((value for flag in reversed(flags) if (value := _is_of(flag, "modfile"))), "")
         source = directory / named if named else root
         copy = self._scratch / "go.mod"
         try:
@@ -223,17 +221,6 @@ class GoLoader:
             raise UserError(f"`go {arguments[0]}` did not end in {DEADLINE:.0f} s") from error
         except OSError as error:
             raise UserError(f"cannot run {self._go}: {error.strerror or error}") from error
-
-
-def _flags(text: str) -> list[str]:
-    """The flags of a GOFLAGS value."""
-    return ["".join(match.groups(default="")) for match in _FLAG.finditer(text)]
-
-
-def _is_of(flag: str, *names: str) -> str | None:
-    """The value of `flag` when it is one of `names`, else None."""
-    name, _, value = flag.lstrip("-").partition("=")
-    return value if name in names else None
 
 
 def _complaints(stderr: bytes) -> tuple[str, ...]:

@@ -16,7 +16,9 @@ if TYPE_CHECKING:
 
     from p2pmods.cli.client import RunningNode
     from p2pmods.config.private_lists import PrivateLists
-    from p2pmods.gomod.module import FileKey, ModuleVersion
+    from p2pmods.gomod.h1 import GoSum
+    from p2pmods.gomod.module import FileKey
+    from p2pmods.project.files import Project
 
 AT_ONCE: Final = 5_000  # files in one request to the node, which accepts 100,000
 
@@ -81,29 +83,28 @@ class ProxySession:
 
 def open_session(
     node: RunningNode,
-    go_sum: bytes | None,
+    go_sum: GoSum | None,
     origin: str | None,
     private: Iterable[PrivateLists] = (),
     *,
     is_offline: bool = False,
     environ: Mapping[str, str] | None = None,
-    build: Iterable[ModuleVersion] = (),
-    project: Mapping[str, Any] | None = None,
+    project: Project | None = None,
+    is_launcher: bool = False,
     tells_why: bool = False,
 ) -> ProxySession:
-    """Open a session, pinned to the hashes in `go_sum` (the text of the file `origin`) unless that is None.
+    """Open a session, pinned to the hashes in `go_sum` (of the file `origin`) unless that is None.
 
     From then on the node names modules that match `private` to nobody. `is_offline`: it makes no outside request for
-    the session. `environ`: the environment in which it fetches private modules for the session. `build`: the versions
-    that the command's go.mod selects, which the node fetches before go asks for each. `project`: as of project_facts.
+    the session. `environ`: the environment in which it fetches private modules. Its page lists `project`.
+    `is_launcher`: go commands get sessions of their own; for those that it cannot see, `project` is fetched ahead.
     `tells_why`: the command is told only that something failed, as its last line will say why.
     """
     private = tuple(private)
-    text = None if go_sum is None else go_sum.decode("utf-8", "surrogateescape").encode("utf-8", "replace").decode()
     answer = node.post(
         "sessions",
         {
-            "go_sum": text,
+            "go_sum": go_sum and bytes(go_sum).decode(),
             "origin": origin,
             "strict": True,
             "private": [lists.to_json() for lists in private],
@@ -111,9 +112,11 @@ def open_session(
             "offline": is_offline,
             "environ": None if environ is None else dict(environ),
             "process": None if environ is None else os.getpid(),  # whose lease tells how long to keep it
-            "build": list(map(str, build)),
+            "build": list(map(str, project.required)) if project and is_launcher else [],
+            "launcher": is_launcher,
             "tells_why": tells_why,
-            **(project or {}),
+            "project": project and project.directory,
+            "selected": list(map(str, project.selected)) if project else [],
         },
     )
     if is_offline and answer.get("offline") is not True:

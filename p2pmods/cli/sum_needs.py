@@ -5,16 +5,16 @@ from __future__ import annotations
 import os
 import shutil
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from p2pmods.cli.go_files import GoFiles, load_go_mod, load_go_sum, read_sums
-from p2pmods.cli.toolchain import LocalGo, local_go, needed_toolchain, newest, no_go, toolchain_module
+from p2pmods.cli.toolchain import LocalGo, local_go, needed_toolchain, no_go, toolchain_module
 from p2pmods.config.gosettings import GoSettings
 from p2pmods.errors import InvalidPath, InvalidVersion, UserError
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.gomod.module import FileKey, FileKind
+from p2pmods.project.files import GoFiles, load_go_mod
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Mapping
 
     from p2pmods.gomod.h1 import GoSum
     from p2pmods.gomod.modfile import ModFile
@@ -38,13 +38,12 @@ def needs_of(files: GoFiles, environ: Mapping[str, str]) -> Needs:
 
     UserError when a go.mod requires modules that no go.sum lists.
     """
-    mods = files.read_mods()
+    project = files.read()
+    mods, sums, required = project.mods, project.sums, project.required
     name, file = toolchain_of(files, mods, environ)
     if files.is_vendored:
         return Needs((), name, file)
-    sums = load_go_sum(read_sums(files.sums, mods), files.sums[0] if files.sums else files.root)
     keys = listed_files(sums)
-    required = required_by_all(mods)
     if not keys and required:
         raise UserError(f"{files.root} requires modules, but there is no go.sum: run `go mod tidy` first")
     unlisted = next((str(module) for module in required if sums.mod_h1(module) is None), None)
@@ -63,38 +62,6 @@ def listed_files(sums: GoSum) -> list[FileKey]:
         if has_zip:
             keys.append(FileKey(module, FileKind.ZIP))
     return keys
-
-
-def project_facts(files: GoFiles, mods: list[ModFile], sums: GoSum) -> dict[str, Any]:
-    """By what the node remembers a project: `project`, its directory, and `selected`, the modules that a build takes.
-
-    Before go 1.17 a go.mod names only some of them, and go reads every go.mod in go.sum. Nothing where vendor/ has
-    them.
-    """
-    if files.is_vendored or not mods:
-        return {}
-    is_complete = all(mod.go is not None and newest((mod.go, "1.17")) == mod.go for mod in mods)
-    selected = required_by_all(mods) if is_complete else [module for module, _ in sums.modules]
-    return {"project": str(files.root.parent), "selected": list(map(str, selected))}
-
-
-def required_by_all(mods: Iterable[ModFile]) -> list[ModuleVersion]:
-    """What these main modules require, except each other (in a workspace)."""
-    mods = tuple(mods)
-    own = {mod.module_path for mod in mods}
-    return [module for mod in mods for module in required_modules(mod) if module.path not in own]
-
-
-def required_modules(mod: ModFile) -> list[ModuleVersion]:
-    """What a go.mod requires, after replacements; modules replaced by a directory are left out."""
-    found = []
-    for module in mod.requires:
-        replacement = mod.replacement(module)
-        if replacement is None:
-            found.append(module)
-        elif replacement.new_version is not None:
-            found.append(ModuleVersion(replacement.new_path, replacement.new_version))
-    return found
 
 
 def toolchain_of(

@@ -63,6 +63,9 @@ class GoSum:
 
     hashes: Mapping[tuple[str, str], str]
 
+    def __bytes__(self) -> bytes:
+        return "".join(f"{path} {name} {h1}\n" for (path, name), h1 in self.hashes.items()).encode(errors="replace")
+
     def mod_h1(self, module: ModuleVersion) -> str | None:
         """The expected hash of the module's go.mod; None when not listed."""
         return self.hashes.get((module.path, module.version + _MOD))

@@ -111,6 +111,7 @@ MAX_GO_MOD: Final = 16 << 20  # x/mod/zip.MaxGoMod
 
 _GO: Final = re.compile(r"[1-9][0-9]*\.(?:0|[1-9][0-9]*)(?:\.(?:0|[1-9][0-9]*))?(?:[a-z]+[0-9]+)?")
 _LAX_GO: Final = re.compile(r"v?([1-9][0-9]*\.(?:0|[1-9][0-9]*))[^0-9].*")
+_UNPRUNED: Final = re.compile(r"1\.(1[0-6]|[0-9])(?![0-9])")
 _TOOLCHAIN: Final = re.compile(r"default|go1(?:\..*)?")
 _DIRECTORY: Final = re.compile(r"\.{1,2}(?:[/\\]|\Z)|[/\\]|[A-Za-z]:")
 
@@ -155,10 +156,23 @@ class ModFile:
     retracts: tuple[Interval, ...]
     queries: tuple[tuple[str, str], ...] = ()
 
-    def replacement(self, module: ModuleVersion) -> Replace | None:
-        """The replacement that go uses for `module`: one for its version, else one for all versions, else None."""
-        found = {item.old_version: item for item in self.replaces if item.old_path == module.path}
-        return found.get(module.version) or found.get(None)
+    @property
+    def required(self) -> list[ModuleVersion]:
+        """`requires` of a main module, each replaced as for its version, else as for all; no directories."""
+        replaces = {(item.old_path, item.old_version): item for item in self.replaces}
+        found = []
+        for module in self.requires:
+            item = replaces.get((module.path, module.version)) or replaces.get((module.path, None))
+            if item is None:
+                found.append(module)
+            elif item.new_version is not None:
+                found.append(ModuleVersion(item.new_path, item.new_version))
+        return found
+
+    @property
+    def is_pruned(self) -> bool:
+        """Whether it names all that go needs to know of its requirements, as it does from Go 1.17 on."""
+        return self.go is not None and not _UNPRUNED.match(self.go)
 
 
 def is_directory_path(path: str) -> bool:

@@ -11,10 +11,10 @@ import pytest
 
 from p2pmods.cli import sum_needs as needs
 from p2pmods.cli.commands import check as checkcmd
-from p2pmods.cli.go_files import find_go_files
 from p2pmods.cli.sum_needs import needs_of
 from p2pmods.errors import UserError
 from p2pmods.gomod.module import FileKind
+from p2pmods.project.files import find_go_files
 from p2pmods.testing.sumdb import ForkableLog
 from tests.cli.module_files import ModuleFiles, contents
 

@@ -23,16 +23,17 @@ from p2pmods.cli.client import NODE_FILE, RunningNode, find_node, read_node_file
 from p2pmods.cli.commands.run import _project
 from p2pmods.cli.commands.status import human as status_human
 from p2pmods.cli.get_plan import Query, plan_targets
-from p2pmods.cli.go_files import find_go_files, load_go_mod, load_go_sum, read_sums
 from p2pmods.cli.node_lease import _wait_ready, node_command
 from p2pmods.cli.port_holder import process_on
 from p2pmods.cli.process import NoSuchProgram, NotExecutable, execute, find_program
-from p2pmods.cli.sum_needs import needs_of, project_facts
+from p2pmods.cli.sum_needs import needs_of
 from p2pmods.cli.toolchain import LocalGo, needed_toolchain, toolchain_module
 from p2pmods.errors import UsageError, UserError
 from p2pmods.fetch.report import status_report
 from p2pmods.gomod.modfile import parse_go_mod
 from p2pmods.gomod.module import FileKind
+from p2pmods.project.command import GoCommand
+from p2pmods.project.files import find_go_files, read_sums
 from p2pmods.store.fs import remove_tree
 from p2pmods.store.leases import NodeLease, is_leased
 from p2pmods.store.store import Store
@@ -63,7 +64,7 @@ def test_a_workspace_has_the_sums_of_all_its_modules(tmp_path: Path) -> None:
     assert files is not None
     assert files.work == tmp_path / "go.work"
     assert len(files.mods) == 2
-    sums = load_go_sum(read_sums(files.sums), "all")
+    sums = read_sums(files.sums)
     assert {m.path for m, _ in sums.modules} == {f"example.com/{name}" for name in ("w", "x", "ax", "bx")}
     alone = find_go_files(tmp_path / "a", {"GOWORK": "off"})
     assert alone is not None
@@ -128,11 +129,11 @@ def test_what_go_work_replaces_is_asked_of_nobody(tmp_path: Path, monkeypatch: p
     named = {str(module) for module in plan_targets([str(tmp_path)]).modules}
     assert named == {"corp.example/y@v1.1.0", "corp.example/z@v1.2.0"}
     monkeypatch.chdir(tmp_path / "a")
-    text, _, build, project = _project()
-    assert text is not None
-    assert {str(module) for module, _ in load_go_sum(text, "sent").modules} == named
-    assert {str(module) for module in build} == {"corp.example/z@v1.2.0"}
-    assert "corp.example/x@v1.0.0" not in project["selected"]
+    project = _project(GoCommand(Path(), ["build"], {}))
+    assert project is not None
+    assert {str(module) for module, _ in project.sums.modules} == named
+    assert {str(module) for module in project.required} == {"corp.example/z@v1.2.0"}
+    assert "corp.example/x@v1.0.0" not in map(str, project.selected)
 
 
 @pytest.mark.parametrize(
@@ -172,18 +173,18 @@ def test_a_build_takes_what_go_mod_names_or_before_go_1_17_go_sum(
     (tmp_path / "go.sum").write_text(f"a.example v1.0.0 {H1}\nb.example v1.0.0/go.mod {H1}\n")
     files = find_go_files(tmp_path, {})
     assert files is not None
-    mods, sums = list(map(load_go_mod, files.mods)), load_go_sum(read_sums(files.sums), "go.sum")
+    project = files.read()
     everything = ["a.example@v1.0.0", "b.example@v1.0.0"]
-    assert project_facts(files, mods, sums) == {"project": str(tmp_path), "selected": selected or everything}
+    assert (project.directory, list(map(str, project.selected))) == (str(tmp_path), selected or everything)
     (tmp_path / "vendor").mkdir()
     (tmp_path / "vendor" / "modules.txt").touch()
-    assert project_facts(files, mods, sums) == {}
+    assert project.directory is None
 
 
 def test_files_that_cannot_be_read_are_one_error(tmp_path: Path) -> None:
     (tmp_path / "go.sum").write_text("three words are not enough here\n")
     with pytest.raises(UserError, match="wrong number of fields"):
-        load_go_sum(read_sums((tmp_path / "go.sum",)), "go.sum")
+        read_sums([tmp_path / "go.sum"])
     with pytest.raises(UserError, match="cannot read"):
         read_sums((tmp_path / "none",))
 

@@ -1,5 +1,7 @@
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -91,14 +93,9 @@ def test_everything_that_get_and_check_need_is_found() -> None:
 
 
 def test_a_replace_of_the_version_goes_before_one_of_every_version() -> None:
-    file = parse_go_mod(MAIN)
-    exact = file.replacement(DIRECT)
-    assert exact is not None
-    assert exact.new_path == "example.com/fork"
-    other = file.replacement(ModuleVersion("example.com/direct", "v1.2.4"))
-    assert other is not None
-    assert other.new_version is None
-    assert file.replacement(ModuleVersion("gopkg.in/yaml.v3", "v3.0.1")) is None
+    asked = DIRECT, ModuleVersion("example.com/direct", "v1.2.4"), ModuleVersion("gopkg.in/yaml.v3", "v3.0.1")
+    file = replace(parse_go_mod(MAIN), requires=asked)
+    assert [module.path for module in file.required] == ["example.com/fork", "gopkg.in/yaml.v3"]
 
 
 @pytest.mark.parametrize("target", ["./x", "../x", ".", "..", "/x", "C:\\x", ".\\x", "\\x", '"./with space"'])

@@ -12,14 +12,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.cli.client import find_node
 from p2pmods.cli.context import data_directory, load
-from p2pmods.cli.go_files import find_go_files, load_go_sum, read_sums
 from p2pmods.cli.go_loader import GoLoader, Loaded
 from p2pmods.cli.local_proxy import local_proxy
 from p2pmods.cli.mesh_text import short
 from p2pmods.cli.output import FailureLine, plural, say, say_json
 from p2pmods.cli.scratch import scratch_directory
 from p2pmods.cli.sessions import open_session
-from p2pmods.cli.sum_needs import Needs, listed_files, needs_of, project_facts
+from p2pmods.cli.sum_needs import Needs, listed_files, needs_of
 from p2pmods.cli.toolchain import TOOLCHAIN_PATH, toolchain_name
 from p2pmods.config.load import load_private
 from p2pmods.config.machine_names import read_names, told_apart
@@ -27,13 +26,13 @@ from p2pmods.errors import UserError, printable
 from p2pmods.goenv import find_go
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.hints import hint, quoted
+from p2pmods.project.files import find_go_files
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
     from pathlib import Path
 
-    from p2pmods.cli.client import RunningNode
-    from p2pmods.cli.go_files import GoFiles
+    from p2pmods.project.files import GoFiles
 
 WOULD_BUILD: Final = 0
 WOULD_NOT: Final = 1
@@ -103,17 +102,16 @@ def _by_go(files: GoFiles, directory: Path, data: Path) -> BuildVerdict | None:
     go = find_go(os.environ)
     if go is None or not files.mods:
         return None
-    node = find_node(data)
+    node, project = find_node(data), files.read()
     if node is not None:
         node.post("check", {"keys": [], "toolchain": None})  # returns once all files that it served are on disk
-        _show_on_page(node, files)
+        open_session(node, project.sums, str(files.root), project=project).end()  # so that its page lists it
     cache = load({"data": str(data)}, show_notices=False).module_cache
     places = [data / "modules", *([cache / "cache" / "download"] if cache else [])]
-    sums = load_go_sum(read_sums(files.sums, files.read_mods()), files.root)
     with scratch_directory("go") as scratch, local_proxy(places) as (url, held):
         loader = GoLoader(go, url, scratch, os.environ)
         if cache is not None:
-            loader.link_unpacked(cache, (module for module, has_zip in sums.modules if has_zip))
+            loader.link_unpacked(cache, (module for module, has_zip in project.sums.modules if has_zip))
         loaded = loader.load_project(directory)
     if loaded.is_complete:
         return _all_here(loaded, held.given) if loaded.packages else None
@@ -122,17 +120,9 @@ def _by_go(files: GoFiles, directory: Path, data: Path) -> BuildVerdict | None:
         states: dict[str, list[str]] = {"here": [], "peer": [], "nowhere": []}
         return BuildVerdict(False, Needs((), None, None), states, None, loaded.complaints, held.lacks_answers)
     # go stops at a missing go.mod or zip, so go.sum has to say which other files are needed.
-    needs = _needs(dict.fromkeys([*held.given, *lacked, *listed_files(sums)]))
+    needs = _needs(dict.fromkeys([*held.given, *lacked, *listed_files(project.sums)]))
     states, holders = _states(data, needs, files)
     return BuildVerdict(False, needs, states, holders)
-
-
-def _show_on_page(node: RunningNode, files: GoFiles) -> None:
-    """Have the node's page list this project."""
-    mods = files.read_mods()
-    text = read_sums(files.sums, mods)
-    facts = project_facts(files, mods, load_go_sum(text, files.root))
-    open_session(node, text, str(files.root), project=facts).end()
 
 
 def _all_here(loaded: Loaded, given: Iterable[FileKey]) -> BuildVerdict:
@@ -171,8 +161,7 @@ def _states(data: Path, needs: Needs, files: GoFiles) -> tuple[dict[str, list[st
     keys = [[key.module.path, key.module.version, key.kind.value] for key in needs.all]
     states: dict[str, list[str]] = {"here": [], "peer": [], "nowhere": []}
     holders: dict[str, list[str]] = {}
-    text = read_sums(files.sums, files.read_mods())
-    session = open_session(node, text, "go.sum", load_private({"data": str(data)}, os.environ))
+    session = open_session(node, files.read().sums, "go.sum", load_private({"data": str(data)}, os.environ))
     try:
         for start in range(0, len(keys) or 1, AT_ONCE):
             some = keys[start : start + AT_ONCE]

@@ -13,7 +13,6 @@ import httpx
 import trio
 
 from p2pmods.cli.get_plan import GetPlan, Query, plan_targets
-from p2pmods.cli.go_files import find_go_files, load_go_sum, read_sums
 from p2pmods.cli.go_prefetch import prefetch_with_go
 from p2pmods.cli.last_line import summary
 from p2pmods.cli.node_lease import leased_node
@@ -21,7 +20,6 @@ from p2pmods.cli.outage_note import outage_noted
 from p2pmods.cli.output import FailureLine, note, plural, say, say_json
 from p2pmods.cli.progress import progress, waiting
 from p2pmods.cli.sessions import open_session, reason_of
-from p2pmods.cli.sum_needs import project_facts
 from p2pmods.config.load import load_offline, load_private
 from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData, UserError, printable
 from p2pmods.gomod.info import parse_info
@@ -29,6 +27,7 @@ from p2pmods.gomod.latest_version import chosen_of_list, is_of_list, latest_of_l
 from p2pmods.gomod.modfile import parse_go_mod
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.semver import is_pseudo_version, is_valid
+from p2pmods.project.files import find_go_files, load_go_sum
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -185,11 +184,17 @@ def fetched(flags: Mapping[str, object], targets: list[str], *, must_prove: bool
     private = load_private(flags, os.environ)
     is_offline = load_offline(flags, os.environ)
     plan = plan_targets(targets or ["."])
-    pins, text, origin = _pins(plan)
+    pins, origin = _pins(plan)
+    only = find_go_files(next(iter(plan.projects)), os.environ) if len(plan.projects) == 1 else None
     with leased_node(flags) as node:
-        project = _project(plan)
         session = open_session(
-            node, text, origin, private, is_offline=is_offline, environ=os.environ, project=project
+            node,
+            pins,
+            origin,
+            private,
+            is_offline=is_offline,
+            environ=os.environ,
+            project=only.read() if only else None,
         )
         allow = lambda modules: node.post("allow", {"modules": [str(module) for module in modules]})  # noqa: E731
         with outage_noted(session):
@@ -205,25 +210,14 @@ def fetched(flags: Mapping[str, object], targets: list[str], *, must_prove: bool
         yield Fetched(session, failed, unproven)
 
 
-def _pins(plan: GetPlan) -> tuple[GoSum | None, bytes | None, str | None]:
-    """All go.sum files in the plan, their text, and a name for it; None when they contradict each other."""
-    if not plan.sums:
-        return None, None, None
-    data, origin = b"".join(plan.sums.values()), str(next(iter(plan.sums)))
+def _pins(plan: GetPlan) -> tuple[GoSum | None, str | None]:
+    """All go.sum files in the plan as one, and a name for it; None when they contradict each other."""
+    origin = next(map(str, plan.sums), None)
     try:
-        return load_go_sum(data, origin), data, origin
+        return load_go_sum(b"".join(map(bytes, plan.sums.values())), origin) if origin else None, origin
     except UserError as error:
         note(f"p2pmods: not used as a pin: {error}")
-        return None, None, None
-
-
-def _project(plan: GetPlan) -> dict[str, Any]:
-    """`project_facts` of the only project in the plan."""
-    files = find_go_files(next(iter(plan.projects)), os.environ) if len(plan.projects) == 1 else None
-    if files is None:
-        return {}
-    mods = files.read_mods()
-    return project_facts(files, mods, load_go_sum(read_sums(files.sums, mods), files.root))
+        return None, None
 
 
 def note_failures(failed: Mapping[str, str]) -> None:

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import os
-import re
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.bottom_row import BottomRow
-from p2pmods.cli.go_files import find_go_files, load_go_sum, read_sums
 from p2pmods.cli.last_line import last_lines
 from p2pmods.cli.mesh_text import unreached
 from p2pmods.cli.node_lease import leased_node
@@ -19,20 +17,18 @@ from p2pmods.cli.process import execute, find_program
 from p2pmods.cli.progress import SessionText, shown_while, waiting
 from p2pmods.cli.scratch import scratch_directory
 from p2pmods.cli.sessions import open_session
-from p2pmods.cli.sum_needs import project_facts, required_by_all
 from p2pmods.config.load import load_offline, load_private
-from p2pmods.errors import UserError, words
+from p2pmods.errors import P2pmodsError, UserError, words
+from p2pmods.project.command import GO, GoCommand
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
     from p2pmods.cli.client import RunningNode
     from p2pmods.cli.sessions import ProxySession
-    from p2pmods.gomod.modfile import ModFile
-    from p2pmods.gomod.module import ModuleVersion
+    from p2pmods.project.files import Project
 
 UNSEEN: Final = 1.5  # seconds that a command has the terminal for itself alone
-_GO: Final = re.compile(r"go(1\.[\w.]+)?(\.exe)?")  # `go1.26.1` is that release, by golang.org/dl
 _ERRORS_AS_DATA: Final = frozenset({"-e", "-json"})  # with these go goes on, and prints what it was told
 _RUNS_PROGRAMS: Final = frozenset({"run", "test", "tool", "generate"})  # go's commands that others' output comes from
 
@@ -42,24 +38,26 @@ def run(flags: Mapping[str, object], command: list[str], *, fresh: bool) -> int:
     program = find_program(command[0], os.environ)
     private = load_private(flags, os.environ)
     is_offline = load_offline(flags, os.environ)
-    pins, origin, build, project = _project()
+    is_go = GO.fullmatch(Path(program).name) is not None
+    go = GoCommand(Path(), command[1:] if is_go else (), os.environ)
+    go.directory /= go.flags.get("C", "")
+    project = _project(go)
     with leased_node(flags) as node, _module_cache(fresh=fresh) as changes:
-        is_go = _GO.fullmatch(Path(program).name) is not None
         session = open_session(
             node,
-            pins,
-            origin,
+            project.sums if project else None,
+            str(project.files.sums[0]) if project else None,
             private,
             is_offline=is_offline,
             environ=os.environ,
-            build=build,
+            is_launcher=True,
             project=project,
             tells_why=is_go and not _ERRORS_AS_DATA.intersection(command),  # else go prints it first, for each file
         )
         changes |= session.go_variables(os.environ)
         if is_offline:  # otherwise go would bypass the node for private modules, and ask version control
             changes["GONOPROXY"] = "none"
-        is_quiet = is_go and not _RUNS_PROGRAMS.intersection(command[1:2])
+        is_quiet = is_go and go.name not in _RUNS_PROGRAMS
         interrupts: list[int] = []
         doing = SessionText(" ".join([Path(program).stem, *command[1:2]]), session, always=is_quiet)
         with outage_noted(session), shown_while(doing, BottomRow, after=UNSEEN):
@@ -92,26 +90,14 @@ def _note_unreached(node: RunningNode) -> None:
             note(f"p2pmods: {text}")
 
 
-def _project() -> tuple[bytes | None, str | None, list[ModuleVersion], dict[str, Any]]:
-    """The text and path of the go.sum of the current directory, the versions that its go.mod selects, and its
-    `project_facts`.
-
-    If they cannot be read, go will report it.
-    """
-    mods: list[ModFile] = []
+def _project(go: GoCommand) -> Project | None:
+    """For a node that cannot see the go command. If it cannot be read, go will report that."""
     try:
-        files = find_go_files(Path.cwd(), os.environ)
-        if files is None or not files.sums:
-            return None, None, [], {}
-        with contextlib.suppress(UserError):
-            mods = files.read_mods()
-        data, origin = read_sums(files.sums, mods), str(files.sums[0])
-        sums = load_go_sum(data, origin)
-    except (UserError, OSError) as error:
+        files = go.find_files()
+        return files.read() if files is not None and files.sums else None
+    except (P2pmodsError, OSError) as error:
         note(f"p2pmods: not used as a pin: {words(error) if isinstance(error, OSError) else error}")
-        return None, None, [], {}
-    build = [] if files.is_vendored else required_by_all(mods)
-    return data, origin, build, project_facts(files, mods, sums)
+        return None
 
 
 @contextlib.contextmanager

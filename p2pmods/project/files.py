@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import os
+import stat
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -21,7 +23,9 @@ from p2pmods.gomod.modfile import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Iterable, Mapping, Sequence
+
+    from p2pmods.gomod.module import ModuleVersion
 
 _MAX_NOTES: Final = 512  # bytes of the first line of modules.txt, as modload.modulesTextIsForWorkspace
 MAX_USES: Final = 1000  # modules of one go.work
@@ -45,13 +49,17 @@ class GoFiles:
         """Whether the modules are in vendor/, which go prefers."""
         return self.root.name != "go.sum" and is_vendored(self.root)
 
-    def read_mods(self) -> list[ModFile]:
+    def read(self, limit: int = MAX_GO_MOD) -> Project:
+        """UserError names a file that cannot be read, or a go.mod of more than `limit` bytes."""
+        mods = self._read_mods(limit)
+        return Project(self, mods, read_sums(self.sums, mods))
+
+    def _read_mods(self, limit: int) -> list[ModFile]:
         """The main modules, with all replacements that count for them (modload.replacementFrom).
 
-        In a workspace those of go.work come first, and those of each module count for all. UserError names a file
-        that cannot be read.
+        In a workspace those of go.work come first, and those of each module count for all.
         """
-        mods = [load_go_mod(path) for path in self.mods]
+        mods = [load_go_mod(path, limit) for path in self.mods]
         if self.work is None:
             return mods
         first = load_go_mod(self.work).replaces
@@ -64,6 +72,33 @@ class GoFiles:
         )
         replaces = (*first, *others)
         return [replace(mod, replaces=replaces) for mod in mods]
+
+
+@dataclass(frozen=True, slots=True)
+class Project:
+    """What `files` say."""
+
+    files: GoFiles
+    mods: list[ModFile]
+    sums: GoSum
+
+    @property
+    def required(self) -> list[ModuleVersion]:
+        """What the main modules require, except each other (in a workspace)."""
+        own = {mod.module_path for mod in self.mods}
+        return [module for mod in self.mods for module in mod.required if module.path not in own]
+
+    @property
+    def selected(self) -> list[ModuleVersion]:
+        """What a build takes. Before go 1.17 a go.mod names only some, and go reads every go.mod in go.sum."""
+        is_complete = all(mod.is_pruned for mod in self.mods)
+        return self.required if is_complete else [module for module, _ in self.sums.modules]
+
+    @property
+    def directory(self) -> str | None:
+        """By which a node remembers it; None where vendor/ has the modules, and for the file of a `-modfile`."""
+        is_known = not self.files.is_vendored and self.files.root.name in ("go.mod", "go.work")
+        return str(self.files.root.parent) if is_known else None
 
 
 def is_vendored(root: Path) -> bool:
@@ -85,26 +120,17 @@ def find_go_files(directory: Path, environ: Mapping[str, str]) -> GoFiles | None
 
     Accepts a go.sum without a go.mod too, which is enough for `check`.
     """
-    directory = directory.absolute()
-    work = _find_work(directory, environ)
-    if work is not None:
+    directory = Path(os.path.normpath(directory.absolute()))  # what is above `a/..` is not a
+    setting = environ.get("GOWORK") or GoSettings(environ).get("GOWORK")
+    work = _above(directory, "go.work") if setting in ("", "auto") else Path(setting)
+    if work is not None and setting != "off":
         return _workspace(work)
-    for place in (directory, *directory.parents):
-        if (place / "go.mod").is_file() or (place / "go.sum").is_file():
-            return _existing(None, [place / "go.mod"], [place / "go.sum"])
-    return None
+    found = _above(directory, "go.mod") or _above(directory, "go.sum")
+    return None if found is None else _existing(None, [found.with_name("go.mod")], [found.with_name("go.sum")])
 
 
-def _find_work(directory: Path, environ: Mapping[str, str]) -> Path | None:
-    setting = GoSettings(environ).get("GOWORK")
-    if setting == "off":
-        return None
-    if setting not in ("", "auto"):
-        return Path(setting)
-    for place in (directory, *directory.parents):
-        if (place / "go.work").is_file():
-            return place / "go.work"
-    return None
+def _above(directory: Path, name: str) -> Path | None:
+    return next(filter(Path.is_file, (place / name for place in (directory, *directory.parents))), None)
 
 
 def used_directories(work: Path) -> list[Path]:
@@ -126,7 +152,7 @@ def absolute_go_work(work: Path) -> str:
 
 def _workspace(work: Path) -> GoFiles:
     places = used_directories(work)
-    sums = [work.with_name("go.work.sum"), *(place / "go.sum" for place in places)]
+    sums = [Path(f"{work}.sum"), *(place / "go.sum" for place in places)]
     return _existing(work, [place / "go.mod" for place in places], sums)
 
 
@@ -142,31 +168,36 @@ def _existing(work: Path | None, mods: list[Path], sums: list[Path]) -> GoFiles:
 
 
 def read_bounded(path: Path, limit: int) -> bytes:
-    """The file's bytes. UserError when it cannot be read or is larger than `limit`."""
+    """The file's bytes. UserError when it cannot be read, is being written, or is larger than `limit`."""
     try:
+        before = path.stat()
+        if not stat.S_ISREG(before.st_mode):
+            raise UserError(f"cannot read {path}: it is no file")
         with path.open("rb") as file:
-            data = file.read(limit + 1)
+            data = file.read(min(before.st_size, limit) + 1)
     except OSError as error:
         raise UserError(f"cannot read {path}: {error.strerror or error}") from error
     if len(data) > limit:
         raise UserError(f"{path} is larger than {limit} bytes")
+    if len(data) != before.st_size:
+        raise UserError(f"{path} changed while it was read")
     return data
 
 
-def read_sums(paths: Iterable[Path], mods: Iterable[ModFile] = ()) -> bytes:
-    """Several go.sum files as one, without duplicate lines, nor old ones of what `mods` replace: go asks nobody for
-    that, and it may be private."""
-    lines = dict.fromkeys(line for path in paths for line in read_bounded(path, MAX_GO_SUM).split(b"\n") if line)
+def read_sums(paths: Sequence[Path], mods: Iterable[ModFile] = ()) -> GoSum:
+    """Several go.sum files as one, without old lines of what `mods` replace: go asks nobody for that, and it may be
+    private. UserError names the first file."""
+    lines = dict.fromkeys(line for path in paths for line in read_bounded(path, MAX_GO_SUM).split(b"\n"))
+    sums = load_go_sum(b"\n".join(lines), paths[0] if paths else "go.sum")
     replaces = [item for mod in mods for item in mod.replaces]
     gone = {(item.old_path, item.old_version) for item in replaces}
     used = {(item.new_path, item.new_version) for item in replaces}
 
-    def is_needed(line: bytes) -> bool:
-        path, version, *_ = [*line.decode("utf-8", "replace").split(" "), "", ""]
-        version = version.removesuffix("/go.mod")
+    def is_needed(path: str, name: str) -> bool:
+        version = name.removesuffix("/go.mod")
         return gone.isdisjoint({(path, None), (path, version)}) or (path, version) in used
 
-    return b"".join(line + b"\n" for line in lines if is_needed(line))
+    return GoSum({name: h1 for name, h1 in sums.hashes.items() if is_needed(*name)}) if gone else sums
 
 
 def load_go_sum(data: bytes, name: object) -> GoSum:
@@ -177,9 +208,9 @@ def load_go_sum(data: bytes, name: object) -> GoSum:
         raise UserError(f"{name}: {error}") from error
 
 
-def load_go_mod(path: Path) -> ModFile:
+def load_go_mod(path: Path, limit: int = MAX_GO_MOD) -> ModFile:
     """Read and parse the go.mod of a main module, or a go.work; UserError names the file."""
     try:
-        return parse_go_mod(read_bounded(path, MAX_GO_MOD), is_main=True)
+        return parse_go_mod(read_bounded(path, limit), is_main=True)
     except MalformedData as error:
         raise UserError(f"{path}: {error}") from error
