@@ -205,6 +205,7 @@ class Ledger:
             traffic_now=self.traffic_now(),
             given_now=core.counters.now().get(_GIVEN, FileTraffic()),
             trouble=core.trouble,
+            traffic_today={name: core.counters.today(name) for name in _SOURCES},
         )
 
     def in_module_cache(self) -> Amount:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import TYPE_CHECKING
 
@@ -175,3 +175,4 @@ class StoreStatistics:
     traffic_now: Mapping[str, FileTraffic]
     given_now: FileTraffic
     trouble: str | None
+    traffic_today: Mapping[str, FileTraffic] = field(default_factory=dict)
