@@ -12,7 +12,7 @@ import structlog
 
 from p2pmods import hints, supervision
 from p2pmods.bounded_dict import BoundedDict
-from p2pmods.fetch.follow_ups import FollowUps
+from p2pmods.fetch.look_ahead import LookAhead
 from p2pmods.goenv import find_go
 from p2pmods.mesh.transfer import gate
 from p2pmods.upstream.proxy import ProxyClient
@@ -47,8 +47,7 @@ async def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterato
 @pytest.fixture
 def only_asked(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nodes fetch nothing before a client asks for it."""
-    monkeypatch.setattr(FollowUps, "missed", lambda _self, _key: None)
-    monkeypatch.setattr(FollowUps, "_fetch_required", lambda _self, _served: None)
+    monkeypatch.setattr(LookAhead, "_go_on", lambda _self, _plan: None)
 
 
 @pytest.fixture(autouse=True)

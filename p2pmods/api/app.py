@@ -22,10 +22,12 @@ if TYPE_CHECKING:
     from p2pmods.api.checksums import ChecksumApi
     from p2pmods.api.control import ControlApi
     from p2pmods.api.download import DownloadApi
+    from p2pmods.api.go_sessions import GoSessions
     from p2pmods.api.publishing import PublishApi
     from p2pmods.api.routes import Route
     from p2pmods.httpd.message import Headers, Request
     from p2pmods.httpd.parser import Refusal
+    from p2pmods.httpd.socket_table import Ends
 
 MAX_CONTROL_BODY: Final = 32 << 20  # bytes: a go.sum of 16 MiB inside JSON
 MAX_STRANGERS_BODY: Final = 16 << 10  # bytes without the control token: anybody may open hundreds of connections
@@ -39,6 +41,7 @@ class App:
     def __init__(
         self,
         tokens: Tokens,
+        go_sessions: GoSessions,
         download: DownloadApi,
         checksums: ChecksumApi,
         control: ControlApi,
@@ -49,6 +52,7 @@ class App:
     ) -> None:
         """`note_asked` is called with each requested module path before anybody else is asked."""
         self._tokens = tokens
+        self._go_sessions = go_sessions
         self._download = download
         self._checksums = checksums
         self._control = control
@@ -70,17 +74,11 @@ class App:
             return 0
         return MAX_CONTROL_BODY if self._control.is_authorised(headers) else MAX_STRANGERS_BODY
 
-    def fast(self, target: bytes) -> bytes | None:
+    def fast(self, target: bytes, ends: Ends | None) -> bytes | None:
         """A ready-made answer for a small file, with or without a path token before it."""
-        if not self._tokens.is_required:
-            ready = self._download.ready(target, None)
-            if ready is not None:
-                return ready
-        end = target.find(b"/", 1)
-        if end < 0 or b"." in target[1:end]:
-            return None
-        access = self._tokens.find(target[1:end].decode("latin-1"))
-        return None if access is None else self._download.ready(target[end:], access.session)
+        given, path = self._split(target.decode("latin-1"))
+        access = None if given is None else self._go_sessions.known(ends, given)
+        return None if access is None else self._download.ready(path, access.session)
 
     async def handle(self, request: Request) -> Response:
         """Answer one request whose Host was admitted."""
@@ -103,6 +101,7 @@ class App:
         except (BadRoute, MalformedData) as error:
             return text(404, str(error), [MINUTE])
         only_held = only_held or request.headers.get("disable-module-fetch", "").lower() == "true"
+        access = await self._go_sessions.wait_known(request.ends, access, lambda: self._download.is_settled(route))
         with (
             client_waits(),
             offline_command(access.is_offline),
@@ -120,7 +119,8 @@ class App:
             case NodeRoute():
                 return text(404, "not found")
             case _:
-                self._note_asked(route.key.module.path if isinstance(route, FileRoute) else route.path)
+                if not access.is_early:
+                    self._note_asked(route.key.module.path if isinstance(route, FileRoute) else route.path)
                 return await self._download.answer(
                     route, access, only_held=only_held, client=request.client, target=path
                 )

@@ -20,20 +20,22 @@ from p2pmods.config.private_lists import PrivateLists
 from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData, P2pmodsError, StoreError, UserError, printable
 from p2pmods.fetch.alarm_commands import NoSuchAlarm
 from p2pmods.fetch.control_commands import key_of
-from p2pmods.fetch.look_ahead import Plan
+from p2pmods.fetch.look_ahead import Plan, files_of
 from p2pmods.gomod.h1 import parse_go_sum
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.hints import hint
 from p2pmods.httpd.guard import is_read, is_same_origin
 from p2pmods.httpd.message import Response, text
-from p2pmods.httpd.socket_table import user_of
+from p2pmods.httpd.socket_table import client_socket
 from p2pmods.protocol.identity.key import NODE_ID_SIZE
+from p2pmods.store.leases import is_leased
 from p2pmods.upstream.command_shell import CommandShell, parse_environ
 from p2pmods.upstream.offline import offline_command
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
 
+    from p2pmods.api.go_sessions import GoSessions
     from p2pmods.api.prefetch import Prefetch
     from p2pmods.api.sessions import Session, Tokens
     from p2pmods.api.share import Share
@@ -96,6 +98,7 @@ class ControlApi:
         self,
         commands: ControlCommands,
         tokens: Tokens,
+        go_sessions: GoSessions,
         privacy: Privacy,
         swarms: Swarms,
         importer: Importer,
@@ -112,6 +115,7 @@ class ControlApi:
     ) -> None:
         self._commands = commands
         self._tokens = tokens
+        self._go_sessions = go_sessions
         self._privacy = privacy
         self._swarms = swarms
         self._importer = importer
@@ -168,7 +172,7 @@ class ControlApi:
             link = str(_body(request).get("link"))
         except BadRequest as error:
             return text(400, str(error))
-        key = self._page_keys.redeem(link, None if request.ends is None else user_of(*request.ends))
+        key = self._page_keys.redeem(link, None if request.ends is None else client_socket(request.ends)[0])
         return _json({"key": key}) if key else text(401, "this link was used before, or is too old")
 
     async def _route(self, request: Request, name: str) -> Response:
@@ -220,7 +224,7 @@ class ControlApi:
         return _json(self._commands.status())
 
     async def _live(self, _request: Request, _rest: str) -> Response:
-        return _json(self._commands.live())
+        return _json({**self._commands.live(), "commands": self._go_sessions.report()})
 
     async def _report_projects(self, _request: Request, _rest: str) -> Response:
         return _json(await trio.to_thread.run_sync(self._projects.report))
@@ -287,7 +291,7 @@ class ControlApi:
     async def _fetch(self, request: Request, _rest: str) -> Response:
         session, here, left = await self._take_held(request)
         wanted = dict.fromkeys(key for _, key in left if key is not None)
-        lines = self._prefetch(Access(session, strict=True), wanted, here=here)
+        lines = self._prefetch(Access(replace(session, ahead=None), strict=True), wanted, here=here)
         return Response(200, [("Content-Type", "application/jsonl"), _NO_STORE], lines)
 
     async def _take_held(self, request: Request) -> tuple[Session, list[FileKey], list[tuple[Any, FileKey | None]]]:
@@ -383,7 +387,7 @@ class ControlApi:
             raise BadRequest(f"{printable(str(origin or 'go.sum'))}: {error}") from error
         private = _private(body)
         is_offline = body.get("offline") is True
-        ahead = None if pins is None or is_offline else Plan(pins, await _modules(body, "build"))
+        needs = await trio.to_thread.run_sync(files_of, pins, await _modules(body, "build")) if pins else []
         shell = _shell(body, partial(self._privacy.is_private_to, said=private))
         if pins is not None and isinstance(body.get("project"), str):
             selected = await _modules(body, "selected")
@@ -392,13 +396,16 @@ class ControlApi:
         session = self._tokens.open(
             pins,
             str(origin or ""),
-            private,
+            private=private,
             is_offline=is_offline,
             shell=shell,
-            ahead=ahead,
-            process=process if isinstance(process, int) else None,
+            is_launcher=body.get("launcher") is True,
+            lives=partial(is_leased, self._config.data, process) if isinstance(process, int) else None,
             tells_why=body.get("tells_why") is True,
         )
+        if not is_offline:
+            session.ahead = Plan(pins, session.tally.record_ahead)
+            session.ahead.expect(needs)
         if private:
             await trio.to_thread.run_sync(self._privacy.remember, private)
         url = f"{self._url()}/{session.token}"
@@ -412,31 +419,31 @@ class ControlApi:
 
     async def _progress(self, _request: Request, token: str) -> Response:
         session = self._tokens.session(token)
-        now = None if session is None else {**session.progress(), "outage": self._commands.outage()}
+        now = None if session is None else {**session.tally.progress(), "outage": self._commands.outage()}
         return text(404, "no such session") if now is None else _json(now)
 
     async def _served(self, _request: Request, token: str) -> Response:
-        session = self._tokens.session(token)
-        if session is None:
+        if (session := self._tokens.session(token)) is None:
             return text(404, "no such session")
-        files = session.served()
+        files = session.tally.served()
         private = sorted({str(path) for path, *_ in files if self._privacy.is_private(str(path))})
         return _json({"files": files, "private": private})
 
-    async def _close_session(self, _request: Request, token: str) -> Response:
-        session = self._tokens.close(token)
-        if session is None:
+    async def _close_session(self, request: Request, token: str) -> Response:
+        if (session := self._tokens.session(token)) is None:
             return text(404, "no such session")
         ended = self._monotonic()
-        if late := session.unproven():
+        if request.query != "pass_on" or not await self._go_sessions.pass_on(session):
+            self._tokens.close(token)
+        if late := session.tally.unproven():
             await self._commands.wait_written()
             with offline_command(session.is_offline):
-                session.record_proofs(await self._commands.proven(late))
-        return await self._report(session, ended, self._commands.neighbours.tell_apart(session.givers))
+                session.tally.record_proofs(await self._commands.proven(late))
+        return await self._report(session, ended, self._commands.neighbours.tell_apart(session.tally.givers))
 
     async def _report(self, session: Session, now: float, givers: Mapping[str, int] | None = None) -> Response:
-        report = partial(session.report, now=now, is_public=self._commands.is_public, givers=givers)
-        return _json(await trio.to_thread.run_sync(report))
+        report = await trio.to_thread.run_sync(session.tally.report, self._commands.is_public)
+        return _json({**report, "givers": givers, "elapsed_s": round(now - session.started, 3)})
 
 
 def _json(value: object) -> Response:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
 from typing import TYPE_CHECKING
 
 import structlog
@@ -11,6 +10,7 @@ from p2pmods.api.response_cache import Ready, ResponseCache
 from p2pmods.api.responses import failure_answer, file_answer, listing_answer
 from p2pmods.api.routes import FileRoute, ListRoute, QueryRoute
 from p2pmods.errors import HashMismatch, Refused, StoreChanged, StoreError, Unavailable, ZipRefused
+from p2pmods.fetch.holdings import settled_file
 from p2pmods.fetch.listings import list_name, query_name
 from p2pmods.fetch.outcome import FailureVerdict, FetchFailed, Served
 from p2pmods.httpd.message import ready_made
@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from p2pmods.api.sessions import Access, Session
     from p2pmods.fetch.alarms import Receivers
     from p2pmods.fetch.fetcher import Fetcher
-    from p2pmods.fetch.follow_ups import FollowUps
     from p2pmods.fetch.listings import Listings
     from p2pmods.fetch.look_ahead import LookAhead
     from p2pmods.fetch.recent_failures import Failures
@@ -46,7 +45,6 @@ class DownloadApi:
         write_behind: WriteBehind,
         failures: Failures,
         look_ahead: LookAhead,
-        follow_ups: FollowUps,
         *,
         is_proof_wanted: Callable[[FileKey], bool],
     ) -> None:
@@ -57,11 +55,10 @@ class DownloadApi:
         self._write_behind = write_behind
         self._failures = failures
         self._look_ahead = look_ahead
-        self._follow_ups = follow_ups
         self._is_proof_wanted = is_proof_wanted
         self._small = ResponseCache(lambda: store.generation)
 
-    def ready(self, target: bytes, session: Session | None) -> bytes | None:
+    def ready(self, target: str, session: Session | None) -> bytes | None:
         """The cached response for a small file; None when `answer` has to make it."""
         ready = self._small.get(target)
         if ready is None:
@@ -70,6 +67,10 @@ class DownloadApi:
             return None
         self._store.count(SourceKind.STORE, ready.served.size)
         return ready.answer
+
+    def is_settled(self, route: object) -> bool:
+        """Whether it is a file that is here, and for which no go.sum can have another one fetched."""
+        return isinstance(route, FileRoute) and settled_file(self._store, route.key) is not None
 
     async def answer(
         self, route: FileRoute | ListRoute | QueryRoute, access: Access, *, only_held: bool, client: str, target: str
@@ -120,9 +121,7 @@ class DownloadApi:
                 return response
             case ListRoute(path):
                 listing = await self._listings.versions(path, only_held=only_held)
-                self._record_listing(access.session, list_name(path))
-                if access.session is not None and listing.held_back:
-                    access.session.record_held_back(listing.held_back)
+                self._record_listing(access.session, list_name(path), listing.held_back)
                 return listing_answer(listing, "text/plain; charset=utf-8")
             case QueryRoute(path, query):
                 listing = await self._listings.query(path, query, only_held=only_held)
@@ -131,15 +130,11 @@ class DownloadApi:
 
     async def _get(self, key: FileKey, session: Session | None, *, only_held: bool) -> tuple[Served, bool]:
         """The file, and whether the session's go.sum lists its hash. Raises FetchFailed when it lists another one."""
-        h1 = None if session is None else session.hash_of(key)
-        fetch = partial(self._fetcher.get, key, only_held=only_held, h1=h1)
-        if only_held:
-            served = await fetch()
-        elif session is None or session.ahead is None:
-            served = await self._follow_ups.get(key, fetch)
+        plan = self._look_ahead.plan_of_unknown() if session is None else session.ahead
+        if only_held or plan is None:
+            served = await self._fetcher.get(key, only_held=only_held, h1=session.hash_of(key) if session else None)
         else:
-            self._look_ahead.note_asked(session.ahead, key)
-            served = await fetch()
+            served = await self._look_ahead.get(plan, key)
         if session is None:
             return served, False
         try:
@@ -150,7 +145,7 @@ class DownloadApi:
 
     def _account(self, served: Served, session: Session | None, client: str, *, pinned: bool) -> None:
         if session is not None:
-            session.record(served, pinned=pinned)
+            session.tally.record(served, pinned=pinned)
             if pinned and not served.proven:
                 self._pin(served, Pin(session.origin))
         if not served.proven:
@@ -173,10 +168,10 @@ class DownloadApi:
         # An answer without its proof is not cached, so that `Receivers` learns of each client that gets it.
         is_settled = served.proven or not self._is_proof_wanted(served.key)
         if is_settled and served.body is not None and served.lasting and served.source is SourceKind.STORE:
-            self._small.put(target.encode("ascii"), Ready(ready_made(response), served))
+            self._small.put(target, Ready(ready_made(response), served))
         return response
 
-    def _record_listing(self, session: Session | None, name: str) -> None:
+    def _record_listing(self, session: Session | None, name: str, held_back: str | None = None) -> None:
         self._failures.note_success(name)
         if session is not None:
-            session.record_listing(name)
+            session.tally.record_listing(name, held_back)

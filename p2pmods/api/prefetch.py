@@ -16,14 +16,14 @@ from p2pmods.upstream.demand import client_waits
 from p2pmods.upstream.offline import offline_command
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Collection, Iterable
 
     from p2pmods.api.download import DownloadApi
     from p2pmods.api.sessions import Access
+    from p2pmods.fetch.look_ahead import LookAhead
     from p2pmods.gomod.module import FileKey
     from p2pmods.supervision import Tasks
 
-AT_ONCE: Final = 32
 LONGEST: Final = ServerLimits().target_bytes  # of a path: any server refuses a longer one
 
 
@@ -36,20 +36,20 @@ class Prefetch:
     def __init__(
         self,
         download: DownloadApi,
+        look_ahead: LookAhead,
         nursery: Tasks,
         access: Access,
-        files: Iterable[FileKey],
+        files: Collection[FileKey],
         *,
         here: Iterable[FileKey] = (),
     ) -> None:
         self._download = download
         self._access = access
-        self._files = iter(files)
         self._scope = trio.CancelScope()
         self._lines, self._done = trio.open_memory_channel[bytes](math.inf)
         for key in here:
             self._tell(key, None)
-        nursery.start_soon(self._run)
+        nursery.start_soon(self._run, look_ahead, files)
 
     def __aiter__(self) -> Self:
         return self
@@ -63,28 +63,25 @@ class Prefetch:
     async def aclose(self) -> None:
         self._scope.cancel()
 
-    async def _run(self) -> None:
+    async def _run(self, look_ahead: LookAhead, files: Collection[FileKey]) -> None:
         is_offline, shell = self._access.is_offline, self._access.shell
         with self._scope, self._lines, client_waits(), offline_command(is_offline), command_shell(shell):
-            async with trio.open_nursery() as nursery:
-                for _ in range(AT_ONCE):
-                    nursery.start_soon(self._work)
+            await look_ahead.fetch_all(files, self._fetch)
 
-    async def _work(self) -> None:
-        for key in self._files:
-            if len(key.url_path) > LONGEST:
-                self._tell(key, "URL too long")
-                continue
-            reason: str | None = None
-            with border("fetching ahead", file=str(key)) as one:
-                response = await self._download.answer(
-                    FileRoute(key), self._access, only_held=False, client="", target=f"/{key.url_path}"
-                )
-                response.close()
-                if response.status != 200:
-                    assert isinstance(response.body, bytes)
-                    reason = response.body.decode("utf-8", "replace")[:1000]
-            self._tell(key, reason if one.fault is None else internal_error(one.fault))
+    async def _fetch(self, key: FileKey) -> None:
+        if len(key.url_path) > LONGEST:
+            self._tell(key, "URL too long")
+            return
+        reason: str | None = None
+        with border("fetching ahead", file=str(key)) as one:
+            response = await self._download.answer(
+                FileRoute(key), self._access, only_held=False, client="", target=f"/{key.url_path}"
+            )
+            response.close()
+            if response.status != 200:
+                assert isinstance(response.body, bytes)
+                reason = response.body.decode("utf-8", "replace")[:1000]
+        self._tell(key, reason if one.fault is None else internal_error(one.fault))
 
     def _tell(self, key: FileKey, reason: str | None) -> None:
         line = [key.module.path, key.module.version, key.kind.value, reason]

@@ -29,13 +29,13 @@ class ResponseCache:
     def __init__(self, generation: Callable[[], int]) -> None:
         self._generation = generation
         self._seen = generation()
-        self._held: OrderedDict[bytes, Ready] = OrderedDict()
+        self._held: OrderedDict[str, Ready] = OrderedDict()
         self.bytes = 0
 
     def __len__(self) -> int:
         return len(self._held)
 
-    def get(self, target: bytes) -> Ready | None:
+    def get(self, target: str) -> Ready | None:
         if self._seen != self._generation():
             self.clear()
         ready = self._held.get(target)
@@ -43,7 +43,7 @@ class ResponseCache:
             self._held.move_to_end(target)
         return ready
 
-    def put(self, target: bytes, ready: Ready) -> None:
+    def put(self, target: str, ready: Ready) -> None:
         if len(ready.answer) > MAX_ONE or self._seen != self._generation():
             return
         old = self._held.pop(target, None)

@@ -55,21 +55,24 @@ def summary(report: dict[str, Any], seconds: float | None = None) -> str:
 
     `seconds`: what they took, if not the whole time of the session.
     """
+    took = duration(report["elapsed_s"] if seconds is None else seconds)
+    return f"{origins(report)} ({size(report['bytes'])}, {took}), {_proof(report)}" if report["modules"] else ""
+
+
+def origins(report: dict[str, Any]) -> str:
+    """`228 modules: 201 from 3 colleagues, 27 from upstream`."""
     count, sources = report["modules"], report["sources"]
     parts = []
     for kinds, name in _SOURCES:
         modules = sum(sources.get(kind, {}).get("modules", 0) for kind in kinds)
         if modules:
             parts.append((modules, _givers(report.get("givers")) if name == "peers" else name))
-    if not count:
-        return ""
     text = plural(count, "module")
     if len(parts) == 1:
         text += f" from {parts[0][1]}"
     elif parts:
         text += f": {', '.join(f'{modules:,} from {name}' for modules, name in parts)}"
-    took = duration(report["elapsed_s"] if seconds is None else seconds)
-    return f"{text} ({size(report['bytes'])}, {took}), {_proof(report)}"
+    return text
 
 
 def _givers(givers: dict[str, int] | None) -> str:

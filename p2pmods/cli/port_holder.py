@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import contextlib
 import socket
-from pathlib import Path
 from typing import Final
+
+import psutil
 
 from p2pmods.cli.client import exchange
 from p2pmods.errors import printable
-from p2pmods.httpd.socket_table import End, listening
 
 HEALTH_DEADLINE: Final = 1.0
+_ANY: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 - compared, not bound
 
 
 def find_listener(host: str, port: int) -> str | None:
@@ -34,24 +35,12 @@ def who_listens(host: str, port: int) -> str:
     return name or "another program"
 
 
-def process_on(host: str, port: int, proc: Path = Path("/proc")) -> str | None:
-    """`process PID (name)` that listens there; None if unknown: not on Linux, or another user's process."""
-    try:
-        inodes = listening(End(host if ":" in host else socket.gethostbyname(host), port), proc)
-    except OSError:
-        return None
-    wanted = {f"socket:[{inode}]" for inode in inodes}
-    if not wanted:
-        return None
-    for directory in proc.glob("[0-9]*"):
-        with contextlib.suppress(OSError):
-            if any(_link(descriptor) in wanted for descriptor in (directory / "fd").iterdir()):
-                return f"process {directory.name} ({printable((directory / 'comm').read_text().strip(), 40)})"
+def process_on(host: str, port: int) -> str | None:
+    """`process PID (name)` that listens there; None where the system does not tell, as of another user's."""
+    with contextlib.suppress(OSError, psutil.Error):
+        address = host if ":" in host else socket.gethostbyname(host)
+        for one in psutil.net_connections("tcp"):
+            is_there = one.laddr and one.laddr.port == port and len({address, one.laddr.ip} - _ANY) <= 1
+            if is_there and one.status == psutil.CONN_LISTEN and one.pid is not None:
+                return f"process {one.pid} ({printable(psutil.Process(one.pid).name(), 40)})"
     return None
-
-
-def _link(descriptor: Path) -> str:
-    try:
-        return str(descriptor.readlink())
-    except OSError:
-        return ""

@@ -71,13 +71,13 @@ class ProxySession:
         return None if status in (200, 206) else reason_of(body.decode("utf-8", "replace")) or f"status {status}"
 
     def progress(self) -> dict[str, Any]:
-        """What the command waits for now, and what it got: see Session.progress."""
+        """What the command waits for now, and what it got: see Tally.progress."""
         now: dict[str, Any] = self.node.get(f"progress/{self.token}")
         return now
 
-    def end(self) -> dict[str, Any]:
-        """Close the session and return its report."""
-        report: dict[str, Any] = self.node.delete(f"sessions/{self.token}")
+    def end(self, *, pass_on: bool = False) -> dict[str, Any]:
+        """Close the session and return its report. `pass_on`: programs that still have its URL keep it."""
+        report: dict[str, Any] = self.node.delete(f"sessions/{self.token}{'?pass_on' * pass_on}")
         return report
 
 

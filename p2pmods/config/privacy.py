@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import threading
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -58,6 +59,7 @@ class Privacy:
         self._own += self._fixed
         self._file = config.data / FILE_NAME
         self._remembered = _read(self._file)
+        self._writing = threading.Lock()
         self._asked: set[str] = set()
         self.shared = SharedPaths()  # of the swarms that the node is in; `share` replaces them
         self.sessions: Callable[[], Iterable[PrivateLists]] = tuple  # the lists of commands that run now
@@ -97,16 +99,17 @@ class Privacy:
 
     def remember(self, said: Sequence[PrivateLists]) -> None:
         """Save the private lists of a command with an open session, also for the next start. Blocks."""
-        new = tuple(lists for lists in said if lists not in self._remembered)
-        if new:
-            together = (*self._remembered, *new)
-            self._remembered = together if len(together) <= MAX_REMEMBERED else (EVERYTHING,)
-        self._asked = {path for path in self._asked if not any(lists.hides(path) for lists in said)}
-        if new:
-            try:
-                write_own(self._file, [lists.to_json() for lists in self._remembered])
-            except OSError as error:
-                log.warning("what a command calls private is forgotten at the next start", reason=str(error))
+        with self._writing:
+            new = tuple(lists for lists in said if lists not in self._remembered)
+            if new:
+                together = (*self._remembered, *new)
+                self._remembered = together if len(together) <= MAX_REMEMBERED else (EVERYTHING,)
+            self._asked -= {path for path in self._asked.copy() if any(lists.hides(path) for lists in said)}
+            if new:
+                try:
+                    write_own(self._file, [lists.to_json() for lists in self._remembered])
+                except OSError as error:
+                    log.warning("what a command calls private is forgotten at the next start", reason=str(error))
 
     @property
     def state(self) -> tuple[object, ...]:

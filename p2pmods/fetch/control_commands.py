@@ -11,8 +11,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
-from p2pmods.errors import P2pmodsError, Poisoned, StoreError, Tombstoned
+from p2pmods.errors import P2pmodsError, StoreError
 from p2pmods.fetch.alarm_commands import clear_alarms, one_alarm, open_alarms
+from p2pmods.fetch.holdings import settled_file
 from p2pmods.fetch.outcome import Served
 from p2pmods.fetch.report import held_report, refused_report, status_report, why_report
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
@@ -275,21 +276,13 @@ class ControlCommands:
         taken: list[StoredFile] = []
         for item in files:
             key = key_of(item)
-            stored = self._ready(key)
+            stored = None if key is None else settled_file(self._store, key)
             if stored is not None and accept(_served(stored)):
                 self._store.count(SourceKind.STORE, stored.size)
                 taken.append(stored)
             else:
                 left.append((item, key))
         return left, taken
-
-    def _ready(self, key: FileKey | None) -> StoredFile | None:
-        """The file, if it is held and nothing remains to be proven."""
-        try:
-            stored = None if key is None else self._store.get_nowait(key)
-        except (trio.WouldBlock, Poisoned, Tombstoned):
-            return None
-        return stored if stored is not None and (stored.proven or stored.key.kind is FileKind.INFO) else None
 
     async def check(
         self, keys: Sequence[Any], toolchain: str | None, hash_of: Callable[[FileKey], str | None]

@@ -110,7 +110,6 @@ class Fetcher:
         self._for_others = for_others
         self._nursery = nursery
         self._clock = clock
-        self.on_miss: Callable[[FileKey], None] = lambda _: None  # called when a file is not here
         self._waited_in_vain = -math.inf  # when a wait for another node's fetch last brought nothing
         self._hash_first_until = -math.inf
         self._unasked: set[FileKey] = set()  # under way though no client has asked for them
@@ -251,7 +250,6 @@ class Fetcher:
 
     async def _from_outside(self, key: FileKey, h1: str | None) -> Served:
         """From peers or upstream; in an outage from any neighbour that has what go.sum names. Raises SourceError."""
-        self.on_miss(key)
         search = partial(self._search_outside, key, h1)
         if is_awaited():
             return await self._company_word.heeded(key, search)

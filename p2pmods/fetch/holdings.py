@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+import trio
+
+from p2pmods.errors import Poisoned, Tombstoned
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.paths import is_toolchain
-from p2pmods.store.stored import Amount
+from p2pmods.store.stored import Amount, StoredFile
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
@@ -60,6 +63,15 @@ class HeldVersions:
     def has_any(self, module: ModuleVersion) -> bool:
         """Whether the `.mod` or zip is held, so that an `.info` can be synthesised."""
         return any(self.is_held(FileKey(module, kind)) for kind in (FileKind.MOD, FileKind.ZIP))
+
+
+def settled_file(store: Store, key: FileKey) -> StoredFile | None:
+    """The file, if it is in the store and nothing remains to be proven."""
+    try:
+        stored = store.get_nowait(key)
+    except (trio.WouldBlock, Poisoned, Tombstoned):
+        return None
+    return stored if stored is not None and (stored.proven or key.kind is FileKind.INFO) else None
 
 
 def needed(path: str) -> set[FileKind]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import threading
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -49,6 +50,7 @@ class Projects:
         self._file = data / FILE_NAME
         self._holdings = holdings
         self._clock = clock
+        self._writing = threading.Lock()
         self._projects = {project.directory: project for project in _read(self._file)}
 
     def note(self, directory: str, pins: GoSum, selected: Iterable[ModuleVersion]) -> None:
@@ -57,15 +59,16 @@ class Projects:
         needs = tuple(key for key in keys if pins.h1(key) is not None)
         if len(needs) > MAX_FILES:
             return
-        before = self._projects.pop(directory, None)
-        project = self._projects[directory] = Project(directory, self._clock(), needs)
-        for oldest in list(self._projects)[:-MAX_PROJECTS]:
-            del self._projects[oldest]
-        if before is None or before.needs != project.needs:
-            try:
-                write_own(self._file, [one.to_json() for one in self._projects.values()])
-            except OSError as error:
-                log.warning("projects are forgotten at the next start", reason=str(error))
+        with self._writing:
+            before = self._projects.pop(directory, None)
+            project = self._projects[directory] = Project(directory, self._clock(), needs)
+            for oldest in list(self._projects)[:-MAX_PROJECTS]:
+                del self._projects[oldest]
+            if before is None or before.needs != project.needs:
+                try:
+                    write_own(self._file, [one.to_json() for one in self._projects.values()])
+                except OSError as error:
+                    log.warning("projects are forgotten at the next start", reason=str(error))
 
     def report(self) -> dict[str, Any]:
         """`projects`, the newest first, without those whose directory is gone. Blocks. Raises StoreError."""

@@ -7,11 +7,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.eviction import is_above
+from p2pmods.store.stored import FileTraffic
 from p2pmods.trust.evidence import evidence_to_json
 
 if TYPE_CHECKING:
     from p2pmods.store.store import Store
-    from p2pmods.store.stored import Alarm, Amount, FileTraffic, StoredFile, StoreStatistics
+    from p2pmods.store.stored import Alarm, Amount, StoredFile, StoreStatistics
     from p2pmods.trust.evidence import Source
 
 MAX_REFUSED: Final = 100  # entries of each kind
@@ -45,6 +46,8 @@ def status_report(
         "quarantined": held.quarantined,
         "traffic": {name: _traffic(traffic) for name, traffic in held.traffic.items()},
         "given": _traffic(held.given),
+        "today": {name: _traffic(held.traffic_today.get(name, FileTraffic())) for name in held.traffic},
+        "commands": [],
         "upstream": {"state": "offline"},
         "peers": [],
         "mesh": {"state": "off", "problem": "no node runs"},

@@ -14,7 +14,7 @@ from p2pmods.httpd.answering import send_all, send_response
 from p2pmods.httpd.fast_path import FastPath, is_plain
 from p2pmods.httpd.message import CONTINUE, Request, last_words
 from p2pmods.httpd.parser import RECEIVE, RequestParser
-from p2pmods.httpd.socket_table import End
+from p2pmods.httpd.socket_table import End, Ends
 from p2pmods.supervision import border, internal_error
 
 if TYPE_CHECKING:
@@ -35,8 +35,9 @@ class Connection:
         self._gives_way = False
         self._service = service
         self._sock = sock
-        self._parser = RequestParser(service.limits, service.body_limit, client, _ends_of(sock))
-        self._fast_path = FastPath(service.fast, service.limits.target_bytes, client)
+        ends = _ends_of(sock)
+        self._parser = RequestParser(service.limits, service.body_limit, client, ends)
+        self._fast_path = FastPath(service.fast, service.limits.target_bytes, client, ends)
         self._stage: object = None  # the stage of reading for which the deadline was set
         self._answering: tuple[trio.CancelScope, float] | None = None  # the running handler, and when it began
         self._done = False  # the last answer announced that the connection closes
@@ -218,9 +219,9 @@ class Connection:
                 self._sock.send(last_words(408, "the request took too long to arrive"))
 
 
-def _ends_of(sock: socket.socket) -> tuple[End, End] | None:
+def _ends_of(sock: socket.socket) -> Ends | None:
     try:
-        return End(*sock.getpeername()[:2]), End(*sock.getsockname()[:2])
+        return Ends(End.of(*sock.getpeername()[:2]), End.of(*sock.getsockname()[:2]))
     except (OSError, TypeError):  # it has hung up, or is no TCP socket
         return None
 

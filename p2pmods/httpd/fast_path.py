@@ -11,8 +11,9 @@ from typing import NamedTuple
 
 from p2pmods.httpd.message import Headers, Request
 from p2pmods.httpd.parser import is_target
+from p2pmods.httpd.socket_table import Ends
 
-Fast = Callable[[bytes], bytes | None]  # target as sent -> a whole keep-alive answer (see render.ready_made)
+Fast = Callable[[bytes, Ends | None], bytes | None]  # target as sent -> a whole keep-alive answer (see ready_made)
 
 # Fields that may change the answer or the end of the message. The handler checks the last two, sent by browsers.
 _NOT_PLAIN = frozenset(
@@ -48,12 +49,13 @@ class FastResult(NamedTuple):
 class FastPath:
     """The remembered header block of one connection. Only used between two requests."""
 
-    __slots__ = ("_client", "_fast", "_headers", "_longest", "_tail")
+    __slots__ = ("_client", "_ends", "_fast", "_headers", "_longest", "_tail")
 
-    def __init__(self, fast: Fast | None, longest_target: int, client: str) -> None:
+    def __init__(self, fast: Fast | None, longest_target: int, client: str, ends: Ends | None = None) -> None:
         self._fast = fast
         self._longest = longest_target
         self._client = client
+        self._ends = ends
         self._tail = b""
         self._headers: Headers = {}
 
@@ -75,7 +77,7 @@ class FastPath:
             if end < 0 or not data.startswith(tail, after):
                 break
             target = data[start + 4 : end]
-            known = fast(target) if fast else None
+            known = fast(target, self._ends) if fast else None
             if known is None:
                 request = self._request(target)
                 return FastResult(answers, request, data[after + len(tail) if request else start :])
@@ -88,4 +90,6 @@ class FastPath:
         if len(target) > self._longest or not is_target(target):
             return None
         path, _, query = target.decode("ascii").partition("?")
-        return Request(method="GET", path=path, query=query, headers=self._headers, client=self._client)
+        return Request(
+            method="GET", path=path, query=query, headers=self._headers, client=self._client, ends=self._ends
+        )

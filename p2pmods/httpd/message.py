@@ -18,7 +18,7 @@ from p2pmods.url_secrets import without_secrets
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from p2pmods.httpd.socket_table import End
+    from p2pmods.httpd.socket_table import Ends
 
 
 Headers = Mapping[str, str]  # names in lower case; a repeated field is joined by ", "
@@ -56,7 +56,7 @@ class Request:
     body: bytes = b""
     upload: Upload | None = None
     client: str = ""  # IP address
-    ends: tuple[End, End] | None = None  # of the connection: the client's and ours; None: not known
+    ends: Ends | None = None  # of the connection; None: not known
     keep_alive: bool = True
     http11: bool = True
 

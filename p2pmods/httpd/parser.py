@@ -17,7 +17,7 @@ from p2pmods.errors import StoreError
 from p2pmods.httpd.message import Headers, Request, Upload
 
 if TYPE_CHECKING:
-    from p2pmods.httpd.socket_table import End
+    from p2pmods.httpd.socket_table import Ends
 
 # Bytes of one read. This also limits the number of parsed pipelined requests in memory (about 300).
 RECEIVE = 8 << 10
@@ -77,7 +77,7 @@ class RequestParser:
     """Parses the input of one connection. After a `refusal` or `finished` further bytes are ignored."""
 
     def __init__(
-        self, limits: ServerLimits, body_limit: BodyLimit, client: str = "", ends: tuple[End, End] | None = None
+        self, limits: ServerLimits, body_limit: BodyLimit, client: str = "", ends: Ends | None = None
     ) -> None:
         self.refusal: Refusal | None = None
         self.finished = False  # no request may follow the last complete one

@@ -47,7 +47,7 @@ class Service:
 
     def ready_answer(self, request: Request) -> bytes | None:
         """The answer of `fast` to a plain, admitted GET, or None."""
-        answer = self.fast(request.target.encode("ascii")) if self.fast else None
+        answer = self.fast(request.target.encode("ascii"), request.ends) if self.fast else None
         self.ready_made += answer is not None
         return answer
 

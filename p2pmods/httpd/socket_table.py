@@ -1,70 +1,60 @@
-"""Linux's tables of the TCP sockets of this machine, /proc/net/tcp and tcp6: whose a connection is, who listens."""
+"""Whose a TCP connection of this machine is, as Linux tells by sock_diag(7).
+
+/proc/net/tcp says the same, but has a line for every connection of the last minute, and go makes hundreds.
+"""
 
 from __future__ import annotations
 
 import ipaddress
+import socket
+import struct
 import sys
 from contextlib import suppress
-from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from dataclasses import dataclass
+from typing import Final, NamedTuple
 
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-PROC: Final = Path("/proc")
-ANY: Final = ("0.0.0.0", "::")  # noqa: S104 - compared, not bound
-_LISTENING: Final = "0A"
-_MAPPED: Final = bytes(10) + b"\xff\xff"  # how an IPv6 socket has an IPv4 address
+_NETLINK_SOCK_DIAG, _BY_FAMILY, _DUMP = 4, 20, 0x301
+_STATES: Final = 0xFFF & ~(1 << 6 | 1 << 10)  # without TIME_WAIT, which is nobody's, and LISTEN
+_REQUEST: Final = struct.Struct("=IHH8x BB2xI HH44x")  # nlmsghdr and inet_diag_req_v2, with the two ports
+_ANSWER: Final = struct.Struct("=IH10x 8x16s16s24x II")  # nlmsghdr and inet_diag_msg: addresses, user and inode
 
 
 class End(NamedTuple):
-    """One end of a connection; `host` is an IP address."""
+    """One end of a connection."""
 
-    host: str
+    address: ipaddress.IPv4Address | ipaddress.IPv6Address
     port: int
 
-
-class _Row(NamedTuple):
-    local: str
-    remote: str
-    state: str
-    user: int
-    inode: str
+    @classmethod
+    def of(cls, host: str | bytes, port: int) -> End:
+        """The same for IPv4, whichever kind of socket has it."""
+        address = ipaddress.ip_address(host.partition("%")[0] if isinstance(host, str) else host)
+        return cls(getattr(address, "ipv4_mapped", None) or address, port)
 
 
-def user_of(client: End, server: End, proc: Path = PROC) -> int | None:
-    """Whose program is the `client` of this connection: a user id, None if that is unknown, as elsewhere."""
-    local, remote = _as_listed(client), _as_listed(server)
-    return next((row.user for row in _rows(proc) if row.local in local and row.remote in remote), None)
+@dataclass(frozen=True, eq=False)
+class Ends:
+    """Those of one connection. It is equal to no other, also when the ports are used again."""
+
+    client: End
+    server: End
 
 
-def listening(at: End, proc: Path = PROC) -> list[str]:
-    """The inodes of the sockets that keep others from listening at this address."""
-    ends = {name for host in (at.host, *ANY) for name in _as_listed(End(host, at.port))}
-    suffix = f":{at.port:04X}"
-    return [
-        row.inode
-        for row in _rows(proc)
-        if row.state == _LISTENING and (row.local in ends or (at.host in ANY and row.local.endswith(suffix)))
-    ]
-
-
-def _rows(proc: Path) -> Iterator[_Row]:
-    for table in ("tcp", "tcp6"):
-        with suppress(OSError), (proc / "self" / "net" / table).open(encoding="ascii") as lines:
-            next(lines, None)
-            for line in lines:
-                cells = line.split()
-                yield _Row(cells[1], cells[2], cells[3], int(cells[7]), cells[9])
-
-
-def _as_listed(end: End) -> frozenset[str]:
-    """An address as the tables write it: 32 bits at a time, in this machine's order; IPv4 in two ways."""
-    address = ipaddress.ip_address(end.host.partition("%")[0])
-    four = address if address.version == 4 else address.ipv4_mapped
-    forms = [address.packed] if four is None else [four.packed, _MAPPED + four.packed]
-    return frozenset(
-        "".join(f"{int.from_bytes(form[i : i + 4], sys.byteorder):08X}" for i in range(0, len(form), 4))
-        + f":{end.port:04X}"
-        for form in forms
-    )
+def client_socket(ends: Ends) -> tuple[int, int] | tuple[None, None]:
+    """The user id and inode of the client's socket; None where that is unknown, as on other systems."""
+    if sys.platform == "linux":
+        with suppress(OSError), socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG) as kernel:
+            kernel.settimeout(1.0)
+            ports = socket.htons(ends.client.port), socket.htons(ends.server.port)
+            for family, size in ((socket.AF_INET, 4), (socket.AF_INET6, 16)):
+                kernel.send(_REQUEST.pack(_REQUEST.size, _BY_FAMILY, _DUMP, family, socket.SOL_TCP, _STATES, *ports))
+                data = b""
+                while len(data := data or kernel.recv(1 << 16)) >= _ANSWER.size:
+                    length, kind, local, remote, user, inode = _ANSWER.unpack_from(data)
+                    if kind != _BY_FAMILY:
+                        break
+                    found = End.of(local[:size], ends.client.port), End.of(remote[:size], ends.server.port)
+                    if found == (ends.client, ends.server):
+                        return user, inode
+                    data = data[length:]
+    return None, None

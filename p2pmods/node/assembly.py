@@ -16,6 +16,7 @@ from p2pmods.api.app import App
 from p2pmods.api.checksums import ChecksumApi
 from p2pmods.api.control import ControlApi
 from p2pmods.api.download import DownloadApi
+from p2pmods.api.go_sessions import GoSessions
 from p2pmods.api.metrics import Metrics
 from p2pmods.api.prefetch import Prefetch
 from p2pmods.api.publishing import PublishApi
@@ -33,7 +34,6 @@ from p2pmods.fetch.cooldown import Cooldown
 from p2pmods.fetch.disk_limit import DiskLimiter, is_cut_off, limit_on
 from p2pmods.fetch.early_proofs import EarlyProofs
 from p2pmods.fetch.fetcher import Fetcher
-from p2pmods.fetch.follow_ups import FollowUps
 from p2pmods.fetch.holdings import HeldVersions
 from p2pmods.fetch.importing import Importer
 from p2pmods.fetch.intake import Intake
@@ -67,7 +67,6 @@ from p2pmods.node.node_file import NodeFile, remove_node_file, write_node_file
 from p2pmods.node.own_swarms import OwnSwarms, in_only_swarm
 from p2pmods.protocol.identity.key import SEED_SIZE
 from p2pmods.store.identity_file import load_or_create
-from p2pmods.store.leases import is_leased
 from p2pmods.store.module_cache import ModuleCache
 from p2pmods.supervision import border, log_fault, supervised
 from p2pmods.trust.manifest import Signers
@@ -165,6 +164,18 @@ class Assembly:
         )
         self._upkeep = Upkeep(store, self._module_cache, self._proofs, self._disk_limiter)
         self._holdings = HeldVersions(store, self._module_cache)
+        self._tokens = Tokens(setup=self._setup_token, api=config.api_token, monotonic=time.monotonic)
+        self._privacy.sessions = self._tokens.private
+        self._projects = Projects(config.data, self._holdings, time.time)
+        self._go_sessions = GoSessions(
+            self._tokens,
+            self._privacy,
+            self._projects,
+            config,
+            environ,
+            background,
+            self._mesh_setup.neighbours.tell_apart,
+        )
         self._commands = ControlCommands(
             store,
             self._holdings,
@@ -211,15 +222,7 @@ class Assembly:
         config = self._config
         self._url = url_of(listeners[0])
         port = listeners[0].getsockname()[1]
-        tokens = Tokens(
-            setup=self._setup_token,
-            api=config.api_token,
-            monotonic=time.monotonic,
-        )
-        self._privacy.sessions = tokens.private
-        server = self._build_server(
-            tokens, allowed_hosts(port, (*config.allowed_hosts, listeners[0].getsockname()[0]))
-        )
+        server = self._build_server(allowed_hosts(port, (*config.allowed_hosts, listeners[0].getsockname()[0])))
         await self._background.start(self._upkeep.run)
         await self._background.start(supervised, "version control", self._vcs.run)
         await self._background.start(supervised, "lookout", HostProbe(self._client).run)
@@ -229,7 +232,7 @@ class Assembly:
         await self._background.start(self._mesh_setup.run)
         await self._background.start(self._own_swarms.run)
         await self._background.start(supervised, "private paths", self._withdraw_private)
-        await self._background.start(supervised, "commands", partial(tokens.run, partial(is_leased, config.data)))
+        await self._background.start(supervised, "commands", self._tokens.run)
         node = Node(
             config,
             self._url,
@@ -293,7 +296,7 @@ class Assembly:
         except OSError as error:
             log.warning("no command finds this node: node.json cannot be written", reason=error.strerror)
 
-    def _build_server(self, tokens: Tokens, hosts: frozenset[str]) -> Server:
+    def _build_server(self, hosts: frozenset[str]) -> Server:
         early_proofs = EarlyProofs(self._proofs, self._background, wait_calm=self._proofs.wait_calm)
         for_others = None if self._mesh_setup.problem is not None else self._for_others
         peer_fetching = small_for_others = colleagues = None
@@ -369,6 +372,14 @@ class Assembly:
             colleagues=colleagues,
             cooldown=cooldown,
         )
+        look_ahead = LookAhead(
+            fetcher,
+            self._holdings,
+            self._burst,
+            self._background,
+            is_public=lambda path: not self._privacy.is_private(path),
+            may_fetch=self._may_fetch_ahead,
+        )
         download = DownloadApi(
             self._store,
             fetcher,
@@ -376,20 +387,7 @@ class Assembly:
             self._receivers,
             self._write_behind,
             self._failures,
-            LookAhead(
-                fetcher,
-                self._holdings,
-                self._burst,
-                self._background,
-                is_public=lambda path: not self._privacy.is_private(path),
-                may_fetch=self._may_fetch_ahead,
-            ),
-            FollowUps(
-                fetcher,
-                self._background,
-                is_public=lambda path: not self._privacy.is_private(path),
-                may_fetch=self._may_fetch_ahead,
-            ),
+            look_ahead,
             is_proof_wanted=self._proofs.is_wanted,
         )
         if self._for_others is not None:
@@ -398,14 +396,15 @@ class Assembly:
             self._share = Share(files, self._checksums, self._for_others, self._background, self._node_key.node_id)
         control = ControlApi(
             self._commands,
-            tokens,
+            self._tokens,
+            self._go_sessions,
             self._privacy,
             self._own_swarms,
             Importer(self._store, intake, self._proofs, self._checksums, manifests, self._write_behind),
             self._share,
-            Projects(self._config.data, self._holdings, time.time),
+            self._projects,
             self._config,
-            partial(Prefetch, download, self._background),
+            partial(Prefetch, download, look_ahead, self._background),
             secret=self._secret,
             url=lambda: self._url,
             monotonic=time.monotonic,
@@ -414,7 +413,8 @@ class Assembly:
         )
         names = frozenset({self._checksums.name})
         app = App(
-            tokens,
+            self._tokens,
+            self._go_sessions,
             download,
             ChecksumApi(self._checksums, names, self._failures, is_public=self._is_public_to_client),
             control,
@@ -490,6 +490,7 @@ class Assembly:
             "private": self._privacy.to_json(),
             "swarms": self._own_swarms.report(),
             "share": self._share and self._share.report(),
+            "commands": self._go_sessions.report(),
             "health": health_report(self._upstream.statistics(), self._mesh_setup.mesh),
             "uptime_s": round(time.monotonic() - self._started, 3),
         }

@@ -48,7 +48,7 @@ class NodeLease:
 
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         self.path = directory / f"{os.getpid()}-{secrets.token_hex(4)}"
-        self._lock = filelock.FileLock(self.path)
+        self._lock = filelock.FileLock(self.path, thread_local=False)
         self._lock.acquire()
 
     def release(self) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from p2pmods.api.responses import failure_answer
-from p2pmods.api.sessions import Session
+from p2pmods.api.tally import Tally
 from p2pmods.errors import NotFound, Refused, SourceError, Unavailable
 from p2pmods.fetch.outcome import FailureVerdict, FetchFailed, verdict_of
 from p2pmods.upstream.failure import ProxiesLackIt, Unreachable
@@ -34,9 +34,9 @@ def test_a_reason_is_told_once() -> None:
     reason = "hash is h1:A, but go.sum says h1:B"
     failure = FetchFailed("a.example/b@v1.0.0.zip", FailureVerdict.REFUSED, [Refused("go.sum", reason)], reason)
     assert failure.text() == f"p2pmods: a.example/b@v1.0.0.zip: refused\n{reason}\n"
-    session = Session("token", 0.0)
+    session = Tally()
     session.record_failure(failure)
-    assert session.report(now=1.0)["missing"][0]["tried"] == []
+    assert session.report()["missing"][0]["tried"] == []
     tried = [Refused("store", "no"), *failure.tried]
     another = FetchFailed("a.example/b@v1.0.0.zip", FailureVerdict.REFUSED, tried, reason)
     assert another.text().splitlines()[1:] == [reason, "store: no"]

@@ -439,7 +439,7 @@ def test_who_listens_on_a_port_is_told(tmp_path: Path) -> None:
         assert (process_on("localhost", port) or "").startswith(f"process {os.getpid()} (")
         assert (process_on("0.0.0.0", port) or "").startswith(f"process {os.getpid()} (")
         assert process_on("127.0.0.2", port) is None, "it listens at another address"
-    assert process_on("127.0.0.1", port, tmp_path) is None
+    assert process_on("127.0.0.1", port) is None
 
 
 def test_a_program_is_found_and_its_end_is_told(tmp_path: Path) -> None:

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 import pytest
 import trio
 import trio.testing
 
-from p2pmods.fetch.look_ahead import AT_ONCE, PER_REQUEST, Plan
+from p2pmods.fetch.look_ahead import AT_ONCE, PER_REQUEST, Plan, files_of
 from p2pmods.gomod.h1 import parse_go_sum
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh import upload_policy
@@ -18,7 +18,6 @@ from tests.mesh.test_by_hash import go_sum
 from tests.silent_host import on_linux, swallowing, url_of
 
 if TYPE_CHECKING:
-    from p2pmods.fetch.outcome import Served
     from p2pmods.testing.upstream_faults import Exchange
     from tests.world import Client, World
 
@@ -219,29 +218,14 @@ def test_an_old_line_of_go_sum_brings_no_zip() -> None:
     old, new = ModuleVersion("example.org/a", "v1.0.0"), ModuleVersion("example.org/a", "v1.1.0")
     h1 = f"h1:{'A' * 43}="
     text = "".join(f"{m.path} {m.version} {h1}\n{m.path} {m.version}/go.mod {h1}\n" for m in (old, new))
-    plan = Plan(parse_go_sum(text.encode()), [new])
+    plan = Plan()
+    plan.expect(files_of(parse_go_sum(text.encode()), [new]))
     for kind in FileKind:
         plan.note_asked(FileKey(ModuleVersion("example.org/other", "v1.0.0"), kind))
     found = iter(plan.next, None)
     assert [str(key) for key in found] == [
-        f"{old}.mod",
         f"{new}.mod",
+        f"{old}.mod",
         f"{new}.info",
         f"{new}.zip",
     ]
-
-
-def test_a_report_is_made_while_files_come() -> None:
-    module = ModuleVersion("example.org/a", "v1.0.0")
-    plan = Plan(parse_go_sum(b""), [])
-
-    class Arriving:
-        """A file during whose count the next one arrives."""
-
-        @property
-        def size(self) -> int:
-            plan.fetched[FileKey(module, FileKind.MOD)] = cast("Served", self)
-            return 1
-
-    plan.fetched[FileKey(module, FileKind.INFO)] = cast("Served", Arriving())
-    assert plan.report()["files"] == 1

@@ -16,6 +16,10 @@ from tests.httpd.world import HOST, serving
 KNOWN = {b"/a": ready_made(text(200, "A")), b"/b": ready_made(text(200, "B"))}
 
 
+def known(target, _ends):
+    return KNOWN.get(target)
+
+
 async def handler(request: Request) -> Response:
     """Says the same of what is known as the ready-made answers do."""
     if request.method == "GET" and request.target in ("/a", "/b"):
@@ -50,7 +54,7 @@ REQUESTS = st.one_of(
 @given(st.lists(st.lists(REQUESTS, min_size=1, max_size=4).map(b"".join), min_size=1, max_size=6))
 def test_answers_are_the_same_with_and_without_it(writes: list[bytes]) -> None:
     async def answers(fast: bool) -> bytes:
-        hooks = {"fast": KNOWN.get} if fast else {}
+        hooks = {"fast": known} if fast else {}
         limits = ServerLimits(linger_timeout=5, target_bytes=100)
         async with (
             serving(handler, limits, body_limit=lambda _m, _p, _h: 100, **hooks) as world,
@@ -68,7 +72,7 @@ def test_answers_are_the_same_with_and_without_it(writes: list[bytes]) -> None:
     trio.run(both)
 
 
-def learned(data: bytes, fast: Fast = KNOWN.get) -> FastPath:
+def learned(data: bytes, fast: Fast = known) -> FastPath:
     shortcut = FastPath(fast, 1000, "")
     shortcut.learn(data, {"host": "localhost"})
     return shortcut
@@ -94,7 +98,7 @@ def test_other_headers_are_left_to_the_parser(fields: bytes) -> None:
 @given(st.one_of(st.binary(max_size=30), st.text(st.characters(max_codepoint=127), max_size=10).map(str.encode)))
 def test_a_target_is_taken_as_the_parser_takes_it_or_left_to_it(end: bytes) -> None:
     data = GET % end
-    _, request, rest = learned(GET % b"c", lambda _target: None).take(data)
+    _, request, rest = learned(GET % b"c", lambda *_: None).take(data)
     assert rest == (b"" if request else data)
     if request:
         parser = RequestParser(ServerLimits(), lambda _m, _p, _h: 0)
@@ -105,12 +109,12 @@ def test_a_target_is_taken_as_the_parser_takes_it_or_left_to_it(end: bytes) -> N
 
 def test_pipelined_answers_are_bounded() -> None:
     large = bytes(200 << 10)
-    answers, request, rest = learned(GET % b"a", lambda _target: large).take(GET % b"a" * 10)
+    answers, request, rest = learned(GET % b"a", lambda *_: large).take(GET % b"a" * 10)
     assert (len(answers), request, rest) == (2, None, GET % b"a" * 8)
 
 
 async def test_a_pair_of_requests_seen_before_is_still_two() -> None:
-    async with serving(handler, fast=KNOWN.get) as world, world.client() as client:
+    async with serving(handler, fast=known) as world, world.client() as client:
         for _ in range(3):
             await client.send(GET % b"a" + GET % b"b")
             assert [(await client.answer()).body for _ in range(2)] == [b"A\n", b"B\n"]
@@ -123,7 +127,7 @@ async def test_a_host_that_is_not_ours_gets_no_ready_made_answer() -> None:
     def admit(headers: dict[str, str]) -> Response | None:
         return None if is_host_allowed(headers.get("host"), allowed) else text(403, "this host name is not served")
 
-    async with serving(handler, fast=KNOWN.get, admit=admit) as world, world.client() as client:
+    async with serving(handler, fast=known, admit=admit) as world, world.client() as client:
         for _ in range(3):
             await client.send(b"GET /a HTTP/1.1\r\nHost: evil.example:3070\r\n\r\n")
             assert (await client.answer()).status == 403
@@ -136,7 +140,7 @@ async def test_ranges_and_conditions_are_not_answered_from_ready_made_bytes() ->
     async def file(_request: Request) -> Response:
         return Response(200, [("ETag", '"x"')], b"A\n")
 
-    async with serving(file, fast=KNOWN.get) as world, world.client() as client:
+    async with serving(file, fast=known) as world, world.client() as client:
         for _ in range(2):
             assert (await client.get("/a")).body == b"A\n"
             for _ in range(2):

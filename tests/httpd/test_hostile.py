@@ -177,7 +177,7 @@ PIECES = st.sampled_from(
 def test_no_bytes_take_the_server_down(streams: list[bytes]) -> None:
     async def attack() -> None:
         known = {b"/known": ready_made(text(200, "known"))}
-        async with serving(hello, SMALL, body_limit=small_bodies, fast=known.get) as world:
+        async with serving(hello, SMALL, body_limit=small_bodies, fast=lambda target, _: known.get(target)) as world:
             for data in streams:
                 async with world.client() as client:
                     await client.send(data)

@@ -93,7 +93,7 @@ async def test_a_client_that_does_not_read_is_dropped(
         for _ in range(12):
             yield bytes(1_000_000)
 
-    fast = {b"/": ready_made(Response(200, [], bytes(12_000_000)))}.get if kind == "ready" else None
+    fast = (lambda *_: ready_made(Response(200, [], bytes(12_000_000)))) if kind == "ready" else None
     async with serving(large, ServerLimits(stall_timeout=SHORT, linger_timeout=SHORT), fast=fast) as world:
         async with world.client() as client:
             await client.send(b"GET / HTTP/1.1\r\n" + HOST + b"\r\n")

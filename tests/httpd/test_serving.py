@@ -144,7 +144,7 @@ async def test_ready_made_answers_come_without_the_handler() -> None:
         return text(404, "no " + request.path)
 
     known = {b"/a": ready_made(text(200, "A")), b"/b": ready_made(text(200, "B"))}
-    async with serving(refuse, fast=known.get) as world, world.client() as client:
+    async with serving(refuse, fast=lambda target, _: known.get(target)) as world, world.client() as client:
         for _ in range(3):
             assert (await client.get("/a")).body == b"A\n"
             assert (await client.get("/b")).body == b"B\n"
@@ -173,7 +173,7 @@ async def test_a_client_that_reads_late_gets_it_all(
             return Response(200, [], pieces())
         return Response(200, [], content if kind == "bytes" else FileBody.open(tmp_path / "file"))
 
-    fast = {b"/": ready_made(Response(200, [], content))}.get if kind == "ready" else None
+    fast = (lambda *_: ready_made(Response(200, [], content))) if kind == "ready" else None
     async with serving(large, fast=fast) as world, world.client() as client:
         for _ in range(2):
             await client.send(b"GET / HTTP/1.1\r\n" + HOST + b"\r\n")

@@ -5,7 +5,7 @@ const API = "/-/api/v1/";
 const KEY = "p2pmods-key"; // in the tab's session storage
 const LINK = /^#[\w-]{32}$/; // what `p2pmods open` puts after the address
 const RING = 9; // machines around this one in the drawing
-const ROWS = 8; // transfers, alarms and new modules that are listed
+const ROWS = 8; // transfers, commands, alarms and new modules that are listed
 const BUSY = 1000; // milliseconds between two looks while something moves
 const QUIET = 2000; // while nothing does
 const SLOW = 15000; // between two looks at what the node has to count
@@ -304,6 +304,21 @@ function drawTransfers() {
   );
 }
 
+function commandRow({ at, command: name, count: times, directory, modules, sources, givers, missing, ...rest }) {
+  const when = new Date(at * 1000).toLocaleString("en-GB", { weekday: "short", hour: "2-digit", minute: "2-digit" });
+  const from = (...kinds) => kinds.reduce((sum, kind) => sum + (sources[kind]?.modules ?? 0), 0);
+  const who = count(givers.colleagues + givers.strangers, givers.strangers ? "machine" : "colleague");
+  const part = (colour, number, whom) => (number ? [", ", el(`span.${colour}`, `${number} from ${whom}`)] : []);
+  const parts = [...part("in", from("peer"), who), ...part("out", from("upstream", "vcs"), "outside")];
+  return el(
+    "li",
+    el("span", el("code", name), times > 1 && el("small", ` ${count(times, "command")}`)),
+    el("span.now", count(modules, "module"), parts, rest.running ? ", running" : `, ${rest.waited_s.toFixed(1)} s`),
+    el("small.wide", `${when} · ${directory}`),
+    missing.slice(0, 1).map((one) => el("span.wide.bad", `missing ${one.name}: ${one.reason.replace(`${one.name}: `, "")}`)),
+  );
+}
+
 function drawProjects({ projects }) {
   fill("projects", projects, () => {
     if (!projects.length)
@@ -329,12 +344,14 @@ function drawProjects({ projects }) {
 }
 
 function drawHere() {
-  const { held, sumdb, mesh, peer } = status;
+  const { held, sumdb, mesh, peer, today } = status;
   const { module_cache: cached, unproven } = held;
   const rows = [
     ["holds", `${count(held.modules, "module")}, ${size(held.bytes)}${held.limit ? ` of ${size(held.limit)}` : ""}`],
   ];
   if (cached?.modules) rows.push(["go's cache", `${count(cached.modules, "more module")}, ${size(cached.bytes)}`]);
+  const saved = today.peer.bytes + today.store.bytes + today["module-cache"].bytes;
+  if (saved) rows.push(["saved today", `${size(saved)} of downloads, ${size(today.peer.bytes)} of it by the room`]);
   if (!["ok", "unreached"].includes(sumdb.state)) rows.push(["proofs", `${sumdb.name}: ${sumdb.state}`]);
   else if (unproven != null)
     rows.push(["proofs", unproven ? `${count(unproven, "file")} without one yet` : "everything public is proven"]);
@@ -535,6 +552,8 @@ async function look() {
   drawHeadline();
   drawRoom();
   drawTransfers();
+  $("commands").parentElement.hidden = !live.commands.length;
+  fill("commands", live.commands.slice(0, ROWS), (all) => all.map(commandRow));
   $("notice").textContent = "";
   $("door").hidden = true;
   $("node").hidden = false;

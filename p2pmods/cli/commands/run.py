@@ -64,17 +64,17 @@ def run(flags: Mapping[str, object], command: list[str], *, fresh: bool) -> int:
             environ = {**os.environ, **changes, "GOPROXY": session.url}
             status = execute(program, command, environ, on_signal=interrupts.append)
         was_interrupted = status != 0 and interrupts  # go ends with 1 then
-        _tell(session, 128 + interrupts[0] if was_interrupted else status, fresh=fresh)
+        _tell(session, 128 + interrupts[0] if was_interrupted else status, fresh=fresh, pass_on=not is_quiet)
         if flags.get("peers"):
             _note_unreached(node)
     return status
 
 
-def _tell(session: ProxySession, status: int, *, fresh: bool) -> None:
+def _tell(session: ProxySession, status: int, *, fresh: bool, pass_on: bool) -> None:
     """Print what came from where, or why something did not; the last line is for all."""
     try:
         with waiting("waiting for the last proofs"):
-            report = session.end()
+            report = session.end(pass_on=pass_on)
         lines = last_lines(report, status, fresh=fresh)
     except UserError as error:
         lines = [f"the node was gone before it could say what came from where: {error}"]

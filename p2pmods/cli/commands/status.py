@@ -2,12 +2,27 @@
 
 from __future__ import annotations
 
+import os
+import time
 from typing import TYPE_CHECKING, Any
 
 from p2pmods.cli.client import find_node
 from p2pmods.cli.context import data_directory, load
+from p2pmods.cli.last_line import missing_text, origins
 from p2pmods.cli.mesh_text import mesh_rows
-from p2pmods.cli.output import FailureLine, ago, duration, held_text, plural, reached, say, say_json, size, table
+from p2pmods.cli.output import (
+    FailureLine,
+    ago,
+    date,
+    duration,
+    held_text,
+    plural,
+    reached,
+    say,
+    say_json,
+    size,
+    table,
+)
 from p2pmods.errors import UserError, printable
 from p2pmods.hints import hint
 
@@ -16,7 +31,7 @@ if TYPE_CHECKING:
 
     from p2pmods.config import Config
 
-MAX_SHOWN = 5  # failures and alarms on a terminal; --json has all
+MAX_SHOWN = 5  # commands, failures and alarms on a terminal; --json has all
 
 
 def status(data: Path | None, *, as_json: bool) -> None:
@@ -88,6 +103,7 @@ def human(report: dict[str, Any], data: Path) -> list[str]:
         *_limit(held),
         ("unproven", _unproven_text(held["unproven"])),
         *_traffic(report["traffic"]),
+        *_saved(report.get("today")),
         ("given", f"{plural(given['files'], 'file')}, {size(given['bytes'])} to peers"),
     ]
     if report["api"]:
@@ -97,7 +113,35 @@ def human(report: dict[str, Any], data: Path) -> list[str]:
         rows += _private(report.get("private"))
     if report.get("trouble"):
         rows.append(("trouble", printable(report["trouble"])))
-    return [*table(rows), *_alarms(report["alarms"]), *_failures(report["failures"])]
+    return [
+        *table(rows),
+        *_commands(report.get("commands", [])),
+        *_alarms(report["alarms"]),
+        *_failures(report["failures"]),
+    ]
+
+
+def _saved(today: dict[str, Any] | None) -> list[tuple[str, str]]:
+    """What did not have to come from outside. Older nodes send None."""
+    if not today:
+        return []
+    peers, here = today["peer"]["bytes"], today["store"]["bytes"] + today["module-cache"]["bytes"]
+    return [("saved today", f"{size(peers + here)} of downloads, {size(peers)} of it by peers")]
+
+
+def _commands(commands: list[dict[str, Any]]) -> list[str]:
+    """`14:02  go build ./...  ~/caddy  419 modules: 412 from 3 colleagues, 7 from upstream, 8 s`."""
+    rows, home = [], os.path.expanduser(f"~{os.sep}")  # noqa: PTH111 - Path's fails without a home
+    for one in commands[:MAX_SHOWN]:
+        at, place = date(one["at"]), one["directory"]
+        when = at[11:16] if at[:10] == date(time.time())[:10] else at[:10]
+        name = printable(one["command"], 60) + f" ({one['count']:,} commands)" * (one["count"] > 1)
+        place = f"~{os.sep}{place.removeprefix(home)}" if place.startswith(home) else place
+        got = f"{origins(one)}, {'running' if one['running'] else duration(one['waited_s'])}"
+        rows.append(
+            (when, name, printable(place), f"{got}; {missing_text(one['missing'])}" if one["missing"] else got)
+        )
+    return ["", "last commands", *table(rows, indent="  ")] if rows else []
 
 
 def _private(private: dict[str, Any] | None) -> list[tuple[str, str]]:

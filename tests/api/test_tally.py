@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from p2pmods.api import sessions
-from p2pmods.api.sessions import Session
+from p2pmods.api import tally
+from p2pmods.api.tally import Tally
 from p2pmods.fetch.outcome import FailureVerdict, FetchFailed, Served
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.trust.evidence import SourceKind
@@ -23,8 +23,8 @@ def session(
     listings: tuple[str, ...] = (),
     files: tuple[FileKind, ...] = (),
     verdict: FailureVerdict = FailureVerdict.NOT_FOUND,
-) -> Session:
-    one = Session("token", 0.0)
+) -> Tally:
+    one = Tally()
     for name in missing:
         one.record_failure(FetchFailed(name, verdict, []))
     for kind in files:
@@ -34,8 +34,8 @@ def session(
     return one
 
 
-def missing(one: Session) -> list[str]:
-    return [item["name"] for item in one.report(now=1.0)["missing"]]
+def missing(one: Tally) -> list[str]:
+    return [item["name"] for item in one.report()["missing"]]
 
 
 @pytest.mark.parametrize("ending", ["@v1.0.0.info", "/@v/list", "@latest", "@main"])
@@ -94,6 +94,6 @@ def test_a_list_that_was_answered_later_is_not_missing() -> None:
 
 
 def test_the_lists_that_a_session_remembers_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sessions, "MAX_LISTINGS", 1)
+    monkeypatch.setattr(tally, "MAX_LISTINGS", 1)
     lists = ("other.example/a/@v/list", "go.example/x/text/@v/list")
     assert missing(session(["go.example/x/@v/list"], listings=lists)) == ["go.example/x/@v/list"]

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from p2pmods.fetch.follow_ups import MOST_UNASKED
+from p2pmods.fetch.look_ahead import PER_REQUEST
 from p2pmods.gomod.module import FileKind, ModuleVersion
 from p2pmods.testing import upstream_faults as faults
 from tests.world import WIDGET, Client, World
@@ -40,21 +40,29 @@ async def test_a_build_waits_once_for_each_module(world: World) -> None:
         assert (await node.status())["traffic"]["upstream"]["files"] == 3
 
 
-async def test_a_download_gets_its_zip_with_the_info(world: World) -> None:
-    world.publish()
+async def test_a_download_gets_the_newest_version_of_each_path_that_it_has_read(world: World) -> None:
+    older = world.publish(ModuleVersion(MODULES[1].path, "v0.9.0"))
+    modules = [world.publish(module) for module in MODULES[:4]]
     async with world.node() as node:
-        await get(node, WIDGET, "mod", "info")
-        await wait_asked(world, ["widget/@v/v1.0.0.zip"])
+        for module in (*modules, older):
+            await get(node, module, "mod")
+        for kind in ("info", "zip"):
+            await get(node, modules[0], kind)
+            await wait_asked(world, [f"{module.path}/@v/v1.0.0.{kind}" for module in modules])
+            for module in modules:
+                await get(node, module, kind)
+    assert world.asked("/v0.9.0.") == 1
 
 
-async def test_a_list_of_modules_brings_few_zips(world: World) -> None:
+async def test_a_list_of_modules_brings_no_zip(world: World) -> None:
     """`go list -m -json all` asks for the `.mod` and `.info` of all, as VS Code has it do."""
     modules = [world.publish(module) for module in MODULES]
     async with world.node() as node:
         for module in modules:
             await get(node, module, "mod", "info")
+        await get(node, world.publish(), "zip")  # of another command
         await node.wait_proven()
-    assert world.asked(".zip") == MOST_UNASKED[FileKind.ZIP]
+    assert world.asked(".zip") == 1
 
 
 async def test_what_an_old_module_requires_is_read_with_it(world: World) -> None:
@@ -86,11 +94,11 @@ async def test_a_go_mod_that_requires_everything_costs_little(world: World) -> N
     async with world.node() as node:
         await get(node, huge, "mod")
         await get(node, wide, "mod")
-        await wait_asked(world, [f"/e.org/{MOST_UNASKED[FileKind.MOD] - 1}/"])
+        await wait_asked(world, [f"/e.org/{PER_REQUEST[FileKind.MOD] - 1}/"])
         assert (await node.file(ModuleVersion("e.org/7", "v1.0.0"), "mod")).status_code == 404
         await node.wait_proven()
     assert (
         len([path for path in world.upstream.requests if path.startswith("/e.org/")])
-        <= 2 * MOST_UNASKED[FileKind.MOD]
+        <= 3 * PER_REQUEST[FileKind.MOD] + 1
     )
     assert world.asked(f"{huge.path}/") == world.asked(f"{wide.path}/") == 1

@@ -1,0 +1,298 @@
+"""A real go command that has the node in its GOPROXY, and nothing else, gets a session of its own."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import socket
+import sys
+import threading
+from functools import partial
+
+import pytest
+import trio
+
+from p2pmods.api import go_sessions, who_asks
+from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.testing import upstream_faults
+from tests.api.test_command_shell import kept
+from tests.fetch.test_look_ahead import MODULES, sums
+from tests.mesh.test_by_hash import start_pair
+from tests.silent_host import on_linux
+from tests.world import WIDGET, open_room, zip_h1
+
+pytestmark = pytest.mark.go
+
+
+def project(world, modules, name="project", go="1.21", go_sum=None):
+    directory = world.directory / name
+    directory.mkdir()
+    requires = "".join(f"require {module.path} {module.version}\n" for module in modules)
+    (directory / "go.mod").write_text(f"module example.com/main\n\ngo {go}\n\n{requires}")
+    (directory / "go.sum").write_text(sums(world, modules) if go_sum is None else go_sum)
+    (directory / "a.go").write_text("package a\n" + "".join(f'import _ "{module.path}"\n' for module in modules))
+    return directory
+
+
+async def go(node, directory, line, *, program=("go",), check=True, **more):
+    """With a module cache for each directory."""
+    env = {name: value for name, value in os.environ.items() if not name.startswith("GO")}
+    env |= {"GOPROXY": node.node.url, "GOMODCACHE": f"{directory}-cache", "GOFLAGS": "-modcacherw", "GOENV": "off"}
+    env |= {"GOSUMDB": "off", "GOTOOLCHAIN": "local", "GOMAXPROCS": "2", **more}
+    command = [*program, *line.split()]
+    done = await trio.run_process(
+        command, env=env, cwd=directory, capture_stdout=True, capture_stderr=True, check=False
+    )
+    assert done.returncode == 0 or not check, done.stderr
+    return done
+
+
+async def until(condition):
+    with trio.fail_after(20):
+        while not condition():  # noqa: ASYNC110 - no event tells it
+            await trio.sleep(0.02)
+
+
+async def commands(node):
+    return (await node.status())["commands"]
+
+
+def answer_in_crowds(world, ending, count):
+    """The upstream gives no such file until it was asked for so many: go alone, two at a time, gets none."""
+
+    async def hold(exchange):
+        await until(lambda: world.asked(ending) >= count)
+        await upstream_faults.send(exchange)
+
+    world.upstream.fault(ending, hold)
+
+
+@pytest.fixture
+def patient(monkeypatch):
+    """However busy this machine is, no file is served before its client is known."""
+    monkeypatch.setattr("p2pmods.api.download.DownloadApi.is_settled", lambda _self, _route: False)
+
+
+@pytest.mark.parametrize("has_sock_diag", [True, False], ids=["as on Linux", "as elsewhere"])
+async def test_what_a_project_takes_is_fetched_ahead_and_the_command_is_listed(world, monkeypatch, has_sock_diag):
+    if not has_sock_diag:
+        monkeypatch.setattr(who_asks, "client_socket", lambda _: (None, None))
+    directory = project(world, [world.publish(module) for module in MODULES[:12]], "mit Ü")
+    answer_in_crowds(world, ".mod", 12)
+    answer_in_crowds(world, ".zip", 8)
+    async with world.node() as node:
+        await go(node, directory, "mod download -x")
+        [one] = await commands(node)
+        assert (one["command"], one["directory"], one["modules"]) == ("go mod download", str(directory), 12)
+        assert (
+            one["sources"]["upstream"]["files"]
+            == len({path for path in world.upstream.requests if "/@v/" in path})
+            == 36
+        )
+        assert (await node.control("GET", "projects"))["projects"][0]["directory"] == str(directory)
+
+
+async def test_without_a_go_sum_what_is_foreseen_is_what_go_mod_download_takes(world):
+    below = [world.publish(module) for module in MODULES[:12]]
+    older = [world.publish(ModuleVersion(module.path, "v0.9.0")) for module in below]
+    for module, required in zip(MODULES[20:22], (below, older), strict=True):
+        lines = "".join(f"require {one.path} {one.version}\n" for one in required)
+        world.publish(module, mod=f"module {module.path}\n{lines}".encode())
+    directory = project(world, MODULES[20:22], go="1.16", go_sum="")
+    answer_in_crowds(world, ".info", 14)
+    answer_in_crowds(world, ".zip", 8)
+    async with world.node() as node:
+        said = (await go(node, directory, "mod download -x")).stderr.decode()
+        asked = {line.partition(node.node.url)[2].partition(":")[0] for line in said.splitlines()}
+        assert {path for path in world.upstream.requests if "/@v/" in path} == asked
+
+
+@pytest.mark.parametrize("line", ["mod vendor", "mod tidy", "mod download", "get .", "list -mod=mod -deps ."])
+async def test_commands_that_ignore_vendor_get_the_project_ahead(world, line):
+    directory = project(world, [world.publish(module) for module in MODULES[:12]])
+    (directory / "vendor").mkdir()
+    (directory / "vendor" / "modules.txt").touch()
+    answer_in_crowds(world, ".zip", 8)
+    async with world.node() as node:
+        await go(node, world.directory, f"-C project {line}")
+
+
+@pytest.mark.parametrize("line", ["install -n", "mod download", "list -m -json"])
+async def test_a_command_about_one_module_fetches_nothing_of_the_project(world, line):
+    directory = project(world, [world.publish(module) for module in MODULES[:5]])
+    world.publish(text=b"package main\n\nfunc main() {}\n")
+    async with world.node() as node:
+        await go(node, directory, f"{line} {WIDGET}")
+        await node.wait_proven()
+    assert not [path for path in world.upstream.requests if "/m00" in path and not path.endswith(".mod")]
+    assert line != "install -n" or not world.asked("/m00")
+
+
+async def test_in_an_outage_go_sum_opens_the_module_cache_of_a_colleague(world):
+    async with open_room(world) as room:
+        _, bob = await start_pair(world, room)
+        await go(bob, project(world, [WIDGET]), "build ./...")
+        [one] = await commands(bob)
+        assert (one["sources"]["peer"]["modules"], one["givers"]["colleagues"]) == (1, 1)
+
+
+@pytest.mark.usefixtures("patient")
+async def test_a_go_sum_that_disagrees_is_a_veto_for_its_command_alone(world):
+    world.publish()
+    lie = sums(world, [WIDGET]).replace(zip_h1(WIDGET, world.zips[WIDGET]), f"h1:{'A' * 43}=")
+    async with world.node() as node:
+        async with trio.open_nursery() as nursery:
+            for name in "ab":
+                nursery.start_soon(go, node, project(world, [WIDGET], name), "mod download")
+            refused = await go(node, project(world, [WIDGET], "c", go_sum=lie), "mod download", check=False)
+        assert b"403 Forbidden" in refused.stderr
+        assert {one["directory"][-1]: len(one["missing"]) for one in await commands(node)} == {"a": 0, "b": 0, "c": 1}
+
+
+async def test_the_environment_is_shown_nowhere_and_goes_with_the_process(world):
+    async def look(exchange):
+        during.append(kept())
+        await upstream_faults.send(exchange)
+
+    before, during = kept(), []
+    world.upstream.fault(".zip", look)
+    large = {f"LARGE{number}": "x" * 100_000 for number in range(19 if sys.platform == "linux" else 0)}
+    async with world.node() as node:
+        await go(node, project(world, [world.publish()]), "list -ldflags=-X=a.b=t0ken .", TOKEN="t0ken", **large)
+        assert during == [before + 1]
+        await until(lambda: kept() == before)
+        assert [one["running"] for one in await commands(node)] == [False]
+        assert "t0ken" not in json.dumps(await node.status())
+
+
+async def test_a_hidden_environment_leaves_the_go_sum(world, monkeypatch):
+    monkeypatch.setattr(who_asks, "_environment", lambda _: {})
+    async with world.node() as node:
+        await go(node, project(world, [world.publish(recorded=False)]), "mod download")
+        assert "pin" in [one["kind"] for one in (await node.why(WIDGET))["files"][-1]["evidence"]]
+
+
+async def test_what_is_proven_does_not_wait_for_a_directory_that_hangs(world, monkeypatch):
+    released, reading = threading.Event(), go_sessions.read_sums
+    monkeypatch.setattr(go_sessions, "DEADLINE", 600)
+    monkeypatch.setattr(go_sessions, "read_sums", lambda paths: released.wait(60) and reading(paths))
+    directory = project(world, [world.publish()])
+    async with world.node() as node:
+        for kind in FileKind:
+            await node.file(WIDGET, kind)
+        await node.wait_proven()
+        with trio.fail_after(30):
+            await go(node, directory, "mod download")
+            monkeypatch.setattr(go_sessions, "DEADLINE", 0.1)
+            await go(node, project(world, [world.publish(MODULES[0])], "not held"), "mod download")
+        released.set()
+
+
+# Programs that are not what go is. Linux lets each choose its name.
+
+CLIENT = """
+import os, socket, sys
+name, port, path, how = sys.argv[1:]
+open("/proc/self/comm", "w").write(name)
+with socket.socket() as one:
+    one.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, bytes([1, 0, 0, 0, 0, 0, 0, 0]))
+    one.bind(("127.0.0.9", int(port)))
+    one.connect(("127.0.0.1", int(os.environ["GOPROXY"].rpartition(":")[2])))
+    if how == "nobody":
+        os.setuid(65534)
+    if how == "container":
+        os.chroot(".")
+    one.sendall(b"GET /%s HTTP/1.1\\r\\nHost: 127.0.0.1\\r\\n\\r\\n" % path.encode())
+    if how != "gone":
+        print(one.recv(12).split()[1].decode())
+"""
+LIE = f"{WIDGET.path} {WIDGET.version}/go.mod h1:{'A' * 43}=\n"
+as_root = pytest.mark.skipif(sys.platform != "linux" or os.geteuid() != 0, reason="needs another user")
+
+
+async def ask(node, directory, name="go", how="plain", port=0):
+    """The status for WIDGET's go.mod."""
+    line = f"{name} {port} {FileKey(WIDGET, FileKind.MOD).url_path} {how}"
+    return int((await go(node, directory, line, program=(sys.executable, "-ISc", CLIENT))).stdout or 0)
+
+
+@on_linux
+@pytest.mark.parametrize(
+    ("name", "how", "status"),
+    [
+        ("go", "plain", 403),
+        ("go1.26.1", "plain", 403),
+        ("google-chrome", "plain", 200),
+        pytest.param("go", "nobody", 200, marks=as_root),
+        pytest.param("go", "container", 200, marks=as_root),
+    ],
+)
+async def test_only_the_go_sum_of_this_users_go_counts(world, name, how, status):
+    async with world.node() as node:
+        assert await ask(node, project(world, [world.publish()], go_sum=LIE), name, how) == status
+        assert len(await commands(node)) == (status == 403)
+
+
+@on_linux
+@pytest.mark.usefixtures("patient")
+async def test_a_port_that_is_used_again_at_once_is_of_the_new_command(world):
+    honest, lying = project(world, [world.publish()]), project(world, [WIDGET], "lying", go_sum=LIE)
+    with socket.create_server(("127.0.0.9", 0)) as free:
+        port = free.getsockname()[1]
+    async with world.node() as node:
+        await ask(node, lying, how="gone", port=port)
+        assert [await ask(node, one, port=port) for one in (honest, lying) * 3] == [200, 403] * 3
+
+
+@on_linux
+@pytest.mark.usefixtures("patient")
+async def test_of_200_commands_at_once_each_has_its_own_go_sum(world, monkeypatch):
+    async def expect(directory, status):
+        assert await ask(node, directory) == status
+
+    monkeypatch.setattr(go_sessions, "DEADLINE", 600)
+    honest, lying = project(world, [world.publish()]), project(world, [WIDGET], "lying", go_sum=LIE)
+    async with world.node() as node:
+        async with trio.open_nursery() as nursery:
+            for case in [(honest, 200), (lying, 403)] * 100:
+                nursery.start_soon(expect, *case)
+        assert len(await commands(node)) == go_sessions.MAX_LISTED
+
+
+@on_linux
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("go.mod", b"module a\n" + b"require example.org/m000 v1.0.0\n" * 320_000),
+        ("go.mod", b""),
+        ("go.mod", b"module a\nrequire example.org/m000 v1.0.0\nreplace (\n"),
+        ("go.sum", b"\xff\x00 no go.sum at all\n"),
+        ("go.work", b'use "\\x00"\n'),
+    ],
+    ids=["10 MB", "emptied", "half written", "noise", "no name"],
+)
+async def test_a_project_that_cannot_be_read_is_served_and_nothing_of_it_is_named(world, name, text):
+    directory = project(world, [world.publish(), world.publish(MODULES[0])])
+    (directory / name).write_bytes(text)
+    async with world.node() as node:
+        assert await ask(node, directory) == 200
+        await node.wait_proven()
+    assert not world.asked("/m000")
+
+
+@on_linux
+async def test_half_a_line_of_go_sum_is_no_veto(world):
+    async with world.node() as node:
+        assert await ask(node, project(world, [world.publish()], go_sum=sums(world, [WIDGET])[:-9])) == 200
+
+
+@on_linux
+async def test_the_commands_of_an_editor_are_one_line_that_counts_up(world):
+    directory = project(world, [])
+    editor = shutil.copy("/bin/sh", world.directory / "gopls")
+    async with world.node() as node:
+        in_editor = partial(go, node, directory, program=(editor, "-c", 'go "$@" && true', "-"))
+        for module in MODULES[:3]:
+            await in_editor(f"mod download {world.publish(module)}")
+        assert [(one["command"], one["count"], one["modules"]) for one in await commands(node)] == [("gopls", 3, 3)]
