@@ -7,12 +7,15 @@ added stands in DATA/go-private.json.
 from __future__ import annotations
 
 import json
+import sys
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.cli.client import find_node
 from p2pmods.config.gosettings import GoSettings, env_file
 from p2pmods.config.own_swarms import read_own_swarms
 from p2pmods.config.ownfile import write_own
+from p2pmods.config.pattern_text import BY_NODE
 from p2pmods.config.private_lists import GO_NAMES
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.config.shared_paths import SharedPaths
@@ -20,7 +23,7 @@ from p2pmods.config.swarm_patterns import without
 from p2pmods.errors import UserError, words
 from p2pmods.goenv import find_go_itself, run_go
 from p2pmods.gomod.patterns import Patterns
-from p2pmods.hints import command_line
+from p2pmods.hints import command_line, hint
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -58,7 +61,11 @@ def add_to_go(data: Path, patterns: Patterns, environ: Mapping[str, str]) -> lis
         missing = without(patterns, Patterns(values[name]))
         if name == "GONOPROXY":  # who has it leave out what GOPRIVATE names gets that from a company's proxy
             missing = without(missing, Patterns(values["GOPRIVATE"]))
-        if not missing or (name != "GOPRIVATE" and not values[name]) or (name == "GONOPROXY" and _is_strict(data)):
+        if (
+            not missing
+            or (name != "GOPRIVATE" and not values[name])
+            or (name == "GONOPROXY" and is_strict(data, environ))
+        ):
             continue
         wanted[name] = f"{values[name]},{missing}".lstrip(",")
         added[name] = [*added.get(name, []), *str(missing).split(",")]
@@ -102,16 +109,38 @@ def remove_from_go(data: Path, still: Patterns, environ: Mapping[str, str]) -> l
     return lines
 
 
+def route_private(data: Path, environ: Mapping[str, str], *, is_alone: bool) -> list[str]:
+    """Have go ask the node for private modules, as under `run`, or end that. Returns lines as `add_to_go`.
+
+    Only where the node `is_alone` in GOPROXY, a swarm shares some, and the node can see the logins and patterns of
+    go commands: macOS may hide them, and a node of an earlier version does not look. Raises UserError.
+    """
+    now = _values(environ)["GONOPROXY"]
+    wanted = BY_NODE if is_alone and shared_paths(data) and sys.platform != "darwin" else ""
+    if now == wanted or now not in ("", BY_NODE) or (go := find_go_itself(environ)) is None:
+        return []
+    if not wanted:
+        run_go(go, ["env", "-u", "GONOPROXY"], environ)
+        return ["go fetches private modules itself again: go env -u GONOPROXY"]
+    if (node := find_node(data)) is not None and "commands" not in node.get("status"):
+        return [
+            f"for private modules, restart the node, which is of an earlier version, and {hint('setup --strict')}"
+        ]
+    run_go(go, ["env", "-w", f"GONOPROXY={BY_NODE}"], environ)
+    return ["go asks the node for private modules too; before you set GOPROXY by hand: go env -u GONOPROXY"]
+
+
 def _values(environ: Mapping[str, str]) -> dict[str, str]:
-    """The three lists in go's files, which `go env -w` changes; variables of the environment do not count."""
-    settings = GoSettings({name: value for name, value in environ.items() if name not in GO_NAMES})
-    return {name: settings.get(name) for name in GO_NAMES}
+    """GOPROXY and the three lists in go's files, which `go env -w` changes; variables do not count."""
+    names = ("GOPROXY", *GO_NAMES)
+    settings = GoSettings({name: value for name, value in environ.items() if name not in names})
+    return {name: settings.get(name) for name in names}
 
 
-def _is_strict(data: Path) -> bool:
+def is_strict(data: Path, environ: Mapping[str, str]) -> bool:
     """Whether go asks this node alone, which knows by itself what is private."""
     record = read_setup_record(data)
-    return record is not None and record.strict
+    return record is not None and record.strict and _values(environ)["GOPROXY"] == record.written
 
 
 def read_added(data: Path) -> dict[str, list[str]]:

@@ -15,7 +15,10 @@ from p2pmods.gomod.patterns import Patterns, can_match
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-NOTHING: Final = frozenset({"none", "off"})  # as in GONOPROXY=none: no path at all
+# As GONOPROXY it matches nothing for go, which so asks the node for private modules too. For the node it is unset:
+# `none` would say that upstream proxies may be asked for them.
+BY_NODE: Final = "p2pmods"
+NOTHING: Final = frozenset({"none", "off", BY_NODE})  # as in GONOPROXY=none: no path at all
 _BETWEEN: Final = re.compile(r"[\s,;|]+")
 _INVISIBLE: Final = re.compile("[\x00\u00ad\u200b-\u200f\u2060\ufeff]")
 _QUOTES: Final = "\"'`<>\u2018\u2019\u201c\u201d"

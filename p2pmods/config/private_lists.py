@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.config.pattern_text import parse_gos, problem_of_gos
+from p2pmods.config.pattern_text import BY_NODE, parse_gos, problem_of_gos
 from p2pmods.gomod.patterns import Patterns, can_match
 
 if TYPE_CHECKING:
@@ -59,6 +59,7 @@ def lists_of_go(values: Mapping[str, str]) -> PrivateLists:
     """The lists for GOPRIVATE, GONOPROXY and GONOSUMDB; the last two default to GOPRIVATE."""
     private = values.get("GOPRIVATE", "")
     no_proxy, no_sumdb = values.get("GONOPROXY") or private, values.get("GONOSUMDB") or private
+    no_proxy = private if no_proxy == BY_NODE else no_proxy
     together = ",".join(dict.fromkeys(filter(None, (private, no_proxy, no_sumdb))))
     return PrivateLists(parse_gos(together), parse_gos(no_proxy), parse_gos(no_sumdb))
 

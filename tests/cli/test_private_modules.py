@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import sys
 from typing import TYPE_CHECKING
@@ -9,6 +10,7 @@ from typing import TYPE_CHECKING
 import pytest
 import trio
 
+from p2pmods.cli.client import read_node_file
 from p2pmods.gomod.module import ModuleVersion
 from simulations.virtual.repos import GitHost
 from tests.cli.world import GREET, World, read_until
@@ -137,3 +139,50 @@ async def test_after_setup_no_proxy_is_asked_for_what_is_private_also_when_the_n
 async def test_an_environment_with_odd_bytes_is_no_hindrance(office: Office) -> None:
     odd = {"A\nB": "\x1b[2J", "ODD": os.fsdecode(b"\xff\xfe")}
     assert (await office.types("run", "--", sys.executable, "-c", "", **odd)).status == 0
+
+
+async def set_up(office: Office, *flags: str) -> str:
+    """From now on go's env file names the proxies; returns what is in it."""
+    node, file = read_node_file(office.world.data), office.world.home / "goenv"
+    if not file.exists():
+        file.write_text(f"GOPROXY={office.world.upstream.url}\n")
+    office.shell |= {"GOPROXY": "", "GOENV": str(file), "P2PMODS_LISTEN": node.api.removeprefix("http://")}
+    done = await office.types("setup", *flags)
+    assert done.status == 0, done
+    return file.read_text()
+
+
+@pytest.mark.go
+@pytest.mark.skipif(sys.platform == "darwin", reason="it may hide the environment of go")
+@pytest.mark.parametrize("shared", [SECRET.path, "corp.example"], ids=["of the swarm", "of the shell alone"])
+@pytest.mark.parametrize("flags", [["--strict"], []])
+async def test_plain_go_gets_private_modules_through_the_node_where_no_proxy_follows(
+    office: Office, flags: list[str], shared: str
+) -> None:
+    await set_up(office, *flags)
+    await office.shares(shared)
+    env = {**os.environ, **office.world.env, **office.shell}
+    await trio.run_process(["go", "get", str(SECRET)], env=env, cwd=office.project)
+    assert json.loads((await office.types("status", "--json")).out)["held"]["modules"] == len(flags)
+
+
+@pytest.mark.go
+@pytest.mark.skipif(sys.platform == "darwin", reason="it may hide the environment of go")
+async def test_go_asks_for_private_modules_no_longer_than_it_asks_the_node_alone(office: Office) -> None:
+    assert "GONOPROXY" not in await set_up(office, "--strict"), "no swarm shares any"
+    await office.shares(SECRET.path)
+    for flags in ([], ["--undo"]):
+        assert "GONOPROXY=p2pmods" in await set_up(office, "--strict")
+        assert "GONOPROXY" not in await set_up(office, *flags)
+    await set_up(office, "--strict")
+    assert "GONOPROXY" not in (await office.types("doctor")).out
+    assert "go env -u GONOPROXY" in (await office.types("doctor", GOPROXY=office.world.upstream.url)).out
+    assert "go env -u GONOPROXY" in (await office.types("swarm", "leave", "team")).out
+
+
+@pytest.mark.go
+async def test_what_a_script_under_run_calls_private_is_named_to_no_proxy(office: Office) -> None:
+    await office.shares("corp.example")
+    script = ["env", f"GOPRIVATE={SECRET.path}", "GONOSUMDB=", "go", "mod", "download", str(SECRET)]
+    done = await office.types("run", "--", *script, GOPRIVATE="")
+    assert "1 module from version control" in done.err

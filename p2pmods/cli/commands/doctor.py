@@ -20,7 +20,7 @@ from p2pmods.cli.output import FailureLine, plural, say, say_json
 from p2pmods.cli.port_holder import find_listener
 from p2pmods.config.gosettings import GoSettings
 from p2pmods.config.load import GO_KEYS, load_config
-from p2pmods.config.pattern_text import problem_of_gos, understand
+from p2pmods.config.pattern_text import BY_NODE, problem_of_gos, understand
 from p2pmods.config.private_lists import GO_NAMES
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.config.swarm_patterns import why_too_wide
@@ -119,6 +119,8 @@ def check_goproxy(config: Config, go: Mapping[str, str], node: RunningNode | Non
     """Whether go asks the node that `setup` put before its proxies, and finds it there."""
     record, value = read_setup_record(config.data), go.get("GOPROXY", "")
     shown = printable(shown_value(value, config), 300)
+    if go.get("GONOPROXY") == BY_NODE and (record is None or not record.strict or value != record.written):
+        return wrong("GOPROXY", f"go names private modules to {shown}", reset_go("GONOPROXY", BY_NODE.__eq__))
     if record is None and value == config.texts["upstream"] == "off":
         return wrong("GOPROXY", "off has go download nothing", reset_go("GOPROXY", "off".__eq__))
     if record is None:

@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 from p2pmods.cli.client import find_node
 from p2pmods.cli.context import load
 from p2pmods.cli.finding import set_go
-from p2pmods.cli.go_private import add_to_go, read_added, remove_from_go, shared_paths
+from p2pmods.cli.go_private import add_to_go, read_added, remove_from_go, route_private, shared_paths
 from p2pmods.cli.goproxy_setting import (
     go_arguments,
     plan,
@@ -55,6 +55,7 @@ def setup(flags: Mapping[str, object], *, strict: bool) -> None:
             f"the environment variable GOPROXY={shown_value(variable, config)} wins over go's settings: unset it "
             "(look in your shell's start-up files), then run this again"
         )
+    private = [] if strict else route_private(config.data, os.environ, is_alone=False)  # before another one follows
     if _is_done(setting, record, wanted):
         say(f"already set up: GOPROXY={shown_value(wanted.written, config)}")
     else:
@@ -67,7 +68,8 @@ def setup(flags: Mapping[str, object], *, strict: bool) -> None:
         say(f"GOPROXY was  {shown_value(setting.in_force, config)}")
         say(f"GOPROXY is   {shown_value(wanted.written, config)}")
     say(f"to undo      {hint('setup --undo')}   or, without p2pmods:  {way_back(wanted, config)}")
-    private = add_to_go(config.data, shared_paths(config.data), os.environ)
+    private += add_to_go(config.data, shared_paths(config.data), os.environ)
+    private += route_private(config.data, os.environ, is_alone=strict)
     for line in [*private, *node_lines(config), *sharing_lines(config)]:
         say(printable(line, MAX_LINE))
 
@@ -127,6 +129,8 @@ def _restore_record(data: Path, setting: GoProxySetting, record: SetupRecord | N
 def undo(flags: Mapping[str, object]) -> None:
     """Remove the node from GOPROXY, and the private paths of swarms from GOPRIVATE and the like."""
     config = load(flags, show_notices=False)
+    for line in route_private(config.data, os.environ, is_alone=False):
+        say(line)
     try:
         _undo_goproxy(config)
     finally:

@@ -14,7 +14,7 @@ from urllib.parse import quote
 
 from p2pmods.cli.client import NodeRefused, find_node
 from p2pmods.cli.context import data_directory, load
-from p2pmods.cli.go_private import add_to_go, remove_from_go, shared_paths
+from p2pmods.cli.go_private import add_to_go, is_strict, remove_from_go, route_private, shared_paths
 from p2pmods.cli.output import plural, say, say_json, table
 from p2pmods.cli.public_modules import refuse_public
 from p2pmods.config.gosettings import GoSettings
@@ -181,6 +181,7 @@ def join(line: str, data: Path | None) -> None:
 def _tell_go(directory: Path, new: Patterns) -> None:
     """Add these patterns to go's settings, and take away what was added for a swarm that no longer has it."""
     _say_all(remove_from_go(directory, shared_paths(directory), os.environ))
+    _say_all(route_private(directory, os.environ, is_alone=is_strict(directory, os.environ)))
     _say_all(add_to_go(directory, new, os.environ))
 
 
