@@ -12,7 +12,7 @@ from weakref import WeakKeyDictionary, WeakValueDictionary
 
 import trio
 
-from p2pmods.api.sessions import Access, Session
+from p2pmods.api.sessions import LOOK, Access, Session
 from p2pmods.api.tally import Tally
 from p2pmods.api.who_asks import GoProcesses, command_of, editor_of, find_heir, is_alive
 from p2pmods.bounded_dict import BoundedDict
@@ -139,16 +139,16 @@ class GoSessions:
             await trio.to_thread.run_sync(self._privacy.remember, session.private)
         self._list(session, command, editor)
         self._sessions[process, run] = session  # only now may its other connections ask
-        plan = session.ahead = None if session.is_offline else Plan(session.pins, session.tally.record_ahead)
+        plan = Plan(session.pins, session.tally.record_ahead)
+        session.ahead = None if session.is_offline else plan
         needs = partial(self._needs, files if command.loads_project else None)
 
-        async def look_ahead() -> None:
-            await trio.sleep(MOMENT)  # the first request goes first
-            keys = await in_thread(needs)
-            if plan is not None:
-                plan.expect(keys)
+        async def read_project() -> None:
+            with trio.move_on_after(LOOK):  # while it misses nothing, only the page wants to know
+                await plan.is_wanted.wait()
+            plan.expect(await in_thread(needs))
 
-        self._nursery.start_soon(look_ahead)
+        self._nursery.start_soon(read_project)
         return session
 
     def _read(

@@ -51,6 +51,7 @@ AT_ONCE: Final = 32  # files under way for one command; it halves when the upstr
 # Files that may be fetched for each file of that kind that the command asked for. Small ones come first.
 PER_REQUEST: Final = {FileKind.MOD: 64, FileKind.INFO: 64, FileKind.ZIP: 16}
 PER_GUESS: Final = 4  # the same for zips that no project lists, for each of these that it asked for
+HEAD_START: Final = 0.1  # seconds for a command's first missing file, before many handshakes delay it
 MAX_PLANNED: Final = 100_000  # files
 MAX_PARSED: Final = 64 << 10  # bytes of a dependency's go.mod
 UNKNOWN_ENDS: Final = 30.0  # seconds without a request after which clients without a session count as other ones
@@ -81,8 +82,9 @@ class Plan:
         self.at_once = AT_ONCE
         self.running = 0
         self.has_missed = False  # it asked for something that was not here
-        self.is_begun = False
+        self.is_wanted = trio.Event()  # that file has come, or had its HEAD_START
         self.is_ready = trio.Event()
+        self.is_begun = False
         self.asked: set[FileKey] = set()
         self._unread: deque[FileKey] = deque()  # asked for, and not yet thought about
         self._certain, self._guessed = _Queue(math.inf), _Queue()
@@ -203,6 +205,8 @@ class LookAhead:
             self._burst.note(now=trio.current_time())  # the build goes on, though nothing may have to be fetched now
         self._go_on(plan)
         served = await self._fetcher.get(key, h1=h1)
+        if plan.has_missed:
+            plan.is_wanted.set()
         self._learn(plan, served)
         return served
 
@@ -214,6 +218,9 @@ class LookAhead:
             self._start(plan, fetch, tasks)
 
     async def _begin(self, plan: Plan) -> None:
+        with trio.move_on_after(HEAD_START):
+            await plan.is_wanted.wait()
+        plan.is_wanted.set()
         await plan.is_ready.wait()
         plan.is_begun = await self._may_fetch()
         self._go_on(plan)
