@@ -94,19 +94,20 @@ class GoSessions:
         return None if is_local and (given.session is None or given.session.is_launcher) else given
 
     async def wait_known(self, ends: Ends | None, given: Access, is_same_for_all: Callable[[], bool]) -> Access:
-        """As `known`, once it is. A request whose answer `is_same_for_all` waits for a MOMENT at most."""
+        """As `known`, once it is. A request whose answer `is_same_for_all` waits for a MOMENT at most, except
+        under `run`, whose last line is to tell of a veto too."""
         if (access := self.known(ends, given)) is not None:
             return access
         assert ends is not None
         asker = self._askers.get(ends)
         if asker is None or asker.given is not given:
-            early = Tally(given.session.tally if given.session else None)
-            access = replace(given, session=Session(early, is_offline=given.is_offline), is_early=True)
+            early = Tally()
+            access = replace(given, session=Session(early), is_early=True)
             asker = self._askers[ends] = Asker(given, access, trio.current_time() + MOMENT)
             self._nursery.start_soon(self._look_at, ends, asker, early)
         with trio.move_on_at(asker.patient_until):
             await asker.known.wait()
-        if not asker.known.is_set() and not is_same_for_all():
+        if not asker.known.is_set() and (given.session is not None or not is_same_for_all()):
             await asker.known.wait()
         return asker.access
 

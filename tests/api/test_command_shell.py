@@ -74,7 +74,7 @@ async def test_the_environment_of_a_killed_command_is_forgotten(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sessions, "LOOK", 0.02)
-    body = {"private": [LISTS], "environ": {"TOKEN": "t0ken"}}
+    body = {"private": [LISTS], "environ": {"TOKEN": "k1lled"}}
     async with world.node() as node:
         command = await trio.lowlevel.open_process(
             [sys.executable, "-c", COMMAND, node.node.config.data], stdin=subprocess.PIPE, stdout=subprocess.PIPE
@@ -101,10 +101,10 @@ sys.stdin.read()
 """
 
 
-def kept() -> int:
-    """How many shells this process has in memory."""
+def kept(token: str = "k1lled") -> int:
+    """How many shells with this TOKEN this process has in memory."""
     gc.collect()
-    return sum(isinstance(one, CommandShell) for one in gc.get_objects())
+    return sum(isinstance(one, CommandShell) and one.environ.get("TOKEN") == token for one in gc.get_objects())
 
 
 def test_of_a_command_without_a_lease_it_is_forgotten_after_an_hour_of_silence() -> None:

@@ -152,18 +152,18 @@ async def test_a_go_sum_that_disagrees_is_a_veto_for_its_command_alone(world):
 
 async def test_the_environment_is_shown_nowhere_and_goes_with_the_process(world):
     async def look(exchange):
-        during.append(kept())
+        during.add(kept("s3cret"))
         await upstream_faults.send(exchange)
 
-    before, during = kept(), []
+    during = set()
     world.upstream.fault(".zip", look)
     large = {f"LARGE{number}": "x" * 100_000 for number in range(19 if sys.platform == "linux" else 0)}
     async with world.node() as node:
-        await go(node, project(world, [world.publish()]), "list -ldflags=-X=a.b=t0ken .", TOKEN="t0ken", **large)
-        assert during == [before + 1]
-        await until(lambda: kept() == before)
+        await go(node, project(world, [world.publish()]), "list -ldflags=-X=a.b=s3cret .", TOKEN="s3cret", **large)
+        assert during == {1}
+        await until(lambda: not kept("s3cret"))
         assert [one["running"] for one in await commands(node)] == [False]
-        assert "t0ken" not in json.dumps(await node.status())
+        assert "s3cret" not in json.dumps(await node.status())
 
 
 async def test_a_hidden_environment_leaves_the_go_sum(world, monkeypatch):
