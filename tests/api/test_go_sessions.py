@@ -19,7 +19,6 @@ from p2pmods.testing import upstream_faults
 from tests.api.test_command_shell import kept
 from tests.fetch.test_look_ahead import MODULES, sums
 from tests.mesh.test_by_hash import start_pair
-from tests.silent_host import on_linux
 from tests.world import WIDGET, open_room, zip_h1
 
 pytestmark = pytest.mark.go
@@ -208,6 +207,7 @@ with socket.socket() as one:
         print(one.recv(12).split()[1].decode())
 """
 LIE = f"{WIDGET.path} {WIDGET.version}/go.mod h1:{'A' * 43}=\n"
+on_linux = pytest.mark.skipif(sys.platform != "linux", reason="/proc")
 as_root = pytest.mark.skipif(sys.platform != "linux" or os.geteuid() != 0, reason="needs another user")
 
 

@@ -94,7 +94,7 @@ def test_of_a_file_that_only_a_go_sum_vouches_for_it_says_who_may_use_it() -> No
     assert "\x1b" not in text
     assert "from      peer " in text
     assert f"hash      {H1}" in text
-    assert "used for  p2pmods run and get, where the project's go.sum lists this hash" in text
+    assert "used for  commands whose go.sum lists this hash" in text
 
 
 def test_of_a_version_that_is_held_back_it_says_until_when_and_why() -> None:

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from p2pmods.gomod.module import ModuleVersion
 
 _PART: Final = re.compile(r"[\w./~!+-]+")  # of a module path
-PINNED: Final = "p2pmods run and get, where the project's go.sum lists this hash"
+PINNED: Final = "commands whose go.sum lists this hash"
 
 
 def why(module: str, data: Path | None, *, as_json: bool) -> None:
