@@ -35,7 +35,6 @@ PROSE = (
     "`p2pmods status` shows the one of its machine",
     "is p2pmods up there",
     "p2pmods swarm v1",
-    "p2pmods run and get, where",
     "p2pmods service",  # there is one for each user
     "p2pmods uninstall",  # names the directory itself
     "a request to p2pmods share",

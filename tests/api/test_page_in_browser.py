@@ -18,6 +18,7 @@ from selenium.webdriver.support.wait import WebDriverWait
 from p2pmods.fetch.mesh_commands import MeshCommands
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.trust.evidence import Source, SourceKind
+from tests.api import test_go_sessions as plain
 from tests.world import WIDGET, open_room, wait_met, wait_offered
 
 if TYPE_CHECKING:
@@ -361,3 +362,15 @@ async def test_it_says_when_the_node_is_gone_or_another(world: World, page: Page
     await do(page.wait_text, "The node does not answer", "#notice")
     async with world.node(listen=f"127.0.0.1:{port}"):
         await do(page.wait_text, "The node was started anew", "#door")
+
+
+@pytest.mark.go
+async def test_go_commands_are_listed_with_what_they_got_and_missed(world: World, page: Page) -> None:
+    directory = plain.project(world, [world.publish()], "<img src=x>")
+    async with world.node() as node:
+        await open_page(page, node)
+        await plain.go(node, directory, "mod download")
+        await plain.go(node, directory, f"mod download {WIDGET.path}@v1.9.9", check=False)
+        for text in ("1 module, 1 from outside", "<img src=x>", f"missing {WIDGET.path}@v1.9.9"):
+            await do(page.wait_text, text, "#commands")
+        assert page.problems() == []
