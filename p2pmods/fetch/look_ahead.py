@@ -189,6 +189,7 @@ class LookAhead:
         if trio.current_time() > self._unknown_until or len(self._unknown.asked) >= MAX_PLANNED:
             self._unknown = Plan()
             self._unknown.expect(())
+            self._unknown.is_wanted.set()  # without a project little follows from a first file
         self._unknown_until = trio.current_time() + UNKNOWN_ENDS
         return self._unknown
 

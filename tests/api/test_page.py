@@ -138,7 +138,9 @@ def test_keys_do_not_pile_up() -> None:
     assert [keys.is_valid(key) for key in given] == [False] + [True] * MAX_KEYS
 
 
-async def test_the_room_and_outside_are_told_apart(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_room_and_outside_are_told_apart(
+    world: World, only_asked: None, monkeypatch: pytest.MonkeyPatch
+) -> None:
     world.publish()
     async with world.node() as node:
         await node.file(WIDGET, "zip")
