@@ -1,6 +1,7 @@
-"""Open files that can be renamed and removed meanwhile, and read and write them at an offset.
+"""Open, read, write, sync, rename and remove files, with the same result on every system.
 
-Linux and macOS do so anyway. Windows can, but not through `os`; only this module knows the difference.
+A file that is open can be renamed, replaced and removed, and several threads can read it. Windows can do that, but
+not through `os`; and `os.fsync` leaves the bytes in the drive's cache on macOS. Only this module knows that.
 """
 
 from __future__ import annotations
@@ -8,20 +9,31 @@ from __future__ import annotations
 import errno
 import os
 import sys
-from typing import TYPE_CHECKING, Final
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING, BinaryIO, Final
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from pathlib import Path
+
+PATIENCE: Final = 2.0  # seconds for a virus scanner or an indexer to let go of a file, as in go's robustio
+_HELD: Final = (5, 32)  # ERROR_ACCESS_DENIED, ERROR_SHARING_VIOLATION
 
 if sys.platform == "win32":
     import ctypes
     import msvcrt
+    import struct
     from ctypes import wintypes
 
     # https://learn.microsoft.com/windows/win32/api/fileapi/nf-fileapi-createfilew
     _READ, _WRITE, _APPEND = 0x80000000, 0x40000000, 0x4  # GENERIC_READ, GENERIC_WRITE, FILE_APPEND_DATA
     _SHARED: Final = 0x7  # FILE_SHARE_READ, FILE_SHARE_WRITE, and FILE_SHARE_DELETE, which allows renaming too
     _CREATE_NEW, _CREATE_ALWAYS, _OPEN_EXISTING, _OPEN_ALWAYS, _TRUNCATE_EXISTING = range(1, 6)
+    _DELETE: Final = 0x10000  # the right to rename or remove
+    _THE_LINK_ITSELF: Final = 0x200000  # FILE_FLAG_OPEN_REPARSE_POINT
+    _DISPOSITION_EX, _RENAME_EX = 21, 22  # FILE_INFO_BY_HANDLE_CLASS
+    _AS_POSIX: Final = 0x3  # in the flags of both: do it, and free the name at once though the file is open
     _NORMAL: Final = 0x80  # FILE_ATTRIBUTE_NORMAL
     _INVALID: Final = wintypes.HANDLE(-1).value
     _END_OF_FILE: Final = 38  # ERROR_HANDLE_EOF
@@ -50,6 +62,7 @@ if sys.platform == "win32":
         wintypes.HANDLE,
     )
     _kernel.CloseHandle.argtypes = (wintypes.HANDLE,)
+    _kernel.SetFileInformationByHandle.argtypes = (wintypes.HANDLE, ctypes.c_int, wintypes.LPVOID, wintypes.DWORD)
     for _function in (_kernel.ReadFile, _kernel.WriteFile):
         _function.argtypes = (
             wintypes.HANDLE,
@@ -92,6 +105,27 @@ if sys.platform == "win32":
             raise _last_error()
         return count.value
 
+    def _replace(source: Path, target: Path) -> None:
+        try:
+            os.replace(source, target)  # noqa: PTH105
+        except PermissionError:  # MoveFileEx replaces no file that is open
+            name = str(target.absolute()).encode("utf-16-le", "surrogatepass")
+            if not _tell(source, _RENAME_EX, struct.pack("IPI", _AS_POSIX, 0, len(name)) + name + bytes(2)):
+                raise
+
+    def _unlink(path: Path) -> None:
+        if not _tell(path, _DISPOSITION_EX, struct.pack("I", _AS_POSIX)):
+            os.unlink(path)  # noqa: PTH108
+
+    def _tell(path: Path, kind: int, information: bytes) -> bool:
+        """Whether SetFileInformationByHandle did it. NTFS knows these two kinds; FAT and most shares do not."""
+        handle = _kernel.CreateFileW(str(path), _DELETE, _SHARED, None, _OPEN_EXISTING, _THE_LINK_ITSELF, None)
+        if handle == _INVALID:
+            return False
+        done = _kernel.SetFileInformationByHandle(handle, kind, information, len(information))
+        _kernel.CloseHandle(handle)
+        return bool(done)
+
     def _last_error(path: Path | str | None = None) -> OSError:
         code = ctypes.get_last_error()
         return OSError(None, ctypes.FormatError(code), None if path is None else str(path), code)
@@ -108,6 +142,86 @@ else:
     def _write_at(descriptor: int, offset: int, data: memoryview) -> int:
         os.lseek(descriptor, offset, os.SEEK_SET)
         return os.write(descriptor, data)
+
+    def _replace(source: Path, target: Path) -> None:
+        os.replace(source, target)  # noqa: PTH105
+
+    def _unlink(path: Path) -> None:
+        os.unlink(path)  # noqa: PTH108
+
+
+def reading(path: Path) -> BinaryIO:
+    """As `path.open("rb")`, for a file that somebody may replace or remove meanwhile. Raises OSError."""
+    return open(path, "rb", opener=open_file)
+
+
+def rename(source: Path, target: Path) -> None:
+    """As os.replace."""
+    _patiently(lambda: _replace(source, target))
+
+
+def unlink(path: Path) -> None:
+    """As os.unlink."""
+    _patiently(lambda: _unlink(path))
+
+
+def _patiently(attempt: Callable[[], None]) -> None:
+    """Try again while Windows says that another program holds the file."""
+    deadline, pause = time.monotonic() + PATIENCE, 0.001
+    while True:
+        try:
+            return attempt()
+        except OSError as error:
+            if getattr(error, "winerror", None) not in _HELD or time.monotonic() > deadline:
+                raise
+        time.sleep(pause)
+        pause = min(2 * pause, PATIENCE / 10)
+
+
+def sync(descriptor: int) -> None:
+    """Make it survive a power cut. Raises OSError; then discard the file: a second try may wrongly succeed."""
+    if sys.platform == "darwin":
+        import fcntl
+
+        try:
+            fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
+        except OSError as error:
+            if error.errno not in (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL):  # a share may not know it
+                raise
+        else:
+            return
+    os.fsync(descriptor)
+
+
+def sync_directory(path: Path) -> None:
+    """Make renames in `path` survive a power cut. Windows has no way to. Raises OSError."""
+    if sys.platform != "win32":
+        descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            sync(descriptor)
+        finally:
+            os.close(descriptor)
+
+
+def write_whole(path: Path, data: bytes, *, scratch: Path | None = None, is_synced: bool = True) -> None:
+    """Give `path` this content, for its owner alone. Readers see the old one or the new. Raises OSError.
+
+    It is written in the directory `scratch`, or else beside `path`. What can be made again need not be synced.
+    """
+    temporary = (scratch or path.parent) / f".{path.name[:100]}.{os.urandom(8).hex()}"
+    descriptor = open_file(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+    try:
+        try:
+            pwrite(descriptor, 0, data)
+            if is_synced:
+                sync(descriptor)
+        finally:
+            os.close(descriptor)
+        rename(temporary, path)
+    except BaseException:
+        with suppress(OSError):
+            unlink(temporary)
+        raise
 
 
 def pread(descriptor: int, offset: int, length: int) -> bytes:

@@ -101,6 +101,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         parts = item.path.relative_to(TESTS).parts
         if parts[0] in QUICK and parts[-1] not in PLAYED and not item.get_closest_marker("go"):
             item.add_marker(pytest.mark.quick)
+        for mark in item.iter_markers("posix" if os.name == "nt" else "windows"):
+            item.add_marker(pytest.mark.skip(reason=f"{mark.name} only: {mark.args[0]}"))
 
 
 def _have_go_on_path() -> None:

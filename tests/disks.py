@@ -10,6 +10,9 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from p2pmods import files
+from p2pmods.store import fs
+
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
@@ -42,3 +45,9 @@ def unseal(data: Path) -> None:
     data.chmod(0o700)
     for path in data.rglob("*"):
         path.chmod(0o700 if path.is_dir() else 0o600)
+
+
+def place_of(step: str) -> tuple[object, str]:
+    """What to patch so that os.<step> fails for the store, which opens and writes without `os` on Windows."""
+    others = {"open": (fs, "open_file"), "write": (files, "_write_at")} if os.name == "nt" else {}
+    return others.get(step, (os, step))

@@ -35,7 +35,7 @@ LAYERS = (
     ("project",),
     ("config", "goenv", "logs", "supervision"),  # settings are parsed by gomod's rules
     ("gomod",),
-    ("errors", "files", "hints", "url_secrets", "token_bucket", "bounded_dict", "onefile"),
+    ("errors", "files", "programs", "macos", "hints", "url_secrets", "token_bucket", "bounded_dict", "onefile"),
 )
 SANS_IO = ("trust", "protocol", "sumdb", "gomod", "url_secrets", "token_bucket", "bounded_dict")
 WORLD = frozenset(

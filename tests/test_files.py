@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+import errno
 import os
-from contextlib import ExitStack
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, nullcontext
+from types import SimpleNamespace
 from typing import TYPE_CHECKING
 
 import pytest
 
-from p2pmods.files import open_file, pread, pwrite
+from p2pmods import files
+from p2pmods.files import open_file, pread, pwrite, reading, rename, unlink, write_whole
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -68,3 +74,60 @@ def test_errors_tell_the_same_as_those_of_os(path: Path) -> None:
     with pytest.raises(OSError):
         pwrite(descriptor, 0, b"x")
     os.close(descriptor)
+
+
+def test_threads_that_share_a_descriptor_each_read_their_own_bytes(path: Path) -> None:
+    with reading(path) as file, ThreadPoolExecutor(4) as pool:
+        seen = pool.map(lambda offset: {pread(file.fileno(), offset, 1) for _ in range(1000)}, range(4))
+        assert list(seen) == [{b"0"}, {b"1"}, {b"2"}, {b"3"}]
+
+
+def test_the_name_of_a_removed_file_is_free_while_it_is_still_read(path: Path) -> None:
+    with reading(path) as file:
+        unlink(path)
+        assert not path.exists()
+        write_whole(path, b"new")
+        assert (file.read(), path.read_bytes()) == (b"0123456789", b"new")
+
+
+@pytest.mark.xfail("WINEPREFIX" in os.environ and os.name == "nt", reason="Wine replaces no open file", strict=True)
+def test_a_file_is_replaced_while_it_is_read(path: Path) -> None:
+    with reading(path) as file:
+        write_whole(path, b"new")
+        assert (file.read(), path.read_bytes()) == (b"0123456789", b"new")
+    assert list(path.parent.iterdir()) == [path]
+
+
+@pytest.mark.windows("a program that has a file open can keep others from it")
+@pytest.mark.parametrize(
+    "change", [unlink, lambda path: rename(path, path.with_name("moved")), lambda path: write_whole(path, b"new")]
+)
+def test_a_virus_scanner_is_waited_for_but_not_for_ever(path: Path, monkeypatch, change) -> None:
+    with path.open("rb") as scanner:
+        with monkeypatch.context() as patch:
+            patch.setattr(files, "PATIENCE", 0.05)
+            with pytest.raises(PermissionError):
+                change(path)
+        assert list(path.parent.iterdir()) == [path]
+        monkeypatch.setattr(time, "sleep", lambda _: scanner.close())
+        change(path)
+    assert not path.exists() or path.read_bytes() == b"new"
+
+
+@pytest.mark.parametrize(
+    ("answer", "calls"), [(0, ["full"]), (errno.ENOTSUP, ["full", "plain"]), (errno.EIO, ["full"])]
+)
+def test_macos_is_told_to_empty_the_cache_of_the_drive(monkeypatch, answer, calls) -> None:
+    made = []
+
+    def fcntl(_descriptor, command):
+        made.append(command)
+        if answer:
+            raise OSError(answer, "no")
+
+    monkeypatch.setattr(files, "sys", SimpleNamespace(platform="darwin"))
+    monkeypatch.setitem(sys.modules, "fcntl", SimpleNamespace(fcntl=fcntl, F_FULLFSYNC="full"))
+    monkeypatch.setattr(os, "fsync", lambda _: made.append("plain"))
+    with pytest.raises(OSError) if answer == errno.EIO else nullcontext():
+        files.sync(3)
+    assert made == calls

@@ -6,6 +6,7 @@ import contextlib
 import http.client
 import json
 import os
+import sys
 from base64 import b64encode
 from dataclasses import dataclass
 from typing import IO, TYPE_CHECKING, Any, Final
@@ -212,11 +213,13 @@ def _reason(answer: bytes) -> str:
 
 
 def _is_alive(pid: int) -> bool:
-    """Whether a process has this id. Always True on Windows, where os.kill(pid, 0) would end the process."""
-    if os.name == "nt":
-        return True
+    """Whether a process has this id. Windows would take two seconds to tell that nobody listens at its port."""
     if pid <= 0:
         return False
+    if sys.platform == "win32":  # where os.kill(pid, 0) is a Ctrl-C
+        import psutil
+
+        return psutil.pid_exists(pid)
     try:
         os.kill(pid, 0)
     except ProcessLookupError:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import shutil
 import tempfile
@@ -13,6 +12,7 @@ from typing import Final
 from p2pmods.cli.finding import Finding, fine, wrong
 from p2pmods.cli.output import size
 from p2pmods.errors import printable
+from p2pmods.files import sync
 from p2pmods.hints import hint
 
 LITTLE: Final = 1 << 30  # bytes that should be free
@@ -52,7 +52,7 @@ def write_time(directory: Path) -> float:
     with tempfile.TemporaryFile(dir=directory) as file:
         file.write(b"p2pmods")
         file.flush()
-        os.fsync(file.fileno())
+        sync(file.fileno())
     return time.monotonic() - began
 
 

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.cli.toolchain import newest
 from p2pmods.errors import InvalidPath, InvalidVersion, UserError, printable
 from p2pmods.gomod.module import ModuleVersion, escape_path, escape_version
+from p2pmods.programs import invocation
 from p2pmods.project.command import split_flag, split_goflags
 from p2pmods.project.files import absolute_go_work, is_vendored, used_directories
 
@@ -209,7 +210,7 @@ class GoLoader:
         environ = {**self._environ, **changes, "PWD": str(directory.absolute())}
         try:
             return subprocess.run(
-                [str(self._go), *arguments],
+                invocation([self._go, *arguments], environ),
                 cwd=directory,
                 env=environ,
                 stdin=subprocess.DEVNULL,

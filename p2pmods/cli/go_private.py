@@ -21,6 +21,7 @@ from p2pmods.config.setup_record import read_setup_record
 from p2pmods.config.shared_paths import SharedPaths
 from p2pmods.config.swarm_patterns import without
 from p2pmods.errors import UserError, words
+from p2pmods.files import reading
 from p2pmods.goenv import find_go_itself, run_go
 from p2pmods.gomod.patterns import Patterns
 from p2pmods.hints import command_line, hint
@@ -146,7 +147,7 @@ def is_strict(data: Path, environ: Mapping[str, str]) -> bool:
 def read_added(data: Path) -> dict[str, list[str]]:
     """What was added; nothing when the file is damaged."""
     try:
-        with (data / FILE_NAME).open("rb") as file:
+        with reading(data / FILE_NAME) as file:
             table = json.loads(file.read(MAX_FILE))
         return {name: [str(one) for one in table.get(name, [])] for name in GO_NAMES}
     except (OSError, ValueError, TypeError, AttributeError, RecursionError):

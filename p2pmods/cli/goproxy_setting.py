@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.config.ownself import OwnAddresses, without_own
 from p2pmods.config.setup_record import FILE_NAME, SetupRecord
 from p2pmods.errors import MalformedData, UserError
+from p2pmods.files import reading
 from p2pmods.goenv import find_go, read_go_env, run_go
 from p2pmods.gomod.goproxy import format_goproxy, parse_goproxy, shown_goproxy
 from p2pmods.hints import command_line
@@ -51,7 +52,7 @@ def read_setting(environ: Mapping[str, str]) -> GoProxySetting:
 def read_env_file(path: Path) -> dict[str, str]:
     """go's env file as cmd/go reads it: NAME=value lines that begin with a capital letter, the last one wins."""
     try:
-        with path.open("rb") as file:
+        with reading(path) as file:
             text = file.read(MAX_ENV_FILE).decode("utf-8", "surrogateescape")
     except FileNotFoundError:
         return {}

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import signal
 from typing import Any, Final
 
 from p2pmods.cli.output import duration, plural, size
+from p2pmods.cli.signals import ALL_END_SIGNALS
 from p2pmods.errors import printable
 
 # Source kinds of the report, and what they are called, in the order in which they are told.
@@ -18,9 +18,7 @@ _SOURCES: Final = (
 _WANTED: Final = (".mod", ".zip")  # go may request an .info only to see whether a module exists
 _RECORD: Final = "sumdb lookup/"
 NOT_THERE: Final = "not there"  # of the module cache
-_FROM_OUTSIDE: Final = tuple(
-    128 + getattr(signal, name) for name in ("SIGHUP", "SIGINT", "SIGQUIT", "SIGTERM") if hasattr(signal, name)
-)
+_FROM_OUTSIDE: Final = tuple(128 + number for number in ALL_END_SIGNALS)
 MAX_ASKED: Final = 3  # sources named for a missing module
 MAX_REASONS: Final = 5  # for other missing files, each in a line of its own
 MAX_HELD_BACK: Final = 5  # versions named that were too young

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import unquote
 
 from p2pmods.api.routes import BadRoute, FileRoute, parse_route
+from p2pmods.files import reading
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -108,7 +109,7 @@ class _Handler(BaseHTTPRequestHandler):
 
     def _give(self, path: Path) -> None:
         try:
-            file = path.open("rb")
+            file = reading(path)
         except OSError:
             self._answer(HTTPStatus.NOT_FOUND, b"cannot be read\n")
             return

@@ -13,7 +13,7 @@ import click
 
 from p2pmods.cli.output import FailureLine, shown
 from p2pmods.cli.signals import interrupted, treat_sigterm_as_ctrl_c
-from p2pmods.cli.streams import flush_or_give_up, give_up_stdout, prepare
+from p2pmods.cli.streams import flush_or_give_up, give_up_stdout, has_lost_reader, prepare
 from p2pmods.errors import P2pmodsError, UsageError, UserError, leaves, printable
 from p2pmods.onefile import free_children, hold_unpacked
 
@@ -101,7 +101,7 @@ def _explain_system(error: BaseException, leaf: OSError) -> int:
     """Print an unexpected OSError in one line; with debug logging, raise it for its traceback."""
     from p2pmods.config.settings import LOG_VARIABLE
 
-    if isinstance(leaf, BrokenPipeError):  # the reader has closed the pipe, which is not an error
+    if has_lost_reader(leaf):  # which is not an error
         give_up_stdout()
         return FAILED
     if os.environ.get(LOG_VARIABLE) == "debug":

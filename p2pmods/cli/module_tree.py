@@ -14,9 +14,11 @@ from typing import IO, TYPE_CHECKING, Final, Protocol
 from p2pmods.cli.output import plural
 from p2pmods.cli.scratch import scratch_directory
 from p2pmods.errors import UserError, printable
+from p2pmods.files import reading
 from p2pmods.gomod.paths import split_path_version
 from p2pmods.gomod.semver import pseudo_version_base
 from p2pmods.gomod.zipfiles import SourceFile
+from p2pmods.programs import invocation
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -92,7 +94,7 @@ class DirectoryTree:
 
     def contents(self) -> Iterator[Content]:
         for file in self.files:
-            with (self._directory / os.fsdecode(file.name)).open("rb") as opened:
+            with reading(self._directory / os.fsdecode(file.name)) as opened:
                 yield file.name, file.size, opened
 
     def check_pseudo_version(self, path: str, version: str) -> None:
@@ -170,7 +172,7 @@ class GitTree:
             command = ["git", "--git-dir", str(bare), "--literal-pathspecs", *line_ends, "archive", "--format=tar"]
             names = [os.fsdecode(self._prefix)] if self._prefix else []
             process = subprocess.Popen(
-                [*command, self._commit, *names],
+                invocation([*command, self._commit, *names], os.environ),
                 cwd=bare,
                 env=_environment(),
                 stdin=subprocess.DEVNULL,
@@ -214,7 +216,7 @@ class GitTree:
         """What the command prints. UserError with git's complaint and advice."""
         try:
             done = subprocess.run(
-                ["git", *arguments],
+                invocation(["git", *arguments], os.environ),
                 cwd=self._directory,
                 env=_environment(),
                 stdin=subprocess.DEVNULL,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods import __version__
+from p2pmods import __version__, macos
 from p2pmods.cli.finding import Finding, fine, reset_go, wrong
 from p2pmods.cli.mesh_text import called, living, names_of, short, unreached
 from p2pmods.cli.output import duration, plural, reached
@@ -47,6 +47,12 @@ def node_findings(report: dict[str, Any], config: Config) -> Iterator[Finding]:
     yield check_versions(health["outdated"], report["peers"])
 
 
+def _unreached(subject: str, text: str, cure: str) -> Finding:
+    if macos.NO_ROUTE in text and macos.guards_local_network():
+        cure = f"macOS may keep the node from this network: {macos.ALLOW}, or run {hint('up')} in Terminal"
+    return wrong(subject, text, cure)
+
+
 def check_upstream(upstream: dict[str, Any], health: dict[str, Any]) -> Finding:
     for one in health["failing"]:
         reason, host = printable(one["reason"], 300), printable(one["host"])
@@ -63,7 +69,7 @@ def check_upstream(upstream: dict[str, Any], health: dict[str, Any]) -> Finding:
     if upstream["state"] == "offline" and health["failing"]:
         one = health["failing"][0]
         text = printable(f"{one['host']}: {one['reason']}", 300)
-        return wrong("upstream", text, "is there a network, and HTTPS_PROXY where one is needed?")
+        return _unreached("upstream", text, "is there a network, and HTTPS_PROXY where one is needed?")
     return fine("upstream", reached(upstream))
 
 
@@ -108,7 +114,7 @@ def check_no_mesh(problem: str, config: Config) -> Finding:
 
 def check_peers(mesh: dict[str, Any], others: list[dict[str, Any]]) -> Finding:
     if lines := unreached(mesh):
-        return wrong("peers", lines[0], "is p2pmods up there, at that port, and open to you?")
+        return _unreached("peers", lines[0], "is p2pmods up there, at that port, and open to you?")
     names = names_of(others)
     there = f"{plural(len(others), 'other node')} there{f': {names}' * bool(names)}"
     return fine("peers", there if others else "no other node is there")
@@ -136,7 +142,7 @@ def check_mdns(mesh: dict[str, Any], problem: str | None) -> Finding:
     if not mesh["mdns"]:
         return fine("mDNS", "off: nodes are found by --peer")
     if problem is not None:
-        return wrong("mDNS", printable(problem), "open UDP port 5353, or name a node by --peer HOST")
+        return _unreached("mDNS", printable(problem), "open UDP port 5353, or name a node by --peer HOST")
     return fine("mDNS", "on")
 
 

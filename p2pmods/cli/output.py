@@ -61,7 +61,7 @@ def shown(text: str, stream: TextIO) -> str:
     if width is None:
         return told
     lines = [part for line in told.split("\n") for part in wrapped(line, width)]
-    has_colours = os.environ.get("TERM") != "dumb" and os.name != "nt" and not os.environ.get("NO_COLOR")
+    has_colours = os.environ.get("TERM") != "dumb" and not os.environ.get("NO_COLOR")
     if isinstance(text, FailureLine) and has_colours:
         lines = [f"{_RED}{line}{_PLAIN}" for line in lines]
     return "\n".join(lines)

@@ -4,21 +4,20 @@ from __future__ import annotations
 
 import contextlib
 import os
-import shutil
 import signal
 import subprocess
+import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.cli.signals import not_ignored
+from p2pmods.cli.signals import ALL_END_SIGNALS, known, not_ignored
 from p2pmods.errors import UserError, printable
+from p2pmods.programs import invocation, look_path
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
 
-_FORWARDED: Final = tuple(
-    getattr(signal, name) for name in ("SIGINT", "SIGTERM", "SIGHUP", "SIGQUIT") if hasattr(signal, name)
-)
+_FROM_TERMINAL: Final = known("SIGINT", "SIGQUIT", "SIGBREAK")
 
 
 class NoSuchProgram(UserError):
@@ -38,7 +37,7 @@ def find_program(name: str, environ: Mapping[str, str]) -> str:
 
     Raises NoSuchProgram, and NotExecutable for a file that is not a program.
     """
-    found = shutil.which(name, path=environ.get("PATH"))
+    found = look_path(name, environ, as_a_shell=True)
     if found is None and name == "go":
         from p2pmods.goenv import find_go
 
@@ -48,7 +47,9 @@ def find_program(name: str, environ: Mapping[str, str]) -> str:
         reason = "is a directory" if Path(name).is_dir() else "permission denied"
         raise NotExecutable(f"{printable(name)}: {reason}")
     if found is None:
-        raise NoSuchProgram(f"{printable(name)}: command not found")
+        here = f".{os.sep}{name}"
+        advice = f"; {printable(here)} is the one in this directory" if look_path(here, environ) else ""
+        raise NoSuchProgram(f"{printable(name)}: command not found{advice}")
     return found
 
 
@@ -65,7 +66,7 @@ def execute(
     running: list[subprocess.Popen[bytes]] = []
     with _forwarding(running, on_signal):
         try:
-            running.append(subprocess.Popen([program, *command[1:]], env=dict(environ)))
+            running.append(subprocess.Popen(invocation([program, *command[1:]], environ), env=dict(environ)))
         except OSError as error:
             raise NotExecutable(f"{printable(command[0])}: {error.strerror or error}") from error
         status = running[0].wait()
@@ -84,7 +85,7 @@ def _forwarding(running: list[subprocess.Popen[bytes]], on_signal: Callable[[int
         if running and not (number in _FROM_TERMINAL and _in_foreground()):
             running[0].send_signal(number)
 
-    before = {number: signal.signal(number, forward) for number in not_ignored(_FORWARDED)}
+    before = {number: signal.signal(number, forward) for number in not_ignored(ALL_END_SIGNALS)}
     try:
         yield
     finally:
@@ -92,12 +93,9 @@ def _forwarding(running: list[subprocess.Popen[bytes]], on_signal: Callable[[int
             signal.signal(number, handler)
 
 
-_FROM_TERMINAL: Final = tuple(getattr(signal, name) for name in ("SIGINT", "SIGQUIT") if hasattr(signal, name))
-
-
 def _in_foreground() -> bool:
     """Whether the terminal's Ctrl-C reaches our process group; on Windows it reaches every console process."""
-    if os.name == "nt":
+    if sys.platform == "win32":
         return True
     try:
         terminal = os.open("/dev/tty", os.O_RDONLY | os.O_NOCTTY)

@@ -15,6 +15,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from p2pmods.errors import UserError, printable, words
+from p2pmods.files import open_file
 from p2pmods.store import fs
 from p2pmods.store.layout import VERSIONS, parse_names
 
@@ -153,7 +154,7 @@ class ProxyTree:
                     self._unsynced_bytes += len(piece)
             finally:
                 os.close(descriptor)
-            os.replace(part, path)  # noqa: PTH105
+            fs.rename(part, path)
         except BaseException:
             fs.remove(part)
             raise
@@ -163,7 +164,7 @@ class ProxyTree:
 
     def _sync(self) -> None:
         for path in self._unsynced:
-            descriptor = os.open(path, os.O_RDWR | getattr(os, "O_NOFOLLOW", 0))
+            descriptor = open_file(path, os.O_RDWR | getattr(os, "O_NOFOLLOW", 0))
             try:
                 fs.sync(descriptor)
             finally:

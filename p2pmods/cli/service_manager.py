@@ -11,16 +11,18 @@ import re
 import subprocess
 import sys
 import tempfile
+import time
 from contextlib import suppress
 from pathlib import Path
-from shutil import which
 from typing import TYPE_CHECKING, Final, Protocol
 from xml.sax.saxutils import escape
 
+from p2pmods import macos
 from p2pmods.cli.service_settings import LOG_FILE, settings_file
 from p2pmods.errors import UserError, printable
 from p2pmods.hints import hint
-from p2pmods.onefile import own_arguments
+from p2pmods.onefile import one_file, own_arguments
+from p2pmods.programs import invocation, look_path, of_windows
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -28,6 +30,7 @@ if TYPE_CHECKING:
 NAME: Final = "p2pmods"
 MARK: Final = "# written by p2pmods service install"
 DEADLINE: Final = 60.0  # seconds for systemctl and its like
+UNLOADING: Final = 20.0  # seconds; bootout returns before launchd has let go of the agent (its ExitTimeOut)
 _NO_PROGRAM: Final = re.compile(r"""["'\\\x00-\x1f\x7f]""")  # string_is_safe in systemd's config_parse_exec
 DESCRIPTION: Final = "p2pmods: Go modules from the machines around you"
 
@@ -52,8 +55,8 @@ class ServiceManager(Protocol):
     def log(self, data: Path) -> str:
         """Where to read what the node of `data` said."""
 
-    def hint(self) -> str | None:
-        """What a person should know who wants the node to run without a login."""
+    def advice(self) -> list[tuple[str, str]]:
+        """What else a person should know after `install`: rows of a table."""
 
 
 def service_manager(platform: str = sys.platform) -> ServiceManager:
@@ -123,17 +126,21 @@ class Systemd:
 
     def _answers(self) -> bool:
         """Whether a systemd runs for this user."""
-        return which("systemctl") is not None and _run("systemctl", "--user", "show-environment").returncode == 0
+        return (
+            look_path("systemctl", os.environ) is not None
+            and _run("systemctl", "--user", "show-environment").returncode == 0
+        )
 
     def log(self, data: Path) -> str:
         return f"journalctl --user -u {NAME}"
 
-    def hint(self) -> str | None:
+    def advice(self) -> list[tuple[str, str]]:
         import getpass
 
         if (Path("/var/lib/systemd/linger") / getpass.getuser()).exists():
-            return None
-        return "loginctl enable-linger    (starts it with the machine; else it runs while you are logged in)"
+            return []
+        effect = "starts it with the machine; else it runs while you are logged in"
+        return [("no login", f"loginctl enable-linger    ({effect})")]
 
     def _is_ours(self) -> bool:
         try:
@@ -188,11 +195,13 @@ class Launchd:
         return str(self._plist) if self._plist.exists() else None
 
     def install(self, program: Path) -> str:
+        patience = 0.0
         if self._plist.exists():
             self._unload()
+            patience = UNLOADING
         self._plist.parent.mkdir(parents=True, exist_ok=True)
         self._plist.write_bytes(launchd_agent([str(program), *node_arguments()]))
-        _do("launchctl", "bootstrap", self._domain, str(self._plist))
+        _do("launchctl", "bootstrap", self._domain, str(self._plist), patience=patience)
         return str(self._plist)
 
     def remove(self) -> None:
@@ -205,8 +214,9 @@ class Launchd:
     def log(self, data: Path) -> str:
         return str(data / LOG_FILE)
 
-    def hint(self) -> str | None:
-        return None
+    def advice(self) -> list[tuple[str, str]]:
+        text = f"macOS may keep it from other machines: {macos.ALLOW}; {hint('doctor')} tells"
+        return [("network", text)] if macos.guards_local_network() else []
 
 
 def launchd_agent(command: Sequence[str]) -> bytes:
@@ -238,12 +248,10 @@ class TaskScheduler:
         return f"the task {NAME}" if _run("schtasks", "/Query", "/TN", NAME).returncode == 0 else None
 
     def install(self, program: Path) -> str:
-        windowless = program.with_name("pythonw.exe")
-        text = logon_task(
-            windowless if windowless.exists() else program,
-            [*own_arguments(), "service", "run"],
-            os.environ,
-        )
+        starter, arguments = program.with_name("pythonw.exe"), [*own_arguments(), "service", "run"]
+        if one_file() is not None or not starter.exists():
+            starter, arguments = Path(of_windows("conhost")), ["--headless", str(program), *arguments]
+        text = logon_task(starter, arguments, os.environ)
         _run("schtasks", "/End", "/TN", NAME)  # of an earlier one; its node has ended
         with tempfile.TemporaryDirectory() as directory:
             file = Path(directory) / "task.xml"
@@ -259,8 +267,20 @@ class TaskScheduler:
     def log(self, data: Path) -> str:
         return str(data / LOG_FILE)
 
-    def hint(self) -> str | None:
-        return None
+    def advice(self) -> list[tuple[str, str]]:
+        return []
+
+
+def start_without_window() -> int:
+    """Run the service's node to its end; its exit status.
+
+    On Windows it gets a console that is never shown. Without any, each go and git that it starts would open one.
+    """
+    program = Path(sys.executable)
+    if program.name.lower() == "pythonw.exe":
+        program = program.with_name("python.exe")
+    nothing, hidden = subprocess.DEVNULL, getattr(subprocess, "CREATE_NO_WINDOW", 0)
+    return subprocess.call([program, *node_arguments()], stdin=nothing, creationflags=hidden)
 
 
 def logon_task(program: Path, arguments: Sequence[str], environ: Mapping[str, str]) -> str:
@@ -292,17 +312,21 @@ def logon_task(program: Path, arguments: Sequence[str], environ: Mapping[str, st
 """
 
 
-def _do(*command: str) -> None:
-    """Run it. UserError with what it said, when it fails."""
-    done = _run(*command)
+def _do(*command: str, patience: float = 0.0) -> None:
+    """Run it, again and again for `patience` seconds while it fails. Then UserError with what it said."""
+    deadline = time.monotonic() + patience
+    while (done := _run(*command)).returncode and time.monotonic() < deadline:
+        time.sleep(patience / 100)
     if done.returncode:
-        said = printable((done.stderr or done.stdout).decode("utf-8", "replace").strip(), 500)
+        said = printable(
+            (done.stderr or done.stdout).decode("oem" if os.name == "nt" else "utf-8", "replace").strip(), 500
+        )
         raise UserError(f"{' '.join(command[:3])} failed: {said or done.returncode}")
 
 
 def _run(*command: str) -> subprocess.CompletedProcess[bytes]:
     try:
-        return subprocess.run(command, capture_output=True, check=False, timeout=DEADLINE)
+        return subprocess.run(invocation(command, os.environ), capture_output=True, check=False, timeout=DEADLINE)
     except FileNotFoundError as error:
         raise UserError(
             f"this system has no {command[0]}, which would start the node: run {hint('up')} by its own means"

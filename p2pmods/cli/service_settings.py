@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, TextIO
 from p2pmods.config.ownfile import make_data_directory, write_own
 from p2pmods.config.sources import user_config_file
 from p2pmods.errors import UserError
+from p2pmods.files import reading
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -116,7 +117,7 @@ class _BoundedLog(io.TextIOWrapper):
 
     def _drop_older_half(self) -> None:
         self.flush()
-        with self._log.open("rb") as file:
+        with reading(self._log) as file:
             file.seek(max(0, file.seek(0, os.SEEK_END) - MAX_LOG // 2))  # another thread may have done it just now
             _, _, kept = file.read(MAX_LOG).partition(b"\n")
         self.buffer.truncate(0)

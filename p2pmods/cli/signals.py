@@ -11,7 +11,14 @@ if TYPE_CHECKING:
 
     import trio
 
-END_SIGNALS: Final = tuple(getattr(signal, name) for name in ("SIGTERM", "SIGHUP") if hasattr(signal, name))
+
+def known(*names: str) -> tuple[int, ...]:
+    """Those of these signals that this system has."""
+    return tuple(getattr(signal, name) for name in names if hasattr(signal, name))
+
+
+END_SIGNALS: Final = known("SIGTERM", "SIGHUP", "SIGBREAK")  # the last is Windows' Ctrl-Break
+ALL_END_SIGNALS: Final = (*END_SIGNALS, *known("SIGINT", "SIGQUIT"))
 _received: list[int] = []
 
 

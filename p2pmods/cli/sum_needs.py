@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shutil
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
@@ -11,6 +10,7 @@ from p2pmods.cli.toolchain import LocalGo, local_go, needed_toolchain, no_go, to
 from p2pmods.config.gosettings import GoSettings
 from p2pmods.errors import InvalidPath, InvalidVersion, UserError
 from p2pmods.gomod.module import FileKey, FileKind
+from p2pmods.programs import look_path
 from p2pmods.project.files import GoFiles, load_go_mod
 
 if TYPE_CHECKING:
@@ -72,7 +72,7 @@ def toolchain_of(
         mods = [load_go_mod(files.work), *(replace(mod, toolchain=None) for mod in mods)]
     local = go_of_machine(environ)
     name = needed_toolchain(mods, local, GoSettings(environ).get("GOTOOLCHAIN"))
-    if name is None or shutil.which(name, path=environ.get("PATH", os.defpath)):
+    if name is None or look_path(name, environ):
         return None, None
     try:
         return name, FileKey(toolchain_module(name, local), FileKind.ZIP)

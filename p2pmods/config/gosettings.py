@@ -15,6 +15,7 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.files import reading
 from p2pmods.goenv import find_go
 
 if TYPE_CHECKING:
@@ -101,7 +102,7 @@ def _read(file: Path) -> dict[str, str]:
     """The values in a regular file; empty for anything else, as reading a FIFO would block. Raises OSError."""
     if not stat.S_ISREG(file.stat().st_mode):
         return {}
-    with file.open("rb") as opened:
+    with reading(file) as opened:
         return parse_env_file(opened.read(MAX_FILE))
 
 

@@ -7,6 +7,8 @@ import re
 from collections import Counter
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.files import reading
+
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
     from pathlib import Path
@@ -36,7 +38,7 @@ def name_of_host(host: str) -> str:
 def read_names(data: Path) -> dict[str, str]:
     """The names by node id; none when the file is missing or damaged."""
     try:
-        with (data / FILE_NAME).open("rb") as file:
+        with reading(data / FILE_NAME) as file:
             found = json.loads(file.read(MAX_FILE))
         return {node: name for node, name in found.items() if is_machine_name(name)}
     except (OSError, ValueError, AttributeError, TypeError, RecursionError):

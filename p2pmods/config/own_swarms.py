@@ -26,6 +26,7 @@ from p2pmods.config.ownfile import make_data_directory, write_own
 from p2pmods.config.swarm_patterns import NO_PATTERNS, check_patterns, why_too_wide
 from p2pmods.config.values import Address, SwarmSetting, parse_peers, parse_swarm
 from p2pmods.errors import UserError
+from p2pmods.files import reading
 from p2pmods.hints import hint
 
 if TYPE_CHECKING:
@@ -176,7 +177,7 @@ def read_own_swarms(data: Path) -> dict[str, OwnSwarm]:
     """The swarms in DATA/swarms.json by name; none without the file. UserError when it is damaged."""
     path = data / FILE_NAME
     try:
-        with path.open("rb") as file:
+        with reading(path) as file:
             raw = file.read(MAX_FILE + 1)
     except (FileNotFoundError, NotADirectoryError):
         return {}

@@ -5,10 +5,11 @@ from __future__ import annotations
 import contextlib
 import json
 import os
-import secrets
 import shlex
 import stat
 from typing import TYPE_CHECKING
+
+from p2pmods.files import write_whole
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -30,18 +31,7 @@ def hide_from_git(data: Path) -> None:
 
 def write_own(path: Path, value: object) -> None:
     """Write `value` to `path` as JSON, atomically, with mode 0600. Raises OSError."""
-    temporary = path.with_name(f".{path.name}.{secrets.token_hex(8)}")
-    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-    try:
-        with os.fdopen(descriptor, "w", encoding="utf-8") as file:
-            json.dump(value, file, indent=1)
-            file.flush()
-            os.fsync(file.fileno())
-        temporary.replace(path)
-    except BaseException:
-        with contextlib.suppress(OSError):
-            temporary.unlink()
-        raise
+    write_whole(path, json.dumps(value, indent=1).encode())
 
 
 def warn_of_readers(path: Path) -> str | None:

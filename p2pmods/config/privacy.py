@@ -14,6 +14,7 @@ from p2pmods.config.ownfile import write_own
 from p2pmods.config.private_lists import EVERYTHING, KEYS, PrivateLists, lists_of_go, problems_of_go
 from p2pmods.config.shared_paths import SharedPaths
 from p2pmods.config.swarm_patterns import without
+from p2pmods.files import reading
 from p2pmods.gomod.patterns import Patterns
 
 if TYPE_CHECKING:
@@ -167,7 +168,7 @@ class _Matcher:
 def _read(file: Path) -> tuple[PrivateLists, ...]:
     """The private lists of shells in earlier runs; if they cannot be read, everything is private."""
     try:
-        with file.open("rb") as opened:
+        with reading(file) as opened:
             table = json.loads(opened.read(MAX_FILE))
         return tuple(map(PrivateLists.from_json, table))
     except FileNotFoundError:

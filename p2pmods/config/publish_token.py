@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.config.ownfile import make_data_directory, write_own
 from p2pmods.errors import UserError
+from p2pmods.files import reading
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -19,7 +20,7 @@ MAX_FILE: Final = 4 << 10
 def read_publish_token(data: Path) -> str | None:
     """None when nobody has made one, or the file is damaged."""
     try:
-        with (data / FILE_NAME).open("rb") as file:
+        with reading(data / FILE_NAME) as file:
             token = json.loads(file.read(MAX_FILE))["token"]
     except (OSError, ValueError, KeyError, TypeError, RecursionError):
         return None

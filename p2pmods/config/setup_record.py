@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.config.ownfile import make_data_directory, write_own
 from p2pmods.errors import UserError
+from p2pmods.files import reading
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -37,7 +38,7 @@ def read_setup_record(data: Path) -> SetupRecord | None:
     """The record in `data`; None if setup was never run, or was undone. UserError when it is damaged."""
     path = data / FILE_NAME
     try:
-        with path.open("rb") as file:
+        with reading(path) as file:
             raw = file.read(MAX_RECORD + 1)
     except (FileNotFoundError, NotADirectoryError):
         return None

@@ -15,6 +15,7 @@ import platformdirs
 from p2pmods.config.ownfile import warn_of_readers
 from p2pmods.config.settings import BY_KEY, LOG_VARIABLE, PREFIX, SETTINGS, Setting
 from p2pmods.errors import UsageError, UserError, printable
+from p2pmods.files import reading
 from p2pmods.hints import quoted
 from p2pmods.url_secrets import without_login
 
@@ -103,7 +104,7 @@ def from_environment(environ: Mapping[str, str]) -> tuple[dict[str, Given], list
 def read_config_file(path: Path) -> dict[str, Given] | None:
     """The settings in config.toml at `path`; None when there is no such file. UsageError for anything wrong in it."""
     try:
-        with path.open("rb") as file:
+        with reading(path) as file:
             data = file.read(MAX_CONFIG_FILE + 1)
     except (FileNotFoundError, NotADirectoryError):
         return None

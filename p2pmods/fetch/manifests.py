@@ -20,6 +20,7 @@ import trio
 from p2pmods.bounded_dict import BoundedDict
 from p2pmods.errors import MalformedData, Refused
 from p2pmods.fetch.singleflight import Singleflight
+from p2pmods.files import reading
 from p2pmods.gomod.h1 import hash_go_mod
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.hints import hint
@@ -288,7 +289,7 @@ def opened(content: Content) -> IO[bytes]:
     """The bytes of a zip, to read them anywhere."""
     if isinstance(content, bytes):
         return io.BytesIO(content)
-    return os.fdopen(content.open(), "rb") if isinstance(content, TempFile) else content.open("rb")
+    return os.fdopen(content.open(), "rb") if isinstance(content, TempFile) else reading(content)
 
 
 def read_go_mod(module: ModuleVersion, file: IO[bytes]) -> bytes | None:

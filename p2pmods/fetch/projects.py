@@ -13,6 +13,7 @@ import structlog
 
 from p2pmods.config.ownfile import write_own
 from p2pmods.errors import P2pmodsError
+from p2pmods.files import reading
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 
 if TYPE_CHECKING:
@@ -97,7 +98,7 @@ def _is_directory(name: str) -> bool:
 def _read(file: Path) -> list[Project]:
     """What an earlier start kept; nothing when the file is damaged."""
     with suppress(OSError, ValueError, KeyError, TypeError, RecursionError, P2pmodsError):
-        with file.open("rb") as opened:
+        with reading(file) as opened:
             kept = json.loads(opened.read(MAX_FILE))
         return [Project(str(one["directory"]), float(one["at"]), tuple(map(_key, one["needs"]))) for one in kept]
     return []

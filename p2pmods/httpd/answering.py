@@ -10,6 +10,7 @@ import errno
 import os
 import re
 import socket
+import sys
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
@@ -91,6 +92,9 @@ SMALL_FILE = 32 << 10
 # whole file in one call. A sixteenth of it lowers the throughput by a tenth; four times as much does not raise it.
 _TURN = 4 << 20
 _PIECE = 256 << 10  # bytes read into memory at once where sendfile does not work
+# Bytes per send. Windows takes whatever it is given while its buffer has any room, and copies it: a client that does
+# not read would seem to be served.
+AT_A_TIME = 64 << 10 if sys.platform == "win32" else _TURN
 _MORE = getattr(socket, "MSG_MORE", 0)
 # Errors that mean that sendfile does not support this kind of file or socket.
 _NO_SENDFILE = frozenset(
@@ -108,7 +112,7 @@ async def send_all(sock: socket.socket, data: bytes, progress: Progress, flags: 
     Raises OSError, trio.ClosedResourceError.
     """
     try:
-        sent = sock.send(data, flags)
+        sent = sock.send(data if len(data) <= AT_A_TIME else memoryview(data)[:AT_A_TIME], flags)
     except BlockingIOError:
         sent = 0
     if sent == len(data):
@@ -118,7 +122,7 @@ async def send_all(sock: socket.socket, data: bytes, progress: Progress, flags: 
     while rest:
         await trio.lowlevel.wait_writable(sock)
         try:
-            rest = rest[sock.send(rest, flags) :]
+            rest = rest[sock.send(rest[:AT_A_TIME], flags) :]
         except BlockingIOError:
             continue
         progress()

@@ -47,24 +47,12 @@ def write_node_file(data: Path, facts: NodeFile) -> None:
 
 
 def _write(data: Path, facts: NodeFile) -> None:
-    path = data / NODE_FILE
-    temporary = path.with_suffix(f".{os.getpid()}")
-    with suppress(FileNotFoundError):
-        temporary.unlink()
     table = {"pid": os.getpid(), "api": facts.api, "peer": facts.peer, "node_id": facts.node_id, "token": facts.token}
-    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-    try:
-        with os.fdopen(descriptor, "w", encoding="utf-8") as file:
-            json.dump(table, file)
-        temporary.replace(path)
-    except OSError:
-        fs.remove(temporary)
-        raise
+    fs.write_whole(data / NODE_FILE, json.dumps(table).encode(), is_synced=False)
 
 
 def remove_node_file(data: Path) -> None:
-    with suppress(OSError):
-        (data / NODE_FILE).unlink()
+    fs.remove(data / NODE_FILE)
     _remove_elsewhere(data)
 
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.config.gosettings import GoSettings
 from p2pmods.errors import MalformedData, UserError
+from p2pmods.files import reading
 from p2pmods.gomod.h1 import MAX_GO_SUM, GoSum, parse_go_sum
 from p2pmods.gomod.modfile import (
     MAX_GO_MOD,
@@ -107,7 +108,7 @@ def is_vendored(root: Path) -> bool:
     What `go mod vendor` made does not count in a workspace, nor what `go work vendor` made outside of one.
     """
     try:
-        with (root.parent / "vendor" / "modules.txt").open("rb") as file:
+        with reading(root.parent / "vendor" / "modules.txt") as file:
             notes = file.readline(_MAX_NOTES)
     except OSError:
         return False
@@ -173,7 +174,7 @@ def read_bounded(path: Path, limit: int) -> bytes:
         before = path.stat()
         if not stat.S_ISREG(before.st_mode):
             raise UserError(f"cannot read {path}: it is no file")
-        with path.open("rb") as file:
+        with reading(path) as file:
             data = file.read(min(before.st_size, limit) + 1)
     except OSError as error:
         raise UserError(f"cannot read {path}: {error.strerror or error}") from error

@@ -96,7 +96,7 @@ class Audit:
             fs.remove(old)
             with suppress(OSError):
                 old.hardlink_to(self._path)
-            fresh.replace(self._path)
+            fs.rename(fresh, self._path)
             fs.sync_directory(self._path.parent)
 
     def _write(self, line: bytes) -> bool:

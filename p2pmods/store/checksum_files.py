@@ -18,7 +18,6 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
-import itertools
 import json
 import os
 import re
@@ -31,6 +30,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.errors import MalformedData, StoreError, SumdbSecurityError, printable
+from p2pmods.files import sync_directory, write_whole
 from p2pmods.store import fs
 from p2pmods.sumdb.growth import MAX_GROWTH, LogGrowth, format_growth, parse_growth
 from p2pmods.sumdb.note import MAX_NOTE, Verifier
@@ -167,7 +167,6 @@ class ChecksumFiles(SumdbDirectory):
         self._evidence = data / "evidence"
         self._temporary = data / "tmp"
         self._clock = clock
-        self._counter = itertools.count()
         self._waiting = threading.Lock()
         self._unsaved: dict[Path, bytes] = {}
         self.problem: str | None = None
@@ -300,30 +299,11 @@ class ChecksumFiles(SumdbDirectory):
             del files[path]
             # Only state and evidence must survive a power cut: a lost tile or lookup is fetched again.
             if path.parent in (self._private, self._evidence):
-                _sync_directory(path.parent)
+                with contextlib.suppress(OSError):
+                    sync_directory(path.parent)
         return None
 
     def _replace(self, path: Path, data: bytes) -> None:
         self._temporary.mkdir(parents=True, exist_ok=True, mode=0o700)
         path.parent.mkdir(parents=True, exist_ok=True)
-        temporary = self._temporary / f"sumdb-{os.getpid()}-{next(self._counter)}"
-        try:
-            with temporary.open("xb") as file:
-                file.write(data)
-                file.flush()
-                os.fsync(file.fileno())
-            temporary.replace(path)
-        except OSError:
-            with contextlib.suppress(OSError):
-                temporary.unlink()
-            raise
-
-
-def _sync_directory(directory: Path) -> None:
-    """Make renames in `directory` survive a power cut, where the system can (Windows opens no directories)."""
-    with contextlib.suppress(OSError):
-        handle = os.open(directory, os.O_RDONLY)
-        try:
-            os.fsync(handle)
-        finally:
-            os.close(handle)
+        write_whole(path, data, scratch=self._temporary)

@@ -160,7 +160,7 @@ class Committer:
             _check_hash(verified, found)
             if (before.st_size, before.st_mtime_ns) != (after.st_size, after.st_mtime_ns):
                 raise StoreError(f"{source} is being written to")
-            os.replace(temporary, target)  # noqa: PTH105
+            fs.rename(temporary, target)
         except BaseException:
             fs.remove(temporary)
             raise

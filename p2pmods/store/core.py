@@ -127,8 +127,8 @@ class StoreCore:
         """Blocks a little: update `trouble` by writing ROOM bytes and reopening an index that was read-only."""
         try:
             data_directory.prepare(self.layout)
-            fs.write_derived(self.layout.tmp / "room.2", self.layout.tmp / "room", bytes(ROOM))
-            fs.remove(self.layout.tmp / "room.2")
+            fs.write_whole(self.layout.tmp / "room", bytes(ROOM), is_synced=False)
+            fs.remove(self.layout.tmp / "room")
             self.database.open_to_write()
         except OSError as error:
             self.trouble = str(fs.store_error("keep anything in", self.layout.data, error))

@@ -18,6 +18,7 @@ import filelock
 
 from p2pmods.config.ownfile import hide_from_git
 from p2pmods.errors import StoreError, StoreInUse, printable
+from p2pmods.files import reading
 from p2pmods.store import fs
 from p2pmods.store.layout import Layout
 
@@ -117,7 +118,7 @@ class _DescriptorLock:
 _OWNER: Final = "lock.pid"  # beside the lock: Windows lets nobody read a locked file
 _OURS: Final = re.compile(  # docs/reference.md says what each is
     "modules|pinned|sumdb|evidence|quarantine|leases|members|swarms|tmp|lock"
-    r"|index\..*|audit(\.old)?\.jsonl|config\.toml|identity\.key|lock\.pid|peer\.port|service\.log"
+    r"|index\..*|audit(\.old)?\.jsonl|config\.toml|\.?identity\.key(\.[0-9a-f]{16})?|lock\.pid|peer\.port|service\.log"
     r"|\.?(go-private|names|node|private|projects|publish|seed|service|setup|swarms)\.json(\.[0-9a-f]{16})?"
     r"|node\.([0-9]+|leaving)|home|\.gitignore"
 )
@@ -207,7 +208,7 @@ def lock(layout: Layout) -> Lock:
     except NotImplementedError as error:
         raise StoreError(f"cannot lock {layout.data}: {error}; choose a --data directory on a local disk") from error
     try:
-        fs.write_derived(layout.data / _OWNER, layout.tmp / _OWNER, f"{os.getpid()}\n".encode())
+        fs.write_whole(layout.data / _OWNER, f"{os.getpid()}\n".encode(), scratch=layout.tmp, is_synced=False)
     except OSError:
         fs.remove(layout.data / _OWNER)  # no owner is better than the PID of a process that has ended
     return held
@@ -225,7 +226,7 @@ def _pid_of_lock(layout: Layout) -> int:
 
 
 def _pid_of_node(layout: Layout) -> int:
-    with (layout.data / "node.json").open("rb") as stream:
+    with reading(layout.data / "node.json") as stream:
         return int(json.loads(stream.read(MAX_NODE_JSON))["pid"])
 
 

@@ -25,6 +25,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from p2pmods.errors import StoreError
+from p2pmods.files import rename
 from p2pmods.store import fs
 
 if TYPE_CHECKING:
@@ -369,7 +370,7 @@ class Database:
             for ending in ("-wal", "-shm"):
                 self._path.with_name(self._path.name + ending).unlink(missing_ok=True)
             if self._path.exists():
-                self._path.replace(aside)
+                rename(self._path, aside)
         except OSError as error:
             raise self._store_error(error) from error
         return self._create_file()
@@ -379,6 +380,7 @@ class Database:
         try:
             connection.execute("PRAGMA journal_mode = WAL")
             connection.execute("PRAGMA synchronous = NORMAL")  # rows lost in a power cut are restored from the files
+            connection.execute("PRAGMA fullfsync = ON")  # for macOS, as `files.sync`
             connection.execute("PRAGMA cell_size_check = ON")
             connection.execute(f"PRAGMA busy_timeout = {_BUSY_SECONDS * 1000:.0f}")
         except sqlite3.Error:

@@ -85,7 +85,7 @@ class Evictor:
             if found.is_cached and cached is None:
                 return 0  # the copy in the module cache was a reason to evict, and is gone or changed
             try:
-                row.path.unlink()
+                fs.unlink(row.path)
             except (FileNotFoundError, NotADirectoryError):
                 pass  # removed by somebody else
             except OSError as error:
@@ -145,7 +145,7 @@ class Withdrawer:
                 path = core.layout.file(key)
                 try:
                     length = path.lstat().st_size
-                    path.unlink()
+                    fs.unlink(path)
                 except (FileNotFoundError, NotADirectoryError):
                     continue
                 except OSError as error:

@@ -13,7 +13,6 @@ is fsynced.
 from __future__ import annotations
 
 import hashlib
-import uuid
 from typing import TYPE_CHECKING
 
 from p2pmods.gomod.info import format_info, synthesise_info
@@ -80,7 +79,7 @@ class FileProxy:
     def _synthesise(self, module: ModuleVersion) -> None:
         key, data = FileKey(module, FileKind.INFO), synthesised_info(module)
         target = self._layout.file(key)
-        fs.write_derived(target, self._temporary(), data)
+        fs.write_whole(target, data, scratch=self._layout.tmp, is_synced=False)
         self._rows.put(synthesised_row(key, self._layout, data, self._clock(), target.lstat()))
 
     def _drop(self, key: FileKey, *, real: bool) -> None:
@@ -98,10 +97,7 @@ class FileProxy:
             return
         data = format_list(complete)
         if _read_or_empty(target) != data:
-            fs.write_derived(target, self._temporary(), data)
-
-    def _temporary(self) -> Path:
-        return self._layout.tmp / f"{uuid.uuid4().hex}.derived"
+            fs.write_whole(target, data, scratch=self._layout.tmp, is_synced=False)
 
 
 def synthesised_row(key: FileKey, layout: Layout, data: bytes, now: float, status: os.stat_result) -> StoredFile:

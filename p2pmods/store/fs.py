@@ -10,6 +10,7 @@ import hashlib
 import os
 import shutil
 import stat
+import sys
 import tempfile
 from contextlib import suppress
 from pathlib import Path
@@ -19,6 +20,11 @@ from p2pmods.errors import StoreError, printable
 from p2pmods.files import open_file
 from p2pmods.files import pread as pread
 from p2pmods.files import pwrite as pwrite
+from p2pmods.files import rename as rename
+from p2pmods.files import sync as sync
+from p2pmods.files import sync_directory as sync_directory
+from p2pmods.files import unlink as unlink
+from p2pmods.files import write_whole as write_whole
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -133,22 +139,6 @@ def windows(descriptor: int) -> Iterator[bytes]:
         yield part
 
 
-def sync(descriptor: int) -> None:
-    """fsync. Raises OSError; then discard the file, as a second fsync may succeed without having written."""
-    os.fsync(descriptor)
-
-
-def sync_directory(path: Path) -> None:
-    """Make renames in `path` survive a power cut. Not possible or needed on Windows. Raises OSError."""
-    if os.name == "nt":
-        return
-    descriptor = os.open(path, os.O_RDONLY | getattr(os, "O_DIRECTORY", 0))
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
-
-
 def elsewhere(data: Path) -> Path:
     """This user's directory in /dev/shm or the system's temporary directory, for when the disk of `data` is full.
 
@@ -167,14 +157,15 @@ def is_ours(directory: Path) -> bool:
         status = os.lstat(directory)
     except OSError:
         return False
-    is_private = os.name == "nt" or (status.st_uid == os.geteuid() and not status.st_mode & 0o077)
-    return stat.S_ISDIR(status.st_mode) and is_private
+    if sys.platform != "win32" and (status.st_uid != os.geteuid() or status.st_mode & 0o077):
+        return False
+    return stat.S_ISDIR(status.st_mode)
 
 
 def remove(path: Path) -> bool:
     """Remove the file; False when it did not exist or could not be removed."""
     try:
-        os.unlink(path)  # noqa: PTH108 (tests make this call fail)
+        unlink(path)
     except OSError:
         return False
     return True
@@ -204,20 +195,6 @@ def make_directories(root: Path, directory: Path, *, mode: int = 0o700, is_synce
         else:
             if is_synced:
                 sync_directory(parent)
-
-
-def write_derived(path: Path, temporary: Path, data: bytes) -> None:
-    """Write `data` to `path` atomically, without fsync. Raises OSError."""
-    descriptor = create(temporary)
-    try:
-        try:
-            write_all(descriptor, data)
-        finally:
-            os.close(descriptor)
-        os.replace(temporary, path)  # noqa: PTH105
-    except BaseException:
-        remove(temporary)
-        raise
 
 
 class SharedDescriptor:

@@ -45,7 +45,7 @@ def replace(data: Path, seed: bytes) -> Ed25519PrivateKey:
     """Replace the key file by a new key from `seed` (32 random bytes). Raises StoreError."""
     path = data / FILE_NAME
     try:
-        fs.write_derived(path, path.with_suffix(f".{os.getpid()}"), format_key(seed))
+        fs.write_whole(path, format_key(seed))
         return _read(path)
     except OSError as error:
         raise fs.store_error("write", path, error) from error

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
-from uuid import uuid4
 
 from p2pmods.errors import MalformedData
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
@@ -39,7 +38,7 @@ class ManifestFiles:
         """Put it in place of the one that is there. Raises OSError."""
         path = self._path(manifest.manifest.module)
         fs.make_directories(self._layout.data, path.parent)
-        fs.write_derived(path, self._layout.tmp / f"{uuid4().hex}{ENDING}", manifest.note)
+        fs.write_whole(path, manifest.note, scratch=self._layout.tmp, is_synced=False)
 
     def remove(self, module: ModuleVersion) -> None:
         fs.remove(self._path(module))

@@ -104,9 +104,9 @@ def set_aside(layout: Layout, key: FileKey, path: Path, now: float) -> str | Non
     """
     name = f"{int(now)}-{_slug(str(key))}-{os.lstat(path).st_ino:x}"
     try:
-        os.replace(path, layout.quarantine / name)  # noqa: PTH105
+        fs.rename(path, layout.quarantine / name)
     except OSError:
-        os.unlink(path)  # noqa: PTH108
+        fs.unlink(path)
         return None
     _prune(layout.quarantine)
     return name
@@ -156,7 +156,7 @@ class Evidence:
             facts = {"file": str(key), "at": now, "sha256": hashes, **statement}
             _put(working / "evidence.json", json.dumps(facts, indent=1, sort_keys=True).encode())
             fs.sync_directory(working)
-            working.rename(final)
+            fs.rename(working, final)
             fs.sync_directory(self._layout.evidence)
             self._held = count + 1, used + _size(final)
             return name

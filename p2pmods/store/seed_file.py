@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 import structlog
 
 from p2pmods.errors import P2pmodsError
+from p2pmods.files import reading
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store import fs
 from p2pmods.store.layout import Layout
@@ -37,7 +38,7 @@ class SeedFile:
     def read(self) -> tuple[int, list[Entry]]:
         """The number of copied files, and the waiting ones; (0, []) when the file is missing or damaged."""
         try:
-            with self.path.open("rb") as file:
+            with reading(self.path) as file:
                 found = json.loads(file.read(MAX_FILE + 1))
             return _count(found["copied"]), [_entry(item) for item in found["waiting"]]
         except FileNotFoundError:
@@ -50,10 +51,8 @@ class SeedFile:
         """Blocks. Raises StoreError."""
         items = [[key.module.path, key.module.version, key.kind.value, since] for key, since in waiting]
         data = json.dumps({"copied": copied, "waiting": items}, separators=(",", ":")).encode()
-        temporary = self._layout.tmp / FILE_NAME
         try:
-            fs.remove(temporary)  # an earlier process may have been killed here
-            fs.write_derived(self.path, temporary, data)
+            fs.write_whole(self.path, data, scratch=self._layout.tmp, is_synced=False)
         except OSError as error:
             raise fs.store_error("write", self.path, error) from error
 

@@ -141,7 +141,7 @@ class TempFile:
 
     def move_to(self, target: Path) -> None:
         """Rename to `target` and close. On OSError nothing has changed."""
-        os.replace(self.path, target)  # noqa: PTH105
+        fs.rename(self.path, target)
         self._close()
 
     def discard(self) -> None:

@@ -9,9 +9,7 @@ from __future__ import annotations
 
 import base64
 import contextlib
-import os
 import re
-import shutil
 import sys
 from dataclasses import dataclass
 from pathlib import Path
@@ -21,6 +19,7 @@ import structlog
 import trio
 
 from p2pmods.errors import printable, words
+from p2pmods.programs import look_path
 from p2pmods.store.fs import stream_regular
 from p2pmods.upstream.process import Overrun, run_bounded
 
@@ -339,8 +338,8 @@ class GoAuth:
 
     async def _run(self, command: Sequence[str], *, stdin: bytes, directory: str | None = None) -> bytes:
         """The output of a program with the user's environment. Raises ValueError, Overrun, OSError."""
-        program = shutil.which(command[0], path=self._environ.get("PATH", os.defpath))
-        if program is None or (not Path(program).is_absolute() and program != command[0]):  # os/exec.ErrDot
+        program = look_path(command[0], self._environ)
+        if program is None:
             raise ValueError("there is no such program")
         done = await run_bounded(
             [program, *command[1:]],

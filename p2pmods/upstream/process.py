@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
+from p2pmods.programs import invocation
 from p2pmods.upstream.demand import patience
 
 if TYPE_CHECKING:
@@ -52,7 +53,7 @@ async def run_bounded(
     `may_leave_some` is set. Raises Overrun, and OSError when the command cannot be started.
     """
     process = await trio.lowlevel.open_process(
-        [os.fspath(word) for word in command],
+        invocation(command, env),
         stdin=subprocess.PIPE if stdin else subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
@@ -115,8 +116,12 @@ async def kill_tree(process: trio.Process) -> None:
     """Kill the process and its group, and reap it. Does nothing when all have ended."""
     if sys.platform == "win32":
         if process.returncode is None:
-            killer = ["taskkill", "/F", "/T", "/PID", str(process.pid)]
-            await trio.run_process(killer, check=False, capture_stdout=True, capture_stderr=True)
+            import psutil
+
+            with contextlib.suppress(psutil.Error):  # it has ended
+                for child in psutil.Process(process.pid).children(recursive=True):
+                    with contextlib.suppress(psutil.Error):
+                        child.kill()
             process.kill()
     else:
         with contextlib.suppress(ProcessLookupError, PermissionError):  # all ended; the latter on macOS, for zombies

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 import truststore
 
+from p2pmods.files import reading
 from p2pmods.goenv import go_release
 from p2pmods.protocol.wire.tls import refuse_cuts
 
@@ -107,7 +108,7 @@ def _is_second_name(path: Path) -> bool:
 def _read_certificates(path: Path) -> dict[bytes, None]:
     if path.exists() and not path.is_file():  # opening a pipe would block
         raise IsADirectoryError(f"{path} is no file")
-    with path.open("rb") as file:
+    with reading(path) as file:
         return dict.fromkeys(_CERTIFICATE.findall(file.read(MAX_BUNDLE)))
 
 

@@ -16,6 +16,7 @@ import structlog
 import trio
 
 from p2pmods.errors import MalformedData, UserError
+from p2pmods.files import reading
 from p2pmods.goenv import program_in
 from p2pmods.gomod.info import Info, format_info
 from p2pmods.gomod.listing import format_list
@@ -321,7 +322,7 @@ class VersionControl:
             raise UpstreamUnavailable(SOURCE, f"the go command wrote no {file.suffix[1:]}")
         if file.stat().st_size > want.cap:
             raise UpstreamRefused(SOURCE, f"the go command made a {file.suffix[1:]} that is too large")
-        with file.open("rb") as opened:
+        with reading(file) as opened:
             while data := await trio.to_thread.run_sync(opened.read, _READ_SIZE):
                 sink.write(data)
 

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.config.gosettings import GoSettings
 from p2pmods.goenv import find_go, read_go_env
+from p2pmods.programs import invocation
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -133,7 +134,7 @@ def read_git_http_config(environ: Mapping[str, str]) -> tuple[tuple[str, str], .
     command = ["git", "config", "--null", "--type=path", "--get-regexp", "^http[.]"]
     try:
         done = subprocess.run(
-            command,
+            invocation(command, environ),
             cwd=Path.home(),
             env=dict(environ),
             stdin=subprocess.DEVNULL,

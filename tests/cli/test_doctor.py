@@ -94,7 +94,7 @@ async def test_odd_settings_of_go_get_the_command_that_mends_them(world: World) 
 
 
 @pytest.mark.go
-@pytest.mark.skipif(os.name == "nt", reason="a POSIX shell")
+@pytest.mark.posix("a POSIX shell")
 @pytest.mark.parametrize(
     ("name", "value", "check", "places"),
     [

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from typing import TYPE_CHECKING
 
 import pytest
@@ -19,7 +18,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 __all__ = ["as_ordinary_user"]
-pytestmark = pytest.mark.skipif(os.name == "nt", reason="POSIX permissions")
+pytestmark = pytest.mark.posix("POSIX permissions")
 FACTS = NodeFile("http://127.0.0.1:1", None, "id", "token")
 
 

@@ -386,7 +386,7 @@ def test_a_node_that_died_is_no_node(tmp_path: Path) -> None:
     assert read_node_file(tmp_path) == RunningNode(0, f"http://127.0.0.1:{port}", "t", None, "n")
 
 
-@pytest.mark.skipif(sys.platform == "win32", reason="POSIX pipes")
+@pytest.mark.posix("POSIX pipes")
 def test_a_pipe_in_the_place_of_node_json_is_no_node_and_not_waited_for(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / NODE_FILE)
     assert find_node(tmp_path) is None
@@ -457,7 +457,7 @@ def test_a_program_is_found_and_its_end_is_told(tmp_path: Path) -> None:
         assert execute(sys.executable, ["python", "-c", "import os; os.kill(os.getpid(), 9)"], os.environ) == 137
 
 
-@pytest.mark.skipif(os.name == "nt", reason="signals")
+@pytest.mark.posix("signals")
 def test_under_nohup_the_command_ignores_the_hangup_too() -> None:
     code = "import signal; raise SystemExit(7 if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN else 0)"
     before = signal.signal(signal.SIGHUP, signal.SIG_IGN)

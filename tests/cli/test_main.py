@@ -82,7 +82,7 @@ def test_help_names_every_command_and_is_quick() -> None:
     assert took < 2, "0.13 s alone; this machine may be busy"
 
 
-@pytest.mark.skipif(os.name == "nt", reason="Windows has no HOME")
+@pytest.mark.posix("Windows has no HOME")
 def test_without_a_home_directory_that_of_the_data_is_enough(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """As in a container whose user has no name."""
 
@@ -180,7 +180,7 @@ def test_what_stdout_does_not_take_is_one_line(command: str) -> None:
     assert (done.stderr, done.returncode) == (b"p2pmods: No space left on device\n", 1)
 
 
-@pytest.mark.skipif(os.name == "nt", reason="closes a descriptor as a Unix shell does")
+@pytest.mark.posix("closes a descriptor as a Unix shell does")
 @pytest.mark.parametrize(("closed", "command"), [(1, "config"), (1, "no-such-command"), (2, "no-such-command")])
 def test_a_closed_stream_is_no_mistake_and_nothing_of_it_gets_into_the_other(closed: int, command: str) -> None:
     shell = f'exec "$0" -m p2pmods {command} {closed}>&-'
@@ -217,7 +217,7 @@ def test_a_command_that_was_told_to_end_says_by_which_signal(
     assert run([]) == status
 
 
-@pytest.mark.skipif(os.name == "nt", reason="no signal of Windows asks a process to end")
+@pytest.mark.posix("no signal of Windows asks a process to end")
 @pytest.mark.parametrize("told", ["SIGTERM", "SIGHUP", "SIGINT"])
 def test_whichever_way_a_command_is_told_to_end_it_leaves_nothing_behind(told: str, tmp_path: Path) -> None:
     number = getattr(signal, told)
@@ -238,7 +238,7 @@ def test_whichever_way_a_command_is_told_to_end_it_leaves_nothing_behind(told: s
     assert list(scratch.iterdir()) == []
 
 
-@pytest.mark.skipif(os.name == "nt", reason="no signal of Windows asks a process to end")
+@pytest.mark.posix("no signal of Windows asks a process to end")
 def test_a_background_job_for_which_ctrl_c_is_ignored_can_be_told_to_end() -> None:
     code = (
         "import signal; from p2pmods.cli.signals import treat_sigterm_as_ctrl_c;"

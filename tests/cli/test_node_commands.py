@@ -113,7 +113,7 @@ async def test_up_does_not_ask_for_a_set_up_that_was_done(world: World) -> None:
     assert said == f"always        set up, go asks this node first    ({undo} ends that)"
 
 
-@pytest.mark.skipif(os.name == "nt", reason="signals")
+@pytest.mark.posix("signals")
 async def test_up_ends_cleanly_on_ctrl_c(world: World, up: subprocess.Popen[str]) -> None:
     import signal
 
@@ -442,7 +442,7 @@ async def test_a_wrong_setting_is_wrong_usage_of_whatever_starts_the_node(
 WAITING = "import sys; print('waiting', flush=True); sys.stdin.read(); import time; time.sleep(60)"
 
 
-@pytest.mark.skipif(os.name == "nt", reason="signals")
+@pytest.mark.posix("signals")
 async def test_signals_reach_the_command_and_its_end_is_ours(world: World) -> None:
     code = (
         "import signal, sys, threading\n"
@@ -459,7 +459,7 @@ async def test_signals_reach_the_command_and_its_end_is_ours(world: World) -> No
     assert not (world.data / "node.json").exists()
 
 
-@pytest.mark.skipif(os.name == "nt", reason="signals")
+@pytest.mark.posix("signals")
 async def test_the_node_of_a_killed_run_ends(world: World) -> None:
     code = "import threading; print('waiting', flush=True); threading.Event().wait(3)"
     with world.started("run", sys.executable, "-c", code) as process:

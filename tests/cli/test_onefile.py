@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-on_posix = pytest.mark.skipif(sys.platform == "win32", reason="Windows locks what runs by itself")
+on_posix = pytest.mark.posix("Windows locks what runs by itself")
 
 
 def test_it_starts_itself_and_no_python(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from typing import TYPE_CHECKING
 
 import pytest
@@ -14,7 +13,7 @@ from tests.silent_host import on_linux, swallowing, url_of
 if TYPE_CHECKING:
     from pathlib import Path
 
-pytestmark = pytest.mark.skipif(os.name == "nt", reason="ends the node by a signal")
+pytestmark = pytest.mark.posix("ends the node by a signal")
 
 
 @on_linux

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator
     from pathlib import Path
 
-pytestmark = pytest.mark.skipif(os.name == "nt", reason="needs a pseudo-terminal")
+pytestmark = pytest.mark.posix("needs a pseudo-terminal")
 DEADLINE = 30.0
 ASK = "import os, sys, urllib.request as u; u.urlopen(os.environ['GOPROXY'] + '/example.com/greet/@v/v1.0.0.mod')"
 

@@ -101,7 +101,7 @@ def test_what_a_link_leads_to_is_not_on_the_disk(tmp_path: Path) -> None:
     assert tree.read("example.com/list", 10) == b""
 
 
-@pytest.mark.skipif(os.name == "nt", reason="POSIX permissions")
+@pytest.mark.posix("POSIX permissions")
 def test_everybody_may_read_what_was_written(tmp_path: Path) -> None:
     before = os.umask(0o022)
     try:

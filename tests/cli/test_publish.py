@@ -86,7 +86,7 @@ ODD = {
 
 
 @pytest.mark.go
-@pytest.mark.skipif(os.name == "nt", reason="links, and file names that Windows lacks")
+@pytest.mark.posix("links, and file names that Windows lacks")
 def test_the_hash_is_that_of_go_for_the_pushed_tag(repository: Path, home: Path, go_command: Path) -> None:
     write(repository, ODD)
     (repository / "link.go").symlink_to("lib.go")

@@ -10,7 +10,7 @@ import trio
 
 from tests.cli.world import COLOUR, GREET, World, read_until, wait_for
 
-pytestmark = [pytest.mark.go, pytest.mark.skipif(os.name == "nt", reason="sh")]
+pytestmark = [pytest.mark.go, pytest.mark.posix("sh")]
 
 
 @pytest.fixture

@@ -9,6 +9,7 @@ import shutil
 import stat
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 from typing import TYPE_CHECKING
 from xml.etree import ElementTree
@@ -18,12 +19,13 @@ import trio
 
 from p2pmods.cli.commands import service
 from p2pmods.cli.commands.service import lasting_program
-from p2pmods.cli.service_manager import launchd_agent, logon_task, systemd_unit
+from p2pmods.cli.service_manager import launchd_agent, logon_task, service_manager, systemd_unit
 from p2pmods.cli.service_settings import MAX_LOG, kept_environment, open_log
 from p2pmods.cli.systemd_unit import unit_of
 from p2pmods.errors import UserError
 from tests.cli.runner import p2pmods_here
 from tests.cli.world import World, read_until
+from tests.scripts import script
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -279,14 +281,38 @@ def test_the_windows_task_is_for_this_user_and_has_no_end() -> None:
 def test_the_windows_task_starts_a_failed_node_again(monkeypatch: pytest.MonkeyPatch) -> None:
     results, waits = [3, 1, 0], []
 
-    def start(command: list[str], **_: object) -> subprocess.CompletedProcess[bytes]:
-        assert command[:5] == [sys.executable, "-P", "-m", "p2pmods", "up"]
-        return subprocess.CompletedProcess(command, results.pop(0))
+    def start(command: list[str], creationflags: int, **_: object) -> int:
+        assert command[:5] == [Path("bin/python.exe"), "-P", "-m", "p2pmods", "up"]
+        assert creationflags == 0x8000000  # a console that is not shown, and that go and git inherit
+        return results.pop(0)
 
-    monkeypatch.setattr(service.subprocess, "run", start)
+    monkeypatch.setattr(sys, "executable", "bin/pythonw.exe")
+    monkeypatch.setattr(subprocess, "CREATE_NO_WINDOW", 0x8000000, raising=False)
+    monkeypatch.setattr(subprocess, "call", start)
     monkeypatch.setattr(service.time, "sleep", waits.append)
     assert service.run() == 0
     assert (results, waits) == ([], [10.0, 10.0])
+
+
+@pytest.mark.parametrize("starter", ["pythonw.exe", "conhost.exe"])
+def test_the_windows_task_opens_no_window(home: Path, monkeypatch: pytest.MonkeyPatch, starter: str) -> None:
+    script(home / "schtasks", "if '/XML' in sys.argv: os.rename(sys.argv[-1], os.environ['HOME'] + '/task')")
+    monkeypatch.setenv("PATH", str(home))
+    monkeypatch.setenv("USERNAME", "ada")
+    monkeypatch.setattr(tempfile, "tempdir", str(home))
+    (home / starter).touch()
+    service_manager("win32").install(home / "python.exe")
+    task = (home / "task").read_text("utf-16")
+    assert f"{starter}</Command>" in task
+    assert ("<Arguments>--headless " in task) == (starter == "conhost.exe")
+
+
+def test_launchd_is_asked_again_while_it_still_holds_the_earlier_agent(home: Path, monkeypatch) -> None:
+    busy = "os.chdir(os.environ['HOME'])\nif 'bootout' in sys.argv: os.mkdir('busy')\n"
+    script(home / "launchctl", f"{busy}elif os.path.isdir('busy'): os.rmdir('busy'); sys.exit(5)")
+    monkeypatch.setenv("PATH", str(home))
+    manager = service_manager("darwin")
+    assert manager.install(home / "python") == manager.install(home / "python") == manager.installed()
 
 
 def test_a_long_log_of_the_service_begins_anew(tmp_path: Path) -> None:

@@ -33,7 +33,7 @@ def values(settings):
     ("platform", "environ", "file"),
     [
         ("linux", {"HOME": "/h"}, "/h/.config/go/env"),
-        ("linux", {"HOME": "/h", "XDG_CONFIG_HOME": "/x"}, "/x/go/env"),
+        ("linux", {"HOME": "/h", "XDG_CONFIG_HOME": os.path.abspath("/x")}, os.path.abspath("/x/go/env")),
         ("linux", {"HOME": "/h", "XDG_CONFIG_HOME": "relative"}, None),
         ("linux", {"HOME": "/h", "GOENV": "/elsewhere"}, "/elsewhere"),
         ("linux", {"HOME": "/h", "GOENV": "off"}, None),

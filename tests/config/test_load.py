@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -196,7 +195,7 @@ def test_flags_that_switch_something_off_are_named_as_typed() -> None:
         ("UPLOAD_LIMIT", "-5MB"),
         ("UPLOAD_LIMIT", "0MB"),
         ("UPLOAD_LIMIT", "63kB"),
-        ("DATA", "~nobody-of-this-name/x"),
+        pytest.param("DATA", "~nobody-of-this-name/x", marks=pytest.mark.posix("a list of users' homes")),
     ],
 )
 def test_a_wrong_value_names_the_key_the_value_and_what_is_allowed(key: str, text: str) -> None:
@@ -533,7 +532,7 @@ def test_whether_a_connection_is_metered_is_told_by_the_machine_or_by_the_user(t
         load(flags={"metered": "perhaps"})
 
 
-@pytest.mark.skipif(os.name == "nt", reason="no such permissions")
+@pytest.mark.posix("no such permissions")
 @pytest.mark.parametrize(
     ("text", "mode", "directory", "is_told"),
     [

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import os
 import re
 import stat
 from dataclasses import replace
@@ -185,7 +186,8 @@ def test_the_file_is_for_its_owner_alone_and_gives_back_what_was_written(tmp_pat
     assert read_own_swarms(tmp_path) == {}
     write_own_swarms(tmp_path, [OFFICE])
     assert read_own_swarms(tmp_path) == {"office": OFFICE}
-    assert stat.S_IMODE((tmp_path / "swarms.json").stat().st_mode) == 0o600
+    if os.name != "nt":
+        assert stat.S_IMODE((tmp_path / "swarms.json").stat().st_mode) == 0o600
 
 
 @pytest.mark.parametrize(

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
+import ifaddr
 import pytest
 
-from p2pmods.mesh.discovery.interfaces import InterfaceKind, kind_by_name, kind_by_sysfs
+from p2pmods.mesh.discovery import interfaces
+from p2pmods.mesh.discovery.adapters import Adapter, windows_adapters
+from p2pmods.mesh.discovery.interfaces import InterfaceKind, kind_by_name, kind_by_sysfs, kind_on_windows
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -153,3 +157,52 @@ def test_only_lans_are_ordinary() -> None:
         InterfaceKind.WIFI,
         InterfaceKind.LAN,
     }
+
+
+CARD, RADIO = Adapter(6, b"card", is_hardware=True), Adapter(71, b"radio", is_hardware=True)
+SOFTWARE = Adapter(6, b"its own", is_hardware=False)
+
+
+@pytest.mark.parametrize(
+    ("description", "adapter", "kind"),
+    [
+        ("Realtek PCIe GbE Family Controller", CARD, "wired"),
+        ("Microsoft Hyper-V Network Adapter", CARD, "wired"),
+        ("Killer AX1650", RADIO, "wifi"),
+        ("Microsoft Wi-Fi Direct Virtual Adapter", replace(SOFTWARE, if_type=71), "virtual"),
+        ("Quectel EM120R", replace(CARD, if_type=243), "mobile"),
+        ("OpenVPN Data Channel Offload", replace(SOFTWARE, if_type=53), "vpn"),
+        ("PANGP Virtual Ethernet Adapter Secure", CARD, "vpn"),
+        ("Juniper Networks Virtual Adapter", SOFTWARE, "vpn"),
+        ("SonicWall NetExtender", replace(SOFTWARE, if_type=23), "vpn"),
+        ("Firma", replace(SOFTWARE, if_type=23), "vpn"),
+        ("Acme Secure Access Adapter", SOFTWARE, "vpn"),
+        ("Hyper-V Virtual Ethernet Adapter", SOFTWARE, "bridge"),
+        ("Hyper-V Virtual Ethernet Adapter #2", replace(SOFTWARE, mac=CARD.mac), "wired"),
+        ("Hyper-V Virtual Ethernet Adapter #3", replace(SOFTWARE, mac=RADIO.mac), "wifi"),
+        ("Microsoft Network Adapter Multiplexor Driver", replace(SOFTWARE, mac=CARD.mac), "wired"),
+        ("VirtualBox Host-Only Ethernet Adapter", replace(SOFTWARE, is_hardware=True), "bridge"),
+    ],
+)
+def test_windows_tells_the_kind_by_more_than_a_name(description, adapter, kind):
+    assert kind_on_windows(description, adapter, [CARD, RADIO, adapter]) == kind
+
+
+def test_a_windows_without_any_card_uses_what_it_has():
+    assert kind_on_windows("Hyper-V Virtual Ethernet Adapter", SOFTWARE, [SOFTWARE]).is_ordinary
+
+
+def test_the_address_of_an_unplugged_card_is_not_announced(monkeypatch):
+    listed = [ifaddr.Adapter(str(n), "Acme", [ifaddr.IP(f"10.0.{n}.1", 24, "")], n) for n in (1, 2, 3)]
+    monkeypatch.setattr(ifaddr, "get_adapters", lambda: listed)
+    monkeypatch.setattr(
+        interfaces, "windows_adapters", lambda: {1: replace(CARD, is_up=False), 2: RADIO, 3: SOFTWARE}
+    )
+    here, _ = interfaces.current_presence(None, 3071)
+    assert (here.announced, here.tunnels) == (("10.0.2.1",), {"10.0.3.1"})
+
+
+@pytest.mark.windows("its table of adapters")
+def test_windows_is_asked():
+    (loopback,) = (one for one in interfaces.read_interfaces() if any(ip.ip.is_loopback for ip in one.addresses))
+    assert windows_adapters()[loopback.index] == Adapter(24, b"", is_hardware=False)

@@ -28,7 +28,7 @@ def open_to_others(data: Path) -> set[str]:
     return {path.name for path in data.iterdir() if stat.S_IMODE(path.lstat().st_mode) & 0o077}
 
 
-pytestmark = pytest.mark.skipif(os.name == "nt", reason="POSIX permissions")
+pytestmark = pytest.mark.posix("POSIX permissions")
 
 
 async def test_a_data_directory_that_a_copy_opened_to_others_is_closed_again(world: World, tmp_path: Path) -> None:

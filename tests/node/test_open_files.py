@@ -19,7 +19,7 @@ assert raise_limit() == hard == resource.getrlimit(resource.RLIMIT_NOFILE)[0]
 """
 
 
-@pytest.mark.skipif(sys.platform == "win32", reason="Windows has no such limit")
+@pytest.mark.posix("Windows has no such limit")
 def test_the_soft_limit_is_raised_to_the_hard_one() -> None:
     subprocess.run([sys.executable, "-c", RAISE], check=True)
 

@@ -70,7 +70,7 @@ def test_a_directory_that_was_deleted_is_not_taken_for_the_one_above(module):
     assert sums(go("build", module / "gone")) is None
 
 
-@pytest.mark.skipif(os.name == "nt", reason="symbolic links")
+@pytest.mark.posix("symbolic links")
 def test_a_workspace_is_looked_for_above_the_link_that_the_shell_followed(module, tmp_path_factory):
     link = tmp_path_factory.mktemp("elsewhere") / "link"
     link.symlink_to(module)
@@ -78,7 +78,7 @@ def test_a_workspace_is_looked_for_above_the_link_that_the_shell_followed(module
     assert sums(go("build", module, PWD=str(link.parent))) == "a/go.sum b/go.sum"
 
 
-@pytest.mark.skipif(os.name == "nt", reason="named pipes")
+@pytest.mark.posix("named pipes")
 def test_nobody_waits_for_a_pipe(module):
     os.mkfifo(module / "pipe.work")
     with pytest.raises(UserError, match="it is no file"):

@@ -173,7 +173,7 @@ def test_the_supported_file_is_empty_and_comes_with_the_first_head(tmp_path: Pat
     assert (files.root / "latest").read_bytes() == LOG.head(10)
 
 
-@pytest.mark.skipif(os.name == "nt", reason="POSIX modes")
+@pytest.mark.posix("POSIX modes")
 def test_every_file_can_be_read_by_go(tmp_path: Path) -> None:
     files = ChecksumFiles(tmp_path, LOG.name)
     files.save_tiles({Tile(0, 0, 10): LOG.tile(Tile(0, 0, 10))})
@@ -183,7 +183,7 @@ def test_every_file_can_be_read_by_go(tmp_path: Path) -> None:
         assert not path.stat().st_mode & 0o022
 
 
-@pytest.mark.skipif(os.name == "nt", reason="POSIX pipes")
+@pytest.mark.posix("POSIX pipes")
 def test_a_pipe_in_the_place_of_a_file_is_no_file_and_not_waited_for(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "latest")
     assert SumdbDirectory(tmp_path).read(tmp_path / "latest", 100) is None

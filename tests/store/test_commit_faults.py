@@ -17,6 +17,7 @@ import trio
 
 from p2pmods.errors import StoreError
 from p2pmods.store.store import Store
+from tests.disks import place_of
 from tests.store.crashing import STEPS
 from tests.store.files import content_of, key, put, put_all, verified
 
@@ -150,9 +151,9 @@ class Fault:
     def __init__(self, monkeypatch: pytest.MonkeyPatch, step: str, count: int, number: int) -> None:
         self.hit = False
         self._calls = 0
-        self._real: Callable[..., Any] = getattr(os, step)
+        self._real: Callable[..., Any] = getattr(*place_of(step))
         self._count, self._number = count, number
-        monkeypatch.setattr(os, step, self)
+        monkeypatch.setattr(*place_of(step), self)
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
         self._calls += 1
@@ -306,7 +307,7 @@ async def test_a_disk_that_is_really_full(small_disk: Path, what: str) -> None:
     store.close()
 
 
-@pytest.mark.skipif(os.name == "nt", reason="there is no fsync of a directory")
+@pytest.mark.posix("there is no fsync of a directory")
 @pytest.mark.parametrize("kind", ["mod", "zip"])
 def test_bytes_are_on_the_disk_before_their_name_is_and_the_name_before_it_is_answered(
     store: Store, monkeypatch: pytest.MonkeyPatch, kind: str

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 __all__ = ["as_ordinary_user"]
-posix = pytest.mark.skipif(os.name == "nt", reason="POSIX permissions and links")
+posix = pytest.mark.posix("POSIX permissions and links")
 HOLDER = """
 import sys
 from pathlib import Path
@@ -276,6 +276,7 @@ def test_a_store_that_becomes_read_only_still_serves(as_ordinary_user: Path) -> 
     store.close()
 
 
+@pytest.mark.posix("removes an index that SQLite has open")
 async def test_a_store_that_is_deleted_while_it_runs_serves_nothing_and_says_so(data: Path) -> None:
     store = Store.open(data)
     put_all(store)

@@ -267,7 +267,7 @@ def test_a_file_that_cannot_be_removed_stays_and_is_served(
         raise PermissionError(13, "in use")
 
     with monkeypatch.context() as patch:
-        patch.setattr("pathlib.Path.unlink", refuse)
+        patch.setattr("p2pmods.store.fs.unlink", refuse)
         with pytest.raises(StoreError, match="cannot remove"):
             store.evict(found, "")
     assert read(store, key("zip")) == content_of(key("zip"))

@@ -59,7 +59,7 @@ def test_what_is_written_is_read_again(file: SeedFile) -> None:
     ],
 )
 def test_a_damaged_file_is_forgotten(file: SeedFile, text: str) -> None:
-    file.path.write_text(text)
+    file.path.write_text(text, "utf-8")
     assert file.read() == (0, [])
 
 

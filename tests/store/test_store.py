@@ -114,7 +114,8 @@ def test_a_temp_that_someone_replaced_is_not_committed(store: Store) -> None:
         temp.write(content_of(file))
         other = temp.path.with_name("other")
         other.write_bytes(content_of(file))
-        other.replace(temp.path)
+        temp.path.rename(temp.path.with_name("aside"))
+        other.rename(temp.path)
         with pytest.raises(StoreError, match="changed by someone else"):
             store.commit(verified(file, content_of(file)), temp)
     assert store.get_nowait(file) is None

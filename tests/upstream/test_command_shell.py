@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 SECRET = "github.com/corp/secret"
-posix = pytest.mark.skipif(os.name == "nt", reason="a script with a #! line")
+posix = pytest.mark.posix("a script with a #! line")
 
 
 def shell(**environ: str) -> CommandShell:

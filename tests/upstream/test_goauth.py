@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 AUTH = basic_auth("me", "s3cret")
 
-pytestmark = pytest.mark.skipif(os.name == "nt", reason="scripts with a #! line")
+pytestmark = pytest.mark.posix("scripts with a #! line")
 
 
 @pytest.fixture(scope="module")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 from typing import TYPE_CHECKING
 
 import pytest
@@ -14,7 +13,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-@pytest.mark.skipif(os.name == "nt", reason="a script with a #! line")
+@pytest.mark.posix("a script with a #! line")
 @pytest.mark.parametrize(
     ("version", "platform", "counts"),
     [

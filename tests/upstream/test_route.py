@@ -213,7 +213,7 @@ class TestDirectories:
         with pytest.raises((NotFound, Refused)):  # Windows refuses to open it
             await upstream(directory.as_uri(), client).fetch_file(INFO, BytesSink(), delivered)
 
-    @pytest.mark.skipif(os.name == "nt", reason="POSIX pipes")
+    @pytest.mark.posix("POSIX pipes")
     async def test_a_pipe_in_its_place_is_not_found_and_not_waited_for(
         self, directory: Path, client: ProxyClient
     ) -> None:

@@ -51,7 +51,7 @@ WIDGET = "github.com/acme/widget"
 V1 = ModuleVersion(WIDGET, "v1.0.0")
 
 
-posix = pytest.mark.skipif(os.name == "nt", reason="a script with a #! line")
+posix = pytest.mark.posix("a script with a #! line")
 
 
 async def nowhere(host: str) -> list[str]:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 import os
 import secrets
-import shutil
 import sys
 from functools import partial
 from pathlib import Path
@@ -25,6 +24,7 @@ from p2pmods.errors import UserError
 from p2pmods.goenv import find_go
 from p2pmods.hints import quoted
 from p2pmods.node import run_node
+from p2pmods.programs import look_path
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -53,7 +53,7 @@ def demo() -> int:
 def typed(program: str) -> str:
     """How a shell finds this program from any directory: by its name, or else by where it lies."""
     path = Path(program).absolute()
-    return "p2pmods" if path.stem != "p2pmods" or shutil.which("p2pmods") else quoted(str(path))
+    return "p2pmods" if path.stem != "p2pmods" or look_path("p2pmods", os.environ) else quoted(str(path))
 
 
 async def _with_deadline(place: Path) -> None:

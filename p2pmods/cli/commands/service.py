@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import subprocess
 import sys
 import time
 from contextlib import contextmanager
@@ -13,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.cli.client import find_node
 from p2pmods.cli.context import data_directory, load, speak_of
 from p2pmods.cli.output import date, duration, say, say_json, table
-from p2pmods.cli.service_manager import node_arguments, service_manager
+from p2pmods.cli.service_manager import service_manager, start_without_window
 from p2pmods.cli.service_settings import (
     ServiceSettings,
     kept_environment,
@@ -66,9 +65,8 @@ def install(flags: Mapping[str, object]) -> None:
         ("installed", f"{place}: starts the node at login and after a crash"),
         ("running", node.api),
         ("settings", f"flags and variables as they are now, kept in {settings_file()}; config.toml as it will be"),
+        *manager.advice(),
     ]
-    if (advice := manager.hint()) is not None:
-        rows.append(("no login", advice))
     if read_setup_record(config.data) is None:
         rows.append(("always", f"{hint('setup')}    (go asks the node first)"))
     for line in table(rows):
@@ -171,7 +169,7 @@ def status(*, as_json: bool) -> int:
 
 def run() -> int:
     """Run the service's node, again after each failure: what the task does on Windows."""
-    while subprocess.run([sys.executable, *node_arguments()], stdin=subprocess.DEVNULL, check=False).returncode:
+    while start_without_window():
         time.sleep(BETWEEN_STARTS)
     return 0
 

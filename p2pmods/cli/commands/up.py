@@ -18,10 +18,11 @@ from p2pmods.cli.node_lease import BUSY, READY
 from p2pmods.cli.output import plural, say, size, table
 from p2pmods.cli.port_holder import who_listens
 from p2pmods.cli.signals import cancel_on_signal
-from p2pmods.cli.streams import give_up_stderr
+from p2pmods.cli.streams import give_up_stderr, take_stdin
 from p2pmods.config.settings import LOG_VARIABLE
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.errors import StoreInUse, UserError, leaves, printable
+from p2pmods.files import rename, unlink
 from p2pmods.hints import hint
 from p2pmods.httpd.listening import CannotListen
 from p2pmods.logs import configure_logs, may_rewrite_lines
@@ -101,11 +102,11 @@ async def _wait_counted(node: Node) -> None:
 async def _stop_with_parent(config: Config, scope: trio.CancelScope) -> None:
     """Stop once standard input is closed and no other command uses this node."""
     ended = trio.Event()
-    token = trio.lowlevel.current_trio_token()
+    token, pipe = trio.lowlevel.current_trio_token(), take_stdin()
 
     def watch() -> None:
         with contextlib.suppress(OSError, ValueError):
-            while os.read(0, 4096):
+            while os.read(pipe, 4096):
                 pass
         with contextlib.suppress(trio.RunFinishedError):
             token.run_sync_soon(ended.set)
@@ -125,13 +126,13 @@ async def _wait_unused(config: Config) -> None:
         while await trio.to_thread.run_sync(is_leased, config.data):  # noqa: ASYNC110 - no event tells it
             await trio.sleep(LEASE_POLL)
         with contextlib.suppress(OSError):
-            node_file.replace(aside)
+            rename(node_file, aside)
         if not await trio.to_thread.run_sync(is_leased, config.data):
             with contextlib.suppress(OSError):
-                aside.unlink()
+                unlink(aside)
             return
         with contextlib.suppress(OSError):
-            aside.replace(node_file)
+            rename(aside, node_file)
 
 
 def introduction(node: Node) -> list[str]:

@@ -12,6 +12,7 @@ from p2pmods.errors import ZipRefused, printable
 from p2pmods.gomod.h1 import hash_go_mod
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion, escape_path, escape_version
 from p2pmods.gomod.zipcheck import check_module_zip
+from p2pmods.programs import invocation
 from p2pmods.testing.modzips import make_module_zip
 from p2pmods.testing.sumdb import ForkableLog
 from p2pmods.testing.upstream import FakeUpstream
@@ -89,7 +90,12 @@ def download_with_go(go: Path, url: str, log: ForkableLog, scratch: Path) -> str
 def _run(command: list[str], directory: Path, environ: Mapping[str, str]) -> str:
     try:
         done = subprocess.run(
-            command, cwd=directory, env=dict(environ), capture_output=True, timeout=DEADLINE, check=False
+            invocation(command, environ),
+            cwd=directory,
+            env=dict(environ),
+            capture_output=True,
+            timeout=DEADLINE,
+            check=False,
         )
     except subprocess.TimeoutExpired:
         return f"go did not finish in {DEADLINE:.0f} s"

@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING, Final
 import ifaddr
 
 from p2pmods.config.values import Address
+from p2pmods.files import reading
+from p2pmods.mesh.discovery.adapters import Adapter, windows_adapters
 from p2pmods.protocol.identity.records import MAINS, MAX_ENDPOINTS, WIRED, Endpoint
 
 if TYPE_CHECKING:
@@ -30,8 +32,8 @@ _INFINIBAND: Final = 32
 class InterfaceKind(StrEnum):
     """What an interface connects to.
 
-    Linux tells it in /sys/class/net. On other systems, and where /sys shows another network namespace than ours, it
-    is guessed from the name (on Windows the description).
+    Linux tells it in /sys/class/net, and Windows by the adapter's type. On other systems, and where /sys shows
+    another network namespace than ours, it is guessed from the name.
     """
 
     WIRED = "wired"
@@ -65,6 +67,18 @@ _DEVTYPES: Final = {
     "team": InterfaceKind.WIRED,
 }
 
+# IF_TYPE_* of Windows' ipifcons.h, without Ethernet, which drivers of all kinds claim.
+_IF_TYPES: Final = {
+    23: InterfaceKind.VPN,  # PPP: Windows' own VPNs, SonicWall
+    24: InterfaceKind.LOOPBACK,
+    53: InterfaceKind.VPN,  # PROP_VIRTUAL: Wintun, WireGuard, OpenVPN
+    71: InterfaceKind.WIFI,
+    131: InterfaceKind.VPN,  # TUNNEL
+    237: InterfaceKind.MOBILE,
+    243: InterfaceKind.MOBILE,
+    244: InterfaceKind.MOBILE,
+}
+
 # The first match counts. Unix has short names, Windows the driver's description.
 _NAMES: Final = (
     (r"lo[0-9]*|.*\bloopback\b.*", InterfaceKind.LOOPBACK),
@@ -73,6 +87,7 @@ _NAMES: Final = (
         r".*\b(vpn|tap|tunnel|wireguard|wintun|tailscale|zerotier|anyconnect|fortinet|wan miniport|ppp)\b.*",
         InterfaceKind.VPN,
     ),
+    (r".*\b(openvpn|pangp|globalprotect|juniper|sonicwall)\b.*", InterfaceKind.VPN),
     (r"(veth|cali|cni|flannel|lxc|vnet|vmenet|vmnet|azv|nodelocaldns|kube-)[0-9a-z._-]*", InterfaceKind.CONTAINER),
     (r"(docker|virbr|lxdbr|br-|bridge|podman|vboxnet)[0-9a-z._-]*", InterfaceKind.BRIDGE),
     (r".*\b(hyper-v virtual ethernet|virtualbox|vmware virtual|vmnet[0-9]*)\b.*", InterfaceKind.BRIDGE),
@@ -87,6 +102,27 @@ _BY_NAME: Final = tuple((re.compile(pattern, re.IGNORECASE), kind) for pattern, 
 def kind_by_name(name: str) -> InterfaceKind:
     """The kind by name or description; LAN when these say nothing."""
     return next((kind for pattern, kind in _BY_NAME if pattern.fullmatch(name)), InterfaceKind.LAN)
+
+
+def kind_on_windows(description: str, adapter: Adapter, machine: Iterable[Adapter]) -> InterfaceKind:
+    """The kind of one of the adapters of a `machine`.
+
+    Software that calls itself Ethernet is the LAN if it has a card's MAC address, as an external switch of Hyper-V, a
+    bridge and a team do. Else it is a VPN, unless its description says what it is.
+    """
+    named = kind_by_name(description)
+    if not named.is_ordinary and named is not InterfaceKind.BRIDGE:
+        return named
+    if adapter.if_type in _IF_TYPES:
+        return _IF_TYPES[adapter.if_type]
+    cards = {card.mac: card for card in machine if card.is_hardware}
+    if not cards:  # a container or a virtual machine
+        return InterfaceKind.LAN
+    if named is InterfaceKind.BRIDGE and (adapter.is_hardware or adapter.mac not in cards):
+        return named
+    if adapter.mac not in cards:
+        return InterfaceKind.VPN
+    return _IF_TYPES.get(cards[adapter.mac].if_type, named if named is InterfaceKind.WIFI else InterfaceKind.WIRED)
 
 
 def kind_by_sysfs(root: Path, name: str, index: int) -> InterfaceKind | None:
@@ -147,7 +183,7 @@ def _number(path: Path) -> int | None:
 
 def _text(path: Path) -> str:
     try:
-        with path.open("rb") as file:
+        with reading(path) as file:
             return file.read(_MAX_FILE).decode("utf-8", "replace").strip()
     except OSError:
         return ""
@@ -228,10 +264,14 @@ class Presence:
 
 def read_interfaces(only: frozenset[str] | None = None, *, sysfs: Path = _SYSFS) -> tuple[Interface, ...]:
     """The interfaces that have an address. `only`: names of those to use, of any kind. Raises OSError."""
-    found = []
+    found, of_windows = [], windows_adapters()
     for adapter in ifaddr.get_adapters():
         name, index = adapter.name, adapter.index or 0
         kind = kind_by_sysfs(sysfs, name, index) if sys.platform == "linux" else None
+        if index in of_windows:
+            if not of_windows[index].is_up:
+                continue
+            kind = kind_on_windows(adapter.nice_name, of_windows[index], of_windows.values())
         kind = kind or kind_by_name(adapter.nice_name)
         used = kind.is_ordinary if only is None else name in only or adapter.nice_name in only
         addresses = tuple(sorted(map(_ip_interface, adapter.ips), key=lambda ip: (ip.version, ip)))

@@ -9,6 +9,7 @@ import attrs
 import structlog
 
 from p2pmods.errors import MalformedData, StoreError
+from p2pmods.files import reading
 from p2pmods.protocol.identity.key import public_of_id
 from p2pmods.protocol.identity.records import MAX_ENDPOINTS, Endpoint
 from p2pmods.protocol.wire.codec import MAX_MESSAGE, at_most, decode_part, encode_part, part
@@ -63,7 +64,7 @@ class KnownPeers:
     def read(self) -> tuple[KnownPeer, ...]:
         """Newest first; none when the file is missing or damaged."""
         try:
-            with self.path.open("rb") as file:
+            with reading(self.path) as file:
                 return decode_part(_KnownPeersFile, file.read(MAX_MESSAGE + 1)).members
         except FileNotFoundError:
             return ()
@@ -76,9 +77,7 @@ class KnownPeers:
         data = encode_part(_KnownPeersFile(tuple(members)[:MAX_MEMBERS]))
         try:
             fs.make_directories(self._layout.data, self.path.parent)
-            temporary = self._layout.tmp / f"members.{self._tag}"
-            fs.remove(temporary)  # left by a killed process
-            fs.write_derived(self.path, temporary, data)
+            fs.write_whole(self.path, data, scratch=self._layout.tmp, is_synced=False)
         except OSError as error:
             raise fs.store_error("write", self.path, error) from error
 

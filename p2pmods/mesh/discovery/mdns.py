@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 import structlog
 import trio
 
+from p2pmods import macos
 from p2pmods.config.values import Address
 from p2pmods.errors import MalformedData, words
 from p2pmods.protocol.identity.key import public_of_id
@@ -162,7 +163,7 @@ class MdnsSession:
         zeroconf = AsyncZeroconf(interfaces=list(self._presence.multicast))
         try:
             await zeroconf.zeroconf.async_wait_for_start()
-            _check_senders(zeroconf.zeroconf)
+            _check_senders(zeroconf.zeroconf, self._presence)
             await self._serve(zeroconf)
         finally:
             await zeroconf.async_close()
@@ -182,7 +183,7 @@ class MdnsSession:
             if not self._stopped:
                 await browser.async_cancel()
                 await zeroconf.async_update_interfaces(list(self._presence.multicast))
-                _check_senders(zeroconf.zeroconf)
+                _check_senders(zeroconf.zeroconf, self._presence)
                 await zeroconf.async_update_service(self._info())
                 browser = self._browse(zeroconf.zeroconf)
         await browser.async_cancel()
@@ -248,9 +249,12 @@ class MdnsSession:
             self._resolve(zeroconf, name)
 
 
-def _check_senders(zeroconf: Zeroconf) -> None:
+def _check_senders(zeroconf: Zeroconf, presence: Presence) -> None:
     if not zeroconf.engine.senders:
         raise OSError("no interface takes multicast")
+    ipv4 = [address for address in presence.multicast if ":" not in address]
+    if ipv4 and all(map(macos.is_kept_from, ipv4)):  # which zeroconf would only log
+        raise OSError(macos.NO_ROUTE)
 
 
 def _note(_loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:

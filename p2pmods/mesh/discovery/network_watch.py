@@ -11,6 +11,8 @@ import ifaddr
 import structlog
 import trio
 
+from p2pmods.mesh.discovery.adapters import windows_adapters
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -63,9 +65,9 @@ def _unbiased() -> float:
 
 def fingerprint() -> frozenset[tuple[str, object, int]]:
     """A value that changes whenever this machine's interfaces or addresses do. Raises OSError."""
-    return frozenset(
-        (adapter.name, ip.ip, ip.network_prefix) for adapter in ifaddr.get_adapters() for ip in adapter.ips
-    )
+    down = {index for index, adapter in windows_adapters().items() if not adapter.is_up}
+    adapters = (adapter for adapter in ifaddr.get_adapters() if adapter.index not in down)
+    return frozenset((adapter.name, ip.ip, ip.network_prefix) for adapter in adapters for ip in adapter.ips)
 
 
 class MachineWatch:

@@ -135,4 +135,4 @@ def _saved_port(data: Path) -> int | None:
 
 def _save_port(data: Path, port: int) -> None:
     with contextlib.suppress(OSError):  # then the next run may get another port
-        fs.write_derived(data / PORT_FILE, data / "tmp" / PORT_FILE, f"{port}\n".encode())
+        fs.write_whole(data / PORT_FILE, f"{port}\n".encode(), scratch=data / "tmp", is_synced=False)

@@ -57,7 +57,7 @@ def test_a_damaged_key_is_refused_with_advice(tmp_path: Path) -> None:
         load_or_create(tmp_path, SEED)
 
 
-@pytest.mark.skipif(sys.platform == "win32", reason="POSIX pipes")
+@pytest.mark.posix("POSIX pipes")
 def test_a_pipe_in_place_of_the_key_is_refused_without_waiting(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / FILE_NAME)
     with pytest.raises(StoreError, match="not a regular file"):

@@ -1,0 +1,42 @@
+"""What Windows says of its network adapters, beyond the names and addresses that ifaddr reads."""
+
+from __future__ import annotations
+
+import ctypes
+import struct
+import sys
+from dataclasses import dataclass
+from typing import Final
+
+# Of MIB_IF_ROW2 in netioapi.h: InterfaceIndex, PhysicalAddressLength, PhysicalAddress, Type,
+# InterfaceAndOperStatusFlags and OperStatus. The rows of a MIB_IF_TABLE2 follow their count.
+_ROW: Final = struct.Struct("<8x I 1044x I 32s 36x I 20x B3x I 192x")
+_COUNT: Final = struct.Struct("<I4x")
+_HARDWARE: Final = 0b101  # HardwareInterface, which drivers of VPNs claim too, and ConnectorPresent
+_DOWN: Final = (2, 5, 6, 7)  # IfOperStatusDown, Dormant, NotPresent, LowerLayerDown
+
+
+@dataclass(frozen=True, slots=True)
+class Adapter:
+    """`if_type` is IANA's ifType. One that is not up keeps an address, at which nobody reaches it."""
+
+    if_type: int
+    mac: bytes
+    is_hardware: bool
+    is_up: bool = True
+
+
+def windows_adapters() -> dict[int, Adapter]:
+    """By index, also those without an address; none on other systems. Raises OSError."""
+    rows = b""
+    if sys.platform == "win32":
+        library, table = ctypes.windll.iphlpapi, ctypes.c_void_p()
+        if code := library.GetIfTable2(ctypes.byref(table)):
+            raise ctypes.WinError(code)
+        (count,) = _COUNT.unpack(ctypes.string_at(table, _COUNT.size))
+        rows = ctypes.string_at(table, _COUNT.size + count * _ROW.size)[_COUNT.size :]
+        library.FreeMibTable(table)
+    return {
+        index: Adapter(if_type, mac[:length], flags & _HARDWARE == _HARDWARE, status not in _DOWN)
+        for index, length, mac, if_type, flags, status in _ROW.iter_unpack(rows)
+    }

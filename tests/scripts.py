@@ -1,0 +1,24 @@
+"""Small programs that run on every system."""
+
+from __future__ import annotations
+
+import os
+import sys
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+
+def script(path: Path, code: str) -> Path:
+    """A program that is found by the name of `path`, and runs this Python code. On Windows it is a .cmd file."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    source = path.with_name(f"{path.name}.source")
+    source.write_text(f"import json, os, sys\n{code}\n", "utf-8")
+    if os.name == "nt":
+        path = path.with_name(f"{path.name}.cmd")
+        path.write_text(f'@"{sys.executable}" -IS "%~dpn0.source" %*\n@exit /b %errorlevel%\n')
+    else:
+        path.write_text(f"#!/bin/sh\nexec '{sys.executable}' -IS '{source}' \"$@\"\n")
+        path.chmod(0o700)
+    return path
