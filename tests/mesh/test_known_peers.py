@@ -11,7 +11,6 @@ from p2pmods.mesh.discovery import known_peers
 from p2pmods.mesh.discovery.known_peers import MAX_MEMBERS, KnownPeer, KnownPeers, keep
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.wire.codec import encode_part
-from p2pmods.store import fs
 from tests.mesh.people import ANN, BOB, captured_log, node
 
 if TYPE_CHECKING:
@@ -93,7 +92,7 @@ def test_write_failure_is_only_logged(data: Path, monkeypatch: pytest.MonkeyPatc
 
     remembered = KnownPeers(data, "tag")
     remembered.write(MEMBERS)
-    monkeypatch.setattr(fs, "create", full)
+    monkeypatch.setattr("p2pmods.files.open_file", full)
     with pytest.raises(StoreError, match="the disk is full"):
         remembered.write(())
     logs = captured_log(monkeypatch, known_peers)

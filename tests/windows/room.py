@@ -1,0 +1,148 @@
+"""A Windows machine and one of Linux on one cable. The first has the network of `.ci/windows`, the other its own."""
+
+from __future__ import annotations
+
+import json
+import os
+import random
+import subprocess
+import sys
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+import trio
+
+from p2pmods.gomod.h1 import hash_go_mod
+from p2pmods.gomod.module import ModuleVersion
+from p2pmods.gomod.zipcheck import check_module_zip
+from p2pmods.testing.modzips import make_module_zip
+from p2pmods.testing.sumdb import ForkableLog
+from p2pmods.testing.upstream import FakeUpstream
+from tests.cli.runner import Ended
+
+ROOT = Path(__file__).parents[2]
+WINDOWS, LINUX = "10.77.0.1", "10.77.0.2"
+DEADLINE = 120  # seconds for one command
+
+
+class Machine:
+    """Its user has an umlaut and a space in his name. On Windows his editor ends lines with CRLF."""
+
+    def __init__(self, name, root, enter, settings):
+        self.name, self._enter, self.is_windows = name, enter, enter == ["wine"]
+        self.home = root / name / "Jürgen Müller"
+        self.home.mkdir(parents=True)
+        places = {"P2PMODS_DATA": "data", "GOPATH": "go", "GOCACHE": "built", "GOENV": "go env", "HOME": ""}
+        self.env = {key: value for key, value in os.environ.items() if not key.startswith(("GO", "P2PMODS_", "XDG_"))}
+        self.env |= {key: self.path(self.home / place) for key, place in places.items()}
+        self.env |= {"PYTHONPATH": self.path(ROOT), "P2PMODS_NAME": name, **settings}
+        self.python = "python" if self.is_windows else sys.executable
+
+    def path(self, path):
+        """As this machine spells it."""
+        return f"Z:{path}".replace("/", "\\") if self.is_windows else str(path)
+
+    def write(self, name, files):
+        directory = self.home / name
+        directory.mkdir(exist_ok=True)
+        for file, text in files.items():
+            (directory / file).write_text(text, "utf-8", newline="\r\n" if self.is_windows else "\n")
+        return directory
+
+    def project(self, module, sums=""):
+        """One that imports `module`."""
+        mod = f"module example.com/main\n\ngo 1.21\n\nrequire {module.path} {module.version}\n"
+        files = {"go.mod": mod, "go.sum": sums, "use.go": f'package use\n\nimport _ "{module.path}"\n'}
+        return self.write(f"Übung {module.path.rpartition('/')[2]}", files)
+
+    def command(self, program, *arguments):
+        start = [self.python, "-m", "p2pmods"] if program == "p2pmods" else [program]
+        return [*self._enter, *start, *(self.path(one) if isinstance(one, Path) else one for one in arguments)]
+
+    async def run(self, *words, cwd=None, status=0, **env):
+        """`pytest -s` shows what was typed and said."""
+        outputs = {"capture_stdout": True, "capture_stderr": True, "check": False}
+        with trio.fail_after(DEADLINE):
+            done = await trio.run_process(self.command(*words), cwd=cwd or self.home, env=self.env | env, **outputs)
+        ended = Ended(done.returncode, *(text.decode().replace("\r\n", "\n") for text in (done.stdout, done.stderr)))
+        if "--json" not in words:
+            print(f"{self.name}$", *words, f"\n{ended.out}{ended.err}".rstrip())
+        assert ended.status == status, ended
+        return ended
+
+    async def start(self, nursery, *words, until):
+        """A command that goes on, and what it has said when the line with `until` is complete."""
+        options = {"cwd": self.home, "env": self.env, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+        process = await nursery.start(partial(trio.run_process, self.command(*words), check=False, **options))
+        said = b""
+        with trio.fail_after(DEADLINE):
+            while b"\n" not in said.partition(until.encode())[2]:
+                said += (more := await process.stdout.receive_some())
+                assert more, said
+        return process, said.decode()
+
+    @asynccontextmanager
+    async def up(self):
+        """Its node, which has to end well and without a fault."""
+        async with trio.open_nursery() as nursery:
+            process, said = await self.start(nursery, "p2pmods", "up", until="ready http")
+            yield said
+            await self.run("p2pmods", "stop")
+            assert await process.wait() == 0
+            assert b'"level": "error"' not in await process.stdout.receive_some()
+
+    async def status(self, condition=lambda _: True):
+        """That of its node, once it meets the condition."""
+        with trio.fail_after(DEADLINE):
+            while not condition(report := json.loads((await self.run("p2pmods", "status", "--json")).out)):
+                pass
+        return report
+
+
+@dataclass
+class Room:
+    windows: Machine
+    linux: Machine
+    upstream: FakeUpstream
+    log: ForkableLog
+    uplink: trio.CancelScope
+
+    def publish(self, path, size=100):
+        """A module at the upstream, and its lines of go.sum."""
+        module, mod = ModuleVersion(path, "v1.0.0"), f"module {path}\n\ngo 1.21\n".encode()
+        files = {"go.mod": mod, "lib.go": b"package lib\n", "größe.bin": random.Random(path).randbytes(size)}
+        data = make_module_zip(module, files)
+        h1 = check_module_zip(module, len(data), lambda offset, length: data[offset : offset + length]).h1
+        self.log.add(module, h1, hash_go_mod(mod))
+        self.upstream.add(module, data, mod=mod)
+        return module, f"{path} v1.0.0 {h1}\n{path} v1.0.0/go.mod {hash_go_mod(mod)}\n"
+
+
+@asynccontextmanager
+async def open_room(root, other):
+    """`other` is the process that holds the network of the Linux machine."""
+    log = ForkableLog("sum.test.example")
+    upstream = FakeUpstream(sumdb=log.answer)
+    async with trio.open_nursery() as nursery:
+        (listener,) = await trio.open_tcp_listeners(0, host=WINDOWS)
+        uplink = trio.CancelScope()
+
+        async def serve(task_status):
+            with uplink:
+                await upstream.serve(listener=listener, task_status=task_status)
+
+        await nursery.start(serve)
+        settings = {
+            "P2PMODS_UPSTREAM": f"http://{WINDOWS}:{upstream.port}",
+            "P2PMODS_SWARM": f"room:{'5a' * 32}",
+            "GOSUMDB": log.verifier_key,
+            "GOFLAGS": "-modcacherw",
+            "GOTOOLCHAIN": "local",
+        }
+        windows = Machine("windows", root, ["wine"], settings)
+        yield Room(
+            windows, Machine("linux", root, ["nsenter", "-n", "-t", str(other)], settings), upstream, log, uplink
+        )
+        nursery.cancel_scope.cancel()

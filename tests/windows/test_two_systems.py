@@ -1,0 +1,118 @@
+"""What people do on Windows, beside a colleague on Linux. `.ci/windows` runs these tests."""
+
+from __future__ import annotations
+
+import os
+import re
+import socket
+import subprocess
+from functools import partial
+
+import pytest
+import trio
+
+from p2pmods.gomod.module import ModuleVersion
+from tests.windows.room import DEADLINE, LINUX, WINDOWS, open_room
+
+pytestmark = pytest.mark.wine
+
+
+@pytest.fixture(scope="module")
+def cable():
+    assert "WINEPREFIX" in os.environ, "run these tests by .ci/windows"
+    assert "eth0" not in dict(socket.if_nameindex()).values()
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen(["unshare", "--net", "sh", "-c", "echo; cat"], **pipes) as other:
+        other.stdout.readline()
+        subprocess.check_call(f"ip link add eth0 type veth peer name eth0 netns {other.pid}".split())
+        for pid, address in ((os.getpid(), WINDOWS), (other.pid, LINUX)):
+            for command in ("link set lo up", f"address add {address}/24 dev eth0", "link set eth0 up"):
+                subprocess.check_call(f"nsenter -n -t {pid} ip {command}".split())
+        yield other.pid
+
+
+@pytest.fixture
+async def room(tmp_path, cable):
+    async with open_room(tmp_path, cable) as opened:
+        yield opened
+
+
+async def test_they_find_each_other_and_each_builds_with_what_the_other_had(room):
+    windows, linux = room.windows, room.linux
+    modules = {machine: room.publish(f"example.com/Of/{machine.name}", 2 << 20) for machine in (windows, linux)}
+    async with windows.up() as said, linux.up():
+        assert windows.path(windows.home / "data") in said
+        for machine in (windows, linux):
+            await machine.run("p2pmods", "setup", "--strict")
+            await machine.run("go", "build", "./...", cwd=machine.project(*modules[machine]))
+            await machine.status(lambda report: report["peers"])
+        room.uplink.cancel()
+        for taker, giver in ((windows, linux), (linux, windows)):
+            await taker.run("go", "build", "./...", cwd=taker.project(*modules[giver]))
+            told = (await taker.run("p2pmods", "status")).out
+            assert re.search(rf"go build \./\.\.\. .*Übung {giver.name} .*1 module from 1 colleague", told)
+            assert re.search(r"received +\d files, 2\.1 MB", told)
+        await windows.run("p2pmods", "verify", "--all")
+        await windows.run("p2pmods", "setup", "--undo")
+        assert "127.0.0.1" not in (await windows.run("go", "env", "GOPROXY")).out
+
+
+async def test_what_is_published_on_windows_builds_on_linux(room):
+    windows, linux, module = room.windows, room.linux, ModuleVersion("git.corp.example/lib", "v1.2.3")
+    source = windows.write("my lib", {"go.mod": f"module {module.path}\n\ngo 1.21\n", "größe.go": "package lib\n"})
+    windows.write("my lib/below", {"below.go": "package below\n"})
+    async with windows.up(), linux.up():
+        invitation = await linux.run("p2pmods", "swarm", "create", "office", "--private", "git.corp.example")
+        await windows.run(*re.search(r"p2pmods swarm join \S+", invitation.out)[0].split())
+        await windows.run("p2pmods", "publish", module.version, cwd=source)
+        project = linux.project(module)
+        built = await linux.run("p2pmods", "run", "--", "go", "build", "-mod=mod", f"{module.path}/...", cwd=project)
+        assert "1 module from 1 colleague" in built.err
+    unpacked = linux.home / "go/pkg/mod" / str(module)
+    assert (unpacked / "größe.go").read_bytes() == b"package lib\r\n"
+    assert (unpacked / "below/below.go").is_file()
+
+
+async def test_a_pupil_on_windows_needs_only_go(room):
+    teacher, pupil = room.linux, room.windows
+    module, sums = room.publish("example.com/Lesson")
+    await teacher.run("p2pmods", "get", ".", cwd=teacher.project(module, sums))
+    room.uplink.cancel()
+    async with teacher.up(), trio.open_nursery() as nursery:
+        _, board = await teacher.start(nursery, "p2pmods", "share", until="GOPROXY=")
+        project = pupil.project(module)
+        await pupil.run("go", "build", "-mod=mod", cwd=project, GOPROXY=re.search(r"GOPROXY=(\S+)", board)[1])
+        nursery.cancel_scope.cancel()
+    assert (project / "go.sum").read_text() == sums
+
+
+async def test_a_stick_carries_modules_both_ways(room, tmp_path):
+    windows, linux = room.windows, room.linux
+    modules = {machine: room.publish(f"example.com/Of/{machine.name}") for machine in (windows, linux)}
+    for machine in (windows, linux):
+        stick = tmp_path / f"Stick für {machine.name}"
+        stick.mkdir()
+        await machine.run("p2pmods", "export", stick, ".", cwd=machine.project(*modules[machine]))
+    room.uplink.cancel()
+    for taker, giver in ((windows, linux), (linux, windows)):
+        await taker.run("p2pmods", "import", tmp_path / f"Stick für {giver.name}")
+        project = taker.project(*modules[giver])
+        (project / "go.bat").write_text("@exit /b 66\n")  # of a cloned repository
+        built = await taker.run("p2pmods", "run", "--", "go", "build", "./...", cwd=project)
+        assert re.search("1 module from this machine.*proven", built.err)
+
+
+async def test_a_node_runs_on_a_console_until_ctrl_c(room):
+    ours, its = os.openpty()
+    windows, shown = room.windows, b""
+    command = ["setsid", "--ctty", "--wait", *windows.command("p2pmods", "up")]
+    options = {"stdin": its, "stdout": its, "stderr": its, "env": windows.env | {"TERM": "xterm"}}
+    with trio.fail_after(DEADLINE), open(its, "rb") as terminal:
+        async with trio.lowlevel.FdStream(ours) as console, trio.open_nursery() as nursery:
+            await nursery.start(partial(trio.run_process, command, **options))
+            terminal.close()
+            while b"ready" not in shown:
+                shown += await console.receive_some()
+            await console.send_all(b"\x03")
+    assert "Jürgen".encode() in shown
+    assert not (windows.home / "data" / "node.json").exists()
