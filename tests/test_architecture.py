@@ -33,7 +33,7 @@ LAYERS = (
     ("protocol",),
     ("sumdb",),
     ("project",),
-    ("config", "goenv", "logs", "supervision"),  # settings are parsed by gomod's rules
+    ("config", "goenv", "logs", "race", "supervision"),  # settings are parsed by gomod's rules
     ("gomod",),
     ("errors", "files", "programs", "macos", "hints", "url_secrets", "token_bucket", "bounded_dict", "onefile"),
 )

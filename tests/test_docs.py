@@ -98,3 +98,11 @@ def test_no_file_names_a_registrys_host_or_a_directory_beside_the_project() -> N
         f"{name_of(path)}: {word}" for path, text in text_files() for word in (*HOSTS, ELSEWHERE) if word in text
     ]
     assert found == []
+
+
+def test_the_design_draws_the_sources_of_a_file_in_their_order() -> None:
+    table = (ROOT / "docs/design.md").read_text("utf-8").partition("| for | source |")[2].partition("\n\n")[0]
+    drawn = [name for row in table.splitlines()[2:] for name in re.findall(r"`(\w+)`", row.split("|")[2])]
+    assert drawn == re.findall(
+        r"yield _source\(search\.(\w+)", (ROOT / "p2pmods/fetch/fetcher.py").read_text("utf-8")
+    )

@@ -11,9 +11,10 @@ import trio
 
 from p2pmods.errors import printable
 from p2pmods.gomod.urls import Url, parse_url
+from p2pmods.race import Attempt, race
 from p2pmods.upstream.answer import TOO_MANY, ResponseHead
 from p2pmods.upstream.contact import Contact, NoAnswer
-from p2pmods.upstream.dial import NameResolver, dial, race
+from p2pmods.upstream.dial import NameResolver, dial
 from p2pmods.upstream.failure import Unreachable, UpstreamRefused
 from p2pmods.upstream.goauth import basic_auth
 from p2pmods.upstream.http1 import UpstreamConnection
@@ -104,9 +105,9 @@ class Connections:
             return answered
 
         first = await race(
-            [on_idle, on_new],
+            [Attempt(on_idle, host.race_after), Attempt(on_new)],
+            losing=Exception,
             close=lambda one: None if isinstance(one, NoAnswer) else one[0].close(),
-            head_start=host.race_after,
         )
         if isinstance(first, NoAnswer):
             raise first

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final, NoReturn, TypeVar
 
 import trio
 
-from p2pmods.upstream.attempts import Attempts, attempting
+from p2pmods.race import Attempt, race
 from p2pmods.upstream.offline import haste
 from p2pmods.upstream.sockets import ConnectFailed
 
@@ -53,27 +53,20 @@ class Contact:
         """The result of `connect`. Raises what it does, and NoAnswer. `close` gets a result that came too late."""
         self._began = trio.current_time()
         with self._offline.connecting(self._host, now=self._began):
-            async with attempting(close) as calls:
-                calls.start(connect)
-                await self._watch(calls)
-        if not calls.has_ended:
-            raise NoAnswer("no connection in time")
-        return calls.result()
+            return await race([Attempt(connect, head_start=0), Attempt(self._fail_unanswered)], close=close)
 
-    async def _watch(self, calls: Attempts[T]) -> None:
-        """Until the attempt has ended or failed."""
-        await self._wait_unanswered(calls, self._offline.patience(self._silence))
-        if calls.has_ended:
-            return
+    async def _fail_unanswered(self) -> NoReturn:
+        await self._wait_unanswered(self._offline.patience(self._silence))
         self._offline.silent(self._host, started=self._answered or self._began)
         patience = min(haste(), self._patience)
-        await self._wait_unanswered(calls, patience)
-        if not calls.has_ended:
-            self._offline.silent(self._host, started=self._answered or self._began, waited=patience)
+        await self._wait_unanswered(patience)
+        self._offline.silent(self._host, started=self._answered or self._began, waited=patience)
+        raise NoAnswer("no connection in time")
 
-    async def _wait_unanswered(self, calls: Attempts[T], seconds: float) -> None:
-        while not calls.has_ended and (pause := self._deadline(seconds) - trio.current_time()) > 0:
-            await calls.wait_end(pause)
+    async def _wait_unanswered(self, seconds: float) -> None:
+        while (pause := self._deadline(seconds) - trio.current_time()) > 0:
+            await trio.sleep(pause)
+            await trio.lowlevel.checkpoint_if_cancelled()  # it was made in the same instant
 
     def _deadline(self, seconds: float) -> float:
         if self._answered is not None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import math
 import socket
 from dataclasses import dataclass, field
@@ -10,15 +11,14 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import trio
 
-from p2pmods.upstream.attempts import attempting
+from p2pmods.race import ROUND_TRIP, Attempt, race
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
+    from collections.abc import Awaitable, Callable
 
 T = TypeVar("T")
 
 _REMEMBERED: Final = 30.0  # seconds for which addresses are cached
-_HEAD_START: Final = 0.25  # seconds before the next address is tried in parallel (RFC 8305)
 _AGAIN: Final = 2.0  # seconds without an answer after which a question is asked once more; systems wait ever longer
 _MAX_ADDRESSES: Final = 16
 _MAX_THREADS: Final = 100
@@ -110,9 +110,9 @@ def interleaved(addresses: list[str]) -> tuple[str, ...]:
 
 async def dial(addresses: tuple[str, ...], port: int) -> trio.SocketStream:
     """Connect to the address that answers first. Raises the last OSError when none does."""
-    attempts = [partial(trio.open_tcp_stream, address, port) for address in addresses]
+    attempts = [Attempt(partial(trio.open_tcp_stream, address, port), ROUND_TRIP) for address in addresses]
     close: Callable[[trio.SocketStream], None] = lambda stream: stream.socket.close()  # noqa: E731
-    return await repeated(partial(race, attempts, close=close), close=close)
+    return await repeated(partial(race, attempts, losing=OSError, close=close), close=close)
 
 
 async def repeated(ask: Callable[[], Awaitable[T]], *, close: Callable[[T], None]) -> T:
@@ -120,27 +120,4 @@ async def repeated(ask: Callable[[], Awaitable[T]], *, close: Callable[[T], None
 
     A network that comes up is so noticed at once. `close` gets the results of other calls.
     """
-    async with attempting(close) as calls:
-        while not calls.has_ended:
-            calls.start(ask)
-            await calls.wait_end(_AGAIN)
-    return calls.result()
-
-
-async def race(
-    attempts: Sequence[Callable[[], Awaitable[T]]], *, close: Callable[[T], None], head_start: float | None = None
-) -> T:
-    """The result of the attempt that succeeds first; each starts a little after the one before it, or `head_start`
-    seconds.
-
-    `close` gets the results of other attempts. Raises the last error when all attempts fail.
-    """
-    async with attempting(close) as calls:
-        for attempt in attempts:
-            calls.start(attempt)
-            await calls.wait_end(_HEAD_START if head_start is None else head_start)
-            if calls.made:
-                break
-        while not calls.made and len(calls.failures) < len(attempts):
-            await calls.wait_end()
-    return calls.result()
+    return await race(itertools.repeat(Attempt(ask, _AGAIN)), close=close)

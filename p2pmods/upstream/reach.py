@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, NoReturn, TypeVar
 import trio
 
 from p2pmods.errors import printable
-from p2pmods.upstream.attempts import attempting
+from p2pmods.race import Attempt, race
 from p2pmods.upstream.contact import Contact, NoAnswer
 from p2pmods.upstream.failure import Silent, UpstreamFailed
 from p2pmods.upstream.local_network import is_inside_address, is_inside_name
@@ -61,14 +61,7 @@ class Reach:
 
     async def during(self, origin: Origin, work: Callable[[], Awaitable[T]]) -> T:
         """The result of `work`, which may wait for `origin` unseen. Raises Silent if nobody answers there."""
-        close: Callable[[T], None] = lambda _: None  # noqa: E731
-        async with attempting(close) as calls:
-            calls.start(work)
-            await calls.wait_end(self._limits.unanswered)
-            if not calls.has_ended:
-                calls.start(partial(self._fail_if_silent, origin))
-                await calls.wait_end()
-        return calls.result()
+        return await race([Attempt(work, self._limits.unanswered), Attempt(partial(self._fail_if_silent, origin))])
 
     async def visit(self, host: str, work: Callable[[], Awaitable[T]]) -> T:
         """As `during`, for a program that goes to `host` by itself. Requests there fail at once afterwards."""

@@ -12,7 +12,7 @@ import trio
 
 from p2pmods.errors import StoreError, Tombstoned
 from p2pmods.fetch.burst import BurstDetector
-from p2pmods.fetch.checksums.source_race import SourceRace
+from p2pmods.fetch.checksums.sources import LogSources
 from p2pmods.fetch.write_behind import WriteBehind
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.database import Database
@@ -244,7 +244,7 @@ async def test_a_fault_while_a_proof_is_fetched_fails_who_waits_for_it_and_not_t
     world.publish()
     async with world.node() as node:
         with monkeypatch.context() as broken:
-            broken.setattr(SourceRace, "with_upstream", fail)
+            broken.setattr(LogSources, "with_upstream", fail)
             lookup = f"/sumdb/{world.log.name}/lookup/{WIDGET}"
             assert (await node.get(lookup)).status_code == 500
         assert (await node.get(lookup)).status_code == 200

@@ -131,7 +131,7 @@ async def test_a_black_hole_costs_a_head_start(fake: FakeUpstream, monkeypatch: 
         return await real(host, port)
 
     monkeypatch.setattr(trio, "open_tcp_stream", swallow)
-    monkeypatch.setattr(dialling, "_HEAD_START", 0.01)
+    monkeypatch.setattr(dialling, "ROUND_TRIP", 0.01)
     stream = await dial(("2001:db8::1", "127.0.0.1"), fake.port)
     await stream.aclose()
 

@@ -20,7 +20,7 @@ from p2pmods.fetch.checksums.peer_heads import SeenHeads
 from p2pmods.fetch.checksums.peer_replies import PeerReplies
 from p2pmods.fetch.checksums.peer_source import NoPeers, PeerChecksumSource, levels_wanted
 from p2pmods.fetch.checksums.records import ChecksumRecords, ProvenRecord
-from p2pmods.fetch.checksums.source_race import SourceRace
+from p2pmods.fetch.checksums.sources import LogSources
 from p2pmods.fetch.checksums.tree_heads import TreeHeads
 from p2pmods.fetch.checksums.upstream_source import LogSource, RemoteLog, SumdbSource
 from p2pmods.store.checksum_files import BothDirectories, ChecksumFiles
@@ -84,10 +84,10 @@ class DatabaseChecksums:
         if fetched is not None:
             cache = fetched if cache is None else BothDirectories(fetched, cache)
         log = CheckedLog(verifier, files, cache, nursery=nursery, on_alarm=on_alarm)
-        sources = SourceRace(log, remote, peers, may_name, nursery)
+        sources = LogSources(log, remote, peers, may_name, nursery)
         for_heads = sources
         if source_for_heads is not None:
-            for_heads = SourceRace(log, RemoteLog(verifier.name, source_for_heads, url), NoPeers, may_name, nursery)
+            for_heads = LogSources(log, RemoteLog(verifier.name, source_for_heads, url), NoPeers, may_name, nursery)
         seen = SeenHeads(verifier, log, sources, for_heads, nursery=nursery)
         heads = TreeHeads(log, seen, sources, clients, nursery=nursery)
         self.name = verifier.name

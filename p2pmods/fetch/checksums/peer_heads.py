@@ -38,7 +38,7 @@ from p2pmods.token_bucket import TokenBucket
 
 if TYPE_CHECKING:
     from p2pmods.fetch.checksums.log import CheckedLog
-    from p2pmods.fetch.checksums.source_race import SourceRace
+    from p2pmods.fetch.checksums.sources import LogSources
     from p2pmods.fetch.checksums.upstream_source import LogSource
     from p2pmods.fetch.singleflight import SharedWork
     from p2pmods.sumdb.note import Verifier
@@ -82,8 +82,8 @@ class SeenHeads:
         self,
         verifier: Verifier,
         log: CheckedLog,
-        sources: SourceRace,
-        for_peers: SourceRace,
+        sources: LogSources,
+        for_peers: LogSources,
         *,
         nursery: Tasks,
     ) -> None:

@@ -19,7 +19,7 @@ from p2pmods.sumdb.tlog import open_head
 if TYPE_CHECKING:
     from p2pmods.fetch.checksums.log import CheckedLog
     from p2pmods.fetch.checksums.peer_heads import SeenHeads
-    from p2pmods.fetch.checksums.source_race import SourceRace
+    from p2pmods.fetch.checksums.sources import LogSources
     from p2pmods.fetch.checksums.tree_heads import TreeHeads
     from p2pmods.fetch.checksums.upstream_source import LogSource
     from p2pmods.gomod.module import ModuleVersion
@@ -47,7 +47,7 @@ class ChecksumRecords:
         self,
         verifier: Verifier,
         files: ChecksumFiles,
-        sources: SourceRace,
+        sources: LogSources,
         clients: SumdbDirectory | None,
         log: CheckedLog,
         seen: SeenHeads,

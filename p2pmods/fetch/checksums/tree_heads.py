@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from p2pmods.fetch.checksums.go_clients import LocalClients
     from p2pmods.fetch.checksums.log import CheckedLog
     from p2pmods.fetch.checksums.peer_heads import SeenHeads
-    from p2pmods.fetch.checksums.source_race import SourceRace
+    from p2pmods.fetch.checksums.sources import LogSources
     from p2pmods.fetch.checksums.upstream_source import LogSource
     from p2pmods.sumdb.tiles import Tile
     from p2pmods.sumdb.tlog import TreeHead
@@ -38,7 +38,7 @@ class TreeHeads:
         self,
         log: CheckedLog,
         seen: SeenHeads,
-        sources: SourceRace,
+        sources: LogSources,
         clients: LocalClients,
         *,
         nursery: Tasks,

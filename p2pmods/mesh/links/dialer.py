@@ -11,8 +11,8 @@ import structlog
 import trio
 
 from p2pmods.errors import PeerError, PeerNotReached
+from p2pmods.race import ROUND_TRIP, Attempt, race
 from p2pmods.supervision import border
-from p2pmods.upstream.dial import race
 
 if TYPE_CHECKING:
     from p2pmods.mesh.links.connection import Link
@@ -108,5 +108,5 @@ class Dialler:
         endpoints = self._addresses(node_id)
         if not endpoints:
             raise PeerError(node_id, "no address of it is known")
-        attempts = [partial(self._open_link, endpoint, node_id) for endpoint in endpoints]
-        return await race(attempts, close=lambda link: link.retire("another address was quicker"))
+        attempts = [Attempt(partial(self._open_link, endpoint, node_id), ROUND_TRIP) for endpoint in endpoints]
+        return await race(attempts, losing=PeerError, close=lambda link: link.retire("another address was quicker"))

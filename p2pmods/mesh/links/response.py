@@ -53,7 +53,7 @@ class PeerResponse:
             while not (self._pieces or self._is_complete or self._error):
                 await self._arrival.park()
         except trio.Cancelled:
-            self._give_up()
+            self.give_up()
             raise
         if not self._pieces:
             if self._error is not None:
@@ -66,7 +66,7 @@ class PeerResponse:
 
     async def discard(self) -> None:
         """Cancel the rest of the body. May be called at any time."""
-        self._give_up()
+        self.give_up()
         await trio.lowlevel.checkpoint()
 
     @property
@@ -79,7 +79,7 @@ class PeerResponse:
             while self._head is None and self._error is None:
                 await self._arrival.park()
         except trio.Cancelled:
-            self._give_up()
+            self.give_up()
             raise
         if self._head is None:
             assert self._error is not None
@@ -87,7 +87,7 @@ class PeerResponse:
         try:
             self.message = decode(self._head.message)
         except MalformedData as error:
-            self._give_up()
+            self.give_up()
             raise PeerError(self.node_id, str(error)) from error
 
     # For the dispatcher
@@ -115,7 +115,8 @@ class PeerResponse:
             self._pieces.clear()
         self._arrival.unpark_all()
 
-    def _give_up(self) -> None:
+    def give_up(self) -> None:
+        """As `discard`, without a checkpoint."""
         self._pieces.clear()
         self._error = self._error or PeerError(self.node_id, "the answer was discarded")
         self._link.cancel(self._request)

@@ -19,8 +19,8 @@ from p2pmods.mesh.messages import LINKED, NOT_HERE, UNREACHED, DialFor, Introduc
 from p2pmods.protocol.directory.rendezvous import homes
 from p2pmods.protocol.identity.records import Endpoint, open_record
 from p2pmods.protocol.wire.events import FIRST_OWN_CODE
+from p2pmods.race import ROUND_TRIP, Attempt, race
 from p2pmods.token_bucket import PeerLimits
-from p2pmods.upstream.dial import race
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -124,10 +124,10 @@ class Introductions:
         if not endpoints:
             raise PeerError(node, "no address of it is known")
         attempts = [
-            partial(self._links.dial_named, endpoint, expect=node, deadline=deadline)
+            Attempt(partial(self._links.dial_named, endpoint, expect=node, deadline=deadline), ROUND_TRIP)
             for endpoint in endpoints[:MOST_DIALLED]
         ]
-        await race(attempts, close=lambda _: None)  # LinkTable drops duplicate links
+        await race(attempts, losing=PeerError)  # LinkTable drops duplicate links
 
     # For other nodes
 

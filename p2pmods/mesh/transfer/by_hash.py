@@ -5,6 +5,7 @@ Neighbours look in their store and module cache when they are asked, so nothing 
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -19,7 +20,8 @@ from p2pmods.mesh.transfer.receiver import DEADLINE, ByteSink, read_file
 from p2pmods.protocol.directory.strikes import Exclusions
 from p2pmods.protocol.pieces import bits
 from p2pmods.protocol.pieces.messages import KINDS, MAX_NAMED, FileHead, GetByHash, Have, WhichByHash
-from p2pmods.supervision import open_tasks
+from p2pmods.race import ROUND_TRIP, Attempt, NoOffer, race
+from p2pmods.supervision import border, open_tasks
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Sequence
@@ -32,7 +34,6 @@ if TYPE_CHECKING:
 
 HEAD_TIME: Final = 60.0  # seconds until the first bytes: a node may read a zip before, or get it for us
 RELAYS: Final = 3  # directors that are asked to get a file from nodes that this one does not reach
-HEAD_START: Final = 0.25  # seconds for which the last giver alone is asked
 PATIENCE: Final = 5.0  # seconds for a node to say which files it has
 
 
@@ -59,14 +60,13 @@ class HashClient:
         this one does not reach. Raises PeerError when nobody delivers it, StoreError.
         """
         named = key.module.path, key.module.version, KINDS.index(key.kind), digest
-        try:
-            answer = await self._first(self._candidates(but), GetByHash(*named))
-        except PeerError:
+        answer = await self._ask_all(self._candidates(but), GetByHash(*named))
+        if answer is None and through_others and not self._policy.is_public:
             linked = self._links.linked().intersection(self._directors())
             relays = [node for node in self._candidates(but) if node in linked]
-            if self._policy.is_public or not through_others or not relays:
-                raise
-            answer = await self._first(relays[:RELAYS], FindFor(*named))
+            answer = await self._ask_all(relays[:RELAYS], FindFor(*named))
+        if answer is None:
+            raise PeerError("", "no neighbour has the file that go.sum names")
         if not isinstance(answer.message, FileHead):
             await answer.discard()
             raise PeerError(answer.node_id, "answers something else when asked for a file by its hash")
@@ -106,32 +106,24 @@ class HashClient:
         nodes -= {node for node in nodes if self._mute.excludes(node, now=now)}
         return sorted(nodes, key=lambda node: node != self._last_giver)
 
-    async def _first(self, nodes: list[str], question: GetByHash) -> PeerResponse:
-        """The first answer of a node that has the file. Raises PeerError when none has."""
-        found: list[PeerResponse] = []
+    async def _ask_all(self, nodes: list[str], question: GetByHash) -> PeerResponse | None:
+        """The first answer of a node that has the file. The last giver has a head start."""
+        attempts = (
+            Attempt(partial(self._ask, node, question), ROUND_TRIP * (node == self._last_giver)) for node in nodes
+        )
+        with suppress(NoOffer):
+            return await race(attempts, close=lambda late: late.give_up())
+        return None
 
-        async def ask(node: str, ended: trio.Event) -> None:
+    async def _ask(self, node: str, question: GetByHash) -> PeerResponse:
+        with border("asking a neighbour", peer=node):
             try:
-                found.append(await retry_while_busy(node, partial(self._request, node, question)))
-                nursery.cancel_scope.cancel()
+                return await retry_while_busy(node, partial(self._request, node, question))
             except PeerRefused:
                 pass
             except PeerError:
                 self._silent.exclude(node, now=trio.current_time())
-            ended.set()
-
-        async with open_tasks() as nursery:
-            for node in nodes:
-                ended = trio.Event()
-                nursery.start_soon(ask, node, ended)
-                if node == self._last_giver:
-                    with trio.move_on_after(HEAD_START):
-                        await ended.wait()
-        for late in found[1:]:
-            await late.discard()
-        if not found:
-            raise PeerError("", "no neighbour has the file that go.sum names")
-        return found[0]
+        raise NoOffer
 
     async def _request(self, node: str, question: GetByHash) -> PeerResponse:
         deadline = trio.current_time() + DEADLINE

@@ -10,7 +10,7 @@ import trio
 import trio.testing
 
 from p2pmods.errors import NotFound, PeerError, SumdbError, SumdbSecurityError, Unavailable
-from p2pmods.fetch.checksums import peer_replies, peer_source, source_race
+from p2pmods.fetch.checksums import peer_replies, peer_source, sources
 from p2pmods.fetch.checksums.database import DatabaseChecksums
 from p2pmods.fetch.checksums.interface import NoChecksums, PeerHead
 from p2pmods.fetch.checksums.peer_source import levels_wanted
@@ -571,7 +571,7 @@ async def test_only_a_few_peers_are_asked_for_one_record(pair: Pair) -> None:
     pair.room.lies["giver"] = ATTACKS["an empty record"]
     with pytest.raises(Unavailable):
         await pair.asker.prove(TOML)
-    assert len(pair.room.questions) == source_race.MAX_PEERS
+    assert len(pair.room.questions) == sources.MAX_PEERS
 
 
 async def test_a_peer_that_vanishes_is_blamed(pair: Pair) -> None:
@@ -687,7 +687,7 @@ class SilentSource(LogSource):
 async def test_a_silent_upstream_does_not_keep_peers_from_proving(
     log: ForkableLog, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(source_race, "PATIENCE", 0.01)
+    monkeypatch.setattr(sources, "PATIENCE", 0.01)
     room, silent = Room(), SilentSource(log, online=False)
     async with (
         room.open("giver", tmp_path / "giver", LogSource(log)) as giver,
@@ -703,7 +703,7 @@ async def test_a_silent_upstream_does_not_keep_peers_from_proving(
 async def test_what_a_slow_upstream_says_counts_when_no_peer_can_help(
     log: ForkableLog, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(source_race, "PATIENCE", 0.01)
+    monkeypatch.setattr(sources, "PATIENCE", 0.01)
     room, slow = Room(), SilentSource(log)
 
     def cannot_help(_question: object, answer: object) -> object:

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import math
 from functools import partial
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import trio
 
 from p2pmods.errors import (
     MalformedData,
     NotFound,
+    P2pmodsError,
     PeerError,
     SourceError,
     SumdbError,
@@ -18,12 +19,13 @@ from p2pmods.errors import (
     Unavailable,
 )
 from p2pmods.fetch.checksums.peer_source import PeerLog
+from p2pmods.race import Attempt, NoOffer, race
 from p2pmods.upstream.demand import is_awaited, patience
 from p2pmods.upstream.failure import Silent
 from p2pmods.upstream.offline import in_haste
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
+    from collections.abc import Awaitable, Callable
 
     from p2pmods.fetch.checksums.log import CheckedLog
     from p2pmods.fetch.checksums.peer_source import PeerChecksumSource
@@ -40,7 +42,7 @@ PATIENCE: Final = 1.0  # seconds that the upstream has before peers are asked as
 T = TypeVar("T")
 
 
-class SourceRace:
+class LogSources:
     """Runs an attempt with one source after the other, and blames the peer that sent wrong data.
 
     `peers` returns the present mesh. `may_name` says whether peers may be told a module path.
@@ -67,38 +69,37 @@ class SourceRace:
         long. The upstream's "not found" is final, and so is a database that contradicts itself. When no peer helps
         either, the upstream's error is raised; if it was only silent, a client's request waits for it now.
         """
-        asked: Sequence[str] = ()
-        race = _Race[T]()
-        # Not cancelled when a peer is faster: later requests need to know whether the upstream is reachable.
-        self._nursery.start_soon(race.upstream, partial(self.with_upstream, attempt))
-        with trio.move_on_after(PATIENCE):
-            await race.upstream_ended.wait()
-        with race.scope:
-            await trio.lowlevel.checkpoint()
-            asked = await self._peers_to_ask(module)
-            for node_id in asked:
-                await race.peer(partial(self._from_peer, node_id, attempt))
-            await race.upstream_ended.wait()
-        if race.results:
-            return race.results[0]
-        if isinstance(race.failure, Silent) and race.final is None and is_awaited():
-            return await self.with_upstream(attempt, is_hasty=False)
-        failure = race.final or race.failure or Unavailable(self._log.name, "this node stops")
-        if race.final is not None or not asked:
-            raise failure
-        raise Unavailable(self._log.name, f"{failure}; no help from peers ({len(asked)} asked)") from failure
-
-    async def _peers_to_ask(self, module: ModuleVersion | None) -> Sequence[str]:
-        if module is not None and not self._may_name(module.path):
-            return ()
-        return (await self._peers().candidates(module))[:MAX_PEERS]
-
-    async def _from_peer(self, node_id: str, attempt: Callable[[LogSource], Awaitable[T]]) -> T:
+        asked: list[str] = []
+        final = (NotFound, SumdbSecurityError)
+        attempts = [
+            # It goes on when a peer is faster: later requests need to know whether the upstream is reachable.
+            Attempt(partial(self.with_upstream, attempt), PATIENCE, final, lasting=self._nursery),
+            Attempt(partial(self._with_peers, attempt, module, asked), final=Exception),
+        ]
         try:
-            return await self.with_peer(node_id, attempt)
-        except PeerError as error:
-            self._peers().blame(error)
-            raise Unavailable(node_id, error.reason) from error
+            return await race(attempts, losing=Exception)
+        except NoOffer:
+            raise Unavailable(self._log.name, "this node stops") from None
+        except P2pmodsError as failure:
+            if isinstance(failure, Silent) and is_awaited():
+                return await self.with_upstream(attempt, is_hasty=False)
+            if isinstance(failure, final) or not asked:
+                raise
+            raise Unavailable(self._log.name, f"{failure}; no help from peers ({len(asked)} asked)") from failure
+
+    async def _with_peers(
+        self, attempt: Callable[[LogSource], Awaitable[T]], module: ModuleVersion | None, asked: list[str]
+    ) -> T:
+        if module is None or self._may_name(module.path):
+            asked += (await self._peers().candidates(module))[:MAX_PEERS]
+        for node_id in asked:
+            try:
+                return await self.with_peer(node_id, attempt)
+            except PeerError as error:
+                self._peers().blame(error)
+            except SourceError:
+                pass  # it cannot help
+        raise NoOffer
 
     async def with_upstream(self, attempt: Callable[[LogSource], Awaitable[T]], *, is_hasty: bool = True) -> T:
         """Run `attempt` with the upstream alone. `is_hasty`: give up when it is silent, as others can be asked."""
@@ -123,40 +124,3 @@ class SourceRace:
             raise
         except (SumdbError, MalformedData) as error:
             raise PeerError(node_id, f"sent what proves nothing: {error}") from error
-
-
-class _Race(Generic[T]):
-    """Attempts that run at the same time. The first result, or a final error, ends the others."""
-
-    def __init__(self) -> None:
-        self.results: list[T] = []
-        self.failure: Exception | None = None  # of the upstream
-        self.final: Exception | None = None
-        self.upstream_ended = trio.Event()
-        self.scope = trio.CancelScope()
-
-    async def upstream(self, call: Callable[[], Awaitable[T]]) -> None:
-        try:
-            self._found(await call())
-        except (NotFound, SumdbSecurityError) as error:
-            self._end(error)
-        except Exception as error:  # raised in `SourceRace.use`; a caller logs it if it is a bug
-            self.failure = error
-        finally:
-            self.upstream_ended.set()
-
-    async def peer(self, call: Callable[[], Awaitable[T]]) -> None:
-        try:
-            self._found(await call())
-        except SumdbSecurityError as error:
-            self._end(error)
-        except SourceError:
-            pass  # it cannot help
-
-    def _found(self, result: T) -> None:
-        self.results.append(result)
-        self.scope.cancel()
-
-    def _end(self, error: Exception) -> None:
-        self.final = error
-        self.scope.cancel()
