@@ -21,7 +21,7 @@ from p2pmods.mesh.members.swim_driver import SwimDriver
 from p2pmods.mesh.routing.replicate import Replication
 from p2pmods.mesh.routing.zip_claim import Claims
 from p2pmods.mesh.upload_policy import UploadPolicy
-from p2pmods.node import mesh_setup
+from p2pmods.node import swarm_entry
 from p2pmods.protocol.directory.adverts import Advertiser
 from p2pmods.protocol.directory.home import LeaseHome
 from p2pmods.protocol.membership.machine import Membership
@@ -210,7 +210,7 @@ def _failing(work: Callable[..., object], times: int) -> tuple[Callable[..., obj
 async def test_a_fault_in_the_mesh_ends_neither_the_node_nor_its_mesh(
     world: World, monkeypatch: pytest.MonkeyPatch, faults: list[str]
 ) -> None:
-    monkeypatch.setattr(mesh_setup, "AGAIN_AFTER", 0.0)
+    monkeypatch.setattr(swarm_entry, "AGAIN_AFTER", 0.0)
     monkeypatch.setattr("p2pmods.supervision.AGAIN_AFTER", 0.0)
     world.publish()
     async with open_room(world) as room:

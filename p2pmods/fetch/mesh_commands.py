@@ -23,13 +23,15 @@ _IN_STATUS: Final = ("node_id", "name", "version", "address", "state", "swarm", 
 
 
 class MeshCommands:
-    """`mesh` returns None for a node in no swarm, and `problem` says why. The methods return JSON values."""
+    """`meshes` are those of its swarms; if there are none, `problem` says why. The methods return JSON values."""
 
-    def __init__(self, mesh: Callable[[], Mesh | None], problem: str | None) -> None:
-        self._mesh = mesh
+    def __init__(self, meshes: Callable[[], list[Mesh]], problem: str | None) -> None:
+        self._meshes = meshes
         self._problem = problem
         self.replicator: Replicator | None = None  # set where the node is a seed
-        self.own_meshes: Callable[[], Iterable[Mesh]] = tuple  # of the swarms beside that of the settings
+
+    def _first(self) -> Mesh | None:
+        return next(iter(self._meshes()), None)
 
     def status(self) -> dict[str, Any]:
         """`peers` and `mesh` of `status --json`."""
@@ -39,7 +41,7 @@ class MeshCommands:
     def peers(self) -> dict[str, Any]:
         """`peers --json`: `mesh` as of mesh_report, with `seed` (ReplicatorStatistics or None), or {`state`: `off`,
         `problem`}; `peers` as of peer_reports."""
-        mesh = self._mesh()
+        mesh = self._first()
         if mesh is None:
             return {"mesh": {"state": "off", "problem": self._problem}, "peers": []}
         return {"mesh": {**mesh_report(mesh), "seed": self._seed()}, "peers": peer_reports(mesh)}
@@ -50,13 +52,13 @@ class MeshCommands:
         `given`: `bytes` since the start, and to how many `machines`, gone ones too.
         """
         report = self.peers()
-        senders = [mesh.sender.by_peer for mesh in (self._mesh(), *self.own_meshes()) if mesh is not None]
+        senders = [mesh.sender.by_peer for mesh in self._meshes()]
         given = {
             "bytes": sum(sender.total.bytes for sender in senders),
             "machines": len(set[str]().union(*(sender.nodes() for sender in senders))),
         }
         found = {peer["node_id"]: peer for peer in report["peers"]}
-        for mesh in self.own_meshes():
+        for mesh in self._meshes()[1:]:
             for peer in peer_reports(mesh):
                 known = found.get(peer["node_id"])
                 found[peer["node_id"]] = peer if known is None else _together(known, peer)
@@ -69,12 +71,12 @@ class MeshCommands:
 
     def colleagues(self, nodes: Iterable[str]) -> set[str]:
         """Those of these nodes that are in a swarm of the user's own, or on this machine's network."""
-        meshes = [mesh for mesh in (self._mesh(), *self.own_meshes()) if mesh is not None]
+        meshes = self._meshes()
         return {node for node in nodes if any(mesh.is_colleague(node) for mesh in meshes)}
 
     def count_colleagues(self) -> int:
         """The number of those that are there now."""
-        meshes = [mesh for mesh in (self._mesh(), *self.own_meshes()) if mesh is not None]
+        meshes = self._meshes()
         return len(self.colleagues({node for mesh in meshes for node in (*mesh.peers.known, *mesh.links.linked())}))
 
     def _seed(self) -> dict[str, Any] | None:
@@ -82,22 +84,22 @@ class MeshCommands:
 
     async def offered(self) -> dict[str, Any]:
         """`offered --json`: the files that peers can get from here."""
-        mesh = self._mesh()
+        mesh = self._first()
         files = {} if mesh is None else mesh.offers.offered()
         listed = await trio.to_thread.run_sync(_listed, files)
         return {"mesh": self.peers()["mesh"], "files": listed, "bytes": sum(file["bytes"] for file in listed)}
 
     def pause(self, paused: bool) -> dict[str, Any]:
         """Stop or resume all uploads and advertising, until the node stops. Downloads from peers go on."""
-        for mesh in (self._mesh(), *self.own_meshes()):
-            if mesh is not None and mesh.policy.paused != paused:
+        for mesh in self._meshes():
+            if mesh.policy.paused != paused:
                 mesh.policy.paused = paused
                 mesh.offers.reconsider()
         return {"mesh": self.peers()["mesh"]}
 
     async def locate(self, keys: Iterable[FileKey]) -> dict[FileKey, list[str]]:
         """The other nodes that hold each of these zips and `.mod`s. Private paths are not asked about."""
-        mesh = self._mesh()
+        mesh = self._first()
         if mesh is None or mesh.peers.is_alone:
             return {}
         may_look_up = mesh.policy.may_look_up
@@ -109,8 +111,8 @@ class MeshCommands:
     async def locate_by_hash(self, hashes: Mapping[FileKey, str]) -> dict[FileKey, list[str]]:
         """The members of swarms of the user's own that could give these files for their `h1:`, proven or not."""
         located: dict[FileKey, list[str]] = {}
-        for mesh in (self._mesh(), *self.own_meshes()):
-            if mesh is not None and not mesh.policy.is_public:
+        for mesh in self._meshes():
+            if not mesh.policy.is_public:
                 wanted = [
                     GetByHash(key.module.path, key.module.version, KINDS.index(key.kind), digest)
                     for key, h1 in hashes.items()

@@ -138,7 +138,7 @@ class RelayFetching:
 
 
 class PeerFetching:
-    """The Fetcher's client of `mesh`, which is replaced after a fault and when the node gets a new key."""
+    """The Fetcher's client of the node's `meshes`. One is replaced after a fault and when the node gets a new key."""
 
     def __init__(
         self,
@@ -146,17 +146,22 @@ class PeerFetching:
         checksums: Checksums,
         proofs: Proofs,
         early_proofs: EarlyProofs,
+        meshes: Callable[[], Sequence[Mesh]],
         *,
         clock: Callable[[], float],
     ) -> None:
-        self.mesh: Mesh  # set before the first request
-        self.own_meshes: Callable[[], Sequence[Mesh]] = tuple  # of the swarms beside that one
+        self._meshes = meshes
         self._intake = intake
         self._checksums = checksums
         self._proofs = proofs
         self._clock = clock
         self._early_proofs = early_proofs
         proofs.record_home = self._record_home
+
+    @property
+    def mesh(self) -> Mesh:
+        """The first, which has the directory."""
+        return self._meshes()[0]
 
     def _record_home(self, module: ModuleVersion) -> str | None:
         return self.mesh.peers.record_home(module) if self.mesh.policy.may_look_up(module.path) else None
@@ -167,7 +172,7 @@ class PeerFetching:
 
     def meshes(self) -> list[Mesh]:
         """All meshes, the public one last: what colleagues can give is not asked of strangers."""
-        return sorted([self.mesh, *self.own_meshes()], key=lambda mesh: mesh.policy.is_public)
+        return sorted(self._meshes(), key=lambda mesh: mesh.policy.is_public)
 
     async def may_ask_by_hash(self, path: str) -> bool:
         """Whether there is anybody in any swarm who may see this module path; waits until the node had time to meet

@@ -60,11 +60,11 @@ from p2pmods.supervision import open_tasks, supervised
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Sequence
-    from pathlib import Path
 
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-    from p2pmods.config.values import Address, UploadLimit
+    from p2pmods.config import Config
+    from p2pmods.config.values import Address
     from p2pmods.gomod.module import FileKey
     from p2pmods.mesh.policy import SharingPolicy
     from p2pmods.protocol.directory.messages import Ability
@@ -74,25 +74,14 @@ if TYPE_CHECKING:
 
 
 DIAL_TIME: Final = 8.0  # seconds
-OFFERS: Final = "telling the directory what is held"
 
 
 @dataclass(frozen=True, slots=True)
-class MeshSettings:
-    """`ports`: see `open_sockets`. `mdns`: look for nodes on the network, by multicast and by DNS. `may_meet`: wait
-    for other nodes at the start; False in `CI`. `started`: when the process started, in trio's time. `metered`: the
-    user's setting, None to detect it. `advertises`: tell the directory what the store holds, which one mesh of a node
-    can do; members of the others ask for files by their hash."""
+class MeshStart:
+    """`ports`: see `open_sockets`. `may_meet`: wait for other nodes at the start; False in `CI`. `started`: when the
+    process started, in trio's time."""
 
-    data: Path
-    listen: Address | None
     ports: Sequence[int]
-    peers: tuple[Address, ...]
-    mdns: bool
-    upload_limit: UploadLimit
-    metered: bool | None
-    is_seed: bool
-    advertises: bool
     may_meet: bool
     started: float
 
@@ -122,7 +111,8 @@ class Mesh:
         key: Ed25519PrivateKey,
         store: Store,
         policy: SharingPolicy,
-        settings: MeshSettings,
+        settings: Config,
+        start: MeshStart,
         context: MeshContext,
     ) -> None:
         now, entropy = trio.current_time(), random.SystemRandom()
@@ -131,9 +121,11 @@ class Mesh:
         self.node_id = id_of_key(key)
         self.policy = policy
         self.cloned = trio.Event()  # another running node has this key
+        # One mesh of a node tells its directory what the store holds; members of the others ask by hashes.
+        self.is_first = trio.Event()
         self._settings = settings
         self.context = context
-        self.sockets = open_sockets(settings.listen, settings.data, settings.ports)
+        self.sockets = open_sockets(settings.peer_listen, settings.data, start.ports)
         self.links = Links(
             swarm,
             key,
@@ -147,7 +139,7 @@ class Mesh:
         self._strikes = Strikes(self.node_id, lambda: self._introductions.unreachable())
         self._provider_strikes = Strikes(self.node_id)
         self._provider_records = ProviderRecords(entropy)
-        self._cold_start = ColdStart(started=settings.started, began=now, may_meet=settings.may_meet)
+        self._cold_start = ColdStart(started=start.started, began=now, may_meet=start.may_meet)
         self._latency = Latency()
         self.receive_rate = ReceiveRate()
         machine = Membership(key, swarm.datagram_key, entropy, now=now, incarnation=0, hearsay_only=policy.is_public)
@@ -255,9 +247,8 @@ class Mesh:
         watch = MachineWatch(on_wake=self._woke, on_change=self._changed)
         async with open_tasks() as self._services, trio.open_nursery() as core:
             for part in (self.directory, self.links, self.members, self.piece_lists, self.relay):
-                await core.start(part.run)  # without one of them there is no mesh: see MeshSetup
-            if self._settings.advertises:
-                await self._services.start(supervised, OFFERS, self.offers.run)
+                await core.start(part.run)  # without one of them there is no mesh: see SwarmEntry
+            self._services.start_soon(self._advertise)
             for work in (self.roles, self.replication, self._upload_policy, self._identification, watch):
                 self._services.start_soon(supervised, type(work).__name__, work.run)
             self._services.start_soon(supervised, "discovery", lambda: self._discovery.run(self.presence))
@@ -265,9 +256,9 @@ class Mesh:
                 self._services.start_soon(self._mdns.run, self.presence)
             task_status.started()
 
-    def advertise(self) -> None:
-        """Do from now on what the setting `advertises` does."""
-        self._services.start_soon(supervised, OFFERS, self.offers.run)
+    async def _advertise(self) -> None:
+        await self.is_first.wait()
+        await supervised("telling the directory what is held", self.offers.run)
 
     def know(self, records: Iterable[bytes]) -> None:
         """Learn the addresses of other nodes from signed records that a peer passed on."""
@@ -325,11 +316,11 @@ class Mesh:
 
     def _publish_addresses(self, flags: int) -> None:
         self.policy.tunnels = self.presence.tunnels if self._settings.upload_limit.is_automatic else frozenset()
-        self.own_record.set_addresses(self.presence.endpoints, flags | SEED * self._settings.is_seed)
+        self.own_record.set_addresses(self.presence.endpoints, flags | SEED * self._settings.seed)
 
     def _read_presence(self) -> int:
         """Update `presence` from this machine's interfaces; returns the flags of the node's record."""
-        self.presence, flags = current_presence(self._settings.listen, self.sockets.port)
+        self.presence, flags = current_presence(self._settings.peer_listen, self.sockets.port)
         return flags
 
     def _is_within(self, host: str) -> bool:

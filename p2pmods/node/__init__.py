@@ -1,6 +1,6 @@
 """Builds a node from its settings and runs it.
 
-Start with `running.py`, from start to stop; `assembly.py` connects all parts, and `mesh_setup.py` those of the mesh.
+Start with `running.py`, from start to stop; `assembly.py` connects all parts, and `swarms.py` those of the meshes.
 """
 
 from p2pmods.node.node import Node

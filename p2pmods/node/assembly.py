@@ -61,10 +61,10 @@ from p2pmods.mesh.upload_policy import UploadRate
 from p2pmods.node import open_files as openfiles
 from p2pmods.node.checksum_clients import build_checksums
 from p2pmods.node.health import CheckedClock, health_report
-from p2pmods.node.mesh_setup import MeshParts, MeshSetup, NodeKey
 from p2pmods.node.node import Node
 from p2pmods.node.node_file import NodeFile, remove_node_file, write_node_file
-from p2pmods.node.own_swarms import OwnSwarms, in_only_swarm
+from p2pmods.node.swarm_entry import MeshParts, NodeKey
+from p2pmods.node.swarms import Swarms, in_only_swarm
 from p2pmods.protocol.identity.key import SEED_SIZE
 from p2pmods.store.identity_file import load_or_create
 from p2pmods.store.module_cache import ModuleCache
@@ -85,7 +85,6 @@ if TYPE_CHECKING:
     from p2pmods.fetch.checksums.for_peers import ChecksumsForPeers
     from p2pmods.httpd.message import Request
     from p2pmods.mesh.discovery.interfaces import Interface
-    from p2pmods.mesh.mesh import Mesh
     from p2pmods.store.store import Store
     from p2pmods.supervision import Tasks
 
@@ -126,16 +125,15 @@ class Assembly:
         self._receivers = Receivers(time.time)
         self._alarms = Alarms(store, self._receivers)
         self._names = MachineNames(config.data, config.name)
-        self._node_key = node_key = NodeKey(config.data, key)
-        self._mesh_setup = MeshSetup(config, node_key, store, environ)
-        self._own_swarms = OwnSwarms(config, node_key, store, environ, self._mesh_setup, self._privacy)
-        self._mesh_setup.neighbours.own_meshes = self._own_swarms.meshes
+        self._node_key = NodeKey(config.data, key)
+        self._is_ci = bool(environ.get("CI"))
+        self._swarms = Swarms(config, self._privacy, background)
         self._checksums, self._for_others = build_checksums(
             config,
             self._upstream,
             self._alarms,
             is_private=self._privacy.is_private,
-            peers=self._mesh_setup.checksum_peers,
+            peers=self._swarms.checksum_peers,
             clock=self._clock.latest,
             nursery=background,
         )
@@ -158,7 +156,7 @@ class Assembly:
             store,
             self._disk_limit,
             is_cut_off=lambda: is_cut_off(self._upstream.statistics(), now=time.time()),
-            locate=self._mesh_setup.neighbours.locate,
+            locate=self._swarms.neighbours.locate,
             wait_calm=self._proofs.wait_calm,
             clock=time.time,
         )
@@ -174,7 +172,7 @@ class Assembly:
             config,
             environ,
             background,
-            self._mesh_setup.neighbours.tell_apart,
+            self._swarms.neighbours.tell_apart,
         )
         self._commands = ControlCommands(
             store,
@@ -184,7 +182,7 @@ class Assembly:
             upstream=self._upstream,
             failures=self._failures,
             write_behind=self._write_behind,
-            neighbours=self._mesh_setup.neighbours,
+            neighbours=self._swarms.neighbours,
             about=self._about,
             is_scanned=lambda: self._upkeep.is_scanned,
             limit=self._disk_limit,
@@ -229,8 +227,7 @@ class Assembly:
         watch = MachineWatch(on_wake=self._upstream.network_changed, on_change=self._look_around)
         await self._background.start(supervised, "network", watch.run)
         await self._background.start(supervised, "checksum database", self._checksums.run)
-        await self._background.start(self._mesh_setup.run)
-        await self._background.start(self._own_swarms.run)
+        await self._swarms.start()
         await self._background.start(supervised, "private paths", self._withdraw_private)
         await self._background.start(supervised, "commands", self._tokens.run)
         node = Node(
@@ -241,20 +238,20 @@ class Assembly:
             self._checksums,
             self._proofs,
             self._commands,
-            self._mesh_setup,
+            self._swarms,
+            self._node_key,
         )
         try:
             async with trio.open_nursery() as nursery:
                 await nursery.start(server.run, listeners)
-                nursery.start_soon(self._mesh_setup.hand_over)
-                nursery.start_soon(self._own_swarms.hand_over)
+                nursery.start_soon(self._swarms.finish_uploads)
                 self._write_facts()
-                self._mesh_setup.on_new_mesh = self._write_facts
+                self._swarms.on_new_first = self._write_facts
                 task_status.started(node)
         finally:
             remove_node_file(config.data)
             with trio.CancelScope(shield=True, deadline=trio.current_time() + STOPPING):
-                for last in (self._mesh_setup.leave, self._own_swarms.leave_all, self._write_behind.wait_empty):
+                for last in (self._swarms.say_farewell, self._write_behind.wait_empty):
                     with border("stopping"):
                         await last()
 
@@ -272,7 +269,7 @@ class Assembly:
         before = self._privacy.state
         while True:
             await trio.sleep(LOOK)
-            now, mesh = self._privacy.state, self._mesh_setup.mesh
+            now, mesh = self._privacy.state, self._swarms.first
             if now != before and mesh is not None:
                 mesh.offers.reconsider()
                 before = now
@@ -287,10 +284,13 @@ class Assembly:
     def close(self) -> None:
         """Close the sockets to upstreams and peers, after all tasks have ended."""
         self._client.close()
-        self._mesh_setup.close()
+        self._swarms.close()
+
+    def _peer_address(self) -> str | None:
+        return None if self._swarms.first is None else self._swarms.first.address
 
     def _write_facts(self) -> None:
-        facts = NodeFile(self._url, self._mesh_setup.address, self._mesh_setup.node_id, self._secret)
+        facts = NodeFile(self._url, self._peer_address(), self._node_key.node_id, self._secret)
         try:
             write_node_file(self._config.data, facts)
         except OSError as error:
@@ -298,14 +298,16 @@ class Assembly:
 
     def _build_server(self, hosts: frozenset[str]) -> Server:
         early_proofs = EarlyProofs(self._proofs, self._background, wait_calm=self._proofs.wait_calm)
-        for_others = None if self._mesh_setup.problem is not None else self._for_others
+        for_others = None if self._swarms.problem is not None else self._for_others
         peer_fetching = small_for_others = colleagues = None
         signers = Signers(frozenset(self._config.signers), self._config.need, own=self._node_key.node_id)
         self._store.trust(signers)
         manifests = Manifests(self._store.manifests, signers, self._alarms, self._background)
         intake = Intake(self._store, self._proofs, self._alarms, self._write_behind, manifests)
         if for_others is not None:
-            peer_fetching = PeerFetching(intake, self._checksums, self._proofs, early_proofs, clock=time.time)
+            peer_fetching = PeerFetching(
+                intake, self._checksums, self._proofs, early_proofs, self._swarms.meshes, clock=time.time
+            )
             colleagues = Colleagues(intake, manifests, peer_fetching.meshes)
             small_for_others = SmallFilesForPeers(
                 self._module_cache,
@@ -333,8 +335,11 @@ class Assembly:
             monotonic=time.monotonic,
         )
         vouching = Vouching(self._store, self._module_cache, fetcher, manifests, lambda: self._node_key.private)
-        if for_others is not None and peer_fetching is not None:
+        if for_others is not None:
             parts = MeshParts(
+                self._node_key,
+                self._store,
+                self._is_ci,
                 fetcher,
                 self._relay_fetching(for_others),
                 intake,
@@ -346,11 +351,12 @@ class Assembly:
                 self._upstream,
                 self._disk_limiter,
                 self._privacy.is_private,
-                self._own_swarms.owns,
+                self._swarms.owns,
                 UploadRate(None),
                 self._names,
             )
-            self._build_meshes(parts, peer_fetching)
+            self._swarms.build(parts)
+            self._upstream.when_back(self._swarms.pardon_all)  # in the outage they had nothing to give
         cooldown = Cooldown(
             self._config.cooldown,
             self._checksums,
@@ -399,7 +405,7 @@ class Assembly:
             self._tokens,
             self._go_sessions,
             self._privacy,
-            self._own_swarms,
+            self._swarms,
             Importer(self._store, intake, self._proofs, self._checksums, manifests, self._write_behind),
             self._share,
             self._projects,
@@ -421,7 +427,7 @@ class Assembly:
             PublishApi(
                 Publisher(self._store, self._module_cache, fetcher, self._proofs, manifests, colleagues),
                 self._store,
-                self._swarms_that_share,
+                self._swarms.sharing,
                 data=self._config.data,
                 secret=self._secret,
             ),
@@ -442,35 +448,15 @@ class Assembly:
             self._upstream.statistics,
             self._checksums.statistics,
             self._commands.unproven,
-            self._mesh_setup.neighbours.peers,
+            self._swarms.neighbours.peers,
         )
         return server
 
-    def _swarms_that_share(self, path: str) -> list[str]:
-        """The names of this node's swarms whose members share this private path."""
-        meshes = [*self._own_swarms.meshes(), *([self._mesh_setup.mesh] if self._mesh_setup.mesh else [])]
-        return [mesh.swarm.name for mesh in meshes if mesh.policy.owns(path)]
-
     async def _may_fetch_ahead(self) -> bool:
         """Waits until it is known whether the line is metered."""
-        policy = self._mesh_setup.policy
+        policy = self._swarms.policy
         await policy.line_known.wait()
         return not policy.is_metered and self._disk_limiter.why_full() is None
-
-    def _build_meshes(self, parts: MeshParts, peer_fetching: PeerFetching) -> None:
-        def use(mesh: Mesh) -> None:
-            peer_fetching.mesh = mesh
-            self._own_swarms.serve(mesh)
-
-        def pardon() -> None:
-            """The upstream is back: forgive peers that failed during the outage, as they had nothing to give."""
-            self._mesh_setup.pardon_all()
-            self._own_swarms.pardon_all()
-
-        self._mesh_setup.build(parts, use)
-        self._own_swarms.build(parts)
-        peer_fetching.own_meshes = self._own_swarms.meshes
-        self._upstream.when_back(pardon)
 
     def _relay_fetching(self, for_others: ChecksumsForPeers) -> RelayFetching:
         """Its records are looked up anonymously, as other nodes choose the zips."""
@@ -482,16 +468,16 @@ class Assembly:
 
     def _about(self) -> dict[str, Any]:
         return {
-            "node_id": self._mesh_setup.node_id,
+            "node_id": self._node_key.node_id,
             "name": self._names.own or None,
             "version": __version__,
             "api": self._url,
-            "peer": self._mesh_setup.address,
+            "peer": self._peer_address(),
             "private": self._privacy.to_json(),
-            "swarms": self._own_swarms.report(),
+            "swarms": self._swarms.report(),
             "share": self._share and self._share.report(),
             "commands": self._go_sessions.report(),
-            "health": health_report(self._upstream.statistics(), self._mesh_setup.mesh),
+            "health": health_report(self._upstream.statistics(), self._swarms.first),
             "uptime_s": round(time.monotonic() - self._started, 3),
         }
 

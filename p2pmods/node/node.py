@@ -11,7 +11,8 @@ if TYPE_CHECKING:
     from p2pmods.fetch.control_commands import ControlCommands
     from p2pmods.fetch.proofs import Proofs
     from p2pmods.mesh.mesh import Mesh
-    from p2pmods.node.mesh_setup import MeshSetup
+    from p2pmods.node.swarm_entry import NodeKey
+    from p2pmods.node.swarms import Swarms
     from p2pmods.store.store import Store
     from p2pmods.upstream.route import Upstream
 
@@ -27,14 +28,15 @@ class Node:
     checksums: Checksums
     proofs: Proofs
     commands: ControlCommands
-    mesh_setup: MeshSetup
+    swarms: Swarms
+    key: NodeKey
 
     @property
     def node_id(self) -> str:
         """It changes when another running node turns out to have the same key."""
-        return self.mesh_setup.node_id
+        return self.key.node_id
 
     @property
     def mesh(self) -> Mesh | None:
         """None for a node in no swarm."""
-        return self.mesh_setup.mesh
+        return self.swarms.first

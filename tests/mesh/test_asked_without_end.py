@@ -55,7 +55,7 @@ def damage(cache: Path) -> None:
 
 async def ask(client: Client, other: Client, module: ModuleVersion, question: type) -> None:
     """Put one question ASKED times at once, and then as often one after the other."""
-    [mesh, *_] = [*client.node.mesh_setup.neighbours.own_meshes(), client.node.mesh]
+    [mesh, *_] = [*client.node.swarms.meshes()[1:], client.node.mesh]
     assert mesh is not None
 
     async def once(number: int) -> None:
@@ -134,7 +134,7 @@ async def test_why_names_who_took_part_of_a_private_zip_and_hung_up(world: World
     eve = await start(room, "eve", ann, offline=True)
     digest = h1_digest(zip_h1(LIB, world.zips[LIB]))
     assert digest is not None
-    [mesh] = eve.node.mesh_setup.neighbours.own_meshes()
+    [mesh] = eve.node.swarms.meshes()[1:]
     question = GetByHash(LIB.path, LIB.version, ZIP, digest)
     for _ in range(ASKED):
         answer = await mesh.links.request(ann.node_id, question, deadline=trio.current_time() + 20)
@@ -154,7 +154,7 @@ def signed(module: ModuleVersion, seed: int) -> bytes:
 
 async def tell(eve: Client, ann: Client, modules: Iterable[ModuleVersion]) -> None:
     """Eve tells Ann that each of these is signed with two contents."""
-    [mesh] = eve.node.mesh_setup.neighbours.own_meshes()
+    [mesh] = eve.node.swarms.meshes()[1:]
     for module in modules:
         notice = ManifestsDiffer(module.path, module.version, signed(module, 1), signed(module, 2))
         await mesh.links.notify(ann.node_id, notice)
@@ -232,7 +232,7 @@ async def test_versions_that_members_made_up_for_a_list_raise_no_alarm(
     eve, dan = await start(room, "eve", ann, offline=True), await start(room, "dan", ann, offline=True)
     made_up = [f"v1.9.{number}" for number in range(20)]
     for seed, client in enumerate((eve, dan), 1):
-        [mesh] = client.node.mesh_setup.neighbours.own_meshes()
+        [mesh] = client.node.swarms.meshes()[1:]
 
         async def vouch(module: ModuleVersion, seed: int = seed) -> Vouched:
             return Vouched(signed(module, seed), b"{}")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
-from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 import dns.flags
@@ -20,9 +19,7 @@ from p2pmods.config import load_config
 from p2pmods.mesh.discovery import dns_srv
 from p2pmods.mesh.discovery.dns_srv import MAX_ADDRESSES, MAX_DOMAINS, MAX_TARGETS, named_nodes
 from p2pmods.mesh.discovery.interfaces import InterfaceKind, presence
-from p2pmods.node.mesh_setup import MeshSetup, NodeKey
 from tests.mesh.people import at, interface
-from tests.mesh.world import KEYS
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
@@ -215,8 +212,7 @@ async def test_other_record_types_are_ignored() -> None:
 
 def settings(tmp_path: Path, environ: dict[str, str], **flags: object) -> Any:
     given = {"data": str(tmp_path), "upstream": "off", "sumdb": "off", "private": "", **flags}
-    config = load_config({**given, "module_cache": "off", "gopath": str(tmp_path)}, environ, lambda: None)
-    return MeshSetup(config, NodeKey(config.data, KEYS[0]), SimpleNamespace(), environ)._settings()  # type: ignore[arg-type]
+    return load_config({**given, "module_cache": "off", "gopath": str(tmp_path)}, environ, lambda: None)
 
 
 @pytest.mark.parametrize(

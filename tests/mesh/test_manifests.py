@@ -126,13 +126,13 @@ async def test_whose_word_does_not_count_keeps_out_nobody_whose_word_does(
     world.publish(LIB, b"package lib // changed\n", recorded=False)
     assert await take(eve) == {200}
     if is_slower:
-        vouch = ann.node.mesh_setup.neighbours.own_meshes()[0].context.peer_files.vouch
+        vouch = ann.node.swarms.meshes()[1].context.peer_files.vouch
 
         async def late(module: ModuleVersion) -> Vouched | None:
             await trio.sleep(2 * MORE_VOUCHERS)
             return await vouch(module)
 
-        monkeypatch.setattr(ann.node.mesh_setup.neighbours.own_meshes()[0].context.peer_files, "vouch", late)
+        monkeypatch.setattr(ann.node.swarms.meshes()[1].context.peer_files, "vouch", late)
     named = {"offline": True, "signers": [ann.node_id]}
     bob = await start(room, "bob", ann, eve, **named)
     assert await take(bob) == {200}
@@ -151,7 +151,7 @@ async def test_versions_that_one_member_makes_up_keep_those_of_others_in_the_lis
     ann, eve = await start(room, "ann"), await start(room, "eve")
     assert await take(ann) == {200}
     made_up = [f"v1.9.{number}" for number in range(200)]
-    [mesh] = eve.node.mesh_setup.neighbours.own_meshes()
+    [mesh] = eve.node.swarms.meshes()[1:]
     monkeypatch.setattr(mesh.version_lists, "_deliverable", lambda _path: made_up)
     bob = await start(room, "bob", ann, eve, offline=True)
     assert (await bob.get(f"/{LIB.path}/@v/list")).text == f"{LIB.version}\n"
@@ -187,7 +187,7 @@ async def test_a_member_of_another_swarm_cannot_tell_what_exists(world: World, r
     await join(ann, swarm=other)
     await join(eve, ann, swarm=other)
     await wait_members(eve, 1, other.name)
-    [mesh] = eve.node.mesh_setup.neighbours.own_meshes()
+    [mesh] = eve.node.swarms.meshes()[1:]
     said = []
     for version in (LIB.version, "v1.9.9"):
         with pytest.raises(PeerRefused) as refused:

@@ -12,7 +12,6 @@ import trio
 from p2pmods.config.own_swarms import OwnSwarm, new_secret, read_own_swarms
 from p2pmods.errors import PeerError, PeerRefused
 from p2pmods.gomod.module import ModuleVersion
-from p2pmods.node import own_swarms
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.membership.messages import NewSecret
 from tests.mesh.test_by_hash import command, fill_module_cache, go_sum
@@ -25,7 +24,7 @@ if TYPE_CHECKING:
 
 def mesh_of(client: Client, name: str = OFFICE.name) -> Mesh:
     """The mesh under the newest secret."""
-    return [mesh for mesh in client.node.mesh_setup.neighbours.own_meshes() if mesh.swarm.name == name][-1]
+    return [mesh for mesh in client.node.swarms.meshes()[1:] if mesh.swarm.name == name][-1]
 
 
 def kept(client: Client, name: str = OFFICE.name) -> OwnSwarm:
@@ -74,7 +73,7 @@ async def wait_one_mesh(client: Client) -> None:
     with trio.fail_after(20):
         while len(list(directories.iterdir())) != 1:  # noqa: ASYNC110 - no event tells
             await trio.sleep(0.02)
-    assert len(client.node.mesh_setup.neighbours.own_meshes()) == 1
+    assert len(client.node.swarms.meshes()[1:]) == 1
 
 
 async def test_a_build_that_runs_meanwhile_passes(world: World, room: Room) -> None:
@@ -147,7 +146,7 @@ async def test_secrets_that_follow_each_other_too_fast_are_refused(
     world: World, room: Room, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A member could open sockets without end."""
-    monkeypatch.setattr(own_swarms, "MAX_SECRETS", 1)
+    monkeypatch.setattr("p2pmods.node.swarms.MAX_SECRETS", 1)
     ann, bob, _eve = await start_team(world, room)
     told = NewSecret(new_secret(OFFICE.secret), None, ())
     with pytest.raises(PeerRefused, match="try again in a minute"):
@@ -182,7 +181,7 @@ async def test_after_a_crash_a_node_is_in_the_new_swarm(
         written.set()
         await trio.sleep_forever()
 
-    monkeypatch.setattr(own_swarms, "hand_over", hang)
+    monkeypatch.setattr("p2pmods.node.swarms.hand_over", hang)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(rotate, ann)
         await written.wait()

@@ -277,7 +277,7 @@ async def test_who_lacks_the_patterns_gets_the_answer_for_what_is_not_held(world
     await wait_members(eve, 1, "other")
     await wait_members(bob)
     h1 = h1_digest(zip_h1(WIDGET, world.zips[WIDGET]))
-    for mesh in (eve.node.mesh, *eve.node.mesh_setup.neighbours.own_meshes()):
+    for mesh in (eve.node.mesh, *eve.node.swarms.meshes()[1:]):
         answers = []
         for path in (WIDGET.path, "example.com/nobody/has"):
             with pytest.raises(PeerRefused) as refusal:
@@ -300,7 +300,7 @@ async def test_a_private_path_is_in_no_message_to_another_swarm(
     await wait_met(bob, eve)
     await join(bob, swarm=TEAM)
     sent = []
-    for mesh in (bob.node.mesh, *bob.node.mesh_setup.neighbours.own_meshes()):
+    for mesh in (bob.node.mesh, *bob.node.swarms.meshes()[1:]):
         request = mesh.links.request
 
         async def spy(node: str, message: Any, *, of: str = mesh.swarm.name, ask: Any = request, **how: Any) -> Any:
@@ -402,7 +402,7 @@ async def test_pause_counts_in_all_swarms_also_in_those_joined_later(world: Worl
     await wait_members(bob)
     assert await get_zip(bob, world) == 503
     await ann.control("POST", "pause", {"paused": False})
-    [mesh] = ann.node.mesh_setup.neighbours.own_meshes()
+    [mesh] = ann.node.swarms.meshes()[1:]
     assert mesh.policy.gives
 
 
@@ -500,7 +500,10 @@ async def test_a_cloned_machine_gets_one_new_key_for_all_its_swarms(world: World
     ann = await room.start("ann")
     await join(ann)
     was = ann.node_id
-    own = ann.node.mesh_setup.neighbours.own_meshes
+
+    def own():
+        return ann.node.swarms.meshes()[1:]
+
     for mesh in (ann.node.mesh, *own()):
         assert mesh is not None
         mesh.cloned.set()

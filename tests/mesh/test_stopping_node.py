@@ -76,7 +76,7 @@ async def test_leaving_fetcher_releases_its_lease(scene: Scene, room: Room, worl
         with trio.fail_after(20):
             while not world.asked(f"{module.version}.zip"):  # noqa: ASYNC110
                 await trio.sleep(0.01)
-        await scene.ann.node.mesh_setup.leave()
+        await scene.ann.node.swarms.say_farewell()
         with trio.fail_after(5):
             while not (said := [m for m in scene.eve.heard if isinstance(m, Release)]):  # noqa: ASYNC110
                 await trio.sleep(0.01)

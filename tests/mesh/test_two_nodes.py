@@ -18,7 +18,7 @@ from p2pmods.gomod.info import Info
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.discovery.interfaces import InterfaceKind, current_presence
 from p2pmods.mesh.discovery.network_watch import MachineWatch
-from p2pmods.node import mesh_setup
+from p2pmods.node import swarm_entry
 from p2pmods.protocol.directory import home_query, patience
 from p2pmods.protocol.directory.rendezvous import homes
 from p2pmods.testing import upstream_faults as faults
@@ -245,7 +245,7 @@ async def test_starting_nodes_meet_before_going_upstream(
 ) -> None:
     monkeypatch.setattr(home_query, "LONGEST", 15.0)
     monkeypatch.setattr(home_query, "QUIET", 1.5)
-    monkeypatch.setattr(mesh_setup, "BEGAN", time.monotonic())
+    monkeypatch.setattr(swarm_entry, "BEGAN", time.monotonic())
     world.publish()
     ann = await room.start("ann")
     bob = await room.start("bob", ann)

@@ -94,7 +94,7 @@ def node_lines(config: Config) -> list[str]:
 
 def sharing_lines(config: Config) -> list[str]:
     """What the node requests from peers and offers to them; or why it has none."""
-    from p2pmods.node.mesh_setup import why_no_mesh
+    from p2pmods.node.swarm_entry import why_no_mesh
 
     problem = why_no_mesh(config)
     if problem is not None or config.sumdb is None:

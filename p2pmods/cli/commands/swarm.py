@@ -237,8 +237,8 @@ def _write(config: Config, kept: Mapping[str, OwnSwarm]) -> None:
 
 def _reserve(config: Config, swarm: OwnSwarm) -> tuple[list[str], str]:
     """Where members will find this node once it runs, and that it does not yet, or will not."""
-    from p2pmods.node.mesh_setup import why_no_mesh
-    from p2pmods.node.own_swarms import in_only_swarm, reserve_addresses
+    from p2pmods.node.swarm_entry import why_no_mesh
+    from p2pmods.node.swarms import in_only_swarm, reserve_addresses
 
     config = in_only_swarm(config)
     problem = why_no_mesh(config)
@@ -301,7 +301,7 @@ def leave(name: str, data: Path | None) -> None:
     if node is not None:
         _ask(node, lambda: node.delete(f"swarms/{name}"))
     else:
-        from p2pmods.node.own_swarms import directory_of
+        from p2pmods.node.swarms import directory_of
 
         _write(load({"data": str(directory)}, show_notices=False), kept)
         remove_tree(directory_of(directory, swarm))

@@ -1,9 +1,12 @@
-"""The swarms that `p2pmods swarm` created or joined, beside the one of the settings: a mesh for each."""
+"""The list of a node's swarms: first the one of the settings, then those that `p2pmods swarm` created or joined.
+
+Only the first has the directory, the seed's copies and the port 3071, and the node stays in it until it stops.
+"""
 
 from __future__ import annotations
 
 from contextlib import closing
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -21,26 +24,29 @@ from p2pmods.config.own_swarms import (
 from p2pmods.config.shared_paths import SharedPaths
 from p2pmods.config.values import PEER_PORT, Address, SwarmSetting
 from p2pmods.errors import UserError, printable
+from p2pmods.fetch.checksums.peer_source import NoPeers, PeerChecksumSource
+from p2pmods.fetch.mesh_commands import MeshCommands
 from p2pmods.mesh.discovery.interfaces import current_presence
 from p2pmods.mesh.discovery.ports import open_sockets
 from p2pmods.mesh.members.new_secret import addresses_of, hand_over, meet
-from p2pmods.node.mesh_setup import HANDOVER, MeshSetup, is_for_own_swarms_only
+from p2pmods.mesh.policy import SharingPolicy
+from p2pmods.mesh.upload_policy import UploadPolicy
+from p2pmods.node.swarm_entry import SwarmEntry, is_for_own_swarms_only, replicator_of, why_no_mesh
 from p2pmods.protocol.identity.swarm import Swarm
 from p2pmods.protocol.membership.messages import NewSecret, SecretTaken
 from p2pmods.protocol.wire.events import FIRST_OWN_CODE
 from p2pmods.store.fs import make_directories, remove_tree
-from p2pmods.supervision import open_tasks
+from p2pmods.supervision import supervised
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Callable, Iterable, Sequence
     from pathlib import Path
 
     from p2pmods.config import Config
     from p2pmods.config.privacy import Privacy
     from p2pmods.mesh.links.request import PeerRequest
     from p2pmods.mesh.mesh import Mesh
-    from p2pmods.node.mesh_setup import MeshParts, NodeKey
-    from p2pmods.store.store import Store
+    from p2pmods.node.swarm_entry import MeshParts
     from p2pmods.supervision import Tasks
 
 DIRECTORY: Final = "swarms"  # in the data directory
@@ -49,6 +55,7 @@ MEETING_TIME: Final = 5.0  # seconds to meet the members under a new secret, bef
 MAX_SECRETS: Final = 4  # of one swarm at a time: each has sockets and tasks of its own
 LOOK: Final = 0.05  # seconds between two looks at who is there
 LAST_UPLOADS: Final = 60.0  # seconds to finish what is under way under the old secret
+HANDOVER: Final = 2.0  # seconds for the uploads under way when the node stops
 CHANGED: Final = "the swarm goes on under another secret"
 SHOWN: Final = 8  # characters of a node id
 
@@ -100,38 +107,22 @@ def reserve_addresses(config: Config, swarm: OwnSwarm) -> list[str]:
         return [str(endpoint) for endpoint in current_presence(own.peer_listen, sockets.port)[0].endpoints]
 
 
-@dataclass(slots=True)
-class _Membership:
-    """`setup` runs in `scope` until `ended`."""
+class Swarms:
+    """`problem` says why the node is in none of them, though they are kept; None when it is in all.
 
-    setup: MeshSetup
-    scope: trio.CancelScope = field(default_factory=trio.CancelScope)
-    ended: trio.Event = field(default_factory=trio.Event)
+    `privacy` is told which paths the members share. `on_new_first` is called when `first` is another mesh.
+    """
 
-
-class OwnSwarms:
-    """`problem` says why the node is in none of them, though they are kept; None when it is in all."""
-
-    def __init__(
-        self,
-        config: Config,
-        key: NodeKey,
-        store: Store,
-        environ: Mapping[str, str],
-        main: MeshSetup,
-        privacy: Privacy,
-    ) -> None:
-        """`main` is the swarm of the settings; `privacy` is told which paths the members share."""
-        self.problem = main.problem
-        if config.mesh and main.problem is not None and is_for_own_swarms_only(config):
+    def __init__(self, config: Config, privacy: Privacy, nursery: Tasks) -> None:
+        self.problem = why_no_mesh(config)
+        self.neighbours = MeshCommands(self.meshes, self.problem)
+        if config.mesh and self.problem is not None and is_for_own_swarms_only(config):
             self.problem = "start the node again, and then type this again"  # see `in_only_swarm`
+        self.on_new_first: Callable[[], None] = lambda: None
         self._config = config
-        self._key = key
-        self._store = store
-        self._environ = environ
-        self._main = main
         self._parts: MeshParts | None = None  # set by `build`
-        self._nursery: Tasks  # set by `run`
+        self._nursery = nursery
+        self._alone = SharingPolicy("", lambda _: True, is_public=False)
         self._privacy = privacy
         self._kept: dict[str, OwnSwarm] = {}
         try:
@@ -139,18 +130,37 @@ class OwnSwarms:
             privacy.share(SharedPaths.of(config, self._kept.values()))  # now: no work here may name their paths
         except UserError as error:
             log.warning("this node is in no swarm that it joined", reason=str(error))
-        self._running: dict[SwarmSetting, _Membership] = {}  # a swarm that changes its secret is there twice
+        self._entries: list[SwarmEntry] = []  # a swarm that changes its secret is there twice
         self._followers: dict[SwarmSetting, SwarmSetting] = {}  # by what they were before
         self._changing = trio.Lock()
 
     def build(self, parts: MeshParts) -> None:
-        """Before `run`, where no `problem` forbids a mesh."""
+        """Before `start`, where no `problem` forbids a mesh. Raises CannotListenForPeers."""
         self._parts = parts
+        if self._config.seed:
+            self.neighbours.replicator = replicator_of(self._config, parts)
+        self._add(self._config, parts, (PEER_PORT,))
 
     def meshes(self) -> list[Mesh]:
-        """The meshes of these swarms."""
-        meshes = (one.setup.mesh for one in self._running.values())
-        return [mesh for mesh in meshes if mesh is not None and mesh is not self._main.mesh]
+        return [entry.mesh for entry in self._entries]
+
+    @property
+    def first(self) -> Mesh | None:
+        """None for a node in no swarm."""
+        return self._entries[0].mesh if self._entries else None
+
+    @property
+    def policy(self) -> SharingPolicy:
+        """It knows in no swarm too whether this machine's connection is metered."""
+        return self._alone if self.first is None else self.first.policy
+
+    def checksum_peers(self) -> PeerChecksumSource:
+        """The peers to ask for records."""
+        return NoPeers() if self.first is None else self.first.checksums
+
+    def sharing(self, path: str) -> list[str]:
+        """The names of the swarms whose members share this private path."""
+        return [mesh.swarm.name for mesh in self.meshes() if mesh.policy.owns(path)]
 
     def owns(self, swarm: SwarmSetting, path: str) -> bool:
         """Whether the members of `swarm` share the private module path, also while it changes its secret."""
@@ -160,16 +170,12 @@ class OwnSwarms:
     def report(self) -> list[dict[str, Any]]:
         """`swarms` of `status --json`: `name`, `members` that are connected, and which `nodes` these are, this node's
         `address` for them, the `patterns` of private paths that they share; first the swarm of the settings."""
-        main = next((swarm for swarm in self._kept.values() if swarm.setting == self._config.swarm), None)
-        first = [] if self._main.mesh is None else [_report(self._config.swarm.name, main, self._main.mesh)]
-        others = (swarm for swarm in self._kept.values() if swarm is not main)
-        return first + [_report(swarm.name, swarm, self._mesh_of(swarm)) for swarm in others]
+        kept = {swarm.setting: swarm for swarm in self._kept.values()}
+        settings = dict.fromkeys([*(entry.setting for entry in self._entries[:1]), *kept])
+        return [_report(one.name, kept.get(one), self._mesh_of(one)) for one in settings]
 
-    def _mesh_of(self, swarm: OwnSwarm) -> Mesh | None:
-        running = self._running.get(swarm.setting)
-        if running is not None:
-            return running.setup.mesh
-        return self._main.mesh if swarm.setting == self._config.swarm else None
+    def _mesh_of(self, swarm: SwarmSetting) -> Mesh | None:
+        return next((entry.mesh for entry in self._entries if entry.setting == swarm), None)
 
     def patterns(self) -> str:
         """The patterns of all private paths that members of these swarms share, with commas between them."""
@@ -179,16 +185,20 @@ class OwnSwarms:
         """Why some patterns of the swarm `name` share nothing; see SharedPaths."""
         return self._privacy.shared.notes(name)
 
-    async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
-        """Be a member of the swarms in DATA/swarms.json until cancelled."""
-        async with open_tasks() as self._nursery:
-            for swarm in self._kept.values():
-                try:
-                    await self._begin(swarm)
-                except UserError as error:
-                    log.warning("this node is not in a swarm that it joined", swarm=swarm.name, reason=str(error))
-            task_status.started()
-            await trio.sleep_forever()
+    async def start(self) -> None:
+        """Be a member of all of them, or in none watch the connection alone."""
+        if self.neighbours.replicator is not None:
+            await self._nursery.start(supervised, "copies for others", self.neighbours.replicator.run)
+        if self._entries:
+            await self._nursery.start(self._entries[0].run)
+        else:
+            watch = UploadPolicy(self._config.upload_limit, self._config.metered, self._alone, lambda: None)
+            await self._nursery.start(supervised, "metered connections", watch.run)
+        for swarm in self._kept.values():
+            try:
+                await self._begin(swarm)
+            except UserError as error:
+                log.warning("this node is not in a swarm that it joined", swarm=swarm.name, reason=str(error))
 
     async def join(self, swarm: OwnSwarm) -> list[str]:
         """Join it now and at each start; returns this node's addresses for its members. Raises UserError."""
@@ -200,10 +210,10 @@ class OwnSwarms:
                 self._nursery.start_soon(self._leave_old, old, new)
             else:
                 await self._keep(kept)
-                if new != old or new.setting not in self._running:
-                    await self._end_all(new.name)
+                if new != old or self._mesh_of(new.setting) is None:
+                    await self._end(new.name)
                     await self._begin(new)
-            mesh = self._mesh_of(new)
+            mesh = self._mesh_of(new.setting)
             return [] if mesh is None else list(map(str, mesh.presence.endpoints))
 
     async def leave(self, name: str) -> bool:
@@ -214,7 +224,7 @@ class OwnSwarms:
             if swarm is None:
                 return False
             await self._keep(kept)
-            await self._end_all(name)
+            await self._end(name)
             await trio.to_thread.run_sync(remove_tree, directory_of(self._config.data, swarm))
             return True
 
@@ -223,7 +233,7 @@ class OwnSwarms:
         found = self._kept.get(name)
         if found is None and name == self._config.swarm.name and self._config.swarm.secret is not None:
             found = OwnSwarm(name, self._config.swarm.secret)
-        mesh = None if found is None else self._mesh_of(found)
+        mesh = None if found is None else self._mesh_of(found.setting)
         if found is None or mesh is None:
             return found
         return replace(found, peers=tuple(Address(one.host, one.port) for one in addresses_of(mesh)))
@@ -242,25 +252,18 @@ class OwnSwarms:
             old = kept.get(name)
             if old is None:
                 raise UserError(f"p2pmods swarm joined no swarm {printable(name)}: nothing was changed")
-            mesh = self._mesh_of(old)
+            mesh = self._mesh_of(old.setting)
             members = frozenset[str]() if mesh is None else mesh.links.linked() | mesh.peers.known
             out = _member(members, without) if without else None
             new = replace(old, secret=new_secret(old.secret), peers=())
             await self._follow(old, new, {**kept, name: new}, out)
         try:
-            now = self._mesh_of(new)
+            now = self._mesh_of(new.setting)
             if mesh is None or now is None:
                 return out, {}
             return out, await hand_over(mesh, now, members - {out}, out, self._nursery)
         finally:
             self._nursery.start_soon(self._leave_old, old, new)
-
-    def serve(self, mesh: Mesh) -> None:
-        """Take new secrets from the members of `mesh`, the one of the settings, if that swarm was joined."""
-        setting = SwarmSetting(mesh.swarm.name, mesh.swarm.secret)
-        is_joined = any(swarm.setting == setting for swarm in self._kept.values())
-        if is_joined and mesh.links.handler_for(NewSecret) is None:
-            mesh.links.on(NewSecret, partial(self._told, mesh))
 
     async def _told(self, mesh: Mesh, call: PeerRequest) -> None:
         with trio.CancelScope(shield=True):  # the member may hang up
@@ -274,7 +277,7 @@ class OwnSwarms:
         """The mesh under this secret with which the swarm of `mesh` goes on; or why it does not."""
         async with self._changing:
             old = self._kept.get(mesh.swarm.name)
-            now = None if old is None else self._mesh_of(old)
+            now = None if old is None else self._mesh_of(old.setting)
             if old is None or now is None or old.secret not in (mesh.swarm.secret, told.secret):
                 return "it left that swarm, or got another secret"
             if old.secret == told.secret:
@@ -284,7 +287,7 @@ class OwnSwarms:
                 await self._follow(old, new, with_own_swarm(await self._read(), new, self._config.swarm), told.out)
             except UserError as error:
                 return str(error)
-            now = self._running[new.setting].setup.mesh
+            now = self._mesh_of(new.setting)
         assert now is not None
         log.info("a member changed the secret of a swarm", swarm=new.name, without=printable(told.out or ""))
         self._nursery.start_soon(meet, now, sender, told.addresses)
@@ -299,42 +302,35 @@ class OwnSwarms:
     async def _follow(self, old: OwnSwarm, new: OwnSwarm, kept: dict[str, OwnSwarm], out: str | None = None) -> None:
         """Be a member under the new secret too, now and at the next start. Under the old one there are no more new
         members from now on, and `out` gets nothing. Raises UserError."""
-        earlier = [running.setup.mesh for swarm, running in self._running.items() if swarm.name == old.name]
+        earlier = [mesh for mesh in self.meshes() if mesh.swarm.name == old.name]
         if len(earlier) >= MAX_SECRETS:
             raise UserError(f"{old.name} has just changed its secret {MAX_SECRETS} times: try again in a minute")
-        if old.setting == self._config.swarm:
-            earlier.append(self._main.mesh)
         await self._begin(new)
         self._followers[old.setting] = new.setting
         try:
             await self._keep(kept)
         except UserError:
             del self._followers[old.setting]
-            await self._end(new.setting)
+            await self._end(new.name, new.secret)
             raise
         for mesh in earlier:
-            if mesh is not None:
-                mesh.links.keep_only((mesh.links.linked() | mesh.peers.known) - {out}, CHANGED)
+            mesh.links.keep_only((mesh.links.linked() | mesh.peers.known) - {out}, CHANGED)
 
     async def _leave_old(self, old: OwnSwarm, new: OwnSwarm) -> None:
         """End the membership under the old secret, once its members were met under the new one and have got what they
         are receiving."""
-        before, mesh = self._mesh_of(old), self._mesh_of(new)
+        before, mesh = self._mesh_of(old.setting), self._mesh_of(new.setting)
         if before is not None and mesh is not None:
             with trio.move_on_after(MEETING_TIME):
                 while not before.links.linked() <= mesh.links.linked():  # noqa: ASYNC110 - either may change
                     await trio.sleep(LOOK)
-            is_main = old.setting == self._config.swarm
-            if is_main:
-                self._config = replace(self._config, swarm=new.setting)
-                self._main.use(mesh)
+            if old.setting == self._config.swarm and (latest := self._kept.get(old.name)) is not None:
+                self._entries.sort(key=lambda entry: entry.setting != latest.setting)
+                self._config = replace(self._config, swarm=self._entries[0].setting)
             with trio.move_on_after(LAST_UPLOADS):
                 await before.links.finish(CHANGED)
-            if is_main:
-                await self._main.end_mesh()
-                before.sockets.close()
-                mesh.advertise()
-        await self._end(old.setting)
+        await self._end(old.name, old.secret)
+        self._lead()
         self._followers.pop(old.setting, None)
         await trio.to_thread.run_sync(remove_tree, directory_of(self._config.data, old))
 
@@ -349,55 +345,52 @@ class OwnSwarms:
 
     async def _begin(self, swarm: OwnSwarm) -> None:
         """Raises UserError."""
-        if self._parts is None or swarm.setting == self._config.swarm:
+        if self._parts is None or self._mesh_of(swarm.setting) is not None:
             return  # two meshes of one node in one swarm would take each other for clones
         config = config_of(self._config, swarm)
         try:
-            setup = MeshSetup(config, self._key, self._store, self._environ, ports=PORTS, advertises=False)
-            setup.build(self._parts, partial(self._use, swarm))
+            entry = self._add(config, self._parts, PORTS)
         except OSError as error:
             raise UserError(f"cannot use {config.data}: {error.strerror or error}") from error
-        assert setup.mesh is not None
-        if self._main.mesh is not None:
-            setup.mesh.policy.paused = self._main.mesh.policy.paused
-        self._running[swarm.setting] = membership = _Membership(setup)
-        await self._nursery.start(self._run, swarm.setting, membership)
+        with trio.CancelScope(shield=True):  # an entry in the list runs
+            await self._nursery.start(entry.run)
 
-    def _use(self, swarm: OwnSwarm, mesh: Mesh) -> None:
-        mesh.links.on(NewSecret, partial(self._told, mesh))
-        if swarm.setting == self._config.swarm:
-            self._main.use(mesh)
+    def _add(self, config: Config, parts: MeshParts, ports: Sequence[int]) -> SwarmEntry:
+        entry = SwarmEntry(config, parts, ports, self._connect)
+        entry.policy.paused = self.policy.paused
+        self._entries.append(entry)
+        self._connect(entry)
+        return entry
 
-    async def _run(self, swarm: SwarmSetting, membership: _Membership, *, task_status: trio.TaskStatus[None]) -> None:
-        try:
-            with membership.scope:
-                await membership.setup.run(task_status=task_status)
-        finally:
-            if self._running.get(swarm) is membership:
-                del self._running[swarm]
-            membership.setup.close()
-            membership.ended.set()
+    def _connect(self, entry: SwarmEntry) -> None:
+        """Its mesh is new. A secret that only the settings hold, no member can change."""
+        if entry.mesh is not self.first or any(swarm.setting == entry.setting for swarm in self._kept.values()):
+            entry.mesh.links.on(NewSecret, partial(self._told, entry.mesh))
+        self._lead()
 
-    async def _end(self, swarm: SwarmSetting) -> None:
-        """Stop being a member, for now."""
-        membership = self._running.pop(swarm, None)
-        if membership is not None:
-            await membership.setup.leave()
-            membership.scope.cancel()
-            await membership.ended.wait()
+    def _lead(self) -> None:
+        """Give the first mesh its tasks, once the one that had them is gone."""
+        if self.first is not None and not any(mesh.is_first.is_set() for mesh in self.meshes()):
+            self.first.is_first.set()
+            if self.neighbours.replicator is not None:
+                self.neighbours.replicator.serve(self.first)
+            self.on_new_first()
 
-    async def _end_all(self, name: str) -> None:
-        """The same, also under the secrets that the swarm had before."""
-        for swarm in [swarm for swarm in self._running if swarm.name == name]:
-            await self._end(swarm)
+    async def _end(self, name: str, secret: bytes | None = None) -> None:
+        """Stop being a member for now: under this secret, or under all that the swarm had."""
+        for entry in self._entries[1:]:
+            if entry.setting.name == name and secret in (None, entry.setting.secret):
+                with trio.CancelScope(shield=True):  # who asked for it may hang up
+                    await entry.end()
+                self._entries = [one for one in self._entries if one is not entry]
 
     def pardon_all(self) -> None:
-        """As MeshSetup.pardon_all, for all of them."""
-        for membership in self._running.values():
-            membership.setup.pardon_all()
+        """Forgive all peers that failed."""
+        for mesh in self.meshes():
+            mesh.blame.pardon_all()
 
-    async def hand_over(self) -> None:
-        """As MeshSetup.hand_over, for all of them."""
+    async def finish_uploads(self) -> None:
+        """Wait to be cancelled, and then for the uploads under way."""
         try:
             await trio.sleep_forever()
         finally:
@@ -405,11 +398,16 @@ class OwnSwarms:
                 for mesh in self.meshes():
                     await mesh.sender.wait_idle()
 
-    async def leave_all(self) -> None:
-        """As MeshSetup.leave, for all of them: the node stops."""
+    async def say_farewell(self) -> None:
+        """The node stops."""
         async with trio.open_nursery() as nursery:
-            for membership in self._running.values():
-                nursery.start_soon(membership.setup.leave)
+            for entry in self._entries:
+                nursery.start_soon(entry.say_farewell)
+
+    def close(self) -> None:
+        """Close the sockets, also of a mesh that was built but never ran."""
+        for mesh in self.meshes():
+            mesh.sockets.close()
 
 
 def _report(name: str, swarm: OwnSwarm | None, mesh: Mesh | None) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""Builds a node's mesh from the settings, connects it with the rest of the node, and restarts it after a fault."""
+"""One swarm under one secret: builds its mesh, connects it with the node, and restarts it after a fault."""
 
 from __future__ import annotations
 
@@ -10,17 +10,13 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
-from p2pmods.config.values import PEER_PORT
 from p2pmods.errors import StoreError
-from p2pmods.fetch.checksums.peer_source import NoPeers
-from p2pmods.fetch.mesh_commands import MeshCommands
 from p2pmods.fetch.peer_serving import PeerFiles
 from p2pmods.fetch.replicator import Replicator
 from p2pmods.hints import hint
 from p2pmods.mesh.discovery.ports import CannotListenForPeers
-from p2pmods.mesh.mesh import Mesh, MeshContext, MeshSettings
+from p2pmods.mesh.mesh import Mesh, MeshContext, MeshStart
 from p2pmods.mesh.policy import SharingPolicy
-from p2pmods.mesh.upload_policy import UploadPolicy
 from p2pmods.protocol.directory.messages import (
     CAPTIVE,
     DATABASE,
@@ -37,10 +33,10 @@ from p2pmods.protocol.identity.key import node_id as id_of_key
 from p2pmods.protocol.identity.swarm import PUBLIC, Swarm
 from p2pmods.store.identity_file import replace
 from p2pmods.store.seed_file import SeedFile
-from p2pmods.supervision import Started, border, supervised
+from p2pmods.supervision import Started, border
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Sequence
     from pathlib import Path
 
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -49,7 +45,6 @@ if TYPE_CHECKING:
     from p2pmods.config.values import SwarmSetting
     from p2pmods.fetch.checksums.for_peers import ChecksumsForPeers
     from p2pmods.fetch.checksums.interface import Checksums
-    from p2pmods.fetch.checksums.peer_source import PeerChecksumSource
     from p2pmods.fetch.disk_limit import DiskLimiter
     from p2pmods.fetch.early_proofs import EarlyProofs
     from p2pmods.fetch.fetcher import Fetcher
@@ -64,7 +59,6 @@ if TYPE_CHECKING:
     from p2pmods.upstream.route import Upstream
 
 BEGAN: Final = time.monotonic()  # about when the process started
-HANDOVER: Final = 2.0  # seconds for the uploads under way when the node stops
 FAREWELL: Final = 0.2  # seconds to tell peers that it stops
 AGAIN_AFTER: Final = 5.0  # seconds between two attempts to start a new mesh
 
@@ -126,6 +120,9 @@ class NodeKey:
 class MeshParts:
     """The parts of the node that its meshes share."""
 
+    key: NodeKey
+    store: Store
+    is_ci: bool
     fetcher: Fetcher
     relay_fetching: RelayFetching
     intake: Intake
@@ -142,51 +139,23 @@ class MeshParts:
     names: MachineNames
 
 
-class MeshSetup:
-    """Owns the `mesh` of one swarm, which is None for a node in no swarm; `problem` says why.
+class SwarmEntry:
+    """The node in the swarm of `config`. Raises CannotListenForPeers, OSError.
 
-    `policy` knows without a mesh too whether this machine's connection is metered.
-    `on_new_mesh` is called when another mesh has replaced it; `node_id` may have changed too.
+    `ports`: see `open_sockets`. `on_new_mesh` is called when another one has replaced `mesh`, perhaps with a new id.
     """
 
     def __init__(
-        self,
-        config: Config,
-        key: NodeKey,
-        store: Store,
-        environ: Mapping[str, str],
-        *,
-        ports: Sequence[int] = (PEER_PORT,),
-        advertises: bool = True,
+        self, config: Config, parts: MeshParts, ports: Sequence[int], on_new_mesh: Callable[[SwarmEntry], None]
     ) -> None:
-        """`ports`: see `open_sockets`; `advertises`: see MeshSettings."""
-        self.problem = why_no_mesh(config)
-        self.mesh: Mesh | None = None
-        self.policy = SharingPolicy("", lambda _: True, is_public=False)
-        self.neighbours = MeshCommands(lambda: self.mesh, self.problem)
-        self.on_new_mesh: Callable[[], None] = lambda: None
-        # Gives a mesh to everything that uses the one of this swarm. Set by `build`, as is the next.
-        self.use: Callable[[Mesh], None]
-        self._begin_anew: Callable[[], None]
-        self._scope = trio.CancelScope()  # of the running mesh, until it
-        self._ended = trio.Event()
-        self._key = key
+        self.setting = config.swarm
         self._config = config
-        self._store = store
-        self._environ = environ
+        self._parts = parts
         self._ports = ports
-        self._advertises = advertises
-
-    @property
-    def node_id(self) -> str:
-        return self._key.node_id
-
-    def build(self, parts: MeshParts, use: Callable[[Mesh], None] = lambda _: None) -> None:
-        """Build the mesh, where no `problem` forbids one. Raises CannotListenForPeers.
-
-        `use` is called with it, and with each mesh that replaces it.
-        """
-        config, checksums, for_others, upstream = self._config, parts.checksums, parts.for_others, parts.upstream
+        self._on_new_mesh = on_new_mesh
+        self._scope = trio.CancelScope()  # of `run`, until it has
+        self._ended = trio.Event()
+        checksums, for_others, upstream = parts.checksums, parts.for_others, parts.upstream
         self.policy = policy = SharingPolicy(
             checksums.name,
             parts.is_private,
@@ -195,12 +164,12 @@ class MeshSetup:
         )
 
         def on_given(peer: str, key: FileKey, size: int, files: int) -> None:
-            self._store.count_given(size, files)
+            parts.store.count_given(size, files)
             if policy.owns(key.module.path):
-                self._store.log_given(key, peer)
+                parts.store.log_given(key, peer)
 
-        context = MeshContext(
-            peer_files=PeerFiles(self._store, for_others, policy, parts.holdings, parts.fetcher, parts.vouching),
+        self._context = MeshContext(
+            peer_files=PeerFiles(parts.store, for_others, policy, parts.holdings, parts.fetcher, parts.vouching),
             ability=lambda: ability_of(config, policy, checksums, upstream),
             tree=checksums.tree_state,
             reply=for_others.reply,
@@ -209,135 +178,71 @@ class MeshSetup:
             rate_cap=parts.rate_cap,
             names=parts.names,
         )
-        replicator = self._replicator(parts, for_others if policy.is_public else None)
+        self.mesh = self._new_mesh()
 
-        def use_everywhere(mesh: Mesh) -> None:
-            self.mesh = mesh
-            parts.relay_fetching.serve(mesh)
-            use(mesh)
-            if replicator is not None:
-                replicator.serve(mesh)
+    def _new_mesh(self) -> Mesh:
+        config, parts = self._config, self._parts
+        started = trio.current_time() - (time.monotonic() - BEGAN)
+        start = MeshStart(self._ports, may_meet=not parts.is_ci, started=started)
+        mesh = Mesh(swarm_of(config), parts.key.private, parts.store, self.policy, config, start, self._context)
+        parts.relay_fetching.serve(mesh)
+        return mesh
 
-        def begin() -> None:
-            key = self._key.private
-            self.use(Mesh(swarm_of(config), key, self._store, policy, self._settings(), context))
-
-        self.use = use_everywhere
-        begin()
-        self._begin_anew = begin
-
-    def _replicator(self, parts: MeshParts, for_strangers: ChecksumsForPeers | None) -> Replicator | None:
-        """The Replicator of a seed; None for other nodes."""
-        if not self._config.seed:
-            return None
-        file = SeedFile(self._config.data)
-        self.neighbours.replicator = Replicator(
-            self._store,
-            parts.intake,
-            parts.checksums,
-            parts.early_proofs,
-            file,
-            disk_limiter=parts.disk_limiter,
-            for_strangers=for_strangers,
-            clock=time.time,
-        )
-        return self.neighbours.replicator
-
-    def pardon_all(self) -> None:
-        """Forgive all peers that failed."""
-        if self.mesh is not None:
-            self.mesh.blame.pardon_all()
-
-    def _settings(self) -> MeshSettings:
-        config, is_ci = self._config, bool(self._environ.get("CI"))
-        return MeshSettings(
-            data=config.data,
-            listen=config.peer_listen,
-            ports=self._ports,
-            peers=config.peers,
-            mdns=config.mdns,
-            upload_limit=config.upload_limit,
-            metered=config.metered,
-            is_seed=config.seed,
-            advertises=self._advertises,
-            may_meet=not is_ci,
-            started=trio.current_time() - (time.monotonic() - BEGAN),
-        )
-
-    def checksum_peers(self) -> PeerChecksumSource:
-        """The peers to ask for records; nobody before `build`, or in no swarm."""
-        return NoPeers() if self.mesh is None else self.mesh.checksums
-
-    @property
-    def address(self) -> str | None:
-        """`host:port` for peers."""
-        return self.mesh.address if self.mesh is not None else None
-
-    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Run the mesh until cancelled, or without one watch the connection alone.
-
-        After a fault start a new mesh. If another running node has the same key, do so with a new key.
-        """
+    async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
+        """Until `end`. After a fault start a new mesh; if another running node has the same key, with a new key."""
         status = Started(task_status)
-        if self.mesh is None:
-            watch = UploadPolicy(self._config.upload_limit, self._config.metered, self.policy, lambda: None)
-            await supervised("metered connections", watch.run, task_status=task_status)
-            return
-        async with trio.open_nursery() as services:
-            if self.neighbours.replicator is not None:
-                await services.start(supervised, "copies for others", self.neighbours.replicator.run)
+        try:
             with self._scope:
                 while True:
-                    mesh = self.mesh
                     with border("the mesh, which is begun anew,") as run:
-                        await _run_until_cloned(mesh, status)
+                        await _run_until_cloned(self.mesh, status)
                     if run.fault is not None:
                         status.started()
-                        mesh.sockets.close()
+                        self.mesh.sockets.close()
                         await trio.sleep(AGAIN_AFTER)
                     else:
-                        self._key.replace(mesh.node_id)
-                    await self._go_on()
+                        self._parts.key.replace(self.mesh.node_id)
+                    await self._begin_anew()
+        finally:
+            self.mesh.sockets.close()
             self._ended.set()
 
-    async def end_mesh(self) -> None:
-        """Stop the mesh that `run` began, after `use` has put another one in its place."""
+    async def say_farewell(self) -> None:
+        """Give back the leases, and tell the peers that are reading from this node."""
+        with trio.move_on_after(FAREWELL):
+            await self.mesh.zip_claims.leave()
+        self.mesh.incoming_files.close()
+        self.mesh.piece_lists.piece_sources.close()
+
+    async def end(self) -> None:
+        await self.say_farewell()
         self._scope.cancel()
         await self._ended.wait()
 
-    async def hand_over(self) -> None:
-        """Wait to be cancelled, and then for the uploads under way; two seconds at most."""
-        try:
-            await trio.sleep_forever()
-        finally:
-            if self.mesh is not None:
-                with trio.CancelScope(shield=True, deadline=trio.current_time() + HANDOVER):
-                    await self.mesh.sender.wait_idle()
-
-    async def leave(self) -> None:
-        """The node stops: give back its leases, and tell the peers that are reading from it."""
-        if self.mesh is not None:
-            with trio.move_on_after(FAREWELL):
-                await self.mesh.zip_claims.leave()
-            self.mesh.incoming_files.close()
-            self.mesh.piece_lists.piece_sources.close()
-
-    def close(self) -> None:
-        """Close the mesh's sockets, also when it was built but never ran."""
-        if self.mesh is not None:
-            self.mesh.sockets.close()
-
-    async def _go_on(self) -> None:
-        """Start a new mesh, and try again until that succeeds."""
+    async def _begin_anew(self) -> None:
         while True:
             with border("a new mesh"):
                 try:
-                    self._begin_anew()
+                    self.mesh = self._new_mesh()
                     break
                 except (CannotListenForPeers, OSError) as error:
                     log.warning("there is no mesh until that is cured", reason=str(error))
             await trio.sleep(AGAIN_AFTER)
-        self.on_new_mesh()
+        self._on_new_mesh(self)
+
+
+def replicator_of(config: Config, parts: MeshParts) -> Replicator:
+    """For a seed."""
+    return Replicator(
+        parts.store,
+        parts.intake,
+        parts.checksums,
+        parts.early_proofs,
+        SeedFile(config.data),
+        disk_limiter=parts.disk_limiter,
+        for_strangers=parts.for_others if config.swarm.secret is None else None,
+        clock=time.time,
+    )
 
 
 async def _run_until_cloned(mesh: Mesh, status: Started) -> None:
