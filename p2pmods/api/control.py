@@ -1,4 +1,7 @@
-"""The node's own pages under `/-/`: health, metrics, and the control API that the `p2pmods` commands talk to."""
+"""The node's own pages under `/-/`: health, metrics, and the control API that the `p2pmods` commands talk to.
+
+Commands that also work where no node runs are in `commands.py`.
+"""
 
 from __future__ import annotations
 
@@ -8,26 +11,34 @@ from dataclasses import replace
 from functools import partial
 from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import parse_qs
 
 import trio
 
+from p2pmods.api.commands import (
+    COMMANDS,
+    MAX_MODULES,
+    Asked,
+    BadRequest,
+    Command,
+    Swarms,
+    Unknown,
+    modules_of,
+    parse_body,
+)
 from p2pmods.api.page import PageKeys
 from p2pmods.api.sessions import Access
-from p2pmods.config.own_swarms import OwnSwarm
 from p2pmods.config.private_lists import PrivateLists
-from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData, P2pmodsError, StoreError, UserError, printable
+from p2pmods.errors import MalformedData, StoreError, UserError, printable
 from p2pmods.fetch.alarm_commands import NoSuchAlarm
 from p2pmods.fetch.control_commands import key_of
 from p2pmods.fetch.look_ahead import Plan, files_of
 from p2pmods.gomod.h1 import parse_go_sum
-from p2pmods.gomod.module import ModuleVersion
 from p2pmods.hints import hint
 from p2pmods.httpd.guard import is_read, is_same_origin
 from p2pmods.httpd.message import Response, text
 from p2pmods.httpd.socket_table import client_socket
-from p2pmods.protocol.identity.key import NODE_ID_SIZE
 from p2pmods.store.leases import is_leased
 from p2pmods.upstream.command_shell import CommandShell, parse_environ
 from p2pmods.upstream.offline import offline_command
@@ -51,44 +62,9 @@ API: Final = "/-/api/v1/"
 FOR_PAGE: Final = ("live", "status", "projects", "held", "refused", "why", "alarms", "config")  # GET only
 # These need nothing that is still being written.
 UNWRITTEN: Final = ("sessions", "progress", "live", "links", "config")
-MAX_MODULES: Final = 100_000  # named in one request
 MAX_IMPORTED: Final = 1000  # files in one request, as all are read before it is answered
 MAX_LISTS: Final = 10  # of private patterns that one command names
 _NO_STORE: Final = ("Cache-Control", "no-store")
-
-
-class Swarms(Protocol):
-    """The swarms that the node joined beside the one of its settings."""
-
-    problem: str | None  # why it is a member of none, though they are kept
-
-    def report(self) -> list[dict[str, Any]]:
-        """`swarms` of `status --json`."""
-
-    def patterns(self) -> str:
-        """The patterns of all private paths that members of these swarms share, with commas between them."""
-
-    def notes(self, name: str) -> list[str]:
-        """Why some patterns of the swarm `name` share nothing."""
-
-    async def join(self, swarm: OwnSwarm) -> list[str]:
-        """Returns this node's addresses for the members. Raises UserError."""
-
-    async def leave(self, name: str) -> bool:
-        """False when the node was not in it. Raises UserError."""
-
-    def find(self, name: str) -> OwnSwarm | None:
-        """The swarm as an invitation has it; None when the node is not in it."""
-
-    async def rotate(self, name: str, without: str | None) -> tuple[str | None, dict[str, str | None]]:
-        """Change its secret, and put out the member whose id begins with `without`.
-
-        Returns that member, and for each of the others why it does not know the secret. Raises UserError.
-        """
-
-
-class BadRequest(P2pmodsError):
-    """The request does not fit the control API; the text says what is expected."""
 
 
 class ControlApi:
@@ -113,11 +89,11 @@ class ControlApi:
         metrics: Callable[[], bytes],
         stop: Callable[[], None],
     ) -> None:
-        self._commands = commands
+        self.held = self._commands = commands
         self._tokens = tokens
         self._go_sessions = go_sessions
         self._privacy = privacy
-        self._swarms = swarms
+        self.swarms = swarms
         self._importer = importer
         self._share = share
         self._projects = projects
@@ -151,7 +127,7 @@ class ControlApi:
         except (BadRequest, NoSuchAlarm) as error:
             return text(400, str(error))
         except UserError as error:
-            return text(409, str(error))
+            return text(404 if isinstance(error, Unknown) else 409, str(error))
         except StoreError as error:  # a disk error, not a bug; its text says what to do
             return text(503, str(error))
 
@@ -169,7 +145,7 @@ class ControlApi:
     def _redeem(self, request: Request) -> Response:
         """Give the page its key for the token of a link."""
         try:
-            link = str(_body(request).get("link"))
+            link = str(parse_body(request.body).get("link"))
         except BadRequest as error:
             return text(400, str(error))
         key = self._page_keys.redeem(link, None if request.ends is None else client_socket(request.ends)[0])
@@ -178,20 +154,11 @@ class ControlApi:
     async def _route(self, request: Request, name: str) -> Response:
         head, _, rest = name.partition("/")
         handlers: dict[tuple[str, str], Callable[[Request, str], Awaitable[Response]]] = {
-            ("GET", "status"): self._status,
-            ("GET", "why"): self._why,
             ("GET", "live"): self._live,
             ("GET", "projects"): self._report_projects,
-            ("GET", "held"): self._search,
-            ("GET", "refused"): self._refused,
             ("GET", "config"): self._settings,
             ("POST", "links"): self._new_link,
-            ("GET", "alarms"): self._alarms,
-            ("POST", "clear"): self._clear,
             ("POST", "prove"): self._prove,
-            ("POST", "verify"): self._verify,
-            ("POST", "rm"): self._remove,
-            ("POST", "allow"): self._allow,
             ("POST", "check"): self._check,
             ("POST", "take"): self._take,
             ("POST", "fetch"): self._fetch,
@@ -200,10 +167,6 @@ class ControlApi:
             ("GET", "offered"): self._offered,
             ("POST", "pause"): self._pause,
             ("POST", "stop"): self._stop,
-            ("GET", "swarms"): self._list_swarms,
-            ("POST", "swarms"): self._join_swarm,
-            ("DELETE", "swarms"): self._leave_swarm,
-            ("POST", "rotate"): self._rotate,
             ("POST", "share"): self._keep_sharing,
             ("DELETE", "share"): self._end_share,
             ("POST", "sessions"): self._open_session,
@@ -213,15 +176,17 @@ class ControlApi:
             ("DELETE", "sessions"): self._close_session,
         }
         handler = handlers.get((request.method, head))
+        if (shared := COMMANDS.get((request.method, head))) is not None:
+            handler = partial(self._of_the_table, shared)
         if handler is None:
             return text(404, f"the control API has no {printable(request.method)} {printable(head)}")
         if head not in UNWRITTEN:
             await self._commands.wait_written()
         return await handler(request, rest)
 
-    async def _status(self, _request: Request, _rest: str) -> Response:
-        await self._commands.count_held()
-        return _json(self._commands.status())
+    async def _of_the_table(self, command: Command, request: Request, rest: str) -> Response:
+        query = {name: values[0] for name, values in parse_qs(request.query, keep_blank_values=True).items()}
+        return _json(await command(self, Asked(rest, query, request.body)))
 
     async def _live(self, _request: Request, _rest: str) -> Response:
         return _json({**self._commands.live(), "commands": self._go_sessions.report()})
@@ -229,54 +194,22 @@ class ControlApi:
     async def _report_projects(self, _request: Request, _rest: str) -> Response:
         return _json(await trio.to_thread.run_sync(self._projects.report))
 
-    async def _search(self, request: Request, _rest: str) -> Response:
-        return _json(await self._commands.held(parse_qs(request.query).get("text", [""])[0]))
-
-    async def _refused(self, _request: Request, _rest: str) -> Response:
-        return _json(await self._commands.refused())
-
     async def _settings(self, _request: Request, _rest: str) -> Response:
         return _json(self._config.to_json())
 
     async def _new_link(self, request: Request, _rest: str) -> Response:
-        user = _body(request).get("user")
+        user = parse_body(request.body).get("user")
         if not isinstance(user, int | None):
             raise BadRequest("links needs user, a number or null")
         return _json({"url": f"{self._url()}/#{self._page_keys.new_link(user)}"})
 
-    async def _why(self, request: Request, _rest: str) -> Response:
-        query = parse_qs(request.query)
-        module = _module(f"{query.get('module', [''])[0]}@{query.get('version', [''])[0]}")
-        found = await self._commands.why(module)
-        return text(404, f"nothing is known of {module}") if found is None else _json(found)
-
-    async def _alarms(self, request: Request, _rest: str) -> Response:
-        query = parse_qs(request.query, keep_blank_values=True)
-        return _json(await self._commands.alarms(query["id"][0] if "id" in query else None))
-
-    async def _clear(self, request: Request, _rest: str) -> Response:
-        names = _body(request).get("alarms")
-        if not isinstance(names, list) or len(names) > MAX_MODULES:
-            raise BadRequest("clear needs alarms, a list of ids")
-        return _json(await self._commands.clear(list(map(str, names))))
-
     async def _prove(self, request: Request, _rest: str) -> Response:
-        body = _body(request)
+        body = parse_body(request.body)
         with offline_command(body.get("offline") is True):
-            return _json(await self._commands.prove(await _modules(body)))
-
-    async def _verify(self, request: Request, _rest: str) -> Response:
-        body = _body(request)
-        return _json(await self._commands.verify(None if body.get("all") is True else await _modules(body)))
-
-    async def _remove(self, request: Request, _rest: str) -> Response:
-        return _json(await self._commands.remove(await _modules(_body(request))))
-
-    async def _allow(self, request: Request, _rest: str) -> Response:
-        return _json(await self._commands.allow(await _modules(_body(request))))
+            return _json(await self._commands.prove(await modules_of(body)))
 
     async def _check(self, request: Request, _rest: str) -> Response:
-        body = _body(request)
+        body = parse_body(request.body)
         keys, toolchain = body.get("keys"), body.get("toolchain")
         if not isinstance(keys, list) or len(keys) > MAX_MODULES or not isinstance(toolchain, str | None):
             raise BadRequest("check needs keys, a list of [path, version, kind], and a toolchain or null")
@@ -296,7 +229,7 @@ class ControlApi:
 
     async def _take_held(self, request: Request) -> tuple[Session, list[FileKey], list[tuple[Any, FileKey | None]]]:
         """The session that `request` names, and what `ControlCommands.take` returns for its files."""
-        body = _body(request)
+        body = parse_body(request.body)
         files, session = body.get("files"), self._tokens.session(str(body.get("session")))
         if not isinstance(files, list) or len(files) > MAX_MODULES or session is None:
             raise BadRequest("this needs a session that is open, and files, a list of [PATH, VERSION, KIND]")
@@ -304,7 +237,7 @@ class ControlApi:
         return session, *await self._commands.take(files, session.take)
 
     async def _import(self, request: Request, _rest: str) -> Response:
-        body = _body(request)
+        body = parse_body(request.body)
         directory, files = body.get("directory"), body.get("files")
         keys = list(map(key_of, files)) if isinstance(files, list) and len(files) <= MAX_IMPORTED else [None]
         if not isinstance(directory, str) or not Path(directory).is_absolute() or None in keys:
@@ -319,13 +252,13 @@ class ControlApi:
             self._privacy.note_asked(path)
 
     async def _peers(self, _request: Request, _rest: str) -> Response:
-        return _json({**self._commands.neighbours.peers(), "swarms": self._swarms.report()})
+        return _json({**self._commands.neighbours.peers(), "swarms": self.swarms.report()})
 
     async def _offered(self, _request: Request, _rest: str) -> Response:
         return await trio.to_thread.run_sync(_json, await self._commands.neighbours.offered())
 
     async def _pause(self, request: Request, _rest: str) -> Response:
-        paused = _body(request).get("paused")
+        paused = parse_body(request.body).get("paused")
         if not isinstance(paused, bool):
             raise BadRequest("pause needs paused, true or false")
         return _json(self._commands.neighbours.pause(paused))
@@ -334,34 +267,9 @@ class ControlApi:
         self._stop_node()  # the server still finishes this answer
         return _json({"stopping": True})
 
-    async def _list_swarms(self, _request: Request, name: str) -> Response:
-        if name:
-            found = self._swarms.find(name)
-            return _json({"swarm": found and found.to_json(), "problem": self._swarms.problem})
-        return _json({"swarms": self._swarms.report(), "patterns": self._swarms.patterns()})
-
-    async def _join_swarm(self, request: Request, _rest: str) -> Response:
-        try:
-            swarm = OwnSwarm.from_json(_body(request))
-        except ValueError as error:
-            raise BadRequest(str(error)) from error
-        addresses = await self._swarms.join(swarm)
-        notes = self._swarms.notes(swarm.name)
-        return _json({"addresses": addresses, "problem": self._swarms.problem, "notes": notes})
-
-    async def _leave_swarm(self, _request: Request, name: str) -> Response:
-        return _json({"left": await self._swarms.leave(name)})
-
-    async def _rotate(self, request: Request, name: str) -> Response:
-        without = _body(request).get("without")
-        if not isinstance(without, str | None) or (without is not None and not 0 < len(without) <= NODE_ID_SIZE):
-            raise BadRequest("rotate needs without, a node id or how it begins, or null")
-        out, told = await self._swarms.rotate(name, without)
-        return _json({"out": out, "told": told})
-
     async def _keep_sharing(self, request: Request, _rest: str) -> Response:
         """Open it, if the body says so; in any case the command lives."""
-        body = _body(request)
+        body = parse_body(request.body)
         host = body.get("address")
         if not isinstance(host, str | None):
             raise BadRequest("share needs address, an IP address of this machine, or null")
@@ -379,7 +287,7 @@ class ControlApi:
         return _json(report)
 
     async def _open_session(self, request: Request, _rest: str) -> Response:
-        body = _body(request)
+        body = parse_body(request.body)
         go_sum, origin = body.get("go_sum"), body.get("origin")
         try:
             pins = None if go_sum is None else await trio.to_thread.run_sync(parse_go_sum, str(go_sum).encode())
@@ -387,10 +295,10 @@ class ControlApi:
             raise BadRequest(f"{printable(str(origin or 'go.sum'))}: {error}") from error
         private = _private(body)
         is_offline = body.get("offline") is True
-        needs = await trio.to_thread.run_sync(files_of, pins, await _modules(body, "build")) if pins else []
+        needs = await trio.to_thread.run_sync(files_of, pins, await modules_of(body, "build")) if pins else []
         shell = _shell(body, partial(self._privacy.is_private_to, said=private))
         if pins is not None and isinstance(body.get("project"), str):
-            selected = await _modules(body, "selected")
+            selected = await modules_of(body, "selected")
             await trio.to_thread.run_sync(self._projects.note, body["project"], pins, selected)
         process = body.get("process")
         session = self._tokens.open(
@@ -410,7 +318,7 @@ class ControlApi:
             await trio.to_thread.run_sync(self._privacy.remember, private)
         url = f"{self._url()}/{session.token}"
         published = await self._commands.published(partial(self._privacy.is_private_to, said=private))
-        patterns = ",".join(filter(None, [self._swarms.patterns(), *published]))
+        patterns = ",".join(filter(None, [self.swarms.patterns(), *published]))
         return _json({"token": session.token, "url": url, "offline": is_offline, "patterns": patterns})
 
     async def _session(self, _request: Request, token: str) -> Response:
@@ -450,16 +358,6 @@ def _json(value: object) -> Response:
     return Response(200, [("Content-Type", "application/json"), _NO_STORE], json.dumps(value).encode())
 
 
-def _body(request: Request) -> dict[str, Any]:
-    try:
-        value = json.loads(request.body)
-    except (ValueError, RecursionError) as error:
-        raise BadRequest("the body must be JSON") from error
-    if not isinstance(value, dict):
-        raise BadRequest("the body must be a JSON object")
-    return value
-
-
 def _private(body: dict[str, Any]) -> tuple[PrivateLists, ...]:
     said, closed = body.get("private", []), body.get("closed")
     if not isinstance(said, list) or len(said) > MAX_LISTS:
@@ -479,21 +377,4 @@ def _shell(body: dict[str, Any], is_private: Callable[[str], bool]) -> CommandSh
     try:
         return CommandShell(parse_environ(body["environ"]), is_private)
     except ValueError as error:
-        raise BadRequest(str(error)) from error
-
-
-async def _modules(body: dict[str, Any], name: str = "modules") -> list[ModuleVersion]:
-    names = body.get(name, [] if name in ("build", "selected") else None)
-    if not isinstance(names, list) or len(names) > MAX_MODULES:
-        raise BadRequest(f"{name} must be a list of MODULE@VERSION")
-    return await trio.to_thread.run_sync(lambda: list(map(_module, names)))  # takes a second for MAX_MODULES
-
-
-def _module(name: object) -> ModuleVersion:
-    path, at, version = str(name).rpartition("@")
-    try:
-        if not at:
-            raise InvalidPath(str(name), "not MODULE@VERSION")
-        return ModuleVersion(path, version)
-    except (InvalidPath, InvalidVersion) as error:
         raise BadRequest(str(error)) from error

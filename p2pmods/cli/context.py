@@ -51,13 +51,17 @@ def speak_of(data: Path) -> None:
     select(*selection_of(data, os.environ))
 
 
+class NoStore(UserError):
+    """No node ever ran on the data directory."""
+
+
 @contextlib.contextmanager
 def opened_store(data: Path) -> Iterator[Store]:
-    """The store of `data`. UserError when no node ever ran there, as this must not create one."""
+    """The store of `data`. NoStore when no node ever ran there, as this must not create one."""
     from p2pmods.store.store import Store
 
     if not (data / "modules").is_dir():
-        raise UserError(f"nothing is held yet: no node ever ran on {data}")
+        raise NoStore(f"nothing is held yet: no node ever ran on {data}")
     store = Store.open(data)
     try:
         yield store

@@ -1,7 +1,6 @@
 """`p2pmods alarms`: what is known of each alarm, and how alarms end.
 
-The running node uses these functions, and so does the command itself when none runs. `frozen` is the name of the
-checksum database that the running node has frozen, whatever the disk says.
+`frozen` is the name of the checksum database that the running node has frozen, whatever the disk says.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The commands of the control API: status, why, alarms, clear, verify, prove, rm, allow, take, check.
+"""What the control API needs a running node for: the rest of the status, prove, take, check.
 
 See also `mesh_commands`.
 """
@@ -6,22 +6,20 @@ See also `mesh_commands`.
 from __future__ import annotations
 
 from dataclasses import asdict
-from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
 from p2pmods.errors import P2pmodsError, StoreError
-from p2pmods.fetch.alarm_commands import clear_alarms, one_alarm, open_alarms
 from p2pmods.fetch.holdings import settled_file
 from p2pmods.fetch.outcome import Served
-from p2pmods.fetch.report import held_report, refused_report, status_report, why_report
+from p2pmods.fetch.store_state import StoreState
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.hints import selected
 from p2pmods.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+    from collections.abc import Callable, Iterable, Sequence
 
     from p2pmods.fetch.checksums.interface import Checksums
     from p2pmods.fetch.holdings import HeldVersions
@@ -30,17 +28,16 @@ if TYPE_CHECKING:
     from p2pmods.fetch.recent_failures import Failures
     from p2pmods.fetch.write_behind import WriteBehind
     from p2pmods.store.store import Store
-    from p2pmods.store.stored import Amount, StoredFile
+    from p2pmods.store.stored import StoredFile
     from p2pmods.upstream.route import Upstream
 
 WRITTEN_TIME: Final = 10.0  # seconds that a command waits at most for a slow disk or a locked index
 PROVE_TIME: Final = 20.0  # seconds that `get` waits at most for proofs of what it fetched
 LATE_TIME: Final = 1.0  # the same at the end of a `run`, whose user waits for the prompt
 MAX_FETCHING: Final = 10  # files under way that are named, zips first
-PART: Final = 64 << 20  # bytes that `verify` reads before it can be cancelled
 
 
-class ControlCommands:
+class ControlCommands(StoreState):
     """Each method is one command on the running node, and returns JSON values."""
 
     def __init__(
@@ -58,36 +55,31 @@ class ControlCommands:
         is_scanned: Callable[[], bool],
         limit: Callable[[], int | None],
     ) -> None:
-        self._store = store
-        self._holdings = holdings
+        super().__init__(
+            store,
+            holdings,
+            is_public=proofs.is_public,
+            has_database=checksums.statistics().state != "off",
+            in_module_cache=holdings.in_module_cache,
+            is_scanned=is_scanned,
+            limit=limit,
+            about=about,
+        )
         self._proofs = proofs
         self._checksums = checksums
         self._upstream = upstream
         self._failures = failures
         self._write_behind = write_behind
         self.neighbours = neighbours
-        self._about = about
-        self.is_scanned = is_scanned
-        self._limit = limit
-        self.held_back: Callable[[ModuleVersion], Awaitable[dict[str, Any] | None]] = _not_held_back
-        self._counted: tuple[int | None] | None = None  # the result of `count_held`, for the next `status`
 
     async def wait_written(self) -> None:
         """Wait, WRITTEN_TIME at most, until all served files are in the store, where the commands look."""
         with trio.move_on_after(WRITTEN_TIME):
             await self._write_behind.wait_empty()
 
-    async def count_held(self) -> None:
-        """Count in a thread, so that a `status` right after this does not block, however much is held."""
-        self._counted = await trio.to_thread.run_sync(self._count)
-
-    def _count(self) -> tuple[int | None]:
-        self._store.count_held()
-        return (self._count_unproven(),)
-
     def status(self) -> dict[str, Any]:
         """`status --json` of the running node."""
-        report = status_report(self._store.statistics(), self.unproven(), self._limit(), self._in_module_cache())
+        report = super().status()
         upstream = self._upstream.statistics()
         sumdb = self._checksums.statistics()
         report["upstream"] = {
@@ -105,7 +97,7 @@ class ControlCommands:
         }
         failures = [failure for failure in self._failures.recent() if not self._is_here(failure.name)]
         report["failures"] = [failure.to_json() for failure in failures]
-        return {**report, **self.neighbours.status(), **self._about()}
+        return {**report, **self.neighbours.status()}
 
     def outage(self) -> str:
         """One line that says whom the node asks while nothing outside answers; else empty."""
@@ -124,7 +116,7 @@ class ControlCommands:
         return {
             **self.neighbours.in_all_swarms(),
             "hints": selected(),
-            "traffic": {name: asdict(traffic) for name, traffic in self._store.traffic_now().items()},
+            "traffic": {name: asdict(traffic) for name, traffic in self.store.traffic_now().items()},
             "upstream": {
                 "state": upstream.state,
                 "asked": upstream.is_tried,
@@ -133,73 +125,19 @@ class ControlCommands:
             },
         }
 
-    async def held(self, text: str) -> dict[str, Any]:
-        """As held_report."""
-        return await trio.to_thread.run_sync(held_report, self._store, text)
-
-    async def refused(self) -> dict[str, Any]:
-        """As refused_report."""
-        return await trio.to_thread.run_sync(refused_report, self._store)
-
     def _is_here(self, name: str) -> bool:
         """Whether the file that failed can be served by now: a peer or go itself may have brought it."""
         module, _, kind = name.rpartition(".")
         key = key_of([*module.rsplit("@", 1), kind])
         try:
             return key is not None and (
-                self._holdings.has_any(key.module) if key.kind is FileKind.INFO else self._holdings.is_held(key)
+                self.holdings.has_any(key.module) if key.kind is FileKind.INFO else self.holdings.is_held(key)
             )
         except StoreError:
             return False
 
-    def _in_module_cache(self) -> Amount | None:
-        """What is served from the module cache; None until it was scanned."""
-        try:
-            return self._holdings.in_module_cache() if self.is_scanned() else None
-        except StoreError:
-            return None
-
-    def unproven(self) -> int | None:
-        """Number of public files without a proof; None while that is not known."""
-        counted, self._counted = self._counted, None
-        return self._count_unproven() if counted is None else counted[0]
-
-    def _count_unproven(self) -> int | None:
-        if not self.is_scanned():
-            return None
-        try:
-            return self._proofs.count_unproven()
-        except StoreError:
-            return None
-
-    async def why(self, module: ModuleVersion) -> dict[str, Any] | None:
-        """`why --json`; None when nothing is known of the module version."""
-        held_back = await self.held_back(module)
-        report = await trio.to_thread.run_sync(why_report, self._store, module, held_back)
-        return report and {**report, "private": not self.is_public(module.path)}
-
-    async def alarms(self, name: str | None) -> dict[str, Any]:
-        """`alarms --json`; with a `name`, the one alarm that it stands for. Raises NoSuchAlarm."""
-        if name is None:
-            return await trio.to_thread.run_sync(partial(open_alarms, self._store, frozen=self._frozen()))
-        return await trio.to_thread.run_sync(partial(one_alarm, self._store, name, frozen=self._frozen()))
-
-    async def clear(self, names: Sequence[str]) -> dict[str, Any]:
-        """`alarms clear --json`. Raises NoSuchAlarm."""
-        return await trio.to_thread.run_sync(partial(clear_alarms, self._store, names, frozen=self._frozen()))
-
-    def _frozen(self) -> str | None:
+    def frozen(self) -> str | None:
         return self._checksums.name if self._checksums.statistics().state == "frozen" else None
-
-    async def verify(self, modules: list[ModuleVersion] | None) -> dict[str, Any]:
-        """Read every file of these module versions (None: of all) and report the damaged ones."""
-        checked = 0
-        bad: list[dict[str, str]] = []
-        parts = verify_files(self._store, modules)
-        while (part := await trio.to_thread.run_sync(next, parts, None)) is not None:
-            checked += part[0]
-            bad += part[1]
-        return {"checked": checked, "bad": bad}
 
     async def prove(self, modules: Sequence[ModuleVersion]) -> dict[str, Any]:
         """Wait PROVE_TIME at most for proofs. `unproven` files still have none; None when nothing can tell."""
@@ -219,40 +157,15 @@ class ControlCommands:
         except StoreError:
             return set()
 
-    def is_public(self, path: str) -> bool:
-        """As Proofs.is_public."""
-        return self._proofs.is_public(path)
-
     async def published(self, is_private: Callable[[str], bool]) -> list[str]:
         """The private module paths of which a version was published here: no other place may have them."""
         try:
-            return list(filter(is_private, await trio.to_thread.run_sync(self._store.published)))
+            return list(filter(is_private, await trio.to_thread.run_sync(self.store.published)))
         except StoreError:
             return []
 
     def _which_proven(self, keys: Iterable[FileKey]) -> set[FileKey]:
-        return {key for key in keys if any(file.proven for file in self._store.held(key))}
-
-    async def remove(self, modules: Iterable[ModuleVersion]) -> dict[str, Any]:
-        """Remove and leave a tombstone. `missing` were not held, and get no tombstone."""
-        removed: list[str] = []
-        missing: list[str] = []
-        for module in modules:
-            is_held = await trio.to_thread.run_sync(self._remove, module)
-            (removed if is_held else missing).append(str(module))
-        return {"removed": removed, "missing": missing}
-
-    def _remove(self, module: ModuleVersion) -> bool:
-        is_held = bool(self._holdings.kinds_of(module))
-        if is_held:
-            self._store.remove(module)
-        return is_held
-
-    async def allow(self, modules: Iterable[ModuleVersion]) -> dict[str, Any]:
-        """Remove the tombstones of these: the user wants them again."""
-        return await trio.to_thread.run_sync(
-            lambda: {"allowed": [str(module) for module in modules if self._store.allow(module)]}
-        )
+        return {key for key in keys if any(file.proven for file in self.store.held(key))}
 
     async def take(
         self, files: Sequence[Any], accept: Callable[[Served], bool]
@@ -276,9 +189,9 @@ class ControlCommands:
         taken: list[StoredFile] = []
         for item in files:
             key = key_of(item)
-            stored = None if key is None else settled_file(self._store, key)
+            stored = None if key is None else settled_file(self.store, key)
             if stored is not None and accept(_served(stored)):
-                self._store.count(SourceKind.STORE, stored.size)
+                self.store.count(SourceKind.STORE, stored.size)
                 taken.append(stored)
             else:
                 left.append((item, key))
@@ -292,17 +205,13 @@ class ControlCommands:
         An element of `peer` is [path, version, kind, ids of the nodes that hold it]. `hash_of` tells the hash in the
         asker's go.sum.
         """
-        here, missing = await trio.to_thread.run_sync(look_for, self._holdings, keys)
+        here, missing = await trio.to_thread.run_sync(look_for, self.holdings, keys)
         wanted = [key for _, key in missing if key is not None]
         found = await self.neighbours.locate(wanted)
         hashes = {key: h1 for key in wanted if key not in found and (h1 := hash_of(key)) is not None}
         found |= await self.neighbours.locate_by_hash(hashes)
         peer, nowhere = await trio.to_thread.run_sync(_by_holders, missing, found)
         return {"here": here, "peer": peer, "nowhere": nowhere, "toolchain": toolchain}
-
-
-async def _not_held_back(module: ModuleVersion) -> None:
-    """Stands in for `Cooldown.report` until there is one."""
 
 
 def _served(stored: StoredFile) -> Served:
@@ -332,40 +241,6 @@ def _by_holders(
         else:
             nowhere.append(item)
     return peer, nowhere
-
-
-def verify_files(store: Store, modules: Sequence[ModuleVersion] | None) -> Iterator[tuple[int, list[dict[str, str]]]]:
-    """Read every file in the store of these module versions (None: of all), one part at a time.
-
-    Blocks for each part, and yields the number of files read and the damaged ones. Raises StoreError.
-    """
-    for page in store.pages() if modules is None else _held_of(store, modules):
-        for files in _parts(page):
-            bad = store.find_damaged(files)
-            yield (
-                len(files),
-                [{"module": str(key.module), "file": key.kind.value, "reason": bad[key]} for key in bad],
-            )
-
-
-def _held_of(store: Store, modules: Sequence[ModuleVersion]) -> Iterator[list[StoredFile]]:
-    for module in modules:
-        found = [held for kind in FileKind for held in store.held(FileKey(module, kind))]
-        yield [held for held in found if not held.in_module_cache]
-
-
-def _parts(files: list[StoredFile]) -> Iterator[list[StoredFile]]:
-    """Split `files`, in order, into lists of at most PART bytes, or of one file that is larger."""
-    part: list[StoredFile] = []
-    size = 0
-    for file in files:
-        if part and size + file.size > PART:
-            yield part
-            part, size = [], 0
-        part.append(file)
-        size += file.size
-    if part:
-        yield part
 
 
 def key_of(item: object) -> FileKey | None:

@@ -148,12 +148,6 @@ class Proofs:
         """Look at the queue now: files without a proof may have been added."""
         self._woken.set()
 
-    def count_unproven(self) -> int:
-        """Number of public `.mod`s and zips without a proof, in store and module cache. Raises StoreError."""
-        if self._off:
-            return sum(self._store.unproven_by_path().values())
-        return sum(count for path, count in self._store.unproven_by_path().items() if self._is_public(path))
-
     async def prove_all(self, modules: Iterable[ModuleVersion], *, within: float) -> int:
         """Fetch proofs for the held files of `modules` within `within` seconds; return how many files lack one then.
 

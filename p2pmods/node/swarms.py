@@ -14,6 +14,7 @@ import structlog
 import trio
 
 from p2pmods.config.own_swarms import (
+    MAX_ADDRESSES,
     MAX_SWARMS,
     OwnSwarm,
     new_secret,
@@ -47,6 +48,7 @@ if TYPE_CHECKING:
     from p2pmods.mesh.links.request import PeerRequest
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.node.swarm_entry import MeshParts
+    from p2pmods.protocol.identity.records import Endpoint
     from p2pmods.supervision import Tasks
 
 DIRECTORY: Final = "swarms"  # in the data directory
@@ -94,17 +96,6 @@ def in_only_swarm(config: Config) -> Config:
         return config
     first = next(iter(read_own_swarms(config.data).values()), None)
     return config if first is None else replace(config, swarm=first.setting, peers=(*config.peers, *first.peers))
-
-
-def reserve_addresses(config: Config, swarm: OwnSwarm) -> list[str]:
-    """Where members will find a node with these settings that does not run yet: its port is chosen now.
-
-    Raises UserError.
-    """
-    is_only = swarm.setting == config.swarm
-    own, ports = (config, (PEER_PORT,)) if is_only else (config_of(config, swarm), PORTS)
-    with closing(open_sockets(own.peer_listen, own.data, ports)) as sockets:
-        return [str(endpoint) for endpoint in current_presence(own.peer_listen, sockets.port)[0].endpoints]
 
 
 class Swarms:
@@ -213,8 +204,7 @@ class Swarms:
                 if new != old or self._mesh_of(new.setting) is None:
                     await self._end(new.name)
                     await self._begin(new)
-            mesh = self._mesh_of(new.setting)
-            return [] if mesh is None else list(map(str, mesh.presence.endpoints))
+            return list(map(str, self._endpoints(new)))
 
     async def leave(self, name: str) -> bool:
         """Leave the swarm and forget its secret; False when the node was not in it. Raises UserError."""
@@ -233,10 +223,14 @@ class Swarms:
         found = self._kept.get(name)
         if found is None and name == self._config.swarm.name and self._config.swarm.secret is not None:
             found = OwnSwarm(name, self._config.swarm.secret)
-        mesh = None if found is None else self._mesh_of(found.setting)
-        if found is None or mesh is None:
+        if found is None or not (endpoints := self._endpoints(found)):
             return found
-        return replace(found, peers=tuple(Address(one.host, one.port) for one in addresses_of(mesh)))
+        return replace(found, peers=tuple(Address(one.host, one.port) for one in endpoints[:MAX_ADDRESSES]))
+
+    def _endpoints(self, swarm: OwnSwarm) -> Sequence[Endpoint]:
+        """Where its members find this node."""
+        mesh = self._mesh_of(swarm.setting)
+        return () if mesh is None else mesh.presence.endpoints
 
     # Another secret
 
@@ -408,6 +402,20 @@ class Swarms:
         """Close the sockets, also of a mesh that was built but never ran."""
         for mesh in self.meshes():
             mesh.sockets.close()
+
+
+class SwarmsAtRest(Swarms):
+    """Those of a node that does not run: `problem` and addresses are those of its next start."""
+
+    def _endpoints(self, swarm: OwnSwarm) -> Sequence[Endpoint]:
+        """Its port is chosen now. Raises UserError."""
+        config = in_only_swarm(self._config)
+        self.problem = why_no_mesh(config)
+        if self.problem is not None:
+            return ()
+        own, ports = (config, (PEER_PORT,)) if swarm.setting == config.swarm else (config_of(config, swarm), PORTS)
+        with closing(open_sockets(own.peer_listen, own.data, ports)) as sockets:
+            return current_presence(own.peer_listen, sockets.port)[0].endpoints
 
 
 def _report(name: str, swarm: OwnSwarm | None, mesh: Mesh | None) -> dict[str, Any]:

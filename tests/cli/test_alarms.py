@@ -11,7 +11,6 @@ from unittest.mock import ANY
 import pytest
 
 from p2pmods.cli.client import NodeRefused
-from p2pmods.cli.commands import alarms as command
 from p2pmods.errors import StoreError
 from p2pmods.fetch.alarms import Alarms, Contradiction, Receivers
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
@@ -241,12 +240,12 @@ def test_a_node_that_is_too_old_is_named_in_one_line(data: Path, monkeypatch: py
         post = get
 
     change(data)
-    monkeypatch.setattr(command, "find_node", lambda _: Older())
+    monkeypatch.setattr("p2pmods.cli.any_node.find_node", lambda _: Older())
     for arguments in ((), ("show", "x"), ("clear", "x"), ("clear", "--all")):
         ended = alarms(*arguments)
         assert (ended.status, ended.out, ended.err.count("\n")) == (1, "", 1)
         assert "process 4711" in ended.err
-        assert "start it again" in ended.err
+        assert "restart it" in ended.err
 
 
 def test_flags_may_stand_before_show_and_clear(data: Path, home: Path) -> None:

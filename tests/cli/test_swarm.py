@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import trio
 
-from p2pmods.cli.commands import swarm as command
+from p2pmods.cli.client import NodeRefused
 from p2pmods.cli.main import run
 from p2pmods.config.own_swarms import parse_invitation
 from p2pmods.testing import upstream_faults as faults
@@ -320,9 +320,9 @@ def test_a_node_of_an_earlier_version_is_to_be_restarted(
         pid = 5
 
         def post(self, path: str, _body: object) -> None:
-            raise command.NodeRefused(404, f"the control API has no POST {path}")
+            raise NodeRefused(404, f"the control API has no POST {path}")
 
-    monkeypatch.setattr(command, "find_node", lambda _: Earlier())
+    monkeypatch.setattr("p2pmods.cli.any_node.find_node", lambda _: Earlier())
     assert run(["swarm", "create", "office", "--data", str(home / "data")]) == 1
     assert "is of an earlier version: restart it" in capsys.readouterr().err
     assert not (home / "data").exists()

@@ -14,8 +14,8 @@ import trio.testing
 from p2pmods.config import values
 from p2pmods.config.values import DiskLimit
 from p2pmods.errors import StoreChanged, StoreError
-from p2pmods.fetch import control_commands as commands
 from p2pmods.fetch import disk_limit as disk_limiter
+from p2pmods.fetch import store_state
 from p2pmods.fetch.disk_limit import DiskLimiter, is_cut_off, limit_on
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.node import assembly
@@ -309,11 +309,11 @@ def test_what_left_since_it_was_listed_is_not_called_damaged(scene: Scene) -> No
 
 def test_verify_reads_a_bounded_part_at_a_time(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     files = [file for page in scene.store.pages() for file in page]
-    monkeypatch.setattr(commands, "PART", max(file.size for file in files))
-    parts = list(commands.verify_files(scene.store, None))
+    monkeypatch.setattr(store_state, "PART", max(file.size for file in files))
+    parts = list(store_state.verify_files(scene.store, None))
     assert len(parts) > 1
     assert sum(count for count, _ in parts) == len(files)
-    assert sum(count for count, _ in commands.verify_files(scene.store, MODULES[:1])) == len(FileKind)
+    assert sum(count for count, _ in store_state.verify_files(scene.store, MODULES[:1])) == len(FileKind)
 
 
 def test_a_share_is_of_the_disk_that_the_store_lies_on(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.cli.client import NodeRefused, find_node
-from p2pmods.cli.context import data_directory
+from p2pmods.cli.any_node import node_of
+from p2pmods.cli.context import NoStore, data_directory
 from p2pmods.cli.mesh_text import say_with_names
 from p2pmods.cli.output import FailureLine, ago, confirmed, date, note, plural, say, say_json, table
 from p2pmods.errors import UsageError, UserError, printable
@@ -14,15 +15,11 @@ from p2pmods.fetch.alarm_texts import about_alarm, what_happened, what_to_do
 from p2pmods.hints import hint
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Sequence
     from pathlib import Path
 
-    from p2pmods.cli.client import RunningNode
-    from p2pmods.store.store import Store
 
 FAILED: Final = 1
-NOT_FOUND: Final = 404
-T = TypeVar("T")
 
 
 def list_alarms(data: Path | None, *, as_json: bool) -> None:
@@ -41,12 +38,9 @@ def list_alarms(data: Path | None, *, as_json: bool) -> None:
 
 def show_alarm(name: str, data: Path | None, *, as_json: bool) -> None:
     """Print all that is known of one alarm, cleared or not."""
-    from p2pmods.fetch.alarm_commands import one_alarm
-
     directory = data_directory(data)
-    alarm: dict[str, Any] = _ask(
-        directory, lambda node: node.get("alarms", {"id": name}), lambda store: one_alarm(store, name)
-    )
+    with node_of(directory) as node:
+        alarm = node.get("alarms", {"id": name})
     if as_json:
         say_json(alarm)
         return
@@ -55,8 +49,6 @@ def show_alarm(name: str, data: Path | None, *, as_json: bool) -> None:
 
 def clear(names: Sequence[str], data: Path | None, *, everything: bool, as_json: bool) -> int:
     """Clear alarms; 1 when one has to stay, as its database is still frozen."""
-    from p2pmods.fetch.alarm_commands import clear_alarms
-
     if everything == bool(names):
         raise UsageError("clear takes either ID… or --all")
     directory = data_directory(data)
@@ -66,9 +58,8 @@ def clear(names: Sequence[str], data: Path | None, *, everything: bool, as_json:
             raise UserError("nothing was cleared")
     report: dict[str, Any] = {"cleared": [], "cleared_before": [], "frozen": []}
     if names:
-        report = _ask(
-            directory, lambda node: node.post("clear", {"alarms": names}), lambda store: clear_alarms(store, names)
-        )
+        with node_of(directory) as node:
+            report = node.post("clear", {"alarms": names})
     if as_json:
         say_json(report)
     else:
@@ -107,30 +98,10 @@ def _is_wanted(ids: Sequence[str]) -> bool:
     return confirmed(f"clear {plural(len(ids), 'alarm')}{allow}?")
 
 
-def _open_alarms(data: Path) -> dict[str, Any]:
-    from p2pmods.fetch.alarm_commands import open_alarms
-
-    if not (data / "modules").is_dir():
-        return {"alarms": []}
-    return _ask(data, lambda node: node.get("alarms"), open_alarms)
-
-
-def _ask(data: Path, of_node: Callable[[RunningNode], T], on_disk: Callable[[Store], T]) -> T:
-    """The answer of the running node, or without one that of the store."""
-    from p2pmods.cli.context import opened_store
-
-    node = find_node(data)
-    if node is None:
-        with opened_store(data) as store:
-            return on_disk(store)
-    try:
-        return of_node(node)
-    except NodeRefused as error:
-        if error.status != NOT_FOUND:
-            raise
-        raise UserError(
-            f"the running node (process {node.pid}) is of an older version without this command: start it again"
-        ) from error
+def _open_alarms(data: Path) -> Any:
+    with suppress(NoStore), node_of(data) as node:
+        return node.get("alarms")
+    return {"alarms": []}
 
 
 def human(alarm: dict[str, Any], data: Path) -> list[str]:

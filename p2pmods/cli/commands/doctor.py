@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from p2pmods.cli.client import find_node
-from p2pmods.cli.commands.status import status_from_disk
+from p2pmods.cli.commands.status import status_of
 from p2pmods.cli.context import data_directory
 from p2pmods.cli.disk_check import check_disk
 from p2pmods.cli.finding import Finding, fine, reset_go, set_go, wrong
@@ -68,7 +68,7 @@ def _findings(data: Path | None) -> Iterator[Finding]:
     try:
         config = load_config({"data": str(directory)}, os.environ, lambda: go)
         node = find_node(directory)
-        report = status_from_disk(directory) if node is None else node.get("status")
+        report = status_of(directory)
     except P2pmodsError as error:  # a wrong setting, a node that does not answer, a store in use or damaged
         yield wrong("node", str(error), f"mend that first, then {hint('doctor')} again")
         return

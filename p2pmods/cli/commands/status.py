@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import os
 import time
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from p2pmods.cli.client import find_node
-from p2pmods.cli.context import data_directory, load
+from p2pmods.cli.any_node import node_of
+from p2pmods.cli.context import NoStore, data_directory
 from p2pmods.cli.last_line import missing_text, origins
 from p2pmods.cli.mesh_text import mesh_rows
 from p2pmods.cli.output import (
@@ -23,13 +24,12 @@ from p2pmods.cli.output import (
     size,
     table,
 )
-from p2pmods.errors import UserError, printable
+from p2pmods.errors import printable
 from p2pmods.hints import hint
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from p2pmods.config import Config
 
 MAX_SHOWN = 5  # commands, failures and alarms on a terminal; --json has all
 
@@ -37,8 +37,7 @@ MAX_SHOWN = 5  # commands, failures and alarms on a terminal; --json has all
 def status(data: Path | None, *, as_json: bool) -> None:
     """Print the status. Never starts a node."""
     directory = data_directory(data)
-    node = find_node(directory)
-    report = node.get("status") if node is not None else status_from_disk(directory)
+    report = status_of(directory)
     if as_json:
         say_json(report)
         return
@@ -46,48 +45,16 @@ def status(data: Path | None, *, as_json: bool) -> None:
         say(line)
 
 
-def status_from_disk(data: Path) -> dict[str, Any]:
-    """The same JSON as from a node, with `api` null."""
-    from p2pmods.cli.context import opened_store
-    from p2pmods.fetch.disk_limit import limit_on
+def status_of(data: Path) -> dict[str, Any]:
+    """`status --json`; `api` is null where no node runs."""
+    with suppress(NoStore), node_of(data) as node:
+        return dict(node.get("status"))
     from p2pmods.fetch.report import status_report
     from p2pmods.store.stored import FileTraffic, StoreStatistics
     from p2pmods.trust.evidence import SourceKind
 
-    if not (data / "modules").is_dir():
-        none = {str(kind): FileTraffic() for kind in SourceKind}
-        nothing = StoreStatistics(0, 0, 0, 0, (), none, FileTraffic(), none, FileTraffic(), None)
-        return status_report(nothing, None, None)
-    try:
-        config = load({"data": str(data)}, show_notices=False)
-    except UserError:
-        config = None
-    with opened_store(data) as store:
-        limit = None if config is None else limit_on(config.disk_limit, data)
-        cached = None if config is None or config.module_cache is None else store.in_module_cache()
-        report = status_report(store.statistics(), _unproven(config, store), limit, cached)
-        return {**report, "node_id": _node_id(data)}
-
-
-def _unproven(config: Config | None, store: Any) -> int | None:
-    """The number of public files without a proof; None when the settings that say what is private cannot be read."""
-    if config is None:
-        return None
-    counts: dict[str, int] = store.unproven_by_path()
-    return sum(count for path, count in counts.items() if not config.sumdb or not config.no_sumdb.matches(path))
-
-
-def _node_id(data: Path) -> str | None:
-    from p2pmods.errors import P2pmodsError
-    from p2pmods.protocol.identity.key import node_id
-    from p2pmods.store.identity_file import FILE_NAME, load_or_create
-
-    if not (data / FILE_NAME).is_file():
-        return None
-    try:
-        return node_id(load_or_create(data, b""))
-    except P2pmodsError:
-        return None
+    none = {str(kind): FileTraffic() for kind in SourceKind}
+    return status_report(StoreStatistics(0, 0, 0, 0, (), none, FileTraffic(), none, FileTraffic(), None), None, None)
 
 
 def human(report: dict[str, Any], data: Path) -> list[str]:

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.cli.client import find_node
+from p2pmods.cli.any_node import node_of
 from p2pmods.cli.context import data_directory
 from p2pmods.cli.module_targets import parse_module_version
 from p2pmods.cli.output import note, plural, say, say_json
 from p2pmods.errors import UsageError, printable
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.hints import hint
 
 if TYPE_CHECKING:
@@ -24,11 +23,7 @@ def verify(names: list[str], data: Path | None, *, everything: bool, as_json: bo
     if everything == bool(names):
         raise UsageError("verify takes either MODULE@VERSION… or --all")
     modules = [parse_module_version(name) for name in names]
-    directory = data_directory(data)
-    node = find_node(directory)
-    if node is None:
-        report = _verify_on_disk(directory, None if everything else modules)
-    else:
+    with node_of(data_directory(data)) as node:
         body = {"all": True} if everything else {"modules": [str(module) for module in modules]}
         report = node.post("verify", body, deadline=VERIFY_DEADLINE)
     if as_json:
@@ -48,29 +43,12 @@ def _say_verified(report: dict[str, Any]) -> None:
         say(f"{checked} read again: {f'{bad} bad' if bad else 'every one is what it was'}")
 
 
-def _verify_on_disk(data: Path, modules: list[ModuleVersion] | None) -> dict[str, Any]:
-    from p2pmods.cli.context import opened_store
-    from p2pmods.fetch.control_commands import verify_files
-
-    with opened_store(data) as store:
-        parts = list(verify_files(store, modules))
-    return {"checked": sum(count for count, _ in parts), "bad": [one for _, bad in parts for one in bad]}
-
-
-def _keys(modules: list[ModuleVersion]) -> list[FileKey]:
-    return [FileKey(module, kind) for module in modules for kind in FileKind]
-
-
 def remove(names: list[str], data: Path | None, *, as_json: bool) -> int:
     """Remove modules and leave tombstones; 1 when any of them was not held."""
     if not names:
         raise UsageError("rm takes MODULE@VERSION…")
     modules = [parse_module_version(name) for name in names]
-    directory = data_directory(data)
-    node = find_node(directory)
-    if node is None:
-        report = _remove_on_disk(directory, modules)
-    else:
+    with node_of(data_directory(data)) as node:
         report = node.post("rm", {"modules": [str(module) for module in modules]})
     if as_json:
         say_json(report)
@@ -80,18 +58,3 @@ def remove(names: list[str], data: Path | None, *, as_json: bool) -> int:
         for name in report["missing"]:
             note(f"p2pmods: {printable(name)} was not held")
     return FAILED if report["missing"] else 0
-
-
-def _remove_on_disk(data: Path, modules: list[ModuleVersion]) -> dict[str, Any]:
-    from p2pmods.cli.context import opened_store
-
-    removed: list[str] = []
-    missing: list[str] = []
-    with opened_store(data) as store:
-        for module in modules:
-            if any(store.held(key) for key in _keys([module])):
-                store.remove(module)
-                removed.append(str(module))
-            else:
-                missing.append(str(module))
-    return {"removed": removed, "missing": missing}

@@ -8,12 +8,12 @@ from __future__ import annotations
 import os
 import time
 from dataclasses import dataclass, replace
-from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote
 
-from p2pmods.cli.client import NodeRefused, find_node
-from p2pmods.cli.context import data_directory, load
+from p2pmods.cli.any_node import TooOld, node_of
+from p2pmods.cli.client import RunningNode
+from p2pmods.cli.context import data_directory
 from p2pmods.cli.go_private import add_to_go, is_strict, remove_from_go, route_private, shared_paths
 from p2pmods.cli.output import plural, say, say_json, table
 from p2pmods.cli.public_modules import refuse_public
@@ -27,22 +27,17 @@ from p2pmods.config.own_swarms import (
     new_secret,
     parse_invitation,
     read_own_swarms,
-    with_own_swarm,
-    write_own_swarms,
 )
 from p2pmods.config.shared_paths import SharedPaths
 from p2pmods.config.swarm_patterns import MAX_PATTERNS, NO_PATTERNS, parse_shared, shared_by_go, without
 from p2pmods.config.values import parse_peers
 from p2pmods.errors import UsageError, UserError, printable
 from p2pmods.hints import hint
-from p2pmods.store.fs import remove_tree
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
+    from collections.abc import Iterable
     from pathlib import Path
 
-    from p2pmods.cli.client import RunningNode
-    from p2pmods.config import Config
     from p2pmods.gomod.patterns import Patterns
 
 MEETING_TIME: Final = 5.0  # seconds that `join` waits for the first member
@@ -104,21 +99,19 @@ def invite(name: str, data: Path | None) -> None:
 
 def _find(directory: Path, name: str) -> tuple[OwnSwarm | None, str | None]:
     """The swarm with this node's addresses, and why these do not answer now, if so."""
-    node = find_node(directory)
-    if node is None:
-        config = load({"data": str(directory)}, show_notices=False)
-        swarm = read_own_swarms(directory).get(name)
-        if swarm is None and config.swarm.name == name and config.swarm.secret is not None:
-            swarm = OwnSwarm(name, config.swarm.secret)
-        if swarm is None:
-            return None, None
-        addresses, problem = _reserve(config, swarm)
-        return replace(swarm, peers=parse_peers(addresses[:MAX_ADDRESSES])), problem
-    answer = _ask(node, lambda: node.get(f"swarms/{quote(name, safe='')}"))
-    if "swarm" not in answer:
-        raise _too_old(node)
-    problem = answer["problem"] and f"this node is not in it now: no mesh: {printable(answer['problem'])}"
-    return None if answer["swarm"] is None else OwnSwarm.from_json(answer["swarm"]), problem
+    with node_of(directory) as node:
+        answer = node.get(f"swarms/{quote(name, safe='')}")
+        if "swarm" not in answer:
+            raise TooOld
+    swarm = None if answer["swarm"] is None else OwnSwarm.from_json(answer["swarm"])
+    return swarm, _why_not_in(answer["problem"], node)
+
+
+def _why_not_in(problem: str | None, node: object) -> str | None:
+    is_running = isinstance(node, RunningNode)
+    if problem is None:
+        return None if is_running else f"no node runs: {hint('up')} starts one that is in it"
+    return f"this node {'is not in it now' if is_running else 'will not be in it'}: no mesh: {printable(problem)}"
 
 
 def rotate(name: str, data: Path | None, without: str | None) -> None:
@@ -131,23 +124,13 @@ def rotate(name: str, data: Path | None, without: str | None) -> None:
             f"--without is empty; allowed: a node id, or how it begins, as {hint('swarm list')} shows it"
         )
     directory = data_directory(data)
-    node = find_node(directory)
-    names = read_names(directory)
-    told: dict[str, str | None] = {}
-    if node is not None:
-        question = {"without": without and without.strip().lower()}
-        answer = _ask(node, lambda: node.post(f"rotate/{quote(name, safe='')}", question))
-        told = answer["told"]
-        if answer["out"] is not None:
-            say(f"{identified(answer['out'], names)} is out")
-    elif without:
-        raise UserError(f"no node runs that could tell the other members: {hint('up')} starts one")
-    else:
-        kept = read_own_swarms(directory)
-        if name not in kept:
-            raise UserError(f"p2pmods swarm joined no swarm {printable(name)}: nothing was changed")
-        kept[name] = replace(kept[name], secret=new_secret(kept[name].secret), peers=())
-        write_own_swarms(directory, kept.values())
+    with node_of(directory) as node:
+        if without and not isinstance(node, RunningNode):
+            raise UserError(f"no node runs that could tell the other members: {hint('up')} starts one")
+        answer = node.post(f"rotate/{quote(name, safe='')}", {"without": without and without.strip().lower()})
+    names, told = read_names(directory), answer["told"]
+    if answer["out"] is not None:
+        say(f"{identified(answer['out'], names)} is out")
     taken = sum(problem is None for problem in told.values())
     say(f"{name} has a new secret; {plural(taken, 'connected member')} took it")
     for member, problem in told.items():
@@ -207,44 +190,11 @@ class _Joined:
 
 
 def _join(directory: Path, swarm: OwnSwarm) -> _Joined:
-    node = find_node(directory)
-    if node is not None:
-        if swarm.patterns and "patterns" not in _ask(node, lambda: node.get("swarms")):
-            raise _too_old(node)
-        answer = _ask(node, lambda: node.post("swarms", swarm.to_json()))
-        problem = answer["problem"]
-        return _Joined(
-            answer["addresses"],
-            problem and f"this node is not in it now: no mesh: {printable(problem)}",
-            answer.get("notes", []),
-        )
-    config = load({"data": str(directory)}, show_notices=False)
-    kept = with_own_swarm(read_own_swarms(directory), swarm, config.swarm)
-    _write(config, kept)
-    notes = SharedPaths.of(config, kept.values()).notes(swarm.name)
-    return _Joined(*_reserve(config, swarm), notes)
-
-
-def _write(config: Config, kept: Mapping[str, OwnSwarm]) -> None:
-    """For the next start, which must not take for public what a swarm shared until now."""
-    from p2pmods.config.privacy import Privacy
-
-    privacy = Privacy(config, GoSettings(os.environ))
-    privacy.share(SharedPaths.of(config, read_own_swarms(config.data).values()))
-    write_own_swarms(config.data, kept.values())
-    privacy.share(SharedPaths.of(config, kept.values()))
-
-
-def _reserve(config: Config, swarm: OwnSwarm) -> tuple[list[str], str]:
-    """Where members will find this node once it runs, and that it does not yet, or will not."""
-    from p2pmods.node.swarm_entry import why_no_mesh
-    from p2pmods.node.swarms import in_only_swarm, reserve_addresses
-
-    config = in_only_swarm(config)
-    problem = why_no_mesh(config)
-    if problem is not None:
-        return [], f"this node will not be in it: no mesh: {problem}"
-    return reserve_addresses(config, swarm), f"no node runs: {hint('up')} starts one that is in it"
+    with node_of(directory) as node:
+        if swarm.patterns and "patterns" not in node.get("swarms"):
+            raise TooOld
+        answer = node.post("swarms", swarm.to_json())
+    return _Joined(answer["addresses"], _why_not_in(answer["problem"], node), answer.get("notes", []))
 
 
 def _wait_for_members(directory: Path, name: str) -> int:
@@ -259,13 +209,8 @@ def _wait_for_members(directory: Path, name: str) -> int:
 
 def _report(directory: Path) -> list[dict[str, Any]]:
     """`swarms` of `status --json`."""
-    node = find_node(directory)
-    if node is None:
-        kept = read_own_swarms(directory).values()
-        nobody: dict[str, Any] = {"members": 0, "nodes": [], "address": None}
-        return [{"name": one.name, **nobody, "patterns": str(one.patterns)} for one in kept]
-    found: list[dict[str, Any]] = _ask(node, lambda: node.get("swarms"))["swarms"]
-    return found
+    with node_of(directory) as node:
+        return list(node.get("swarms")["swarms"])
 
 
 def show(data: Path | None, *, as_json: bool) -> None:
@@ -291,36 +236,13 @@ def show(data: Path | None, *, as_json: bool) -> None:
 def leave(name: str, data: Path | None) -> None:
     """Leave a swarm. UserError when it was not joined."""
     directory = data_directory(data)
-    kept = read_own_swarms(directory)
-    swarm = kept.pop(name, None)
-    if swarm is None:
+    if name not in read_own_swarms(directory):
         raise UserError(
             f"p2pmods swarm joined no swarm {printable(name)} (one of the setting `swarm` ends with that)"
         )
-    node = find_node(directory)
-    if node is not None:
-        _ask(node, lambda: node.delete(f"swarms/{name}"))
-    else:
-        from p2pmods.node.swarms import directory_of
-
-        _write(load({"data": str(directory)}, show_notices=False), kept)
-        remove_tree(directory_of(directory, swarm))
+    with node_of(directory) as node:
+        node.delete(f"swarms/{name}")
     say(f"left {name}, and forgot its secret")
     _tell_go(directory, NO_PATTERNS)
     if any(one["name"] == name for one in _report(directory)):
         say("the node is still in it until it is started again")
-
-
-def _ask(node: RunningNode, ask: Callable[[], Any]) -> Any:
-    try:
-        return ask()
-    except NodeRefused as error:
-        if error.status != HTTPStatus.NOT_FOUND:
-            raise
-        raise _too_old(node) from error
-
-
-def _too_old(node: RunningNode) -> UserError:
-    return UserError(
-        f"the node that runs (process {node.pid}) is of an earlier version: restart it, then type this again"
-    )

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import re
-from contextlib import suppress
+from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.cli.client import NodeRefused, find_node
-from p2pmods.cli.context import data_directory, load
+from p2pmods.cli.any_node import node_of
+from p2pmods.cli.client import NodeRefused
+from p2pmods.cli.context import data_directory
 from p2pmods.cli.mesh_text import say_with_names
 from p2pmods.cli.module_targets import parse_module_version
 from p2pmods.cli.output import FailureLine, date, say, say_json, size, table
@@ -17,8 +18,6 @@ from p2pmods.hints import hint
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from p2pmods.cli.client import RunningNode
-    from p2pmods.gomod.module import ModuleVersion
 
 _PART: Final = re.compile(r"[\w./~!+-]+")  # of a module path
 PINNED: Final = "commands whose go.sum lists this hash"
@@ -27,24 +26,27 @@ PINNED: Final = "commands whose go.sum lists this hash"
 def why(module: str, data: Path | None, *, as_json: bool) -> None:
     """Print the report; without a version what is held of `module`. UserError when nothing is known of it."""
     directory = data_directory(data)
-    node = find_node(directory)
     if _PART.fullmatch(module):
-        _list_versions(module, directory, node, as_json=as_json)
+        _list_versions(module, directory, as_json=as_json)
         return
     wanted = parse_module_version(module)
-    report = _from_disk(directory, wanted) if node is None else _from_node(node, wanted)
-    if report is None:
-        raise UserError(f"nothing is known of {wanted}: no file of it ever came to this node")
+    with node_of(directory) as node:
+        try:
+            report = node.get("why", {"module": wanted.path, "version": wanted.version})
+        except NodeRefused as error:
+            if error.status != HTTPStatus.NOT_FOUND:
+                raise
+            raise UserError(f"nothing is known of {wanted}: no file of it ever came to this node") from error
     if as_json:
         say_json(report)
         return
     say_with_names(human(report), directory)
 
 
-def _list_versions(name: str, directory: Path, node: RunningNode | None, *, as_json: bool) -> None:
+def _list_versions(name: str, directory: Path, *, as_json: bool) -> None:
     """Print the held versions of the module `name`, or else of those whose names have it in them."""
-    own = [one for one in _search(f"{name}@", directory, node)["modules"] if one["module"] == name]
-    found: dict[str, Any] = {"count": len(own), "modules": own} if own else _search(name, directory, node)
+    own = [one for one in _search(f"{name}@", directory)["modules"] if one["module"] == name]
+    found: dict[str, Any] = {"count": len(own), "modules": own} if own else _search(name, directory)
     if as_json:
         say_json(found)
         return
@@ -61,39 +63,9 @@ def _list_versions(name: str, directory: Path, node: RunningNode | None, *, as_j
     say(f"{hint('why MODULE@VERSION')} tells where one is from")
 
 
-def _search(text: str, directory: Path, node: RunningNode | None) -> dict[str, Any]:
-    """As ControlCommands.held."""
-    if node is not None:
-        found: dict[str, Any] = node.get("held", {"text": text})
-        return found
-    from p2pmods.cli.context import opened_store
-    from p2pmods.fetch.report import held_report
-
-    with opened_store(directory) as store:
-        return held_report(store, text)
-
-
-def _from_node(node: RunningNode, module: ModuleVersion) -> dict[str, Any] | None:
-    try:
-        report: dict[str, Any] = node.get("why", {"module": module.path, "version": module.version})
-    except NodeRefused as error:
-        if error.status == 404:
-            return None
-        raise
-    return report
-
-
-def _from_disk(data: Path, module: ModuleVersion) -> dict[str, Any] | None:
-    from p2pmods.cli.context import opened_store
-    from p2pmods.fetch.report import why_report
-
-    with opened_store(data) as store:
-        report = why_report(store, module)
-    if report is not None:
-        with suppress(UserError):  # the settings cannot be read
-            config = load({"data": str(data)}, show_notices=False)
-            report["private"] = config.no_sumdb.matches(module.path)
-    return report
+def _search(text: str, directory: Path) -> Any:
+    with node_of(directory) as node:
+        return node.get("held", {"text": text})
 
 
 def human(report: dict[str, Any]) -> list[str]:

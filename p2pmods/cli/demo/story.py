@@ -12,6 +12,7 @@ from p2pmods.cli.last_line import summary
 from p2pmods.cli.output import plural, say, size, table
 from p2pmods.cli.sessions import open_session
 from p2pmods.errors import UserError, printable
+from p2pmods.fetch.report import why_report
 from p2pmods.gomod.module import FileKey, FileKind
 
 if TYPE_CHECKING:
@@ -128,7 +129,7 @@ class Story:
 
     async def _row(self, one: DemoNode, module: ModuleVersion) -> tuple[str, str, str]:
         """The source of the module's zip, and its proof."""
-        report = await one.node.commands.why(module) or {"files": []}
+        report = await trio.to_thread.run_sync(why_report, one.node.store, module) or {"files": []}
         for file in report["files"]:
             proofs = [item for item in file["evidence"] if item["kind"] == "sumdb"]
             if file["name"] == "zip" and proofs:
