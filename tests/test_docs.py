@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from p2pmods.cli.app import app
-from p2pmods.config.settings import SETTINGS, Setting
+from tests.settings_table import TABLE
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -60,11 +60,8 @@ def text_files() -> Iterator[tuple[Path, str]]:
                 continue
 
 
-@pytest.mark.parametrize("setting", SETTINGS, ids=lambda setting: setting.key)
-def test_the_reference_names_every_setting_with_its_flag_and_variable(setting: Setting) -> None:
-    row = next((line for line in REFERENCE.splitlines() if line.startswith(f"| `{setting.key}` |")), "")
-    assert f"`{setting.variable}`" in row
-    assert f"`{setting.flag}`" in row or not setting.flag
+def test_the_reference_has_the_settings_as_they_are_declared() -> None:
+    assert f"{TABLE}\n" in REFERENCE, "python -m tests.settings_table writes them"
 
 
 @pytest.mark.parametrize("command", COMMANDS)

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from p2pmods.cli.options import SettingOption
+from p2pmods.cli.options import SettingOption, setting_options
 from p2pmods.errors import printable
 
 if TYPE_CHECKING:
@@ -27,6 +27,11 @@ _GROUPS: Final = {
 
 class NodeCommand(click.Command):
     """Lists the settings of its node under a heading of their own."""
+
+    def get_params(self, ctx: click.Context) -> list[click.Parameter]:
+        if hasattr(self.callback, "takes_settings") and not isinstance(self.params[-1], SettingOption):
+            self.params += setting_options()
+        return super().get_params(ctx)
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         for title, is_setting in (("Options", False), ("Node settings", True)):

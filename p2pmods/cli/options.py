@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from click.shell_completion import CompletionItem
 
@@ -42,63 +42,35 @@ class SettingOption(click.Option):
     """A setting of the node that a command starts."""
 
 
-_setting = functools.partial(click.option, cls=SettingOption)
+def setting_options() -> Iterator[SettingOption]:
+    """Those beside `--data`. They are made only for a command that is used: `p2pmods --help` has to be quick."""
+    from p2pmods.config.settings import SETTINGS
 
-# Setting key → its option, in the order of --help.
-_SETTINGS: dict[str, Any] = {
-    "data": data_option,
-    "listen": _setting("--listen", metavar="HOST:PORT", help="Where the Go API listens."),
-    "upstream": _setting("--upstream", metavar="LIST", help="Proxies to ask, GOPROXY syntax."),
-    "sumdb": _setting("--sumdb", metavar="DB", help="Checksum database, GOSUMDB syntax."),
-    "private": _setting("--private", metavar="LIST", help="Patterns never named to a peer."),
-    "offline": _setting(
-        "--offline/--no-offline", default=None, help="Ask nothing outside: no upstream, no database."
-    ),
-    "module_cache": _setting(
-        "--module-cache", metavar="DIR", help="GOMODCACHE to use, or off.", shell_complete=complete_files
-    ),
-    "mesh": _setting("--mesh/--no-mesh", default=None, help="Share with other nodes, or serve this machine alone."),
-    "peer_listen": _setting(
-        "--peer-listen", metavar="HOST:PORT", help="Where peers connect, TCP and UDP; :PORT for all."
-    ),
-    "peers": _setting(
-        "--peer",
-        "peers",
-        multiple=True,
-        metavar="HOST",
-        help="A node to try, or HOST:PORT (may be given many times).",
-    ),
-    "mdns": _setting("--mdns/--no-mdns", default=None, help="Find nodes on the local network."),
-    "upload_limit": _setting(
-        "--upload-limit", metavar="RATE", help="Most that goes to peers a second: 50Mbit, 6MB, off."
-    ),
-    "metered": _setting("--metered", metavar="YES|NO|AUTO", help="Whether the connection is paid by the byte."),
-    "seed": _setting(
-        "--seed/--no-seed", default=None, help="Keep copies of what others fetch, for when they are gone."
-    ),
-    "disk_limit": _setting("--disk-limit", metavar="SIZE", help="Most that the store may hold: 20GB, 10%, off."),
-    "swarm": _setting(
-        "--swarm",
-        metavar="NAME:SECRET",
-        help="Another swarm than public. Other users see a flag in the list of processes: use P2PMODS_SWARM.",
-    ),
-    "name": _setting("--name", metavar="NAME", help="What colleagues and this network call this machine; off."),
-}
+    for setting in SETTINGS:
+        if (flag := setting.option) is not None and setting.key != "data":
+            yield SettingOption(
+                [flag.name if flag.metavar else f"{flag.name}/--no-{flag.name[2:]}", setting.key],
+                default=None,
+                metavar=flag.metavar or None,
+                help=flag.help,
+                multiple=flag.is_repeated,
+                shell_complete=complete_files if setting.is_path else None,
+            )
 
 
 def with_settings(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add one option for each setting with a flag to `command`, which gets them as the parameter `flags`.
+    """Have NodeCommand add the flags of all settings to `command`, which gets them as the parameter `flags`.
 
     `flags` maps each setting's key to the given value, or None, as `load_config` expects.
     """
 
     @functools.wraps(command)
-    def wrapper(**given: Any) -> Any:
-        flags = {key: given.pop(key) for key in _SETTINGS}
-        flags["data"] = None if flags["data"] is None else str(flags["data"])
-        flags["peers"] = list(flags["peers"]) or None
+    def wrapper(data: Path | None, **given: Any) -> Any:
+        flags: dict[str, object] = {"data": None if data is None else str(data)}
+        for option in setting_options():
+            value = given.pop(option.name)
+            flags[option.name] = (list(value) or None) if option.multiple else value
         return command(flags=flags, **given)
 
-    for option in reversed(_SETTINGS.values()):
-        wrapper = option(wrapper)
-    return wrapper
+    vars(wrapper)["takes_settings"] = True
+    return data_option(wrapper)

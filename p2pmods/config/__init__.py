@@ -4,7 +4,7 @@ Open `settings.py` first: it has the table of all settings. `load.py` makes the 
 """
 
 from p2pmods.config.load import default_data, load_config
-from p2pmods.config.model import Config
+from p2pmods.config.settings import Config
 from p2pmods.config.values import Address, SwarmSetting
 
 __all__ = ["Address", "Config", "SwarmSetting", "default_data", "load_config"]

@@ -9,10 +9,9 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.config.gosettings import GoSettings
-from p2pmods.config.model import Config
 from p2pmods.config.ownself import OwnAddresses, without_own
 from p2pmods.config.private_lists import GO_NAMES, KEYS, PrivateLists, lists_of_go, problems_of_go
-from p2pmods.config.settings import BY_KEY
+from p2pmods.config.settings import BY_KEY, DERIVED, SETTINGS, Config
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.config.sources import Given, collect, default_data, parse_given
 from p2pmods.config.values import AUTO_LIMIT, AUTO_SEED_LIMIT, Address, SwarmSetting
@@ -30,28 +29,6 @@ __all__ = ["default_data", "load_config", "load_offline", "load_private"]
 
 GO_KEYS: Final = ("GOPROXY", "GOSUMDB", "GOPRIVATE", "GONOPROXY", "GONOSUMDB", "GOMODCACHE", "GOPATH")
 DEFAULT_SUMDB: Final = "sum.golang.org"  # cmd/go's default for GOSUMDB; its key is built in
-
-_DEFAULTS: Final[dict[str, object]] = {
-    "listen": "127.0.0.1:3070",
-    "offline": False,
-    "vcs_credentials": False,
-    "allow_remote": False,
-    "api_token": None,
-    "allowed_hosts": (),
-    "mesh": True,
-    "peer_listen": None,
-    "peers": (),
-    "mdns": True,
-    "upload_limit": "auto",
-    "metered": "auto",
-    "seed": False,
-    "disk_limit": "auto",
-    "cooldown": "off",
-    "swarm": "public",
-    "name": "auto",
-    "signers": (),
-    "need": 1,
-}
 
 
 def load_config(
@@ -110,7 +87,7 @@ class _Loader:
     def config(self) -> Config:
         if self.environ.get("CI"):  # other machines on a CI network may belong to anybody
             self.given.setdefault("mdns", Given(False, "environment CI"))
-        for key, default in _DEFAULTS.items():
+        for key, default in ((one.key, one.default) for one in SETTINGS if one.default is not DERIVED):
             if key not in self.given and (default is None or isinstance(default, tuple)):
                 self._put(key, default, "default", "")
             else:

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.config.gosettings import GoSettings
-    from p2pmods.config.model import Config
+    from p2pmods.config.settings import Config
     from p2pmods.config.values import SwarmSetting
 
 FILE_NAME: Final = "private.json"

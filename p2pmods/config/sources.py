@@ -213,7 +213,6 @@ def parse_given(setting: Setting, given: Given) -> object:
 
 def _from_file(setting: Setting, given: Given) -> object:
     """Make a relative path in a config.toml relative to that file's directory."""
-    is_path = setting.key in ("data", "gopath", "module_cache")
-    if not is_path or not isinstance(given.raw, str) or given.raw in ("", "off") or given.raw.startswith("~"):
+    if not setting.is_path or not isinstance(given.raw, str) or given.raw in ("", "off") or given.raw.startswith("~"):
         return given.raw
     return str(Path(given.origin).parent / given.raw)
