@@ -118,7 +118,9 @@ def read_go_env(go: Path, names: Iterable[str], environ: Mapping[str, str]) -> d
         raise UserError(f"`go env -json` ({go}) printed no JSON") from error
     if not isinstance(table, dict):
         raise UserError(f"`go env -json` ({go}) printed no JSON object")
-    return {str(name): value for name, value in table.items() if isinstance(value, str)}
+    # go leaves the CR of an env file with CRLF in a value, and ignores it in these two.
+    texts = {str(name): value for name, value in table.items() if isinstance(value, str)}
+    return texts | {name: texts[name].strip() for name in ("GOPROXY", "GOSUMDB") if name in texts}
 
 
 def go_release(environ: Mapping[str, str]) -> tuple[int, int]:

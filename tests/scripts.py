@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import os
+import shutil
 import sys
 from typing import TYPE_CHECKING
+
+import pytest
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -22,3 +25,8 @@ def script(path: Path, code: str) -> Path:
         path.write_text(f"#!/bin/sh\nexec '{sys.executable}' -IS '{source}' \"$@\"\n")
         path.chmod(0o700)
     return path
+
+
+def need_git() -> None:
+    if shutil.which("git") is None:
+        pytest.skip("no git command")

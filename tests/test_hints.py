@@ -5,15 +5,13 @@ from __future__ import annotations
 import ast
 import re
 from pathlib import Path
-from typing import TYPE_CHECKING
+
+import pytest
 
 import p2pmods
 from p2pmods.cli.app import app
 from p2pmods.config.sources import default_data, selection_of
 from p2pmods.hints import hint, select
-
-if TYPE_CHECKING:
-    import pytest
 
 ROOT = Path(p2pmods.__file__).parent
 COMMAND = re.compile(rf"(?<![\w/.-])p2pmods ({'|'.join(app.commands)})\b")
@@ -60,13 +58,14 @@ def test_every_command_to_type_is_made_by_hint() -> None:
     plain = [
         f"{path.relative_to(ROOT)}: {text}"
         for path in sorted(ROOT.rglob("*.py"))
-        if str(path.relative_to(ROOT)) not in ELSEWHERE
+        if path.relative_to(ROOT).as_posix() not in ELSEWHERE
         for text in texts(path)
         if COMMAND.search(text) and not any(part in text for part in PROSE)
     ]
     assert not plain
 
 
+@pytest.mark.posix("the quotes and variables of sh")
 def test_a_hint_selects_the_node_it_speaks_of(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("p2pmods.config.sources.user_config_file", lambda: tmp_path / "none")
     monkeypatch.setattr("os.name", "posix")

@@ -17,6 +17,7 @@ from p2pmods.api.sessions import Tokens
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.upstream.command_shell import CommandShell
 from simulations.virtual.repos import GitHost
+from tests.scripts import need_git
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -35,6 +36,7 @@ async def open_session(node: Client, environ: Any) -> str:
 
 @pytest.mark.go
 async def test_a_command_with_access_does_not_get_the_refusal_of_another(world: World, tmp_path: Path) -> None:
+    need_git()
     host = GitHost(tmp_path / "host")
     host.commit(SECRET.path, {"go.mod": f"module {SECRET.path}\n"}, SECRET.version)
     shell = {"PATH": os.environ["PATH"], "HOME": str(tmp_path), "TOKEN": "t0ken", **host.extra_env}

@@ -95,6 +95,7 @@ async def test_a_page_of_another_origin_gets_no_key(world: World, headers: dict[
 
 
 @pytest.mark.skipif(not Path("/proc/net/tcp").exists(), reason="this system does not tell whose a connection is")
+@pytest.mark.posix("user ids")
 async def test_another_user_who_sees_the_link_gets_no_key(world: World) -> None:
     async with world.node() as node:
         for user, status in ((os.getuid() + 1, 401), (os.getuid(), 200)):

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from p2pmods.goenv import find_go
+from tests.scripts import script
 
 ROOT = Path(__file__).parents[2]
 
@@ -27,6 +28,8 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setenv("APPDATA", str(home / "roaming"))
     monkeypatch.setenv("WIN_PD_OVERRIDE_LOCAL_APPDATA", str(home / "local"))  # platformdirs asks Windows otherwise
     monkeypatch.setenv("PYTHONPATH", str(ROOT))
+    if os.name == "nt":  # the user's own task is not for tests to remove
+        monkeypatch.setenv("PATH", str(script(tmp_path / "system/schtasks", "sys.exit(1)").parent), prepend=";")
     return home
 
 

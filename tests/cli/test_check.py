@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
 from typing import TYPE_CHECKING, Any
 
@@ -17,6 +18,7 @@ from p2pmods.gomod.module import FileKind
 from p2pmods.project.files import find_go_files
 from p2pmods.testing.sumdb import ForkableLog
 from tests.cli.module_files import ModuleFiles, contents
+from tests.scripts import script
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -110,6 +112,7 @@ def test_a_module_for_another_system_is_needed_there_alone(
     project: Project, check: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     project.peer_files.file(B, FileKind.ZIP).unlink()
+    monkeypatch.setenv("GOOS", "linux")
     assert check()["builds"]
     monkeypatch.setenv("GOOS", "windows")
     report = check()
@@ -118,6 +121,7 @@ def test_a_module_for_another_system_is_needed_there_alone(
 
 
 def test_a_build_tag_in_goflags_counts(project: Project, check: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("GOOS", "linux")
     project.write("extra.go", '//go:build extra\n\npackage main\n\nimport _ "example.com/c"\n')
     project.require(A, B, C)
     project.peer_files.remove(C)
@@ -153,7 +157,7 @@ def test_a_requirement_that_go_sum_lacks_is_no_build(
     assert not report["builds"]
     assert any("missing go.sum entry" in line for line in report["complaints"])
     checkcmd.check(project.root, None, as_json=False)
-    assert "p2pmods run -- go mod tidy" in capsys.readouterr().out
+    assert re.search("p2pmods run (--data .* )?-- go mod tidy", capsys.readouterr().out)
 
 
 def test_a_branch_in_go_mod_is_for_go_mod_tidy(
@@ -162,7 +166,7 @@ def test_a_branch_in_go_mod_is_for_go_mod_tidy(
     project.write("go.mod", "module example.com/main\n\ngo 1.21\n\nrequire example.com/a main\n")
     assert not check()["builds"]
     checkcmd.check(project.root, None, as_json=False)
-    assert "p2pmods run -- go mod tidy" in capsys.readouterr().out
+    assert re.search("p2pmods run (--data .* )?-- go mod tidy", capsys.readouterr().out)
 
 
 def test_a_vendor_directory_is_enough(
@@ -239,9 +243,11 @@ def test_a_checksum_record_that_is_not_held_is_missing_too(
     assert checkcmd.check(project.root, None, as_json=False) == 1
     said = capsys.readouterr().out
     assert "NOT build with everything outside gone; go says:" in said
-    assert f"p2pmods get {project.root} fetches what is missing" in said
+    assert f"p2pmods get {project.root}" in said
+    assert " fetches what is missing" in said
 
 
+@pytest.mark.posix("symbolic links")
 def test_unpacked_modules_of_the_module_cache_are_used_and_left_alone(
     project: Project, check: Any, home: Path, go_command: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -294,6 +300,5 @@ def test_a_toolchain_on_the_path_is_not_downloaded(
     environ = {"PATH": str(home), "GOTOOLCHAIN": "auto"}
     monkeypatch.setattr(needs, "go_of_machine", lambda _environ: needs.no_go())
     assert needs_of(files, environ).toolchain == "go1.99.1"
-    (home / "go1.99.1").write_text("#!/bin/sh\n")
-    (home / "go1.99.1").chmod(0o755)
+    script(home / "go1.99.1", "")
     assert needs_of(files, environ).toolchain is None

@@ -246,6 +246,7 @@ def test_what_was_chosen_or_may_still_come_is_no_cross(home: Path) -> None:
     assert wrong_in(off, replace(config, mesh=False)) == []
 
 
+@pytest.mark.posix("a table of mounts")
 def test_a_network_file_system_is_told_from_what_lies_in_it(tmp_path: Path) -> None:
     mounts = tmp_path / "mountinfo"
     mounts.write_text(MOUNTS)

@@ -82,6 +82,7 @@ def elsewhere(world: World, tmp_path: Path) -> Elsewhere:
 
 
 @pytest.mark.go
+@pytest.mark.posix("types the line into sh")
 async def test_go_builds_elsewhere_with_the_line_in_the_note(
     world: World, elsewhere: Elsewhere, stick: Path, go_command: Path
 ) -> None:
@@ -97,6 +98,7 @@ async def test_go_builds_elsewhere_with_the_line_in_the_note(
 
 
 @pytest.mark.go
+@pytest.mark.posix("types the line into sh")
 async def test_a_go_command_that_knows_an_older_export_accepts_the_next(
     world: World, elsewhere: Elsewhere, stick: Path, go_command: Path
 ) -> None:
@@ -236,6 +238,7 @@ async def test_a_private_module_counts_if_somebody_signed_it_whom_the_settings_n
     assert {"kind": "signed", "signers": [node_id(colleague)]} in why["files"][2]["evidence"]
 
 
+@pytest.mark.posix("symbolic links")
 async def test_links_on_the_disk_lead_nowhere(world: World, elsewhere: Elsewhere, stick: Path) -> None:
     outside = world.home / "outside"
     outside.mkdir()

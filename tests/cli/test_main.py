@@ -172,6 +172,7 @@ def test_a_reader_that_goes_away_before_the_node_is_ready_is_no_complaint_either
 
 @pytest.mark.skipif(not os.path.exists("/dev/full"), reason="this system has no full device")
 @pytest.mark.parametrize("command", ["config", "--help", "status"])
+@pytest.mark.posix("/dev/full")
 def test_what_stdout_does_not_take_is_one_line(command: str) -> None:
     with open("/dev/full", "w") as full:
         done = subprocess.run(
@@ -254,6 +255,7 @@ def test_text_that_the_encoding_of_stdout_lacks_is_escaped() -> None:
     assert "b\\xfccher.example" in done.out
 
 
+@pytest.mark.posix("ENAMETOOLONG")
 def test_what_the_system_refuses_is_one_line_that_names_it() -> None:
     done = p2pmods_here("check", "x" * 5000)
     assert done.status == 1

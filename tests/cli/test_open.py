@@ -50,6 +50,7 @@ async def test_the_browser_gets_a_link_that_opens_the_page(world: World, opened:
 
 
 @pytest.mark.parametrize("environ", [{"SSH_CONNECTION": "10.0.0.1 1 10.0.0.2 22"}, {"DISPLAY": ""}])
+@pytest.mark.posix("a machine without a screen")
 async def test_without_a_screen_the_link_is_printed(world: World, opened: list[str], environ: dict[str, str]) -> None:
     async with world.node() as node:
         said = await run(node, **environ)

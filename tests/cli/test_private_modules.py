@@ -14,6 +14,7 @@ from p2pmods.cli.client import read_node_file
 from p2pmods.gomod.module import ModuleVersion
 from simulations.virtual.repos import GitHost
 from tests.cli.world import GREET, World, read_until
+from tests.scripts import need_git
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -29,6 +30,7 @@ class Office:
 
     def __init__(self, world: World) -> None:
         self.world = world
+        need_git()
         self.host = GitHost(world.home / "host")
         files = {"go.mod": f"module {SECRET.path}\n\ngo 1.21\n", "secret.go": "package secret\n"}
         self.host.commit(SECRET.path, files, SECRET.version)
@@ -118,6 +120,7 @@ async def test_after_setup_no_proxy_is_asked_for_what_is_private_also_when_the_n
     home: Path, go_command: Path
 ) -> None:
     world = World(home)
+    need_git()
     host = GitHost(home / "host")
     host.commit(SECRET.path, {"go.mod": f"module {SECRET.path}\n"}, SECRET.version)
     settings = {name: value for name, value in world.env.items() if name not in ("GOPROXY", "GOENV")}

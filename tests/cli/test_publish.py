@@ -18,6 +18,7 @@ from p2pmods.gomod.h1 import hash_go_mod
 from p2pmods.gomod.zipcheck import check_module_zip
 from tests.cli.runner import p2pmods_here
 from tests.cli.world import World, read_until
+from tests.scripts import need_git
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
@@ -30,6 +31,7 @@ DEEP = "/".join(["d" * 40] * 5)
 
 
 def git(directory: Path, *arguments: str) -> str:
+    need_git()
     done = subprocess.run([*GIT, *arguments], cwd=directory, capture_output=True, check=True, text=True)
     return done.stdout.strip()
 

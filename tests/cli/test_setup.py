@@ -17,7 +17,9 @@ from p2pmods.config import load_config
 from p2pmods.config.own_swarms import OwnSwarm, new_secret, write_own_swarms
 from p2pmods.errors import UserError
 from p2pmods.gomod.patterns import Patterns
+from p2pmods.hints import command_line
 from tests.cli.runner import p2pmods_here
+from tests.scripts import script
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -51,10 +53,10 @@ def test_setup_puts_the_node_before_what_was_there_and_undo_takes_it_away(go_com
     done = p2pmods_here("setup")
     assert done.status == 0, done.err
     assert go_env(go_command, "GOPROXY") == f"{NODE}|{COMPANY}"
-    assert f"go env -w GOPROXY={COMPANY}" in done.out
+    assert command_line("go", "env", "-w", f"GOPROXY={COMPANY}") in done.out
     undone = p2pmods_here("setup", "--undo")
     assert undone.status == 0, undone.err
-    assert f"go env -w GOPROXY={COMPANY}" in undone.out
+    assert command_line("go", "env", "-w", f"GOPROXY={COMPANY}") in undone.out
     assert read_env_file(env_file)["GOPROXY"] == COMPANY
 
 
@@ -154,6 +156,7 @@ def address() -> Iterator[tuple[str, socket.socket]]:
         yield f"127.0.0.1:{taken.getsockname()[1]}", taken
 
 
+@pytest.mark.posix("a variable before a command")
 def test_setup_says_that_no_node_runs_and_whom_go_would_ask_instead(
     address: tuple[str, socket.socket], data: Path
 ) -> None:
@@ -212,7 +215,7 @@ def test_the_private_paths_of_a_swarm_come_into_gos_settings_and_go_with_undo(
     go_env(go_command, "-w", "GOPRIVATE=mine.example")
     data.mkdir()
     write_own_swarms(data, [OwnSwarm("office", new_secret(), patterns=Patterns("*.corp.example"))])
-    assert "go env -w 'GOPRIVATE=mine.example,*.corp.example'" in p2pmods_here("setup").out
+    assert command_line("go", "env", "-w", "GOPRIVATE=mine.example,*.corp.example") in p2pmods_here("setup").out
     assert go_env(go_command, "GOPRIVATE") == "mine.example,*.corp.example"
     undone = p2pmods_here("setup", "--undo").out
     assert go_env(go_command, "GOPRIVATE") == "mine.example"
@@ -245,9 +248,7 @@ def test_without_settings_of_go_there_is_nothing_to_write_to() -> None:
 
 def test_a_go_that_does_not_work_is_named(tmp_path: Path) -> None:
     broken = tmp_path / "bin"
-    broken.mkdir()
-    (broken / "go").write_text("#!/bin/sh\necho 'go: no GOROOT here' >&2\nexit 3\n")
-    (broken / "go").chmod(0o755)
+    script(broken / "go", "sys.exit('go: no GOROOT here')")
     done = p2pmods_here("setup", env={"PATH": str(broken)})
     assert done.status == 1
     assert "no GOROOT here" in done.err
@@ -263,11 +264,8 @@ def test_go_env_files_are_read_as_go_reads_them(tmp_path: Path) -> None:
 
 @pytest.fixture
 def path_of_a_go_that_cannot_write(go_command: Path, tmp_path: Path) -> str:
-    go = tmp_path / "bin" / "go"
-    go.parent.mkdir()
-    go.write_text(f'#!/bin/sh\n[ "$2" = -w ] && exit 1\nexec "{go_command}" "$@"\n')
-    go.chmod(0o755)
-    return f"{go.parent}:{os.environ['PATH']}"
+    code = f"import subprocess; sys.exit('-w' in sys.argv or subprocess.call([{str(go_command)!r}, *sys.argv[1:]]))"
+    return os.pathsep.join([str(script(tmp_path / "bin" / "go", code).parent), os.environ["PATH"]])
 
 
 def test_a_set_up_that_go_could_not_write_is_not_remembered(path_of_a_go_that_cannot_write: str, data: Path) -> None:
@@ -286,6 +284,7 @@ def test_what_was_set_up_is_still_remembered_when_go_can_write_no_more(
     assert (data / "setup.json").read_text() == before
 
 
+@pytest.mark.posix("the words for EEXIST")
 def test_a_data_directory_that_cannot_be_written_is_named_before_go_is_changed(data: Path, env_file: Path) -> None:
     data.write_text("")
     done = p2pmods_here("setup")
@@ -299,3 +298,12 @@ def test_what_is_no_data_is_not_printed_where_json_is_asked_for(flags: tuple[str
     done = p2pmods_here("setup", "--json", *flags)
     assert (done.status, done.out) == (2, "")
     assert not env_file.exists()
+
+
+def test_gos_env_file_may_come_from_notepad(tmp_path: Path) -> None:
+    file = tmp_path / "env with CRLF"
+    file.write_bytes(f"GOPROXY={COMPANY}\r\nGOSUMDB=off\r\n".encode())
+    for command in (["config"], ["setup"], ["config"], ["setup", "--undo"]):
+        done = p2pmods_here(*command, env={"GOENV": str(file)})
+        assert (done.status, COMPANY in done.out, "\\r" in done.out) == (0, True, False), done
+    assert f"GOPROXY={COMPANY}" in file.read_text().splitlines()

@@ -27,6 +27,7 @@ async def world(home: Path) -> AsyncIterator[World]:
 
 
 @pytest.mark.go
+@pytest.mark.posix("types the line into sh")
 async def test_go_alone_gets_and_builds_with_the_line(world: World, tmp_path: Path, go_command: Path) -> None:
     assert (await world.p2pmods("get", GREET.path)).status == 0
     pupil = tmp_path / "pupil"

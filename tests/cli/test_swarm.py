@@ -14,6 +14,7 @@ import trio
 from p2pmods.cli.client import NodeRefused
 from p2pmods.cli.main import run
 from p2pmods.config.own_swarms import parse_invitation
+from p2pmods.hints import command_line
 from p2pmods.testing import upstream_faults as faults
 from tests.cli.world import GREET, World, read_until
 
@@ -174,7 +175,10 @@ async def test_who_is_invited_has_the_private_paths_in_gos_settings_until_leavin
     Path(go_env["GOENV"]).write_text("GOPRIVATE=git.corp.example,mine.example\nGONOSUMDB=none\n")
     joined = await bob.types("swarm", "join", created.out.splitlines()[-1], **go_env)
     assert shared in joined.out.splitlines()
-    assert "go env -w 'GOPRIVATE=git.corp.example,mine.example,*.corp.example,lib.example'" in joined.out
+    assert (
+        command_line("go", "env", "-w", "GOPRIVATE=git.corp.example,mine.example,*.corp.example,lib.example")
+        in joined.out
+    )
     assert settings(go_env) == [
         "GONOSUMDB=none,*.corp.example,lib.example",
         "GOPRIVATE=git.corp.example,mine.example,*.corp.example,lib.example",

@@ -41,7 +41,7 @@ def env(home: Path, monkeypatch: pytest.MonkeyPatch) -> dict[str, str]:
 
 
 def files_below(home: Path) -> set[str]:
-    own = ("bin", "goenv", "go", ".config/go", ".cache")
+    own = ("bin", "goenv", "go", ".config/go", ".cache", "roaming")
     found = {str(path.relative_to(home)) for path in home.rglob("*")}
     return {name for name in found if not name.startswith(own) and name != ".config"}
 
@@ -122,6 +122,7 @@ def test_a_directory_that_is_not_p2pmods_own_stays_whole(home: Path, others: dic
     assert files_below(home) == before
 
 
+@pytest.mark.posix("symbolic links")
 def test_a_link_is_not_followed(home: Path) -> None:
     data = make_data(home / "data")
     (home / "link").symlink_to(data)
@@ -212,6 +213,7 @@ async def test_a_node_that_systemd_would_start_again_is_left_to_its_administrato
         ("pyvenv.cfg", f"{sys.executable} -m pip uninstall p2pmods"),
     ],
 )
+@pytest.mark.posix("rm, and the quotes of sh")
 def test_the_program_goes_the_way_it_came(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, marker: str, told: str
 ) -> None:

@@ -86,13 +86,13 @@ def test_nobody_waits_for_a_pipe(module):
 
 
 def test_a_go_mod_that_changes_while_it_is_read_is_not_believed(module, monkeypatch):
-    files, opening = go("get", module).find_files(), Path.open
+    files = go("get", module).find_files()
 
-    def shorten(path, mode):
+    def shorten(path):
         os.truncate(path, 10)
-        return opening(path, mode)
+        return path.open("rb")
 
-    monkeypatch.setattr(Path, "open", shorten)
+    monkeypatch.setattr("p2pmods.project.files.reading", shorten)
     with pytest.raises(UserError, match="changed while it was read"):
         files.read()
 

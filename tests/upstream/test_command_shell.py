@@ -21,6 +21,7 @@ from p2pmods.upstream.vcs import VersionControl
 from p2pmods.upstream.vcs_env import shell_environment
 from p2pmods.upstream.vcs_errors import HostRule
 from simulations.virtual.repos import GitHost
+from tests.scripts import need_git
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -162,6 +163,7 @@ def test_odd_names_and_bytes_of_a_shell_are_kept() -> None:
 
 @pytest.mark.go
 async def test_no_command_inherits_that_another_cannot_reach_a_repository(tmp_path: Path) -> None:
+    need_git()
     host = GitHost(tmp_path / "host")
     host.commit(SECRET, {"go.mod": f"module {SECRET}\n"}, "v1.0.0")
     vcs = VersionControl(None, tmp_path / "vcs", offline=OfflineState(), environ={})

@@ -19,6 +19,7 @@ from p2pmods.upstream.file_url import file_path
 from p2pmods.upstream.offline import OfflineState
 from p2pmods.upstream.proxy import ProxyClient
 from p2pmods.upstream.sink import BytesSink
+from tests.disks import place_of
 from tests.upstream.world import INFO, MOD, QUICK, WIDGET, ZIP, ZIP_KEY, delivered, upstream
 
 if TYPE_CHECKING:
@@ -227,7 +228,7 @@ class TestDirectories:
         def denied(path: Path, *_: object) -> None:
             raise PermissionError(errno.EACCES, "permission denied", str(path))
 
-        monkeypatch.setattr(os, "open", denied)
+        monkeypatch.setattr(*place_of("open"), denied)
         with pytest.raises(Refused, match="permission denied"):
             await upstream(f"{directory.as_uri()},off", client).fetch_file(MOD, BytesSink(), delivered)
 

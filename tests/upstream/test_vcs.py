@@ -39,6 +39,7 @@ from p2pmods.upstream.vcs import VcsLimits, VersionControl
 from p2pmods.upstream.vcs_env import go_environment, read_git_http_config
 from p2pmods.upstream.vcs_errors import HostRule, NeedsNewerGo, explain
 from simulations.virtual.repos import GitHost, git
+from tests.scripts import need_git
 from tests.upstream.world import QUICK, delivered, upstream
 
 if TYPE_CHECKING:
@@ -60,6 +61,7 @@ async def nowhere(host: str) -> list[str]:
 
 @pytest.fixture
 def host(tmp_path: Path) -> GitHost:
+    need_git()
     host = GitHost(tmp_path / "host")
     files = {"go.mod": f"module {WIDGET}\n", "widget.go": "package widget\n"}
     files |= {"sub/go.mod": f"module {WIDGET}/sub\n", "sub/sub.go": "package sub\n"}
@@ -179,6 +181,7 @@ async def test_a_deleted_repository_is_not_found(vcs: VersionControl, host: GitH
         ("github.com/acme", "p2pmods run -- go ..., or with the setting vcs_credentials: "),
     ],
 )
+@pytest.mark.skipif(shutil.which("git") is None, reason="no git command")
 async def test_a_repository_that_wants_a_login_says_how_to_let_git_use_it(
     temp: Path, private: str, cure: str
 ) -> None:
@@ -508,7 +511,7 @@ async def test_nothing_is_delivered_of_a_repository_inside_however_often_it_is_a
 
 async def test_a_missing_go_command_is_said_so(temp: Path) -> None:
     vcs = control_with(temp, {}, go="/nowhere/go")
-    with pytest.raises(Unavailable, match="cannot start /nowhere/go"):
+    with pytest.raises(Unavailable, match=r"cannot start .nowhere.go"):
         await vcs.versions(WIDGET)
     await vcs.aclose()
 
@@ -564,6 +567,7 @@ def test_goauth_counts_where_the_users_credentials_may_be_used(
     assert go_environment(tmp_path, {}, settings=settings, credentials=credentials)["GOAUTH"] == used
 
 
+@pytest.mark.skipif(shutil.which("git") is None, reason="no git command")
 def test_the_users_git_says_how_repositories_are_reached_and_nothing_else(tmp_path: Path) -> None:
     (tmp_path / ".gitconfig").write_text(
         "[user]\n\tname = me\n"

@@ -20,7 +20,8 @@ def refuse_cuts(context: ssl.SSLContext) -> None:
 
 def _raise_cut(error: ssl.SSLError) -> None:
     """Raise SSLEOFError for a cut, also in those releases of Python, which do not."""
-    if error.reason == "UNEXPECTED_EOF_WHILE_READING" and not isinstance(error, ssl.SSLEOFError):
+    reason = getattr(error, "reason", None)  # what the trust store of Windows or macOS refuses has none
+    if reason == "UNEXPECTED_EOF_WHILE_READING" and not isinstance(error, ssl.SSLEOFError):
         raise ssl.SSLEOFError(*error.args) from error
 
 
