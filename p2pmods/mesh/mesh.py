@@ -52,7 +52,6 @@ from p2pmods.protocol.directory.lookup import Latency
 from p2pmods.protocol.directory.patience import BELIEVED, ReceiveRate
 from p2pmods.protocol.directory.providers import ProviderRecords
 from p2pmods.protocol.directory.rendezvous import Rendezvous
-from p2pmods.protocol.directory.strikes import Strikes
 from p2pmods.protocol.identity.key import node_id as id_of_key
 from p2pmods.protocol.identity.records import SEED, SESSION_SIZE, Endpoint, SignedRecord, open_record
 from p2pmods.protocol.membership.machine import Membership
@@ -135,9 +134,7 @@ class Mesh:
         )
         self.links.on_linked = self._linked
         self._rendezvous = Rendezvous()
-        # Against homes, and against providers that sent nothing or wrong files.
-        self._strikes = Strikes(self.node_id, lambda: self._introductions.unreachable())
-        self._provider_strikes = Strikes(self.node_id)
+        self.blame = Penalties(self.node_id, self.links.linked)
         self._provider_records = ProviderRecords(entropy)
         self._cold_start = ColdStart(started=start.started, began=now, may_meet=start.may_meet)
         self._latency = Latency()
@@ -147,7 +144,7 @@ class Mesh:
         self._addresses = AddressCheck(self.members, lambda: self.presence)
         self.links.may_dial = self._addresses.may_dial
         advertiser = Advertiser(secrets.token_bytes(SESSION_SIZE), b"", self._rendezvous)
-        home = LeaseHome(
+        self._home = home = LeaseHome(
             self.node_id,
             key,
             self._rendezvous,
@@ -155,8 +152,8 @@ class Mesh:
             entropy,
             key_of,
             self.receive_rate.is_line_slow,
+            self.blame.fetchers,
         )
-        self.blame = Penalties(self._strikes, self._provider_strikes, home)
         advertiser.on_back = self.blame.pardon
         self.directory = DirectoryClient(
             self.node_id,
@@ -182,8 +179,8 @@ class Mesh:
         claim_context = ClaimContext(
             self.node_id,
             self._rendezvous,
-            self._strikes,
-            self._provider_strikes,
+            self.blame.homes,
+            self.blame.givers,
             self.receive_rate,
             self._cold_start,
             self.links.round_trip,
@@ -202,12 +199,17 @@ class Mesh:
             self.links, self.piece_lists.piece_sources, self.own_record, entropy, self.blame.strike
         )
         self._introductions = Introductions(
-            self.links, directors=lambda: self._rendezvous.directors, record=lambda: self.own_record.record.raw
+            self.links,
+            self.blame,
+            directors=lambda: self._rendezvous.directors,
+            record=lambda: self.own_record.record.raw,
         )
         self.links.introduce = self._introductions.ask
         self.relay = ZipRelay(self.links, self._introductions, policy, context.peer_files, self.sender)
         self.receiving = ZipReceiver(self.links, piece_client, self.relay)
-        self.by_hash = HashClient(self.links, lambda: self._rendezvous.directors, piece_client.by_peer, policy)
+        self.by_hash = HashClient(
+            self.links, lambda: self._rendezvous.directors, piece_client.by_peer, policy, self.blame
+        )
         self.offers = StoreAdvertiser(store, policy, advertiser, swarm, self.directory.nudge)
         self.replication = Replication(
             swarm, self.links, self.own_record, self._rendezvous, lambda host: self.presence.is_within(host), policy
@@ -226,11 +228,13 @@ class Mesh:
         self.version_lists = NeighbourVersions(
             self.links, lambda: self._rendezvous.directors, context.peer_files.versions, policy
         )
-        self.manifests = MemberManifests(self.links, lambda: self._rendezvous.directors, policy, context.peer_files)
+        self.manifests = MemberManifests(
+            self.links, lambda: self._rendezvous.directors, policy, context.peer_files, self.blame
+        )
         self._identification = Identification(self.links, context.names, self._is_close)
         self.sender.serve(self.links)
         piece_server.serve()
-        self.checksums = ChecksumPeers(self.links, self.peers, self._strikes, context.reply, policy)
+        self.checksums = ChecksumPeers(self.links, self.peers, self.blame.homes, context.reply, policy)
         self._mdns = Mdns(self.node_id, swarm.discovery_tag) if settings.mdns else None
         hints = self._mdns.hints if self._mdns is not None else None
         remembered = KnownPeers(settings.data, swarm.discovery_tag)
@@ -259,6 +263,11 @@ class Mesh:
     async def _advertise(self) -> None:
         await self.is_first.wait()
         await supervised("telling the directory what is held", self.offers.run)
+
+    def pardon_all(self) -> None:
+        """See Penalties."""
+        self.blame.pardon_all()
+        self._home.reopen(now=trio.current_time())
 
     def know(self, records: Iterable[bytes]) -> None:
         """Learn the addresses of other nodes from signed records that a peer passed on."""
@@ -379,9 +388,8 @@ class Mesh:
         self._addresses.forget()
         self._publish_addresses(flags)
         self._upload_policy.moved()
-        self._introductions.forget()
         self.sender.rate_cap.rate = upload_rate(self._settings.upload_limit, self.presence.kinds)
-        self.blame.pardon_all()
+        self.pardon_all()
         self.zip_claims.moved(was_alone=self.peers.is_alone)  # before the links end that claims are waiting for
         self.links.reset("the network changed", stays=stays)
         self.roles.met()

@@ -381,7 +381,7 @@ class Swarms:
     def pardon_all(self) -> None:
         """Forgive all peers that failed."""
         for mesh in self.meshes():
-            mesh.blame.pardon_all()
+            mesh.pardon_all()
 
     async def finish_uploads(self) -> None:
         """Wait to be cancelled, and then for the uploads under way."""

@@ -31,7 +31,7 @@ from p2pmods.protocol.directory.messages import (
 from p2pmods.protocol.directory.patience import ReceiveRate
 from p2pmods.protocol.directory.providers import ProviderRecords
 from p2pmods.protocol.directory.rendezvous import Rendezvous
-from p2pmods.protocol.directory.strikes import Strikes
+from p2pmods.protocol.directory.strikes import EXCLUDED_FOR, Strikes
 from p2pmods.protocol.wire.codec import decode
 from simulations.virtual.roomlinks import PULL, STALLED, RoomLinks
 
@@ -116,7 +116,14 @@ class RoomNode:
         self.providers = ProviderRecords(rng)
         receive_rate = ReceiveRate()
         self.home = LeaseHome(
-            member.id, member.key, self.rendezvous, self.providers, rng, room.key_of, receive_rate.is_line_slow
+            member.id,
+            member.key,
+            self.rendezvous,
+            self.providers,
+            rng,
+            room.key_of,
+            receive_rate.is_line_slow,
+            Strikes(seconds=EXCLUDED_FOR),
         )
         self.advertiser = Advertiser(rng.randbytes(8), member.record, self.rendezvous)
         self.strikes = Strikes(member.id)

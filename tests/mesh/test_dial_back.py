@@ -13,18 +13,17 @@ from p2pmods.errors import PeerError, PeerNotReached
 from p2pmods.mesh.members.dial_back import (
     ALL_BURST,
     EACH_BURST,
-    MAX_UNREACHABLE,
     MOST_DIALLED,
     REFUSED,
-    UNKNOWN_FOR,
-    UNREACHABLE_FOR,
     IntroductionLimits,
     Introductions,
     dialable,
 )
+from p2pmods.mesh.members.penalties import UNKNOWN_FOR, Penalties
 from p2pmods.mesh.members.roles import MOST_TRIED
 from p2pmods.mesh.messages import LINKED, NOT_HERE, UNREACHED, DialFor, Introduce, Introduced
 from p2pmods.protocol.directory.rendezvous import homes
+from p2pmods.protocol.directory.strikes import EXCLUDED_FOR, MOST
 from p2pmods.protocol.identity.key import node_id, public_bytes
 from p2pmods.protocol.identity.records import Endpoint, NodeRecord, sign_record
 from p2pmods.token_bucket import MAX_PEERS
@@ -53,7 +52,9 @@ def record_of(key: Ed25519PrivateKey, *endpoints: Endpoint) -> bytes:
 
 def introduce_with(links: Links, key: Ed25519PrivateKey, directors: set[str], *endpoints: Endpoint) -> Introductions:
     raw = record_of(key, *endpoints)
-    made = Introductions(links, directors=lambda: frozenset(directors), record=lambda: raw)
+    made = Introductions(
+        links, Penalties("", links.linked), directors=lambda: frozenset(directors), record=lambda: raw
+    )
     links.introduce = made.ask
     return made
 
@@ -167,8 +168,10 @@ class Case:
         self.links = FakeLinks()
         self.directors = {node_id(key) for key in KEYS}
         self.own = record_of(KEYS[0], HOME)
+        self.blame = Penalties("", self.links.linked)
         self.introductions = Introductions(
-            self.links,  # type: ignore[arg-type]
+            self.links,
+            self.blame,  # type: ignore[arg-type]
             directors=lambda: frozenset(self.directors),
             record=lambda: self.own,
         )
@@ -238,7 +241,7 @@ async def test_failed_introduction_is_not_repeated_at_once(autojump_clock: MockC
     with pytest.raises(PeerError):
         await case.ask()
     assert len(case.links.asked) == 1  # and no other director is asked to have it tried again
-    await trio.sleep(UNREACHABLE_FOR + 1)
+    await trio.sleep(EXCLUDED_FOR + 1)
     assert BOB not in case.introductions.unreachable()
     case.links.outcomes[first] = LINKED
     await case.ask()
@@ -249,7 +252,7 @@ async def test_network_change_forgets_failed_introductions(case: Case) -> None:
     case.links.outcomes[first] = UNREACHED
     with pytest.raises(PeerNotReached):
         await case.ask()
-    case.introductions.forget()
+    case.blame.pardon_all()
     case.links.outcomes[first] = LINKED
     await case.ask()
 
@@ -268,10 +271,10 @@ async def test_unknown_node_is_soon_retried(autojump_clock: MockClock, case: Cas
 
 async def test_remembered_failures_are_limited(case: Case) -> None:
     case.directors = set()
-    for number in range(MAX_UNREACHABLE + 10):
+    for number in range(MOST + 10):
         with pytest.raises(PeerError):
             await case.introductions.ask(f"{number:052}")
-    assert len(case.introductions._unknown) == MAX_UNREACHABLE
+    assert len(case.blame.unknown.blamed(now=trio.current_time())) == MOST
 
 
 # As a director.

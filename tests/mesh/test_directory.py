@@ -43,6 +43,7 @@ from p2pmods.protocol.directory.messages import (
 from p2pmods.protocol.directory.patience import ReceiveRate
 from p2pmods.protocol.directory.providers import GRACE, ProviderRecords
 from p2pmods.protocol.directory.rendezvous import Rendezvous
+from p2pmods.protocol.directory.strikes import EXCLUDED_FOR, Strikes
 from p2pmods.protocol.identity.key import node_id, public_bytes
 from p2pmods.protocol.identity.records import DIRECTOR, Endpoint, NodeRecord, sign_record
 from tests.mesh.world import KEYS, SWARM
@@ -123,6 +124,7 @@ class Case:
             Random(2),
             lambda name: key_of_name(SWARM, name),
             ReceiveRate().is_line_slow,
+            Strikes(seconds=EXCLUDED_FOR),
         )
         self.advertiser = Advertiser(bytes(8), record_of(0), rendezvous)
         self.server = DirectoryServer(

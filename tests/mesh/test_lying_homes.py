@@ -394,7 +394,7 @@ async def test_home_that_answers_adverts_is_pardoned(scene: Scene) -> None:
     del scene.eve.answers[Advert]
     await wait_heard(scene.eve, Advert)
     with trio.fail_after(10):
-        while scene.eve.node_id in scene.mesh._strikes.struck(now=trio.current_time()):  # noqa: ASYNC110
+        while scene.eve.node_id in scene.mesh.blame.homes.struck(now=trio.current_time()):  # noqa: ASYNC110
             await trio.sleep(0.01)
     await scene.check_served_from_upstream(scene.next_version())
     assert scene.eve.count(Claim) == 2

@@ -69,7 +69,7 @@ async def test_sleep_closes_all_links(scene: Scene, monkeypatch: pytest.MonkeyPa
 
 async def test_refuted_suspicion_lifts_strikes(scene: Scene) -> None:
     mesh, eve = scene.mesh, scene.eve
-    mesh.blame._givers.strike(eve.node_id, now=trio.current_time(), is_silence=True)
+    mesh.blame.givers.strike(eve.node_id, now=trio.current_time(), is_silence=True)
     assert mesh.blame.is_struck(eve.node_id)
     mesh.own_record.heard(Changed(eve.node_id, open_record(eve.record)))
     assert not mesh.blame.is_struck(eve.node_id)

@@ -2,32 +2,33 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import trio
 
 from p2pmods.mesh.members.penalties import Penalties
 from p2pmods.protocol.directory.strikes import Strikes
 
 
-class Home:
-    def __init__(self) -> None:
-        self.pardoned: list[str] = []
+async def test_what_is_lifted_when_a_node_is_back_and_when_the_network_changes() -> None:
+    blame, now = Penalties("me", frozenset), trio.current_time()
+    roles = {name: strikes for name, strikes in vars(blame).items() if isinstance(strikes, Strikes)}
 
-    def pardon(self, node: str, *, now: float) -> None:
-        assert now <= trio.current_time()
-        self.pardoned.append(node)
+    def against(node):
+        return {name for name, strikes in roles.items() if strikes.has(node, now=now)}
+
+    for strikes in roles.values():
+        strikes.strike("ann", now=now)
+    blame.strike("liar")
+    assert against("ann") == set(roles)
+    for node in ("ann", "liar"):
+        blame.pardon(node)
+    assert against("ann") == {"unreached", "mute", "apart", "unknown"}
+    blame.pardon_all()
+    assert (against("ann"), against("liar")) == (set(), {"homes", "givers"})
 
 
-async def test_pardon_lifts_all_kinds_of_strikes() -> None:
-    homes, givers, home = Strikes("me"), Strikes("me"), Home()
-    given: Any = home
-    blame = Penalties(homes, givers, given)
-    for strikes in (homes, givers):
-        strikes.strike("ann", now=trio.current_time(), is_silence=True)
-    blame.pardon("ann")
-    assert homes.struck(now=trio.current_time()) == givers.struck(now=trio.current_time()) == frozenset()
-    assert home.pardoned == ["ann"]
-    blame.strike("bob")
-    blame.pardon("bob")
-    assert blame.is_struck("bob")
+async def test_a_link_shows_that_a_node_is_within_reach() -> None:
+    blame = Penalties("me", lambda: frozenset({"ann"}))
+    for node in ("ann", "bob"):
+        blame.apart.strike(node, now=trio.current_time())
+        blame.unreached.strike(node, now=trio.current_time())
+    assert blame.out_of_reach() == blame.absent() == {"bob"}

@@ -5,10 +5,12 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.protocol.directory.patience import FLOOR
+
 if TYPE_CHECKING:
     from p2pmods.protocol.pieces.messages import GetFile
 
-HELD_FLOOR: Final = 64 << 10  # bytes a second: the least for a file that the peer holds, and
+HELD_FLOOR: Final = FLOOR  # bytes a second: the least for a file that the peer holds, and
 GROWING_FLOOR: Final = 4 << 10  # for one that it is still receiving: many may share its slow line to the upstream
 
 

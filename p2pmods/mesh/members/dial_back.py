@@ -7,7 +7,6 @@ request. A node can be made to dial only the requester itself.
 from __future__ import annotations
 
 import ipaddress
-import math
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -27,6 +26,7 @@ if TYPE_CHECKING:
 
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.links.request import PeerRequest
+    from p2pmods.mesh.members.penalties import Penalties
     from p2pmods.protocol.identity.records import NodeRecord
 
 
@@ -35,9 +35,6 @@ DIAL_TIME: Final = 2.0  # seconds that a node dials on request
 PASS_ON_TIME: Final = 2.5  # seconds that a director waits for that
 ASK_TIME: Final = 3.0  # seconds that the requester waits for the director
 MOST_DIALLED: Final = 4  # addresses
-UNREACHABLE_FOR: Final = 60.0  # seconds until a node that failed to dial us is asked for again, and
-UNKNOWN_FOR: Final = 3.0  # one that no director had a link to: it may be just starting
-MAX_UNREACHABLE: Final = 1024  # nodes
 EACH_RATE: Final = 2.0  # dials a second on behalf of one peer, and
 EACH_BURST: Final = 64.0  # at once
 ALL_RATE: Final = 16.0  # for all peers together, as node ids cost nothing
@@ -67,14 +64,14 @@ class IntroductionLimits(PeerLimits):
 class Introductions:
     """Requests introductions, forwards them as a director, and dials on request. `record` is this node's record."""
 
-    def __init__(self, links: Links, *, directors: Callable[[], frozenset[str]], record: Callable[[], bytes]) -> None:
+    def __init__(
+        self, links: Links, blame: Penalties, *, directors: Callable[[], frozenset[str]], record: Callable[[], bytes]
+    ) -> None:
         self._links = links
         self._directors = directors
         self._record = record
-        self._unreachable: dict[
-            str, float
-        ] = {}  # until when a node that failed to dial us counts as unreachable, and
-        self._unknown: dict[str, float] = {}  # one that no director had a link to
+        self._blame = blame
+        self.unreachable = blame.out_of_reach
         self._limits = IntroductionLimits()
         links.on(Introduce, self._introduce)
         links.on(DialFor, self._dial_for)
@@ -85,27 +82,17 @@ class Introductions:
 
     async def ask(self, node: str) -> None:
         """Make `node` dial this one. Raises PeerError when that fails, PeerNotReached when it tried and failed."""
-        if trio.current_time() < max(self._unreachable.get(node, -math.inf), self._unknown.get(node, -math.inf)):
+        if any(strikes.has(node, now=trio.current_time()) for strikes in (self._blame.apart, self._blame.unknown)):
             raise PeerError(node, "it was out of reach a moment ago")
         for director in self.directors_near(node):
             outcome = await self._ask(director, node)
             if outcome == LINKED:
                 return
             if outcome == UNREACHED:
-                _note(self._unreachable, node, UNREACHABLE_FOR)
+                self._blame.apart.strike(node, now=trio.current_time())
                 raise PeerNotReached(node, "neither of us reaches the other")
-        _note(self._unknown, node, UNKNOWN_FOR)
+        self._blame.unknown.strike(node, now=trio.current_time())
         raise PeerError(node, "no director brings it here")
-
-    def unreachable(self) -> frozenset[str]:
-        """The nodes that failed to dial us lately, and have no link to us since."""
-        now = trio.current_time()
-        return frozenset(node for node, until in self._unreachable.items() if now < until) - self._links.linked()
-
-    def forget(self) -> None:
-        """The network changed: try every node again."""
-        self._unreachable.clear()
-        self._unknown.clear()
 
     async def _ask(self, director: str, node: str) -> int:
         """Ask one director. NOT_HERE also when it cannot be asked."""
@@ -185,11 +172,3 @@ class Introductions:
         """Only endpoints in the node's record; loopback only if the director is on this machine too."""
         is_local = ipaddress.ip_address(endpoint.host).is_loopback
         return endpoint in record.endpoints and (not is_local or ipaddress.ip_address(host).is_loopback)
-
-
-def _note(table: dict[str, float], node: str, seconds: float) -> None:
-    """Set the entry to `seconds` from now. Drops the oldest when there are too many."""
-    table.pop(node, None)
-    table[node] = trio.current_time() + seconds
-    if len(table) > MAX_UNREACHABLE:
-        del table[next(iter(table))]

@@ -10,7 +10,6 @@ import trio
 from p2pmods.errors import InvalidPath, InvalidVersion, PeerError, PeerRefused
 from p2pmods.gomod.listing import in_order
 from p2pmods.gomod.paths import check_path
-from p2pmods.protocol.directory.strikes import Exclusions
 from p2pmods.protocol.pieces.messages import (
     MAX_VERSIONS,
     NOT_HELD,
@@ -28,6 +27,7 @@ if TYPE_CHECKING:
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.links.request import PeerRequest
+    from p2pmods.mesh.members.penalties import Penalties
     from p2pmods.mesh.policy import SharingPolicy
     from p2pmods.mesh.transfer.sender import FilesForPeers
 
@@ -108,12 +108,13 @@ class MemberManifests:
         directors: Callable[[], Iterable[str]],
         policy: SharingPolicy,
         peer_files: FilesForPeers,
+        blame: Penalties,
     ) -> None:
         self._links = links
         self._directors = directors
         self._policy = policy
         self._peer_files = peer_files
-        self._silent = Exclusions()  # nodes that did not answer
+        self._blame = blame
         links.on(GetManifest, self._answer)
         links.on(ManifestsDiffer, self._warned)
 
@@ -134,7 +135,7 @@ class MemberManifests:
             except PeerRefused:
                 pass
             except PeerError:
-                self._silent.exclude(node, now=trio.current_time())
+                self._blame.unreached.strike(node, now=trio.current_time())
 
         deadline = trio.current_time() + VOUCH_TIME
         async with open_tasks() as nursery:
@@ -143,9 +144,9 @@ class MemberManifests:
                 nursery.start_soon(ask_one, node)
 
     def _asked(self) -> list[str]:
-        now, linked = trio.current_time(), self._links.linked()
+        absent = self._blame.absent()
         known = neighbours(self._links, self._directors())
-        return [node for node in known if node in linked or not self._silent.excludes(node, now=now)]
+        return [node for node in known if node not in absent]
 
     async def warn(self, module: ModuleVersion, first: bytes, second: bytes) -> None:
         """Send the notes of two manifests that differ to all neighbours."""

@@ -17,7 +17,6 @@ from p2pmods.mesh.messages import FindFor
 from p2pmods.mesh.routing.neighbours import neighbours
 from p2pmods.mesh.transfer.piece_client import retry_while_busy
 from p2pmods.mesh.transfer.receiver import DEADLINE, ByteSink, read_file
-from p2pmods.protocol.directory.strikes import Exclusions
 from p2pmods.protocol.pieces import bits
 from p2pmods.protocol.pieces.messages import KINDS, MAX_NAMED, FileHead, GetByHash, Have, WhichByHash
 from p2pmods.race import ROUND_TRIP, Attempt, NoOffer, race
@@ -29,6 +28,7 @@ if TYPE_CHECKING:
     from p2pmods.gomod.module import FileKey
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.links.response import PeerResponse
+    from p2pmods.mesh.members.penalties import Penalties
     from p2pmods.mesh.policy import SharingPolicy
     from p2pmods.mesh.transfer.byte_counts import ByteCounts
 
@@ -41,15 +41,19 @@ class HashClient:
     """`directors` returns the known directors; `by_peer` counts what arrives."""
 
     def __init__(
-        self, links: Links, directors: Callable[[], Iterable[str]], by_peer: ByteCounts, policy: SharingPolicy
+        self,
+        links: Links,
+        directors: Callable[[], Iterable[str]],
+        by_peer: ByteCounts,
+        policy: SharingPolicy,
+        blame: Penalties,
     ) -> None:
         self._links = links
         self._directors = directors
         self._by_peer = by_peer
         self._policy = policy
         self._last_giver = ""
-        self._silent = Exclusions()  # nodes that were not reached
-        self._mute = Exclusions()  # nodes that said nothing within HEAD_TIME
+        self._blame = blame
 
     async def fetch(
         self, key: FileKey, digest: bytes, sink: ByteSink, *, but: Collection[str] = (), through_others: bool = True
@@ -88,7 +92,7 @@ class HashClient:
                 except (PeerRefused, MalformedData):  # or of an earlier version, which does not know the question
                     return
                 except PeerError:
-                    self._silent.exclude(node, now=trio.current_time())
+                    self._blame.unreached.strike(node, now=trio.current_time())
                     return
                 for number in bits.pieces_of(held):
                     found.setdefault(files[number].key, []).append(node)
@@ -100,10 +104,8 @@ class HashClient:
         return found
 
     def _candidates(self, but: Iterable[str]) -> list[str]:
-        now, linked = trio.current_time(), self._links.linked()
-        nodes = set(neighbours(self._links, self._directors())).difference(but)
-        nodes -= {node for node in nodes if node not in linked and self._silent.excludes(node, now=now)}
-        nodes -= {node for node in nodes if self._mute.excludes(node, now=now)}
+        mute = self._blame.mute.blamed(now=trio.current_time())
+        nodes = set(neighbours(self._links, self._directors())).difference(but, self._blame.absent(), mute)
         return sorted(nodes, key=lambda node: node != self._last_giver)
 
     async def _ask_all(self, nodes: list[str], question: GetByHash) -> PeerResponse | None:
@@ -122,12 +124,12 @@ class HashClient:
             except PeerRefused:
                 pass
             except PeerError:
-                self._silent.exclude(node, now=trio.current_time())
+                self._blame.unreached.strike(node, now=trio.current_time())
         raise NoOffer
 
     async def _request(self, node: str, question: GetByHash) -> PeerResponse:
         deadline = trio.current_time() + DEADLINE
         with trio.move_on_after(HEAD_TIME):
             return await self._links.request(node, question, deadline=deadline, floor=HELD_FLOOR)
-        self._mute.exclude(node, now=trio.current_time())
+        self._blame.mute.strike(node, now=trio.current_time())
         raise PeerError(node, "does not answer")

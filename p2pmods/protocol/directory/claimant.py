@@ -224,7 +224,7 @@ class Claimant:
         other = stop.instead
         if peer not in held_lease.homes() or (other is not None and other.token in self._lost):
             return []  # this node gave that fetcher up, and the home does not know yet
-        if other is None or other.fetcher in {self._context.node, *self._context.silent.struck(now=now)}:
+        if other is None or other.fetcher in {self._context.node, *self._context.givers.struck(now=now)}:
             held_lease.is_over = True
             self.state = ClaimState.ALONE
             return []
@@ -327,7 +327,7 @@ class Claimant:
             return []
         self._strike_vouchers(now)
         self._vouchers = [self._query.home]
-        if growing.fetcher in self._context.silent.struck(now=now):
+        if growing.fetcher in self._context.givers.struck(now=now):
             return [*self._query.next(growing.token, urgent=True, now=now)] or self._go_alone(now)
         actions = self._receive(growing, Relay(growing, answer.record), now)
         self._hear(answer, now)
@@ -345,7 +345,7 @@ class Claimant:
         if may_repeat and self._insisted < INSIST:
             self._insisted += 1
             return [*self._query.same(growing.token, urgent=True, now=now)]
-        self._context.silent.strike(growing.fetcher, now=now)  # the homes agree on it, so it is to blame, not they
+        self._context.givers.strike(growing.fetcher, now=now)  # the homes agree on it, so it is to blame, not they
         return self._go_alone(now)
 
     def _receive(self, source: BeingFetched | tuple[str, ...], action: ClaimAction, now: float) -> list[ClaimAction]:

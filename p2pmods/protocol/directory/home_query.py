@@ -34,7 +34,7 @@ class ClaimContext:
     node: str
     rendezvous: Rendezvous
     strikes: Strikes  # against homes
-    silent: Strikes  # against fetchers; a node may be a poor home and a good fetcher
+    givers: Strikes  # against fetchers; a node may be a poor home and a good fetcher
     receive_rate: ReceiveRate
     cold_start: ColdStart
     round_trip: Callable[[str], float]

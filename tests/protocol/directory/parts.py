@@ -14,6 +14,7 @@ from p2pmods.protocol.directory.home import LeaseHome
 from p2pmods.protocol.directory.messages import Claim, Holding
 from p2pmods.protocol.directory.providers import ProviderRecords
 from p2pmods.protocol.directory.rendezvous import Rendezvous, homes
+from p2pmods.protocol.directory.strikes import EXCLUDED_FOR, Strikes
 from simulations.virtual.room import ABLE, MODULE, member
 
 if TYPE_CHECKING:
@@ -53,11 +54,19 @@ def home_of(
     directors: Iterable[RoomMember] = (FIRST, SECOND, THIRD),
     seed: int = 1,
     is_line_slow: Any = lambda *, now: False,
+    excluded: Strikes | None = None,
 ) -> LeaseHome:
     """The machine of one home, which knows these `directors`."""
     rng = Random(f"{one.id} {seed}")
     return LeaseHome(
-        one.id, one.key, Rendezvous(d.id for d in directors), ProviderRecords(rng), rng, key_of, is_line_slow
+        one.id,
+        one.key,
+        Rendezvous(d.id for d in directors),
+        ProviderRecords(rng),
+        rng,
+        key_of,
+        is_line_slow,
+        excluded or Strikes(seconds=EXCLUDED_FOR),
     )
 
 

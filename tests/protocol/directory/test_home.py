@@ -36,7 +36,7 @@ from p2pmods.protocol.directory.messages import (
     Terms,
     Wait,
 )
-from p2pmods.protocol.directory.strikes import EXCLUDED_FOR
+from p2pmods.protocol.directory.strikes import EXCLUDED_FOR, Strikes
 from simulations.virtual.room import ABLE, UNABLE
 from tests.protocol.directory.parts import (
     ANN,
@@ -167,22 +167,23 @@ def test_a_fetcher_that_renews_at_other_homes_has_not_failed() -> None:
 
 def test_a_fetcher_that_was_unreachable_may_fetch_other_zips() -> None:
     """A partition ends the leases of all nodes on its other side."""
-    home = home_of(FIRST, [FIRST])
+    home = home_of(FIRST, [FIRST], excluded=(excluded := Strikes(seconds=EXCLUDED_FOR)))
     running(home)
     home.handle_timer(now=10)
-    home.pardon(ANN.id, now=11)
+    excluded.pardon(ANN.id, now=11)
     other = changed(a_claim(ANN), module="example.com/other@v1.0.0")
     assert isinstance(replies(home.claim(2, ANN.id, other, now=11))[2], Grant)
     assert replies(home.claim(3, ANN.id, a_claim(ANN), now=11)) == {3: Alone(0)}
 
 
 def test_after_an_outage_failed_fetchers_may_fetch_again() -> None:
-    home = home_of(FIRST, [FIRST])
+    home = home_of(FIRST, [FIRST], excluded=(excluded := Strikes(seconds=EXCLUDED_FOR)))
     for at, who in ((0, ANN), (20, BOB)):
         running(home, who, now=at)
         home.handle_timer(now=at + 10)
     assert isinstance(replies(home.claim(2, ANN.id, a_claim(ANN), now=31))[2], Alone)
-    home.pardon_all()
+    excluded.pardon_all(now=31)
+    home.reopen(now=31)
     assert isinstance(replies(home.claim(3, ANN.id, a_claim(ANN), now=31))[3], Grant)
 
 

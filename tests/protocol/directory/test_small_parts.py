@@ -13,20 +13,20 @@ from p2pmods.protocol.directory.lease import grant_terms, is_genuine
 from p2pmods.protocol.directory.messages import CAPTIVE, DATABASE, FAILING, METERED, ORIGIN, PROXY, UPLOADS, Ability
 from p2pmods.protocol.directory.patience import FLOOR, KNOWN_FOR, Patience, ReceiveRate, TransferVerdict
 from p2pmods.protocol.directory.providers import MAX_NODES, AddressBook
-from p2pmods.protocol.directory.strikes import Exclusions, Strikes
+from p2pmods.protocol.directory.strikes import EXCLUDED_FOR, GRACE, Strikes
 from simulations.virtual.room import member
 from tests.protocol.directory.parts import ANN, BOB, FIRST, KEY, SECOND, changed
 
 
 def test_a_strike_counts_for_ten_minutes() -> None:
-    strikes = Strikes("me")
+    strikes = Strikes("me", grace=GRACE)
     strikes.strike("ann", now=0)
     assert strikes.struck(now=599) == {"ann"}
     assert strikes.struck(now=600) == frozenset()
 
 
 def test_a_second_strike_restarts_the_ten_minutes() -> None:
-    strikes = Strikes("me")
+    strikes = Strikes("me", grace=GRACE)
     for at in (0, 300):
         strikes.strike("ann", now=at)
     strikes.strike("bob", now=310)
@@ -34,7 +34,7 @@ def test_a_second_strike_restarts_the_ten_minutes() -> None:
 
 
 def test_a_first_silence_counts_for_20_seconds_the_next_for_ten_minutes() -> None:
-    strikes = Strikes("me")
+    strikes = Strikes("me", grace=GRACE)
     strikes.strike("ann", now=0, is_silence=True)
     assert strikes.struck(now=19.9) == {"ann"}
     assert not strikes.struck(now=20)
@@ -45,7 +45,7 @@ def test_a_first_silence_counts_for_20_seconds_the_next_for_ten_minutes() -> Non
 
 
 def test_a_silence_does_not_shorten_a_strike() -> None:
-    strikes = Strikes("me")
+    strikes = Strikes("me", grace=GRACE)
     strikes.strike("ann", now=0)
     strikes.strike("ann", now=1, is_silence=True)
     assert strikes.struck(now=599) == {"ann"}
@@ -53,7 +53,7 @@ def test_a_silence_does_not_shorten_a_strike() -> None:
 
 def test_after_a_pardon_a_silence_is_a_first_one_again() -> None:
     for pardon in (Strikes.pardon_all, lambda strikes, now: strikes.pardon("ann", now=now)):
-        strikes = Strikes("me")
+        strikes = Strikes("me", grace=GRACE)
         strikes.strike("ann", now=0, is_silence=True)
         pardon(strikes, now=5)
         strikes.strike("ann", now=50, is_silence=True)
@@ -62,14 +62,14 @@ def test_after_a_pardon_a_silence_is_a_first_one_again() -> None:
 
 
 def test_a_short_strike_ends_before_an_older_long_one() -> None:
-    strikes = Strikes("me")
+    strikes = Strikes("me", grace=GRACE)
     strikes.strike("ann", now=0)
     strikes.strike("bob", now=1, is_silence=True)
     assert strikes.struck(now=30) == {"ann"}
 
 
 def test_a_node_is_pardoned_once_in_ten_minutes() -> None:
-    strikes = Strikes("me")
+    strikes = Strikes("me", grace=GRACE)
     strikes.strike("ann", now=0)
     strikes.pardon("ann", now=10)
     assert not strikes.struck(now=10)
@@ -81,7 +81,7 @@ def test_a_node_is_pardoned_once_in_ten_minutes() -> None:
 
 
 def test_a_pardon_without_a_strike_does_not_count() -> None:
-    strikes = Strikes("me")
+    strikes = Strikes("me", grace=GRACE)
     strikes.pardon("ann", now=0)
     strikes.strike("ann", now=1)
     strikes.pardon("ann", now=2)
@@ -89,18 +89,18 @@ def test_a_pardon_without_a_strike_does_not_count() -> None:
 
 
 def test_pardons_are_bounded() -> None:
-    strikes = Strikes("me")
-    for number in range(300):
+    strikes = Strikes("me", grace=GRACE)
+    for number in range(1300):
         strikes.strike(str(number), now=0)
         strikes.pardon(str(number), now=0)
-    for again in ("0", "299"):
+    for again in ("0", "1299"):
         strikes.strike(again, now=1)
         strikes.pardon(again, now=1)
-    assert strikes.struck(now=1) == {"299"}
+    assert strikes.struck(now=1) == {"1299"}
 
 
 def test_a_lie_is_not_pardoned() -> None:
-    strikes = Strikes("me")
+    strikes = Strikes("me", grace=GRACE)
     strikes.strike("ann", now=0, is_a_lie=True)
     strikes.strike("ann", now=1)
     strikes.pardon("ann", now=2)
@@ -109,16 +109,16 @@ def test_a_lie_is_not_pardoned() -> None:
 
 
 def test_a_node_never_strikes_itself() -> None:
-    strikes = Strikes("me")
+    strikes = Strikes("me", grace=GRACE)
     strikes.strike("me", now=0)
     assert not strikes.struck(now=1)
 
 
 def test_strikes_are_bounded() -> None:
-    strikes = Strikes("me")
+    strikes = Strikes("me", grace=GRACE)
     for number in range(2000):
         strikes.strike(str(number), now=0)
-    assert len(strikes.struck(now=1)) == 256
+    assert len(strikes.struck(now=1)) == 1024
     assert "1999" in strikes.struck(now=1)
 
 
@@ -135,48 +135,33 @@ def test_key_timers_fire_once_at_the_earliest_time() -> None:
 
 
 def test_a_failed_fetcher_is_pardoned_once_in_ten_minutes() -> None:
-    failed = Exclusions()
+    failed = Strikes(seconds=EXCLUDED_FOR)
     failed.pardon("ann", now=0)  # for nothing, which uses up nothing
     for at, is_pardoned in ((1, True), (2, False), (600, False), (601, True)):
-        failed.exclude("ann", now=at)
-        failed.exclude("bob", now=at)
+        failed.strike("ann", now=at)
+        failed.strike("bob", now=at)
         failed.pardon("ann", now=at)
-        assert failed.excludes("ann", now=at) != is_pardoned
-        assert failed.excludes("bob", now=at)
-
-
-def test_pardons_of_fetchers_are_bounded() -> None:
-    failed = Exclusions()
-    for number in range(5000):
-        failed.exclude(str(number), now=0)
-        failed.pardon(str(number), now=0)
-    assert len(failed._unpardonable) <= 1024
+        assert failed.has("ann", now=at) != is_pardoned
+        assert failed.has("bob", now=at)
 
 
 def test_a_failed_fetcher_is_excluded_for_a_minute() -> None:
-    failed = Exclusions()
-    failed.exclude("ann", now=0)
-    assert failed.excludes("ann", now=59)
-    assert failed.count(now=59) == 1
-    assert not failed.excludes("ann", now=60)
-    assert failed.count(now=60) == 0
+    failed = Strikes(seconds=EXCLUDED_FOR)
+    failed.strike("ann", now=0)
+    assert failed.has("ann", now=59)
+    assert len(failed.blamed(now=59)) == 1
+    assert not failed.has("ann", now=60)
+    assert len(failed.blamed(now=60)) == 0
 
 
 def test_the_time_since_the_last_failure() -> None:
-    failed = Exclusions()
+    failed = Strikes(seconds=EXCLUDED_FOR)
     assert failed.since_last(now=5) == math.inf
-    failed.exclude("ann", now=0)
-    failed.exclude("bob", now=20)
-    failed.exclude("ann", now=10)
+    failed.strike("ann", now=0)
+    failed.strike("bob", now=20)
+    failed.strike("ann", now=10)
     assert failed.since_last(now=25) == 5
     assert failed.since_last(now=80) == math.inf
-
-
-def test_exclusions_are_bounded() -> None:
-    failed = Exclusions()
-    for number in range(3000):
-        failed.exclude(str(number), now=0)
-    assert failed.count(now=1) == 1024
 
 
 def test_the_rate_is_slow_below_64_kib_a_second_over_five_seconds() -> None:
@@ -270,7 +255,7 @@ def test_a_change_of_network_starts_the_wait_again() -> None:
 
 
 def test_no_strike_counts_just_after_a_change_of_network() -> None:
-    strikes = Strikes("me")
+    strikes = Strikes("me", grace=GRACE)
     strikes.strike("ann", now=0)
     strikes.strike("liar", now=0, is_a_lie=True)
     strikes.pardon_all(now=2)
