@@ -19,7 +19,7 @@ from p2pmods.mesh.members.own_record import OwnRecord
 from p2pmods.mesh.members.roles import Roles
 from p2pmods.mesh.members.swim_driver import SwimDriver
 from p2pmods.mesh.routing.replicate import Replication
-from p2pmods.mesh.routing.zip_claim import Claims
+from p2pmods.mesh.routing.zip_claim import OpenClaims
 from p2pmods.mesh.upload_policy import UploadPolicy
 from p2pmods.node import swarm_entry
 from p2pmods.protocol.directory.adverts import Advertiser
@@ -245,7 +245,7 @@ async def test_a_fault_over_what_a_peer_sends_stops_no_build(
         bob = await room.start("bob", ann)
         await wait_met(ann, bob)
         await wait_offered(bob)
-        owner = Claims if name == "claim" else peer_fetching
+        owner = OpenClaims if name == "claim" else peer_fetching
         failing, _ = _failing(getattr(owner, name), 100)
         monkeypatch.setattr(owner, name, failing)
         found = await download(bob)

@@ -17,7 +17,7 @@ import trio
 from p2pmods.config.own_swarms import OwnSwarm
 from p2pmods.errors import InvalidPath, InvalidVersion, P2pmodsError, UserError
 from p2pmods.fetch.alarm_commands import clear_alarms, one_alarm, open_alarms
-from p2pmods.fetch.report import held_report, refused_report, why_report
+from p2pmods.fetch.store_report import held_report, refused_report, why_report
 from p2pmods.fetch.store_state import StoreState, verify_files
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.protocol.identity.key import NODE_ID_SIZE

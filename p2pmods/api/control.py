@@ -215,7 +215,7 @@ class ControlApi:
             raise BadRequest("check needs keys, a list of [path, version, kind], and a toolchain or null")
         await trio.to_thread.run_sync(self._note_asked, keys)
         session = self._tokens.session(str(body.get("session")))
-        return _json(await self._commands.check(keys, toolchain, session.pin_for if session else lambda _: None))
+        return _json(await self._commands.check(keys, toolchain, session.listed_h1 if session else lambda _: None))
 
     async def _take(self, request: Request, _rest: str) -> Response:
         _, _, left = await self._take_held(request)

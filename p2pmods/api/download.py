@@ -132,7 +132,9 @@ class DownloadApi:
         """The file, and whether the session's go.sum lists its hash. Raises FetchFailed when it lists another one."""
         plan = self._look_ahead.plan_of_unknown() if session is None else session.ahead
         if only_held or plan is None:
-            served = await self._fetcher.get(key, only_held=only_held, h1=session.hash_of(key) if session else None)
+            served = await self._fetcher.get(
+                key, only_held=only_held, h1=session.h1_to_ask_by(key) if session else None
+            )
         else:
             served = await self._look_ahead.get(plan, key)
         if session is None:

@@ -51,17 +51,17 @@ class Session:
     used: float = 0.0
     has_ended: bool = False
 
-    def pin_for(self, key: FileKey) -> str | None:
+    def listed_h1(self, key: FileKey) -> str | None:
         """The h1 that this command's go.sum lists for the file, if any."""
         return None if self.pins is None else self.pins.h1(key)
 
-    def hash_of(self, key: FileKey) -> str | None:
-        """As GoSum.hash_of."""
-        return None if self.pins is None else self.pins.hash_of(key)
+    def h1_to_ask_by(self, key: FileKey) -> str | None:
+        """As GoSum.h1_to_ask_by."""
+        return None if self.pins is None else self.pins.h1_to_ask_by(key)
 
     def check(self, key: FileKey, h1: str | None) -> bool:
         """Whether the go.sum lists this hash. Raises HashMismatch when it lists another one."""
-        pin = self.pin_for(key)
+        pin = self.listed_h1(key)
         if pin is None or h1 is None:
             return False
         if pin != h1:

@@ -84,14 +84,14 @@ class Share:
         self,
         files: PeerFiles,
         checksums: Checksums,
-        for_others: ChecksumsForPeers,
+        checksums_for_peers: ChecksumsForPeers,
         nursery: Tasks,
         node_id: str,
     ) -> None:
         """`node_id` decides the word in the address, so that a line on the board is right after a restart too."""
         self._files = files
         self._checksums = checksums
-        self._for_others = for_others
+        self._checksums_for_peers = checksums_for_peers
         self._nursery = nursery
         words = _WORDS.split()
         self._word = words[int.from_bytes(hashlib.sha256(node_id.encode()).digest()) % len(words)]
@@ -255,7 +255,7 @@ class Share:
         if self._tiles_left > 0:
             self._tiles_left -= 1
             with suppress(SourceError, SumdbError):
-                return await self._for_others.tile(path)
+                return await self._checksums_for_peers.tile(path)
         return None
 
 

@@ -120,23 +120,23 @@ class GoLoader:
 
         Only missing files and a missing `package` count as complaints, as packages of others may have errors.
         """
-        home = self._scratch / "new"
-        home.mkdir(exist_ok=True)
-        (home / "go.mod").write_text("module p2pmods.invalid/new\n")
-        flags = split_goflags(self._read_settings(home).get("GOFLAGS", ""))
+        project = self._scratch / "new"
+        project.mkdir(exist_ok=True)
+        (project / "go.mod").write_text("module p2pmods.invalid/new\n")
+        flags = split_goflags(self._read_settings(project).get("GOFLAGS", ""))
         kept = [flag for flag in flags if split_flag(flag)[0] not in ("mod", "modfile")]
         # Never empty: then the flags of `go env -w` would count.
         changes = {"GOWORK": "off", "GOFLAGS": " ".join(f"'{flag}'" if " " in flag else flag for flag in kept) or " "}
-        asked = self._run(home, ["list", "-m", "-f", "{{.GoVersion}}", str(module)], changes)
+        asked = self._run(project, ["list", "-m", "-f", "{{.GoVersion}}", str(module)], changes)
         if asked.returncode != 0:
             return Loaded(0, (), _complaints(asked.stderr))
         version = newest([OLDEST_MAIN, asked.stdout.decode("utf-8", "replace").strip()])
-        (home / "go.mod").write_text(
+        (project / "go.mod").write_text(
             f"module p2pmods.invalid/new\n\ngo {version}\n\nrequire {module.path} {module.version}\n"
         )
-        (home / "go.sum").unlink(missing_ok=True)
+        (project / "go.sum").unlink(missing_ok=True)
         is_whole = package == module.path
-        loaded = self._list(home, ["-e", "-mod=mod", f"{package}/..." if is_whole else package], changes)
+        loaded = self._list(project, ["-e", "-mod=mod", f"{package}/..." if is_whole else package], changes)
         wanted = [
             line
             for line in loaded.errors

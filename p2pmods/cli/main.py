@@ -37,7 +37,7 @@ def run(arguments: list[str]) -> int:
 
 
 def _run(arguments: list[str]) -> int:
-    find_home()
+    set_user_directory()
     try:
         from p2pmods.cli.app import app  # inside `try`, as a Ctrl-C may come during this import
 
@@ -57,7 +57,7 @@ def _run(arguments: list[str]) -> int:
     return status if isinstance(status, int) else 0
 
 
-def find_home() -> None:
+def set_user_directory() -> None:
     """Set HOME if it is missing, as in many containers: without it go builds nothing, and git knows no settings.
 
     It is the user's own directory if that can be written, else one in P2PMODS_DATA.

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from p2pmods.gomod.module import FileKey
     from p2pmods.project.files import Project
 
-AT_ONCE: Final = 5_000  # files in one request to the node, which accepts 100,000
+FILES_PER_REQUEST: Final = 5_000  # files in one request to the node, which accepts 100,000
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,8 +48,11 @@ class ProxySession:
 
     def fetch(self, files: Sequence[FileKey]) -> Iterator[tuple[FileKey, str | None]]:
         """Have the node fetch these. Yields each one when it is held there, with None, or with why it failed."""
-        for start in range(0, len(files), AT_ONCE):
-            some = {(key.module.path, key.module.version, key.kind.value): key for key in files[start:][:AT_ONCE]}
+        for start in range(0, len(files), FILES_PER_REQUEST):
+            some = {
+                (key.module.path, key.module.version, key.kind.value): key
+                for key in files[start:][:FILES_PER_REQUEST]
+            }
             try:
                 for path, version, kind, text in self.node.post_for_lines(
                     "fetch", {"session": self.token, "files": list(some)}

@@ -30,6 +30,17 @@ MAX_FILE: Final = 64 << 20
 MAX_REMEMBERED: Final = 1000  # different lists; more than that are taken for "everything"
 MAX_ASKED: Final = 100_000  # module paths
 
+# Whether a path is in a list whose own patterns do not match it; None: if a command's shell says so. A list that is
+# "set" explicitly also decides which private paths may be sent, to a company's proxy, say.
+_IS_LISTED: Final[Mapping[tuple[bool, bool], Mapping[str, bool | None]]] = {
+    # private by the settings, shared by a swarm
+    (False, False): {"private": None, "no_proxy": None, "no_sumdb": None, "set": None},
+    (False, True): {"private": True, "no_proxy": True, "no_sumdb": True, "set": False},
+    (True, False): {"private": True, "no_proxy": None, "no_sumdb": None, "set": False},
+    # GONOPROXY leaves out what GOPRIVATE names: a company's proxy has it.
+    (True, True): {"private": True, "no_proxy": None, "no_sumdb": True, "set": False},
+}
+
 log = structlog.get_logger()
 
 
@@ -48,7 +59,6 @@ class Privacy:
     def __init__(self, config: Config, go: GoSettings) -> None:
         self._go = go
         self._from_go = tuple(key for key in KEYS if config.origins[key].startswith("go env"))
-        # A list that is set explicitly also decides which private paths may be sent, to a company's proxy, say.
         self._decided = frozenset(KEYS[1:]).difference(
             self._from_go, (key for key in KEYS if config.origins[key] == "private")
         )
@@ -131,12 +141,9 @@ class Privacy:
         own = self._now()
         if any(getattr(lists, key).matches(path) for lists in own):
             return True
-        is_shared, is_private = self.shared.matches(path), any(lists.private.matches(path) for lists in own)
-        if key in self._decided and (is_shared or is_private):
-            return False
-        if key == "no_proxy" and is_private:
-            is_shared = False  # GONOPROXY leaves out what GOPRIVATE names: a company's proxy has it
-        return is_shared or any(getattr(lists, key).matches(path) for lists in self._said(path))
+        row = _IS_LISTED[any(lists.private.matches(path) for lists in own), self.shared.matches(path)]
+        verdict = row["set" if key in self._decided else key]
+        return any(getattr(lists, key).matches(path) for lists in self._said(path)) if verdict is None else verdict
 
     def _said(self, path: str) -> Iterable[PrivateLists]:
         return self.sessions() if path in self._asked else self._remembered

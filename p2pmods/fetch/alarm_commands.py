@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from p2pmods.errors import MalformedData, UserError, printable
 from p2pmods.fetch.alarm_texts import what_happened, what_to_do
 from p2pmods.fetch.alarms import contents_in
-from p2pmods.fetch.report import alarm_json
+from p2pmods.fetch.store_report import alarm_json
 from p2pmods.hints import hint
 from p2pmods.sumdb.tlog import parse_tree
 

@@ -13,7 +13,7 @@ import trio
 
 from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData, Refused, SourceError
 from p2pmods.fetch.by_hash import receive_by_hash
-from p2pmods.gomod.info import for_peers, format_info, parse_info
+from p2pmods.gomod.info import format_info, parse_info, version_and_time
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.trust.evidence import Source, SourceKind
 
@@ -90,7 +90,7 @@ class Colleagues:
             return None
         node, data = await self._manifests.info(mesh, key.module)
         try:
-            body = format_info(for_peers(parse_info(data)))
+            body = format_info(version_and_time(parse_info(data)))
             served = await self._intake.take_small(key, body, Source(SourceKind.PEER, node, time.time()))
         except (MalformedData, SourceError):
             return None

@@ -69,7 +69,7 @@ class _Question:
             self._is_begun = True
             self._word.nursery.start_soon(self._ask)
 
-    def settle(self) -> None:
+    def count_as_answered(self) -> None:
         self._is_begun = True
         self._is_answered.set()
 
@@ -108,7 +108,7 @@ def company_speaks() -> Iterator[None]:
         raise
     except SourceError:
         if (question := _of_this_task.get()) is not None:
-            question.settle()
+            question.count_as_answered()
         raise
 
 

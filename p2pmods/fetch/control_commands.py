@@ -198,17 +198,17 @@ class ControlCommands(StoreState):
         return left, taken
 
     async def check(
-        self, keys: Sequence[Any], toolchain: str | None, hash_of: Callable[[FileKey], str | None]
+        self, keys: Sequence[Any], toolchain: str | None, listed_h1: Callable[[FileKey], str | None]
     ) -> dict[str, Any]:
         """Which of `keys` ([path, version, kind]) are held here, by a peer, or nowhere.
 
-        An element of `peer` is [path, version, kind, ids of the nodes that hold it]. `hash_of` tells the hash in the
-        asker's go.sum.
+        An element of `peer` is [path, version, kind, ids of the nodes that hold it]. `listed_h1` tells the hash in
+        the asker's go.sum.
         """
         here, missing = await trio.to_thread.run_sync(look_for, self.holdings, keys)
         wanted = [key for _, key in missing if key is not None]
         found = await self.neighbours.locate(wanted)
-        hashes = {key: h1 for key in wanted if key not in found and (h1 := hash_of(key)) is not None}
+        hashes = {key: h1 for key in wanted if key not in found and (h1 := listed_h1(key)) is not None}
         found |= await self.neighbours.locate_by_hash(hashes)
         peer, nowhere = await trio.to_thread.run_sync(_by_holders, missing, found)
         return {"here": here, "peer": peer, "nowhere": nowhere, "toolchain": toolchain}

@@ -84,14 +84,14 @@ class DiskLimiter:
             return None
         return f"the store holds {held / 1e9:.3g} GB of the {limit / 1e9:.3g} GB that it may"
 
-    def note_for_others(self, key: FileKey) -> None:
+    def note_for_peers(self, key: FileKey) -> None:
         """Note a stored zip that only other nodes wanted. Such zips have a small allowance beside the limit, until a
         client here asks for them; so they never displace a zip that builds here use."""
         with suppress(StoreError):
             if (found := self._store.zip(key)) is not None:
                 self._of_others[key] = found
 
-    async def make_room_for_others(self) -> None:
+    async def make_room_for_peers(self) -> None:
         """Evict the oldest zips that only others wanted, until the rest fits into the allowance."""
         limit = self._limit()
         most = OF_OTHERS if limit is None else min(OF_OTHERS, limit // OF_OTHERS_PART)
@@ -99,7 +99,7 @@ class DiskLimiter:
             oldest = self._of_others.pop(next(iter(self._of_others)))
             await trio.to_thread.run_sync(self._evict, [oldest], WHY_OTHERS)
 
-    def _bytes_for_others(self) -> int:
+    def _bytes_for_peers(self) -> int:
         """Bytes of the zips that only other nodes wanted so far. Blocks briefly."""
         self._store.flush()
         for key, found in list(self._of_others.items()):
@@ -134,7 +134,7 @@ class DiskLimiter:
         held = (await trio.to_thread.run_sync(self._store.statistics)).bytes
         if self._of_others:
             await trio.to_thread.run_sync(self._store.flush)
-            held -= self._bytes_for_others()
+            held -= self._bytes_for_peers()
         return held
 
     async def _evict_surplus(self, held: int, limit: int) -> None:

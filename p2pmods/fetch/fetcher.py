@@ -119,7 +119,7 @@ class Fetcher:
         nursery: Tasks,
         peer_fetching: PeerFetching | None,
         colleagues: Colleagues | None,
-        for_others: SmallFilesForPeers | None,
+        kept_for_peers: SmallFilesForPeers | None,
         clock: Callable[[], float],
         monotonic: Callable[[], float],
     ) -> None:
@@ -127,14 +127,14 @@ class Fetcher:
         self._upstream = upstream
         self._holdings = holdings
         self._proofs = proofs
-        self.settle = proofs.settle  # a proof that was fetched for others
+        self.attach_proof = proofs.attach_proof  # a proof that was fetched for others
         self.held = HeldByHash(store, module_cache, upstream, intake, proofs, self.get_uncommitted)
         self._intake = intake
         self._failures = failures
         self._write_behind = write_behind
         self._peer_fetching = peer_fetching
         self._colleagues = colleagues
-        self._for_others = for_others
+        self._kept_for_peers = kept_for_peers
         self._sources = Sources(
             store,
             module_cache,
@@ -142,7 +142,7 @@ class Fetcher:
             upstream,
             peer_fetching,
             colleagues,
-            for_others,
+            kept_for_peers,
             proofs,
             intake,
             nursery,
@@ -215,7 +215,7 @@ class Fetcher:
 
         A file that is already held is not fetched again, even if its proof is still missing.
         """
-        assert self._for_others is not None
+        assert self._kept_for_peers is not None
         pending = self._pending(key)
         if pending is not None:
             return pending
@@ -225,11 +225,13 @@ class Fetcher:
             body = None if stored is None else self._intake.from_store(stored).body
             if stored is not None and body is not None:
                 held = (body, stored.source)
-        return await self._for_others.fetch(key, held)
+        return await self._kept_for_peers.fetch(key, held)
 
     def get_uncommitted(self, key: FileKey) -> Served | None:
         """A verified file that is not in the store: it is being written there, or was fetched for other nodes."""
-        return self._write_behind.get(key) or (None if self._for_others is None else self._for_others.get(key))
+        return self._write_behind.get(key) or (
+            None if self._kept_for_peers is None else self._kept_for_peers.get(key)
+        )
 
     def _pending(self, key: FileKey) -> Served | None:
         pending = self._write_behind.get(key)

@@ -18,7 +18,7 @@ import trio
 from p2pmods.errors import MalformedData, Poisoned, SourceError, StoreError, SumdbError, Tombstoned
 from p2pmods.fetch.checksums.upstream_source import RemoteLog
 from p2pmods.fetch.spool import Spool
-from p2pmods.gomod.info import for_peers, format_info, parse_info
+from p2pmods.gomod.info import format_info, parse_info, version_and_time
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.gomod.paths import is_toolchain
 from p2pmods.store.manifest_files import read_manifest
@@ -159,7 +159,7 @@ class Importer:
     async def _let_in(self, directory: Path, key: FileKey, spool: Spool, source: Source) -> Outcome:
         content = spool.content()
         if key.kind is FileKind.INFO:
-            info = format_info(for_peers(parse_info(spool.read(0, spool.size))))
+            info = format_info(version_and_time(parse_info(spool.read(0, spool.size))))
             await self._intake.take_small(key, info, source)
             return Outcome.TAKEN
         if is_toolchain(key.module.path) or await self._proofs.statements(key, is_needed=True):

@@ -30,7 +30,7 @@ from p2pmods.fetch.company_word import heed_company
 from p2pmods.fetch.outcome import Served
 from p2pmods.fetch.spool import Spool
 from p2pmods.fetch.write_behind import served_from
-from p2pmods.gomod.info import for_peers, format_info, parse_info
+from p2pmods.gomod.info import format_info, parse_info, version_and_time
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.gomod.paths import is_toolchain
 from p2pmods.store import fs
@@ -288,7 +288,7 @@ async def take_peer_small(
         return None
     try:
         if key.kind is FileKind.INFO:
-            data = format_info(for_peers(parse_info(data)))
+            data = format_info(version_and_time(parse_info(data)))
         if small.record is not None:
             await checksums.receive(key.module, small.record, node)
         return await intake.take_small(key, data, Source(SourceKind.PEER, node, at))

@@ -77,7 +77,7 @@ class Plan:
     """What one command will probably ask for; empty until `expect`. `on_fetched` is told what came ahead."""
 
     def __init__(self, pins: GoSum | None = None, on_fetched: Callable[[Served], None] = lambda _: None) -> None:
-        self.hash_of = (pins or GoSum({})).hash_of
+        self.h1_to_ask_by = (pins or GoSum({})).h1_to_ask_by
         self.on_fetched = on_fetched
         self.at_once = AT_ONCE
         self.running = 0
@@ -107,7 +107,7 @@ class Plan:
     def note_go_mod(self, served: Served) -> None:
         """This go.mod came from outside. What follows from one in go.sum is listed there too."""
         key, body = served.key, served.body or b""
-        if self.hash_of(key) or len(body) > MAX_PARSED or FileKey(key.module, FileKind.ZIP) in self.asked:
+        if self.h1_to_ask_by(key) or len(body) > MAX_PARSED or FileKey(key.module, FileKind.ZIP) in self.asked:
             return
         with suppress(MalformedData):
             mod = parse_go_mod(body)
@@ -201,7 +201,7 @@ class LookAhead:
                 if not plan.has_missed and not self._holdings.is_held(key):
                     plan.has_missed = True
                     self._nursery.start_soon(self._begin, plan)
-        h1 = plan.hash_of(key)
+        h1 = plan.h1_to_ask_by(key)
         if h1 is not None:
             self._burst.note(now=trio.current_time())  # the build goes on, though nothing may have to be fetched now
         self._go_on(plan)
@@ -267,7 +267,7 @@ class LookAhead:
             plan.give_back(key)
             return
         try:
-            served = await self._fetcher.get(key, h1=plan.hash_of(key))
+            served = await self._fetcher.get(key, h1=plan.h1_to_ask_by(key))
         except FetchFailed as failure:
             if any(isinstance(error, Silent) for error in failure.tried):
                 raise Silent("upstream", "no answer so far") from failure

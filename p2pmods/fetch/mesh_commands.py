@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 import trio
 
 from p2pmods.gomod.h1 import h1_digest
-from p2pmods.mesh.reports import mesh_report, peer_reports
+from p2pmods.mesh.mesh_report import mesh_report, peer_reports
 from p2pmods.protocol.pieces.messages import KINDS, GetByHash
 
 if TYPE_CHECKING:

@@ -26,7 +26,7 @@ from p2pmods.errors import (
     Unavailable,
 )
 from p2pmods.fetch.by_hash import blame, receive_by_hash
-from p2pmods.fetch.early_proofs import GiversRecord
+from p2pmods.fetch.gate_proofs import GiversRecord
 from p2pmods.fetch.intake import take_peer_small, take_peer_zip
 from p2pmods.fetch.spool import IN_MEMORY, Spool
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
@@ -44,13 +44,13 @@ if TYPE_CHECKING:
 
     from p2pmods.fetch.checksums.interface import Checksums
     from p2pmods.fetch.disk_limit import DiskLimiter
-    from p2pmods.fetch.early_proofs import EarlyProofs
+    from p2pmods.fetch.gate_proofs import GateProofs
     from p2pmods.fetch.intake import Intake
     from p2pmods.fetch.outcome import Served
     from p2pmods.fetch.proofs import Proofs
     from p2pmods.fetch.write_behind import WriteBehind
     from p2pmods.mesh.mesh import Mesh
-    from p2pmods.mesh.routing.zip_claim import ZipClaim
+    from p2pmods.mesh.routing.zip_claim import ClaimDriver
     from p2pmods.mesh.transfer.relay import RelayJob
     from p2pmods.protocol.directory.claimant import HeldLease, Relay
     from p2pmods.protocol.directory.messages import BeingFetched, Holder
@@ -81,16 +81,16 @@ class RelayFetching:
         self,
         store: Store,
         intake: Intake,
-        early_proofs: EarlyProofs,
+        gate_proofs: GateProofs,
         disk_limiter: DiskLimiter,
         write_behind: WriteBehind,
         *,
         clock: Callable[[], float],
     ) -> None:
-        """`intake` and `early_proofs` look up records anonymously, without this user's credentials."""
+        """`intake` and `gate_proofs` look up records anonymously, without this user's credentials."""
         self._store = store
         self._intake = intake
-        self._early_proofs = early_proofs
+        self._gate_proofs = gate_proofs
         self._disk_limiter = disk_limiter
         self._write_behind = write_behind
         self._clock = clock
@@ -118,10 +118,10 @@ class RelayFetching:
         """See `Bring`. Raises PeerError, SourceError, StoreError."""
         if self._disk_limiter.why_full() is not None or not self._allowance.take(now=trio.current_time()):
             raise PeerError(mesh.node_id, "this node got enough for others")
-        await self._disk_limiter.make_room_for_others()
+        await self._disk_limiter.make_room_for_peers()
         is_new = not self._store.held(key)
         sink = Spool(self._store.temp)
-        with self._early_proofs.from_peers(mesh, key) as gate:
+        with self._gate_proofs.from_peers(mesh, key) as gate:
             incoming = IncomingFile(sink, gate)
             try:
                 with mesh.incoming_files.share(key, job.token, incoming):
@@ -131,7 +131,7 @@ class RelayFetching:
                     content, at = sink.content(), self._clock()
                     await take_peer_zip(self._intake, mesh.blame, key, content, giver=node, culprit=node, at=at)
                 if is_new:
-                    self._write_behind.after_commit(key, partial(self._disk_limiter.note_for_others, key))
+                    self._write_behind.after_commit(key, partial(self._disk_limiter.note_for_peers, key))
             except BaseException:
                 sink.discard()
                 raise
@@ -145,7 +145,7 @@ class PeerFetching:
         intake: Intake,
         checksums: Checksums,
         proofs: Proofs,
-        early_proofs: EarlyProofs,
+        gate_proofs: GateProofs,
         meshes: Callable[[], Sequence[Mesh]],
         *,
         clock: Callable[[], float],
@@ -155,7 +155,7 @@ class PeerFetching:
         self._checksums = checksums
         self._proofs = proofs
         self._clock = clock
-        self._early_proofs = early_proofs
+        self._gate_proofs = gate_proofs
         proofs.record_home = self._record_home
 
     @property
@@ -299,10 +299,10 @@ class PeerFetching:
 
     def new_buffer(self, key: FileKey, spool: Spool) -> PieceBuffer:
         """For `receive_zip`: keeps in `spool` what one source gave before it failed, for the next."""
-        return PieceBuffer(spool, self._early_proofs.shut(self.mesh, key))
+        return PieceBuffer(spool, self._gate_proofs.shut(self.mesh, key))
 
     async def receive_zip(
-        self, key: FileKey, source: FetchFrom | Relay, claim: ZipClaim, buffer: PieceBuffer
+        self, key: FileKey, source: FetchFrom | Relay, claim: ClaimDriver, buffer: PieceBuffer
     ) -> Served:
         """The zip from peers, verified. On success `buffer` is used up. Raises PeerError."""
         receiving = self.mesh.receiving
@@ -314,7 +314,7 @@ class PeerFetching:
             claim.received(count)
 
         try:
-            with self._early_proofs.from_peers(self.mesh, key, record) as buffer.gate:
+            with self._gate_proofs.from_peers(self.mesh, key, record) as buffer.gate:
                 if isinstance(source, FetchFrom):
                     self.mesh.know(source.records)
                     self.mesh.peers.last_seen.note(key, source.holders)
@@ -346,7 +346,7 @@ class PeerFetching:
 
     @contextmanager
     def sharing(
-        self, key: FileKey, held_lease: HeldLease | None, claim: ZipClaim, spool: Spool
+        self, key: FileKey, held_lease: HeldLease | None, claim: ClaimDriver, spool: Spool
     ) -> Iterator[IncomingFile | None]:
         """Peers can read a zip from upstream along, as far as its gate lets them, until the block ends.
 
@@ -355,7 +355,7 @@ class PeerFetching:
         if held_lease is None:
             yield None
             return
-        gate = self._early_proofs.begin(self.mesh, key)
+        gate = self._gate_proofs.begin(self.mesh, key)
         incoming = IncomingFile(spool, gate, claim.progress)
         claim.release_if_shut(held_lease, gate)
         try:
@@ -365,7 +365,7 @@ class PeerFetching:
             if not gate.is_open or not gate.is_verified:
                 gate.close("the fetch failed, or its proof did not come")
 
-    async def advertise(self, served: Served, incoming: IncomingFile, claim: ZipClaim) -> None:
+    async def advertise(self, served: Served, incoming: IncomingFile, claim: ClaimDriver) -> None:
         """Advertise a zip that was fetched under a lease, once it is proven. Until then the lease stands.
 
         The proof of a small zip waits for the end of a burst. That of a large one does not: until it is there, peers

@@ -14,7 +14,7 @@ import trio
 from p2pmods.errors import MalformedData, SourceError, StoreError, SumdbError
 from p2pmods.fetch.holdings import needed
 from p2pmods.fetch.outcome import FetchFailed
-from p2pmods.gomod.info import for_peers, format_info, parse_info, synthesise_info
+from p2pmods.gomod.info import format_info, parse_info, synthesise_info, version_and_time
 from p2pmods.gomod.listing import in_order
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.policy import SharingPolicy
@@ -95,7 +95,7 @@ class PeerFiles:
     async def _prove_and_open(self, key: FileKey, h1: str) -> OpenFile | None:
         """A file that is held without a proof is offered once that has been fetched."""
         with trio.move_on_after(PROOF_TIME), suppress(SourceError, SumdbError):
-            await self._fetcher.settle(key.module, await self._checksums.start(key.module).wait())
+            await self._fetcher.attach_proof(key.module, await self._checksums.start(key.module).wait())
         return self._open_offered(key, h1)
 
     def has_by_hash(self, key: FileKey, h1: str) -> bool:
@@ -189,7 +189,7 @@ class PeerFiles:
         if data is None:
             return None
         try:
-            body = format_info(for_peers(parse_info(data)))
+            body = format_info(version_and_time(parse_info(data)))
         except MalformedData:
             return None
         return body if len(body) <= MAX_SMALL else None

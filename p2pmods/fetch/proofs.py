@@ -175,15 +175,15 @@ class Proofs:
         if not self._is_public(module.path):  # it may have become private while it was queued
             raise Refused(self._checksums.name, f"{module.path} is private: it is never asked about")
         proof = await self._checksums.prove(module)
-        await self.settle(module, proof)
+        await self.attach_proof(module, proof)
         return proof
 
-    async def settle(self, module: ModuleVersion, proof: Proof) -> None:
+    async def attach_proof(self, module: ModuleVersion, proof: Proof) -> None:
         """Attach `proof` to the held files of `module`, and take those that it contradicts out of service."""
-        for key in await trio.to_thread.run_sync(self._settle, module, proof):
+        for key in await trio.to_thread.run_sync(self._attach_proof, module, proof):
             self._receivers.forget(key)
 
-    def _settle(self, module: ModuleVersion, proof: Proof) -> list[FileKey]:
+    def _attach_proof(self, module: ModuleVersion, proof: Proof) -> list[FileKey]:
         """Blocks. Returns the files that are proven now, and were not before."""
         proven = []
         for kind in (FileKind.MOD, FileKind.ZIP):

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from p2pmods.fetch.checksums.for_peers import ChecksumsForPeers
     from p2pmods.fetch.checksums.interface import Checksums
     from p2pmods.fetch.disk_limit import DiskLimiter
-    from p2pmods.fetch.early_proofs import EarlyProofs
+    from p2pmods.fetch.gate_proofs import GateProofs
     from p2pmods.fetch.intake import Intake
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.mesh.links.request import PeerRequest
@@ -74,21 +74,21 @@ class Replicator:
         store: Store,
         intake: Intake,
         checksums: Checksums,
-        early_proofs: EarlyProofs,
+        gate_proofs: GateProofs,
         file: SeedFile,
         *,
         disk_limiter: DiskLimiter,
-        for_strangers: ChecksumsForPeers | None,
+        checksums_for_peers: ChecksumsForPeers | None,
         clock: Callable[[], float],
     ) -> None:
-        """`for_strangers` looks up records anonymously; set in the public swarm, where anybody may request copies."""
+        """`checksums_for_peers` is set in the public swarm, where anybody may request copies."""
         self._store = store
         self._intake = intake
         self._checksums = checksums
-        self._early_proofs = early_proofs
+        self._gate_proofs = gate_proofs
         self._file = file
         self._disk_limiter = disk_limiter
-        self._for_strangers = for_strangers
+        self._checksums_for_peers = checksums_for_peers
         self._clock = clock
         self._queue = CopyQueue()
         self._copied = 0
@@ -232,14 +232,14 @@ class Replicator:
 
     async def _look_up(self, module: ModuleVersion) -> None:
         """Look up the record anonymously first, so that the intake does not ask this user's own upstreams."""
-        if self._for_strangers is not None and self._checksums.held_proof(module) is None:
-            await self._for_strangers.start(module).wait()
+        if self._checksums_for_peers is not None and self._checksums.held_proof(module) is None:
+            await self._checksums_for_peers.start(module).wait()
 
     async def _copy_zip(self, key: FileKey, holders: list[Holder]) -> None:
         if (problem := self._disk_limiter.why_full(max((one.size for one in holders), default=0))) is not None:
             raise StoreError(problem)
         await self._look_up(key.module)
-        with self._early_proofs.from_peers(self._mesh, key) as gate:
+        with self._gate_proofs.from_peers(self._mesh, key) as gate:
             buffer = PieceBuffer(Spool(self._store.temp), gate)
             try:
                 givers = await self._mesh.receiving.from_holders(key, holders, buffer, lambda _count: None)

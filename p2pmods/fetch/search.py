@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from p2pmods.fetch.peer_fetching import PeerFetching
     from p2pmods.fetch.proofs import Proofs
     from p2pmods.fetch.small_files_for_peers import SmallFilesForPeers
-    from p2pmods.mesh.routing.zip_claim import ZipClaim
+    from p2pmods.mesh.routing.zip_claim import ClaimDriver
     from p2pmods.mesh.transfer.incoming_files import IncomingFile
     from p2pmods.store.module_cache import ModuleCache
     from p2pmods.store.store import Store
@@ -48,7 +48,7 @@ OTHERS_TIME: Final = 5.0  # seconds to wait for another node to fetch a zip that
 
 @dataclass(slots=True)
 class Sources:
-    """What the searches of a node share. `peers`, `colleagues` and `for_peers` are None for one in no swarm."""
+    """What the searches of a node share. `peers`, `colleagues` and `kept_for_peers` are None in no swarm."""
 
     store: Store
     module_cache: ModuleCache | None
@@ -56,7 +56,7 @@ class Sources:
     upstream: Upstream
     peers: PeerFetching | None
     colleagues: Colleagues | None
-    for_peers: SmallFilesForPeers | None
+    kept_for_peers: SmallFilesForPeers | None
     proofs: Proofs
     intake: Intake
     nursery: Tasks
@@ -104,7 +104,7 @@ class Search:
 
     async def kept_for_peers(self) -> Served | None:
         """It moves into the store now that a client here wants it."""
-        if self._of.for_peers is not None and (found := self._of.for_peers.find(self._key)) is not None:
+        if self._of.kept_for_peers is not None and (found := self._of.kept_for_peers.find(self._key)) is not None:
             with suppress(SourceError):
                 return replace(await self._of.intake.take_small(self._key, *found), source=SourceKind.STORE)
         return None
@@ -218,7 +218,7 @@ class Search:
                     await peers.advertise(served, incoming, claim)
 
     async def _follow(
-        self, claim: ZipClaim, peers: PeerFetching, lease: ExitStack
+        self, claim: ClaimDriver, peers: PeerFetching, lease: ExitStack
     ) -> tuple[Served, IncomingFile | None]:
         """Try what the claim chooses until the zip is here. Peers read the IncomingFile until `lease` is closed."""
         with ExitStack() as unused:

@@ -19,7 +19,7 @@ from p2pmods.fetch.checksums.for_peers import MOST_AT_ONCE
 from p2pmods.fetch.outcome import FailureVerdict, FetchFailed, Served, verdict_of
 from p2pmods.fetch.proofs import statement_for
 from p2pmods.fetch.singleflight import Singleflight
-from p2pmods.gomod.info import for_peers, format_info, parse_info
+from p2pmods.gomod.info import format_info, parse_info, version_and_time
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.protocol.pieces.messages import MAX_SMALL
 from p2pmods.store import fs
@@ -148,7 +148,7 @@ class SmallFilesForPeers:
             return None
         try:
             if key.kind is FileKind.INFO:
-                data = format_info(for_peers(parse_info(data)))
+                data = format_info(version_and_time(parse_info(data)))
             if small.record is not None:
                 await self._checksums.receive(key.module, small.record, node)
         except (PeerError, MalformedData) as error:

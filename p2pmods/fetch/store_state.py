@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 import trio
 
 from p2pmods.errors import StoreError
-from p2pmods.fetch.report import status_report
+from p2pmods.fetch.store_report import status_report
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 
 if TYPE_CHECKING:

@@ -13,7 +13,7 @@ from p2pmods.errors import MalformedData, StoreError
 from p2pmods.fetch.manifests import mod_h1_by_zip
 from p2pmods.fetch.notices import Notices
 from p2pmods.fetch.outcome import FetchFailed
-from p2pmods.gomod.info import MAX_INFO, for_peers, format_info, parse_info, synthesise_info
+from p2pmods.gomod.info import MAX_INFO, format_info, parse_info, synthesise_info, version_and_time
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.protocol.pieces.messages import Vouched
 from p2pmods.store import fs
@@ -113,5 +113,5 @@ class Vouching:
         with suppress(FetchFailed, StoreError, MalformedData):
             served = await self._fetcher.get(FileKey(module, FileKind.INFO), only_held=True)
             if served.body is not None:
-                info = for_peers(parse_info(served.body))
+                info = version_and_time(parse_info(served.body))
         return format_info(info)

@@ -179,7 +179,7 @@ class WriteBehind:
         for item, error in zip(items, errors, strict=True):
             self._count(item.content, -1)
             self._report(item.verified, error)
-        self._settle(items)
+        self._dequeue(items)
 
     def _commit(self, verified: VerifiedFile, content: Content) -> Exception | None:
         """Commit and return the error, if any. Blocks. A TempFile is used up."""
@@ -204,7 +204,7 @@ class WriteBehind:
         elif error is not None:
             log_fault("a commit", error, file=str(verified.key))
 
-    def _settle(self, items: Iterable[_Item]) -> None:
+    def _dequeue(self, items: Iterable[_Item]) -> None:
         actions: list[Callable[[], object]] = []
         for item in items:
             key = item.verified.key

@@ -80,7 +80,7 @@ class GoSum:
             return None
         return self.mod_h1(key.module) if key.kind is FileKind.MOD else self.zip_h1(key.module)
 
-    def hash_of(self, key: FileKey) -> str | None:
+    def h1_to_ask_by(self, key: FileKey) -> str | None:
         """The same, and for an `.info`, which has no hash, that of the version's `.mod` or zip."""
         if key.kind is not FileKind.INFO:
             return self.h1(key)

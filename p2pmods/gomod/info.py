@@ -119,7 +119,7 @@ def synthesise_info(module: ModuleVersion) -> Info:
     return Info(module.version, f"{time.isoformat()}Z")
 
 
-def for_peers(info: Info) -> Info:
+def version_and_time(info: Info) -> Info:
     """The part of an `.info` that is exchanged with peers: Version and Time.
 
     Raises MalformedData when a pseudo-version's Time is not the one in its name.

@@ -35,7 +35,7 @@ from p2pmods.mesh.routing.keys import key_of_name
 from p2pmods.mesh.routing.lookup_client import LookupClient
 from p2pmods.mesh.routing.neighbours import MemberManifests, NeighbourVersions
 from p2pmods.mesh.routing.replicate import Replication
-from p2pmods.mesh.routing.zip_claim import Claims
+from p2pmods.mesh.routing.zip_claim import OpenClaims
 from p2pmods.mesh.transfer.by_hash import HashClient
 from p2pmods.mesh.transfer.incoming_files import IncomingFiles
 from p2pmods.mesh.transfer.piece_client import PieceClient
@@ -187,7 +187,7 @@ class Mesh:
             BELIEVED if policy.is_public else math.inf,
         )
         self.peers = LookupClient(swarm, self.links, self.directory, claim_context, self._latency, context.tree)
-        self.zip_claims = Claims(
+        self.zip_claims = OpenClaims(
             swarm, self.directory, claim_context, context.ability, lambda: self.own_record.record.raw
         )
         self.incoming_files = IncomingFiles()

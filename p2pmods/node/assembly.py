@@ -32,8 +32,8 @@ from p2pmods.fetch.colleagues import Colleagues
 from p2pmods.fetch.control_commands import ControlCommands
 from p2pmods.fetch.cooldown import Cooldown
 from p2pmods.fetch.disk_limit import DiskLimiter, is_cut_off, limit_on
-from p2pmods.fetch.early_proofs import EarlyProofs
 from p2pmods.fetch.fetcher import Fetcher
+from p2pmods.fetch.gate_proofs import GateProofs
 from p2pmods.fetch.holdings import HeldVersions
 from p2pmods.fetch.importing import Importer
 from p2pmods.fetch.intake import Intake
@@ -128,7 +128,7 @@ class Assembly:
         self._node_key = NodeKey(config.data, key)
         self._is_ci = bool(environ.get("CI"))
         self._swarms = Swarms(config, self._privacy, background)
-        self._checksums, self._for_others = build_checksums(
+        self._checksums, self._checksums_for_peers = build_checksums(
             config,
             self._upstream,
             self._alarms,
@@ -297,22 +297,22 @@ class Assembly:
             log.warning("no command finds this node: node.json cannot be written", reason=error.strerror)
 
     def _build_server(self, hosts: frozenset[str]) -> Server:
-        early_proofs = EarlyProofs(self._proofs, self._background, wait_calm=self._proofs.wait_calm)
-        for_others = None if self._swarms.problem is not None else self._for_others
-        peer_fetching = small_for_others = colleagues = None
+        gate_proofs = GateProofs(self._proofs, self._background, wait_calm=self._proofs.wait_calm)
+        checksums_for_peers = None if self._swarms.problem is not None else self._checksums_for_peers
+        peer_fetching = kept_for_peers = colleagues = None
         signers = Signers(frozenset(self._config.signers), self._config.need, own=self._node_key.node_id)
         self._store.trust(signers)
         manifests = Manifests(self._store.manifests, signers, self._alarms, self._background)
         intake = Intake(self._store, self._proofs, self._alarms, self._write_behind, manifests)
-        if for_others is not None:
+        if checksums_for_peers is not None:
             peer_fetching = PeerFetching(
-                intake, self._checksums, self._proofs, early_proofs, self._swarms.meshes, clock=time.time
+                intake, self._checksums, self._proofs, gate_proofs, self._swarms.meshes, clock=time.time
             )
             colleagues = Colleagues(intake, manifests, peer_fetching.meshes)
-            small_for_others = SmallFilesForPeers(
+            kept_for_peers = SmallFilesForPeers(
                 self._module_cache,
                 self._upstream,
-                for_others,
+                checksums_for_peers,
                 peer_fetching,
                 nursery=self._background,
                 clock=time.time,
@@ -330,22 +330,22 @@ class Assembly:
             nursery=self._background,
             peer_fetching=peer_fetching,
             colleagues=colleagues,
-            for_others=small_for_others,
+            kept_for_peers=kept_for_peers,
             clock=time.time,
             monotonic=time.monotonic,
         )
         vouching = Vouching(self._store, self._module_cache, fetcher, manifests, lambda: self._node_key.private)
-        if for_others is not None:
+        if checksums_for_peers is not None:
             parts = MeshParts(
                 self._node_key,
                 self._store,
                 self._is_ci,
                 fetcher,
-                self._relay_fetching(for_others),
+                self._relay_fetching(checksums_for_peers),
                 intake,
                 self._checksums,
-                for_others,
-                early_proofs,
+                checksums_for_peers,
+                gate_proofs,
                 vouching,
                 self._holdings,
                 self._upstream,
@@ -396,10 +396,14 @@ class Assembly:
             look_ahead,
             is_proof_wanted=self._proofs.is_wanted,
         )
-        if self._for_others is not None:
+        if self._checksums_for_peers is not None:
             is_private = self._privacy.is_private
-            files = public_files(self._store, self._for_others, is_private, self._holdings, fetcher, vouching)
-            self._share = Share(files, self._checksums, self._for_others, self._background, self._node_key.node_id)
+            files = public_files(
+                self._store, self._checksums_for_peers, is_private, self._holdings, fetcher, vouching
+            )
+            self._share = Share(
+                files, self._checksums, self._checksums_for_peers, self._background, self._node_key.node_id
+            )
         control = ControlApi(
             self._commands,
             self._tokens,
@@ -458,12 +462,12 @@ class Assembly:
         await policy.line_known.wait()
         return not policy.is_metered and self._disk_limiter.why_full() is None
 
-    def _relay_fetching(self, for_others: ChecksumsForPeers) -> RelayFetching:
+    def _relay_fetching(self, checksums_for_peers: ChecksumsForPeers) -> RelayFetching:
         """Its records are looked up anonymously, as other nodes choose the zips."""
-        intake = Intake(self._store, for_others, self._alarms, self._write_behind)
-        early_proofs = EarlyProofs(for_others, self._background)
+        intake = Intake(self._store, checksums_for_peers, self._alarms, self._write_behind)
+        gate_proofs = GateProofs(checksums_for_peers, self._background)
         return RelayFetching(
-            self._store, intake, early_proofs, self._disk_limiter, self._write_behind, clock=time.time
+            self._store, intake, gate_proofs, self._disk_limiter, self._write_behind, clock=time.time
         )
 
     def _about(self) -> dict[str, Any]:

@@ -59,7 +59,7 @@ def build_checksums(
         source_for_heads=AnonymousUpstream(upstream) if config.swarm.secret is None else None,
         is_dating=config.cooldown > 0,
     )
-    for_others = ChecksumsForPeers(
+    checksums_for_peers = ChecksumsForPeers(
         checksums,
         setting.verifier_key,
         fetched,
@@ -71,4 +71,4 @@ def build_checksums(
         peers=peers,
         may_name=may_name,
     )
-    return checksums, for_others
+    return checksums, checksums_for_peers

@@ -46,8 +46,8 @@ if TYPE_CHECKING:
     from p2pmods.fetch.checksums.for_peers import ChecksumsForPeers
     from p2pmods.fetch.checksums.interface import Checksums
     from p2pmods.fetch.disk_limit import DiskLimiter
-    from p2pmods.fetch.early_proofs import EarlyProofs
     from p2pmods.fetch.fetcher import Fetcher
+    from p2pmods.fetch.gate_proofs import GateProofs
     from p2pmods.fetch.holdings import HeldVersions
     from p2pmods.fetch.intake import Intake
     from p2pmods.fetch.peer_fetching import RelayFetching
@@ -127,8 +127,8 @@ class MeshParts:
     relay_fetching: RelayFetching
     intake: Intake
     checksums: Checksums
-    for_others: ChecksumsForPeers
-    early_proofs: EarlyProofs
+    checksums_for_peers: ChecksumsForPeers
+    gate_proofs: GateProofs
     vouching: Vouching
     holdings: HeldVersions
     upstream: Upstream
@@ -155,7 +155,7 @@ class SwarmEntry:
         self._on_new_mesh = on_new_mesh
         self._scope = trio.CancelScope()  # of `run`, until it has
         self._ended = trio.Event()
-        checksums, for_others, upstream = parts.checksums, parts.for_others, parts.upstream
+        checksums, checksums_for_peers, upstream = parts.checksums, parts.checksums_for_peers, parts.upstream
         self.policy = policy = SharingPolicy(
             checksums.name,
             parts.is_private,
@@ -169,10 +169,12 @@ class SwarmEntry:
                 parts.store.log_given(key, peer)
 
         self._context = MeshContext(
-            peer_files=PeerFiles(parts.store, for_others, policy, parts.holdings, parts.fetcher, parts.vouching),
+            peer_files=PeerFiles(
+                parts.store, checksums_for_peers, policy, parts.holdings, parts.fetcher, parts.vouching
+            ),
             ability=lambda: ability_of(config, policy, checksums, upstream),
             tree=checksums.tree_state,
-            reply=for_others.reply,
+            reply=checksums_for_peers.reply,
             note_head=checksums.note_peer_head,
             on_given=on_given,
             rate_cap=parts.rate_cap,
@@ -237,10 +239,10 @@ def replicator_of(config: Config, parts: MeshParts) -> Replicator:
         parts.store,
         parts.intake,
         parts.checksums,
-        parts.early_proofs,
+        parts.gate_proofs,
         SeedFile(config.data),
         disk_limiter=parts.disk_limiter,
-        for_strangers=parts.for_others if config.swarm.secret is None else None,
+        checksums_for_peers=parts.checksums_for_peers if config.swarm.secret is None else None,
         clock=time.time,
     )
 

@@ -30,7 +30,9 @@ MAX_ENVIRON: Final = 6 << 20  # bytes; Linux starts no program with more (exec/b
 
 # A weak reference, as tasks that a request starts may outlive the session.
 _OF_THIS_TASK: Final[ContextVar[weakref.ref[CommandShell] | None]] = ContextVar("command_shell", default=None)
-AT_ONCE: Final = min(max(os.cpu_count() or 1, 4), 16)  # go runs as many downloads at once as there are processors
+MAX_DOWNLOADS: Final = min(
+    max(os.cpu_count() or 1, 4), 16
+)  # go runs as many downloads at once as there are processors
 _numbers: Final = count(1)
 
 
@@ -45,7 +47,7 @@ class CommandShell:
         self.is_private = is_private
         self.number = next(_numbers)
         self.offline = OfflineState()  # its proxies and prompts may fail or hang where those of others work
-        self.places = trio.CapacityLimiter(AT_ONCE)
+        self.places = trio.CapacityLimiter(MAX_DOWNLOADS)
         self.go_settings: Mapping[str, str] | None = None  # set by VersionControl, once its go command was asked
 
     def __repr__(self) -> str:

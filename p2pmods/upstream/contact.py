@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
     from p2pmods.upstream.offline import OfflineState
 
-AT_ONCE: Final = 0.01  # seconds; what comes sooner was remembered on this machine, and shows nothing of the network
+INSTANT: Final = 0.01  # seconds; what comes sooner was remembered on this machine, and shows nothing of the network
 OWN: Final = 0.4  # the part of its time that an attempt has in any case, if others waited for the host before
 
 T = TypeVar("T")
@@ -46,7 +46,7 @@ class Contact:
         after = now - (self._answered or self._began)
         if by_host:
             self._offline.heard(self._host, after=after, now=now)
-        if by_host or after > AT_ONCE:
+        if by_host or after > INSTANT:
             self._answered = now
 
     async def make(self, connect: Callable[[], Awaitable[T]], *, close: Callable[[T], None] = lambda _: None) -> T:

@@ -221,7 +221,7 @@ def parse_git_credential(output: bytes) -> tuple[str, str]:
 DEADLINE: Final = 60.0  # seconds for a command when no client waits; it may ask the user something
 MAX_OUTPUT: Final = 1 << 20
 MAX_PLACES: Final = 1000  # URL prefixes kept from one command; the next answer beyond that replaces them
-AT_ONCE: Final = 8
+MAX_COMMANDS: Final = 8
 FRESH: Final = 60.0  # seconds before the commands are run without a URL again
 
 log = structlog.get_logger()
@@ -253,7 +253,7 @@ class GoAuth:
         self._credentials: dict[str, Headers] = {}
         self._logged: set[tuple[str, str]] = set()
         self._one_at_a_time = trio.Lock()
-        self._limiter = trio.CapacityLimiter(AT_ONCE)
+        self._limiter = trio.CapacityLimiter(MAX_COMMANDS)
 
     def known(self) -> Mapping[str, Headers] | None:
         """The credentials known without running a command; None while a command has still to be run."""

@@ -86,7 +86,7 @@ class Upstream:
         self._clock = clock
         self._fetched: BoundedDict[FileKey, float] = BoundedDict(MAX_NAMED)  # and when that ended
         self._sumdb = SumdbAccess(steps, self._get, offline)
-        self._sumdb_for_others = SumdbAccess(steps, partial(self._get, anonymous=True), offline)
+        self._sumdb_for_peers = SumdbAccess(steps, partial(self._get, anonymous=True), offline)
 
     async def fetch_file(
         self,
@@ -159,7 +159,7 @@ class Upstream:
         """
         if url is None and self._is_for_version_control_alone(endpoint):
             url = f"https://{name}"
-        return await (self._sumdb_for_others if anonymous else self._sumdb).fetch(name, endpoint, url)
+        return await (self._sumdb_for_peers if anonymous else self._sumdb).fetch(name, endpoint, url)
 
     def _is_for_version_control_alone(self, endpoint: str) -> bool:
         """Whether `endpoint` names a module path in GONOPROXY."""

@@ -24,7 +24,7 @@ from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.gomod.paths import check_path
 from p2pmods.gomod.patterns import Patterns
 from p2pmods.upstream.checkouts import Checkout, Checkouts
-from p2pmods.upstream.command_shell import AT_ONCE, CommandShell, shell_for
+from p2pmods.upstream.command_shell import MAX_DOWNLOADS, CommandShell, shell_for
 from p2pmods.upstream.failure import Silent, Unreachable, UpstreamFailed, UpstreamRefused, UpstreamUnavailable
 from p2pmods.upstream.limits import Want
 from p2pmods.upstream.process import Completed, Overrun, run_bounded
@@ -59,7 +59,7 @@ class VcsLimits:
     """Seconds and counts."""
 
     deadline: float = 600.0  # one run of the go command that no client waits for, a clone included
-    at_once: int = AT_ONCE  # runs in the node's own environment; each shell may have as many
+    at_once: int = MAX_DOWNLOADS  # runs in the node's own environment; each shell may have as many
     keep: float = 60.0  # for which an idle checkout is kept
     most: int = 6  # idle checkouts
 

@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from p2pmods.api.page import FILES, LINK_TIME, MAX_KEYS, PageKeys
-from p2pmods.fetch import projects, report
+from p2pmods.fetch import projects
 from p2pmods.fetch.control_commands import ControlCommands
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.trust.evidence import Source, SourceKind
@@ -190,7 +190,7 @@ async def test_what_is_held_is_found_by_a_part_of_its_name(world: World) -> None
 
 
 async def test_what_was_refused_or_removed_is_listed(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(report, "MAX_REFUSED", 2)
+    monkeypatch.setattr("p2pmods.fetch.store_report.MAX_REFUSED", 2)
     for module in (WIDGET, OTHER, THIRD):
         world.publish(module)
     async with world.node() as node:

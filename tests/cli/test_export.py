@@ -257,7 +257,7 @@ async def test_a_disk_that_is_pulled_out_ends_the_import_and_what_came_is_kept(
     world: World, elsewhere: Elsewhere, stick: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await world.p2pmods("export", stick, cwd=world.project(GREET, COLOUR))
-    monkeypatch.setattr("p2pmods.cli.commands.import_.AT_ONCE", 1)
+    monkeypatch.setattr("p2pmods.cli.commands.import_.FILES_PER_REQUEST", 1)
     colour = stick / FileKey(COLOUR, FileKind.MOD).url_path
     monkeypatch.setattr("p2pmods.cli.commands.import_.progress", _Pull(stick).progress)
     assert colour.is_file()

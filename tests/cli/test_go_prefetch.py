@@ -15,6 +15,7 @@ from p2pmods.cli.commands import get as getcmd
 from p2pmods.cli.commands import run as runcmd
 from p2pmods.cli.module_targets import split_target
 from p2pmods.gomod.module import FileKind
+from p2pmods.store.fs import remove_tree
 from tests.cli.module_files import ModuleFiles, contents
 
 if TYPE_CHECKING:
@@ -186,7 +187,7 @@ def test_an_old_line_of_go_sum_is_no_failure_unless_a_build_needs_it(
     status, report = get(".")
     assert (status, report["failed"]) == (0, [])
     upstream.remove(A)
-    subprocess.run(["rm", "-rf", str(home / "data")], check=True)
+    remove_tree(home / "data")
     status, report = get(".")
     assert status == 1
     assert f"{A}.zip" in [failure["name"] for failure in report["failed"]]

@@ -29,7 +29,7 @@ from p2pmods.cli.process import NoSuchProgram, NotExecutable, execute, find_prog
 from p2pmods.cli.sum_needs import needs_of
 from p2pmods.cli.toolchain import LocalGo, needed_toolchain, toolchain_module
 from p2pmods.errors import UsageError, UserError
-from p2pmods.fetch.report import status_report
+from p2pmods.fetch.store_report import status_report
 from p2pmods.gomod.modfile import parse_go_mod
 from p2pmods.gomod.module import FileKind
 from p2pmods.project.command import GoCommand

@@ -41,6 +41,7 @@ async def up(world: World) -> AsyncIterator[subprocess.Popen[str]]:
         yield process
 
 
+@pytest.mark.posix("a variable before a command")
 async def test_up_says_what_it_found_and_that_it_is_ready(world: World) -> None:
     with world.started("up") as process:
         lines = await trio.to_thread.run_sync(read_until, process, "ready ")
@@ -104,6 +105,7 @@ async def test_a_node_json_that_leads_to_the_node_of_another_is_left_behind(
     assert "no module was needed" in done.err
 
 
+@pytest.mark.posix("a variable before a command")
 async def test_up_does_not_ask_for_a_set_up_that_was_done(world: World) -> None:
     write_setup_record(world.data, SetupRecord("http://127.0.0.1:3070", "", None, world.upstream.url, None))
     with world.started("up") as process:

@@ -51,6 +51,7 @@ def test_a_file_is_there_whole_or_as_it_was(tmp_path: Path, monkeypatch: pytest.
 
 
 @pytest.mark.skipif(not os.path.isdir("/dev/shm"), reason="needs a second disk")
+@pytest.mark.posix("symbolic links")
 def test_what_was_pulled_out_is_not_continued_on_the_systems_disk(tmp_path: Path) -> None:
     with tempfile.TemporaryDirectory(dir="/dev/shm") as disk:
         (tmp_path / "stick").symlink_to(disk)

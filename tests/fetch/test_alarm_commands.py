@@ -68,7 +68,7 @@ async def test_clearing_a_poisoned_version_serves_it_again(world: World) -> None
         assert (await node.get(ZIP)).status_code == 200
         await node.wait_proven()
         proof = await node.node.proofs.start(WIDGET).wait()
-        await node.node.proofs.settle(WIDGET, replace(proof, zip_h1=zip_h1(WIDGET, EVIL)))
+        await node.node.proofs.attach_proof(WIDGET, replace(proof, zip_h1=zip_h1(WIDGET, EVIL)))
         assert (await node.get(ZIP)).status_code == 403
         contradiction, poisoned = sorted(await alarms(node), key=lambda alarm: str(alarm["id"]))
         assert poisoned["id"] == f"poisoned:{WIDGET}"

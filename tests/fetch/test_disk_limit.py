@@ -463,7 +463,7 @@ async def test_they_make_no_zip_leave_that_builds_use(scene: Scene) -> None:
     last = zip_of(MODULES[4])
     scene.limit = int((scene.held - scene.store.held(last)[0].size / 2) / 0.8)  # too much, but for that one
     scene.store.flush()
-    scene.disk_limiter.note_for_others(last)
+    scene.disk_limiter.note_for_peers(last)
     await scene.disk_limiter.check()
     assert scene.zips == [0, 1, 2, 3, 4]
     scene.now += 1
@@ -478,7 +478,7 @@ async def test_they_leave_with_the_node_unless_a_build_asked_for_them(scene: Sce
         nursery.start_soon(scene.disk_limiter.run)
         scene.store.flush()
         for number in (1, 3):
-            scene.disk_limiter.note_for_others(zip_of(MODULES[number]))
+            scene.disk_limiter.note_for_peers(zip_of(MODULES[number]))
         scene.now += 1
         scene.store.get_nowait(zip_of(MODULES[3]))
         await trio.testing.wait_all_tasks_blocked()

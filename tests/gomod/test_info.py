@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pmods.errors import MalformedData
-from p2pmods.gomod.info import MAX_INFO, Info, for_peers, format_info, parse_info, parse_time, synthesise_info
+from p2pmods.gomod.info import MAX_INFO, Info, format_info, parse_info, parse_time, synthesise_info, version_and_time
 from p2pmods.gomod.module import ModuleVersion
 from tests.gomod.vectors import rows
 
@@ -117,16 +117,16 @@ def test_when_nobody_holds_it_the_version_is_said_and_for_a_pseudo_version_its_t
 
 
 def test_of_a_strangers_info_only_version_and_time_go_on() -> None:
-    assert for_peers(Info("v1.0.0", AT, {"URL": "https://evil.example"})) == Info("v1.0.0", AT)
-    assert for_peers(Info(PSEUDO)) == Info(PSEUDO)
+    assert version_and_time(Info("v1.0.0", AT, {"URL": "https://evil.example"})) == Info("v1.0.0", AT)
+    assert version_and_time(Info(PSEUDO)) == Info(PSEUDO)
 
 
 def test_a_pseudo_versions_time_is_held_to_its_name() -> None:
-    assert for_peers(Info(PSEUDO, "2019-11-09T03:19:31+01:00")) == Info(PSEUDO, "2019-11-09T03:19:31+01:00")
+    assert version_and_time(Info(PSEUDO, "2019-11-09T03:19:31+01:00")) == Info(PSEUDO, "2019-11-09T03:19:31+01:00")
     with pytest.raises(MalformedData, match="is not that of"):
-        for_peers(Info(PSEUDO, "2019-11-09T02:19:32Z"))
+        version_and_time(Info(PSEUDO, "2019-11-09T02:19:32Z"))
     with pytest.raises(MalformedData, match="malformed time"):
-        for_peers(Info("v0.0.0-20191309021931-daa7c04131f5", AT))
+        version_and_time(Info("v0.0.0-20191309021931-daa7c04131f5", AT))
 
 
 def test_an_info_with_a_bad_time_cannot_be_made() -> None:

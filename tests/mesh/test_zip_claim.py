@@ -10,7 +10,7 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from p2pmods.errors import PeerError, Unavailable
-from p2pmods.mesh.routing.zip_claim import ZipClaim
+from p2pmods.mesh.routing.zip_claim import ClaimDriver
 from p2pmods.protocol.directory.actions import Ask, Tell
 from p2pmods.protocol.directory.claimant import FetchFrom, GoUpstream, Settle
 from p2pmods.protocol.directory.messages import Stop
@@ -69,7 +69,7 @@ class Case:
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self.machine, self.directory = Machine(), FakeDirectory()
-        self.claim = ZipClaim("m@v1", self.machine, self.directory, nursery)  # type: ignore[arg-type]
+        self.claim = ClaimDriver("m@v1", self.machine, self.directory, nursery)  # type: ignore[arg-type]
         self.begun: list[ZipSource] = []
         self.ended: list[ZipSource] = []
         self.nursery = nursery

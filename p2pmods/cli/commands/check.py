@@ -17,7 +17,7 @@ from p2pmods.cli.local_proxy import local_proxy
 from p2pmods.cli.mesh_text import short
 from p2pmods.cli.output import FailureLine, plural, say, say_json
 from p2pmods.cli.scratch import scratch_directory
-from p2pmods.cli.sessions import open_session
+from p2pmods.cli.sessions import FILES_PER_REQUEST, open_session
 from p2pmods.cli.sum_needs import Needs, listed_files, needs_of
 from p2pmods.cli.toolchain import TOOLCHAIN_PATH, toolchain_name
 from p2pmods.config.load import load_private
@@ -39,7 +39,7 @@ WOULD_NOT: Final = 1
 MAX_SHOWN: Final = 20  # missing files on a terminal; --json has all
 MAX_COMPLAINTS: Final = 5  # error lines of go shown
 MAX_HOLDERS: Final = 3  # nodes named for each file
-AT_ONCE: Final = 10_000  # files in one request to the node, which accepts 100,000
+
 # Errors of go that `go mod tidy` fixes.
 _UNTIDY: Final = (
     "missing go.sum entry",
@@ -163,8 +163,8 @@ def _states(data: Path, needs: Needs, files: GoFiles) -> tuple[dict[str, list[st
     holders: dict[str, list[str]] = {}
     session = open_session(node, files.read().sums, "go.sum", load_private({"data": str(data)}, os.environ))
     try:
-        for start in range(0, len(keys) or 1, AT_ONCE):
-            some = keys[start : start + AT_ONCE]
+        for start in range(0, len(keys) or 1, FILES_PER_REQUEST):
+            some = keys[start : start + FILES_PER_REQUEST]
             answer = node.post("check", {"keys": some, "toolchain": needs.toolchain, "session": session.token})
             for state, names in states.items():
                 names += [_name(item) for item in answer[state]]

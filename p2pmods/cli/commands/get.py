@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from p2pmods.gomod.h1 import GoSum
 
 FAILED: Final = 1
-AT_ONCE: Final = 24  # concurrent requests; the node itself limits those to one upstream
+MAX_REQUESTS: Final = 24  # concurrent requests; the node itself limits those to one upstream
 MAX_TEXT: Final = 16 << 20  # bytes of an .info or a list
 MAX_SHOWN: Final = 20  # failures on a terminal; --json has all
 _KIND: Final = re.compile(r"\.(info|mod|zip)$")
@@ -202,7 +202,7 @@ def fetched(flags: Mapping[str, object], targets: list[str], *, must_prove: bool
             needed, failed = prefetch_with_go(plan, failed, session)
         files = [*plan.files, *(FileKey(module, FileKind.ZIP) for module in needed)]
         if node.is_lasting and pins is not None and not must_prove:
-            files = [key for key in files if pins.hash_of(key) is None]
+            files = [key for key in files if pins.h1_to_ask_by(key) is None]
         modules = [str(module) for module in dict.fromkeys(key.module for key in files)]
         wanted = {"modules": modules, **({"offline": True} if is_offline else {})}
         with waiting("waiting for proofs"):
@@ -238,7 +238,7 @@ async def _download(
 
     Then fetch what the go.mod of each named module requires. Returns the failures, by name.
     """
-    limits = httpx.Limits(max_connections=AT_ONCE, max_keepalive_connections=AT_ONCE)
+    limits = httpx.Limits(max_connections=MAX_REQUESTS, max_keepalive_connections=MAX_REQUESTS)
     timeout = httpx.Timeout(None, connect=CONNECT_DEADLINE)
     async with httpx.AsyncClient(limits=limits, timeout=timeout, trust_env=False, verify=False) as client:  # noqa: S501
         download = GetRun(client, session)

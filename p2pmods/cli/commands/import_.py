@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
     from p2pmods.gomod.module import FileKey
 
-AT_ONCE: Final = 50  # files in one request, or some more: those of one version stay together
+FILES_PER_REQUEST: Final = 50  # files in one request, or some more: those of one version stay together
 
 
 def import_directory(flags: Mapping[str, object], directory: Path) -> int:
@@ -58,7 +58,7 @@ def _parts(keys: Sequence[FileKey]) -> Iterator[list[FileKey]]:
     part: list[FileKey] = []
     for _, files in groupby(keys, key=lambda key: key.module):
         part += files
-        if len(part) >= AT_ONCE:
+        if len(part) >= FILES_PER_REQUEST:
             yield part
             part = []
     if part:

@@ -49,7 +49,7 @@ def status_of(data: Path) -> dict[str, Any]:
     """`status --json`; `api` is null where no node runs."""
     with suppress(NoStore), node_of(data) as node:
         return dict(node.get("status"))
-    from p2pmods.fetch.report import status_report
+    from p2pmods.fetch.store_report import status_report
     from p2pmods.store.stored import FileTraffic, StoreStatistics
     from p2pmods.trust.evidence import SourceKind
 

@@ -12,7 +12,7 @@ from p2pmods.cli.last_line import summary
 from p2pmods.cli.output import plural, say, size, table
 from p2pmods.cli.sessions import open_session
 from p2pmods.errors import UserError, printable
-from p2pmods.fetch.report import why_report
+from p2pmods.fetch.store_report import why_report
 from p2pmods.gomod.module import FileKey, FileKind
 
 if TYPE_CHECKING:

@@ -165,7 +165,7 @@ class SeenHeads:
             return
         patience = PATIENCE if trio.current_time() >= self._slow_until else 0.0
         with trio.move_on_after(patience) as waiting:
-            await self._settle(head, node_id)
+            await self._check_contained(head, node_id)
         if waiting.cancelled_caught and not self._log.compare(head):
             self._remember(head, node_id)
             if patience:
@@ -191,7 +191,7 @@ class SeenHeads:
         """Check the remembered heads again, until one still cannot be checked."""
         with contextlib.suppress(SumdbSecurityError):  # the alarm was raised
             for key, (head, node_id) in list(self._unchecked.items()):
-                if not self._log.compare(head) and not await self._settle(head, node_id):
+                if not self._log.compare(head) and not await self._check_contained(head, node_id):
                     self._unchecked.move_to_end(key)
                     return
                 self._unchecked.pop(key, None)
@@ -206,7 +206,7 @@ class SeenHeads:
             self._remember(head, source.node_id)
             raise
 
-    async def _settle(self, head: TreeHead, node_id: str | None) -> bool:
+    async def _check_contained(self, head: TreeHead, node_id: str | None) -> bool:
         """Whether S was found to contain `head`; if that is not known yet, remember it."""
         if node_id is not None:
             return await self._check_for_peer(head, node_id)

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.sumdb.tiles import Tile
 
-AT_ONCE: Final = 24  # requests under way; a cold build needs some 1,600
+MAX_REQUESTS: Final = 24  # requests under way; a cold build needs some 1,600
 DEADLINE: Final = 45.0  # seconds for one answer that no client waits for, the upstream's own attempts included
 MAX_DATA_TILE: Final = 1 << 20  # bytes; 256 records of some 300
 
@@ -54,7 +54,7 @@ class RemoteLog:
         self._name = name
         self._url = url
         self._source = source
-        self._limiter = trio.CapacityLimiter(AT_ONCE)
+        self._limiter = trio.CapacityLimiter(MAX_REQUESTS)
 
     async def latest(self) -> bytes:
         return await self._read("latest", MAX_NOTE)

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 BATCH_TIME: Final = 0.05  # seconds to collect changes
 _UPSTREAM_KINDS: Final = (SourceKind.UPSTREAM, SourceKind.VCS)
 RECENT: Final = 86400.0  # seconds before the start from which on files are reported to `on_fetched`
-AT_ONCE: Final = 16  # keys handled between two checkpoints
+KEYS_PER_TURN: Final = 16  # keys handled between two checkpoints
 MOST_COMING: Final = 4096  # files expected in the store
 
 log = structlog.get_logger()
@@ -110,7 +110,7 @@ class StoreAdvertiser:
                 for count, stored in enumerate(page, 1):
                     with border("offering a file", file=str(stored.key)):
                         self._offer(stored)
-                    if count % AT_ONCE == 0:
+                    if count % KEYS_PER_TURN == 0:
                         await trio.lowlevel.checkpoint()
                 gc.freeze()  # many long-lived objects: scanning them in each collection would stall the node
                 self._nudge()
@@ -122,7 +122,7 @@ class StoreAdvertiser:
 
     async def _offer_changed(self) -> None:
         while self._dirty:
-            for _ in range(min(AT_ONCE, len(self._dirty))):
+            for _ in range(min(KEYS_PER_TURN, len(self._dirty))):
                 key = self._dirty.popitem()[0]
                 with border("offering a file", file=str(key)):
                     self._reconsider_one(key)

@@ -72,7 +72,7 @@ HOME_DEADLINE: Final = 5.0  # seconds for small files that a home fetches
 HELD_DEADLINE: Final = 3.0  # seconds for small files that a peer holds
 HOMES_DEADLINE: Final = 8.0  # seconds for all homes together, when the own upstream fails
 MOST_ASKED: Final = 4
-AT_ONCE: Final = 512  # files looked up in one round: about 10 ms of work
+FILES_PER_ROUND: Final = 512  # files looked up in one round: about 10 ms of work
 _REMEMBERED: Final = 256
 
 
@@ -243,8 +243,8 @@ class LookupClient:
     async def locate_all(self, files: Sequence[FileKey]) -> dict[FileKey, tuple[Holder, ...]]:
         """The same for many files at once. Files without a known provider are left out."""
         found: dict[FileKey, tuple[Holder, ...]] = {}
-        for start in range(0, len(files), AT_ONCE):
-            keys = {key_of_file(self._swarm, file): file for file in files[start : start + AT_ONCE]}
+        for start in range(0, len(files), FILES_PER_ROUND):
+            keys = {key_of_file(self._swarm, file): file for file in files[start : start + FILES_PER_ROUND]}
             locations = await self._look_up({key: name_of(file) for key, file in keys.items()})
             for key, location in locations.items():
                 if location.holders:

@@ -40,7 +40,7 @@ OUTCOMES: Final = (HOLDER, FETCHER, FOR_ALL, ALONE, FAILED)
 log = structlog.get_logger()
 
 
-class ZipClaim:
+class ClaimDriver:
     """Drives one Claimant, while `run` runs in `nursery`. `outcome` is one of OUTCOMES."""
 
     def __init__(self, module: str, machine: Claimant, directory: DirectoryClient, nursery: trio.Nursery) -> None:
@@ -169,7 +169,7 @@ class ZipClaim:
             self._changes.unpark_all()
 
 
-class Claims:
+class OpenClaims:
     """All claims of this node, and the events that concern them all.
 
     `ability` returns how well this node can fetch for others, `record` its signed record.
@@ -188,7 +188,7 @@ class Claims:
         self._context = claim_context
         self._ability = ability
         self._record = record
-        self._claims: dict[bytes, ZipClaim] = {}
+        self._claims: dict[bytes, ClaimDriver] = {}
         self.outcomes = dict.fromkeys(OUTCOMES, 0)  # counts since the start
 
     async def settled(self) -> None:
@@ -198,7 +198,7 @@ class Claims:
             await trio.sleep(min(left, LOOK))
 
     @asynccontextmanager
-    async def claim(self, module: ModuleVersion, *, is_failing: bool = False) -> AsyncIterator[ZipClaim]:
+    async def claim(self, module: ModuleVersion, *, is_failing: bool = False) -> AsyncIterator[ClaimDriver]:
         """A claim for the zip of `module` while the block runs. `is_failing`: the own upstream failed."""
         key = self._swarm.object_key(module)
         ability = self._ability()
@@ -208,7 +208,7 @@ class Claims:
         machine = Claimant(wanted, self._context, deadline=trio.current_time() + CLAIM_DEADLINE)
         failure: Exception | None = None
         async with trio.open_nursery() as nursery:
-            claim = ZipClaim(str(module), machine, self._directory, nursery)
+            claim = ClaimDriver(str(module), machine, self._directory, nursery)
             self._claims[key] = claim
             nursery.start_soon(claim.run)
             try:

@@ -9,11 +9,11 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass
-from enum import Enum, auto
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.protocol.directory.actions import Ask, Tell
+from p2pmods.protocol.directory.claim_states import TRANSITIONS, UNDECIDED, Change, ClaimState
 from p2pmods.protocol.directory.home_query import ClaimContext, HomeQuery, WantedZip
 from p2pmods.protocol.directory.lease import RENEWED_EVERY, is_genuine
 from p2pmods.protocol.directory.messages import (
@@ -122,19 +122,6 @@ INSIST: Final = 2  # times that a complaint is repeated: other waiters may find 
 UNNOTICED: Final = 3.0  # seconds that a node may take to notice a change of network
 
 
-class ClaimState(Enum):
-    SETTLING = auto()  # the node has just started, or its network changed
-    ASKING = auto()  # there is no source yet
-    RECEIVING = auto()  # from providers, or from a fetcher
-    FETCHING = auto()  # from upstream, under a lease
-    DELAYED = auto()  # about to go upstream alone, after a random delay that spreads the load
-    ALONE = auto()  # from upstream, for this node only
-    ENDED = auto()
-
-
-UNDECIDED: Final = (ClaimState.SETTLING, ClaimState.ASKING, ClaimState.RECEIVING, ClaimState.DELAYED)
-
-
 class Claimant:
     """One claim. Of the actions FetchFrom, Relay and GoUpstream the latest counts; received bytes are kept."""
 
@@ -173,12 +160,15 @@ class Claimant:
                 nodes = tuple([holder.node for holder in holders])
                 return self._receive(nodes, FetchFrom(holders, records), now)
             case Wait(growing) if growing.fetcher != self._context.node:
-                return self._wait(answer, now)
+                is_same = not isinstance(self._source, tuple) and self._source.token == growing.token
+                is_present = is_same and self.state is ClaimState.RECEIVING
+                return self._fetcher_confirmed(answer, now) if is_present else self._fetcher_named(answer, now)
             case Grant(terms) if terms.fetcher == self._context.node and is_genuine(terms, self._wanted.key):
                 if self.held_lease is not None and self.held_lease.terms.token == terms.token:
                     return self._refuse(terms.token, now)
                 self._strike_vouchers(now)
-                self.state, self._upstream_since = ClaimState.FETCHING, now
+                self._change(Change.GRANTED)
+                self._upstream_since = now
                 self.held_lease = HeldLease(
                     self._wanted.key, terms, self._wanted.record, self._context.rendezvous, now=now
                 )
@@ -226,7 +216,7 @@ class Claimant:
             return []  # this node gave that fetcher up, and the home does not know yet
         if other is None or other.fetcher in {self._context.node, *self._context.givers.struck(now=now)}:
             held_lease.is_over = True
-            self.state = ClaimState.ALONE
+            self._change(Change.GAVE_UP)
             return []
         self._query.reset()
         self._query.home = peer
@@ -251,10 +241,9 @@ class Claimant:
         self._query.reset()
         if self.state is ClaimState.FETCHING and self.held_lease is not None:
             self.held_lease.is_over = True
-            self.state = ClaimState.ALONE
-        if self.state not in (ClaimState.ASKING, ClaimState.RECEIVING):
+        self._change(Change.WOKE)
+        if self.state is not ClaimState.ASKING:
             return []
-        self.state = ClaimState.ASKING
         return [*self._query.next(now=now)] or self._go_alone(now)
 
     def moved(self, *, now: float) -> list[ClaimAction]:
@@ -269,7 +258,7 @@ class Claimant:
         self._query.drop()
         self._query.reset()
         self._sources, self._vouchers, self._alone_at = 0, [], math.inf
-        self.state = ClaimState.SETTLING
+        self._change(Change.MOVED)
         return [*released, Settle()]
 
     def _returns(self, now: float) -> bool:
@@ -302,7 +291,7 @@ class Claimant:
         if now >= self._deadline.at or now >= self._alone_at:
             return self._upstream(now)
         if self.state is ClaimState.SETTLING and now >= self._context.cold_start.settled_at():
-            self.state = ClaimState.ASKING
+            self._change(Change.SETTLED)
             return [*self._query.next(now=now)] or self._go_alone(now)
         if now >= self._query.until:
             self._query.drop()
@@ -311,20 +300,25 @@ class Claimant:
             return self._reconsider(now)
         return []
 
-    def _wait(self, answer: Wait, now: float) -> list[ClaimAction]:
-        growing = answer.growing
-        same = not isinstance(self._source, tuple) and self._source.token == growing.token
-        if same and self.state is ClaimState.RECEIVING:
-            self._vouchers.append(self._query.home)
-            is_promised = self._hear(answer, now)
-            if self._losses == 1:  # others may still reach the fetcher: try it once more
+    def _change(self, change: Change) -> None:
+        self.state = TRANSITIONS[change].get(self.state, self.state)
+
+    def _fetcher_confirmed(self, answer: Wait, now: float) -> list[ClaimAction]:
+        """A home stands by the present fetcher."""
+        self._vouchers.append(self._query.home)
+        has_complained, is_promised = self._query.urgent, self._hear(answer, now)
+        match min(self._losses, 2), has_complained, is_promised:
+            case (1, _, _):  # lost once, and others may still reach it: try it once more
                 self._losses += 1
-                return [Relay(growing, answer.record)]
-            if self._query.urgent and (self._losses or not is_promised):
-                return self._insist(growing, now, may_repeat=self._patience.has_begun or answer.limited)
-            if not is_promised:
-                self._patience.confirm(growing.received, now=now)
-            return []
+                return [Relay(answer.growing, answer.record)]
+            case (2, True, _) | (0, True, False):  # lost again, or too slow without an excuse
+                return self._insist(answer.growing, now, may_repeat=self._patience.has_begun or answer.limited)
+            case (_, False, False):  # only asked about
+                self._patience.confirm(answer.growing.received, now=now)
+        return []
+
+    def _fetcher_named(self, answer: Wait, now: float) -> list[ClaimAction]:
+        growing = answer.growing
         self._strike_vouchers(now)
         self._vouchers = [self._query.home]
         if growing.fetcher in self._context.givers.struck(now=now):
@@ -352,7 +346,7 @@ class Claimant:
         self._sources += 1
         if self._sources > MAX_SOURCES:
             return self._go_alone(now)
-        self.state = ClaimState.RECEIVING
+        self._change(Change.NAMED)
         self._source, self._losses, self._insisted = source, 0, 0
         context = self._context
         self._patience = Patience(context.receive_rate, got=self._patience.got, believes=context.believes, now=now)
@@ -409,16 +403,17 @@ class Claimant:
     def _go_alone(self, now: float, after: float = 0.0) -> list[ClaimAction]:
         if after <= 0:
             return self._upstream(now)
-        self.state = ClaimState.DELAYED
+        self._change(Change.SENT_AWAY)
         self._alone_at = now + after
         return []
 
     def _upstream(self, now: float) -> list[ClaimAction]:
         self._query.drop()
-        self.state, self._upstream_since = ClaimState.ALONE, now
+        self._change(Change.GAVE_UP)
+        self._upstream_since = now
         return [GoUpstream(None)]
 
     def _end(self, how: int, holding: Holding | None = None) -> list[ClaimAction]:
         self._query.drop()
-        self.state = ClaimState.ENDED
+        self._change(Change.OVER)
         return [*self.held_lease.release(how, holding)] if self.held_lease is not None else []

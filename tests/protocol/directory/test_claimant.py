@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from p2pmods.protocol.directory.actions import Ask, Tell
+from p2pmods.protocol.directory.claim_states import ClaimState
 from p2pmods.protocol.directory.claimant import (
     INSIST,
     MAX_SOURCES,
     Claimant,
-    ClaimState,
     FetchFrom,
     GoUpstream,
     Relay,

@@ -11,7 +11,8 @@ import pytest
 
 from p2pmods.protocol.directory import cases, providers
 from p2pmods.protocol.directory.cases import Case, Cases
-from p2pmods.protocol.directory.claimant import Claimant, ClaimState
+from p2pmods.protocol.directory.claim_states import ClaimState
+from p2pmods.protocol.directory.claimant import Claimant
 from p2pmods.protocol.directory.lease import RENEWED_EVERY
 from p2pmods.protocol.directory.patience import LIVE_RATE, MAX_AHEAD
 from p2pmods.protocol.directory.renewals import Renewals

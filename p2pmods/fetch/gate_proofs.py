@@ -64,7 +64,7 @@ class RecordFinder(Protocol):
     def start(self, module: ModuleVersion, /) -> SharedWork[Proof]: ...
 
 
-class EarlyProofs:
+class GateProofs:
     """Makes a Gate for each zip, and opens it when the record is found. `wait_calm` returns when a burst is over."""
 
     def __init__(
