@@ -16,7 +16,7 @@ from p2pmods.fetch.look_ahead import LookAhead
 from p2pmods.goenv import find_go
 from p2pmods.mesh.transfer import gate
 from p2pmods.upstream.proxy import ProxyClient
-from tests.world import World, open_world
+from tests.world import World, limits_of, open_world
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator
@@ -32,9 +32,11 @@ QUICK: Final = ("config", "gomod", "protocol", "sumdb", "trust", "test_architect
 
 
 @pytest.fixture
-async def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[World]:
+async def world(
+    request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> AsyncIterator[World]:
     """Its upstream is on loopback, and counts as one on the internet."""
-    async with open_world(tmp_path) as opened:
+    async with open_world(tmp_path, **limits_of(request)) as opened:
         monkeypatch.setattr(gate, "is_outside", lambda server, _here: server in opened.internet)
 
         async def is_inside(_client: ProxyClient, _base: str) -> bool:

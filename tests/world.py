@@ -17,6 +17,7 @@ from p2pmods.gomod.h1 import hash_go_mod
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.zipcheck import check_module_zip
 from p2pmods.node import Node, run_node
+from p2pmods.node.limits import NodeLimits
 from p2pmods.protocol.identity.swarm import Swarm
 from p2pmods.testing.modzips import Crafted, craft_zip
 from p2pmods.testing.sumdb import ForkableLog
@@ -106,6 +107,7 @@ class World:
     log: ForkableLog = field(default_factory=lambda: ForkableLog("sum.example.org", "tests"))
     upstream: FakeUpstream = field(init=False)
     zips: dict[ModuleVersion, bytes] = field(default_factory=dict)
+    limits: NodeLimits = field(default_factory=NodeLimits)  # of the nodes that start from now on
     internet: set[str] = field(default_factory=lambda: {"127.0.0.1"})  # addresses that everybody reaches
 
     def __post_init__(self) -> None:
@@ -162,7 +164,7 @@ class World:
         config = load_config(flags, environ, lambda: None)
         async with trio.open_nursery() as nursery:
             node: Node = await nursery.start(
-                lambda task_status: run_node(config, environ=environ, task_status=task_status)
+                lambda task_status: run_node(config, environ=environ, limits=self.limits, task_status=task_status)
             )
             secret = (config.data / "node.json").read_text().split('"token": "')[1].split('"')[0]
             # `verify` would read all root certificates first, for plain HTTP too.
@@ -227,7 +229,13 @@ async def wait_met(*clients: Client) -> None:
 
 
 @asynccontextmanager
-async def open_world(directory: Path) -> AsyncIterator[World]:
-    world = World(directory)
+async def open_world(directory: Path, **limits: Any) -> AsyncIterator[World]:
+    world = World(directory, limits=NodeLimits(**limits))
     async with world.upstream.running():
         yield world
+
+
+def limits_of(request: Any) -> dict[str, Any]:
+    """What the test's mark `limits` says."""
+    mark = request.node.get_closest_marker("limits")
+    return mark.kwargs if mark else {}

@@ -7,12 +7,13 @@ from __future__ import annotations
 
 import time
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import trio
 
 from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData, Refused, SourceError
 from p2pmods.fetch.by_hash import receive_by_hash
+from p2pmods.fetch.limits import SearchLimits
 from p2pmods.gomod.info import format_info, parse_info, version_and_time
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.trust.evidence import Source, SourceKind
@@ -26,14 +27,18 @@ if TYPE_CHECKING:
     from p2pmods.fetch.spool import Spool
     from p2pmods.mesh.mesh import Mesh
 
-MOST_ASKED: Final = 32  # versions of a list whose manifests are looked at, the highest ones of each member
-LIST_TIME: Final = 5.0  # seconds for that
-
 
 class Colleagues:
     """`meshes` returns those of all swarms that the node is in."""
 
-    def __init__(self, intake: Intake, manifests: Manifests, meshes: Callable[[], Sequence[Mesh]]) -> None:
+    def __init__(
+        self,
+        intake: Intake,
+        manifests: Manifests,
+        meshes: Callable[[], Sequence[Mesh]],
+        limits: SearchLimits | None = None,
+    ) -> None:
+        self._limits = limits or SearchLimits()
         self._intake = intake
         self._manifests = manifests
         self._meshes = meshes
@@ -114,8 +119,8 @@ class Colleagues:
                 if await self._manifests.statement(mesh, key, is_wanted=False) is not None:
                     signed.append(version)
 
-        with trio.move_on_after(LIST_TIME):
+        with trio.move_on_after(self._limits.listing):
             async with trio.open_nursery() as nursery:
-                for version in named[:MOST_ASKED]:
+                for version in named[: self._limits.listed]:
                     nursery.start_soon(look, version)
         return signed

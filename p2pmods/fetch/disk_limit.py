@@ -10,6 +10,7 @@ import structlog
 import trio
 
 from p2pmods.errors import StoreError
+from p2pmods.fetch.limits import UpkeepLimits
 from p2pmods.store.eviction import enough, in_order, is_above, last_copies_last, surplus
 
 if TYPE_CHECKING:
@@ -22,15 +23,7 @@ if TYPE_CHECKING:
     from p2pmods.store.stored import HeldZip
     from p2pmods.upstream.route import UpstreamStatistics
 
-SETTLE_IN: Final = 10.0  # seconds after start until the first check: short, as many nodes live for one build only
-PACE: Final = 60.0  # seconds between two checks …
-STUCK_PACE: Final = 600.0  # … and after one that left the store too large, since all of it is in use
 HEARD_OF: Final = 3600.0  # seconds since the last answer for which an upstream counts as reachable
-LOCATE_BATCH: Final = 512  # zips that the directory is asked about at once
-LOCATE_TIME: Final = 30.0  # seconds for all its answers; a zip not located by then counts as the last copy
-EVICT_BATCH: Final = 16  # zips evicted before a build gets its turn
-OF_OTHERS: Final = 512 << 20  # bytes of zips that only other nodes wanted, or …
-OF_OTHERS_PART: Final = 20  # … this fraction (1/20) of the limit, if that is less
 
 WHY_OTHERS: Final = "only other nodes wanted it"
 
@@ -67,7 +60,9 @@ class DiskLimiter:
         locate: Callable[[Iterable[FileKey]], Awaitable[Collection[FileKey]]],
         wait_calm: Callable[[], Awaitable[None]],
         clock: Callable[[], float],
+        limits: UpkeepLimits | None = None,
     ) -> None:
+        self._limits = limits or UpkeepLimits()
         self._store = store
         self._limit = limit
         self._is_cut_off = is_cut_off
@@ -94,7 +89,11 @@ class DiskLimiter:
     async def make_room_for_peers(self) -> None:
         """Evict the oldest zips that only others wanted, until the rest fits into the allowance."""
         limit = self._limit()
-        most = OF_OTHERS if limit is None else min(OF_OTHERS, limit // OF_OTHERS_PART)
+        most = (
+            self._limits.for_peers
+            if limit is None
+            else min(self._limits.for_peers, limit // self._limits.for_peers_part)
+        )
         while self._of_others and sum(one.size for one in self._of_others.values()) > most:
             oldest = self._of_others.pop(next(iter(self._of_others)))
             await trio.to_thread.run_sync(self._evict, [oldest], WHY_OTHERS)
@@ -110,13 +109,13 @@ class DiskLimiter:
     async def run(self) -> None:
         """Check until cancelled; after a disk error, try again later."""
         try:
-            await trio.sleep(SETTLE_IN)
+            await trio.sleep(self._limits.first_look)
             while True:
                 try:
                     await self.check()
                 except StoreError as error:
                     log.warning("the store cannot be kept within disk_limit", error=str(error))
-                await trio.sleep(STUCK_PACE if self.is_stuck else PACE)
+                await trio.sleep(self._limits.look_stuck if self.is_stuck else self._limits.look)
         finally:
             self._evict(list(self._of_others.values()), WHY_OTHERS)  # after a restart they would count as the user's
 
@@ -142,9 +141,11 @@ class DiskLimiter:
         reason = f"disk_limit: {held} bytes were held, {limit} may be"
         chosen = await self._choose(surplus(held, limit))
         try:
-            for start in range(0, len(chosen), EVICT_BATCH):
+            for start in range(0, len(chosen), self._limits.evicted):
                 await self._wait_calm()
-                for gone in await trio.to_thread.run_sync(self._evict, chosen[start : start + EVICT_BATCH], reason):
+                for gone in await trio.to_thread.run_sync(
+                    self._evict, chosen[start : start + self._limits.evicted], reason
+                ):
                     files, size = files + 1, size + gone
         finally:
             if files:
@@ -178,9 +179,9 @@ class DiskLimiter:
         found: set[FileKey] = set()
         size -= sum(one.size for one in ordered if one.is_cached)
         rest = [one for one in ordered if not one.is_cached]
-        with trio.move_on_after(LOCATE_TIME):
+        with trio.move_on_after(self._limits.locating):
             while rest and size > 0:
-                batch, rest = rest[:LOCATE_BATCH], rest[LOCATE_BATCH:]
+                batch, rest = rest[: self._limits.located], rest[self._limits.located :]
                 found.update(await self._locate([one.key for one in batch]))
                 size -= sum(one.size for one in batch if one.key in found)
         return found

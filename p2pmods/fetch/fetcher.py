@@ -26,6 +26,7 @@ from p2pmods.errors import (
 )
 from p2pmods.fetch.by_hash import HeldByHash, named_from_upstream
 from p2pmods.fetch.company_word import CompanyWord
+from p2pmods.fetch.limits import SearchLimits
 from p2pmods.fetch.moving_average import MovingAverage
 from p2pmods.fetch.outcome import FailureVerdict, FetchFailed, Served, verdict_of
 from p2pmods.fetch.search import Search, Sources, synthesised
@@ -56,7 +57,6 @@ if TYPE_CHECKING:
     from p2pmods.supervision import Tasks
     from p2pmods.upstream.route import Upstream
 
-SLOW: Final = 10.0  # seconds that the upstream has for a small file before any peer is asked as well
 UNSERVED: Final = 10_000  # files whose source is remembered until a client gets them
 
 Table = Iterator[Attempt[Served]]
@@ -78,12 +78,12 @@ def any_other(search: Search) -> Table:
     yield _source(search.neighbours_in_an_outage)
     yield _source(search.kept_for_peers, is_hasty=True)
     yield _source(search.home, is_hasty=True)
-    yield _source(search.upstream, is_hasty=True, head_start=SLOW)
+    yield _source(search.upstream, is_hasty=True, head_start=search.limits.upstream)
     yield _source(search.providers, is_hasty=True)
     yield _source(search.neighbours)
     if search.forget_silence():  # nobody has it, and the line may only be slow
         yield _source(search.home)
-        yield _source(search.upstream, head_start=SLOW)
+        yield _source(search.upstream, head_start=search.limits.upstream)
         yield _source(search.providers)
     yield _source(search.fetch_of_another)
 
@@ -122,7 +122,9 @@ class Fetcher:
         kept_for_peers: SmallFilesForPeers | None,
         clock: Callable[[], float],
         monotonic: Callable[[], float],
+        limits: SearchLimits | None = None,
     ) -> None:
+        self._limits = limits or SearchLimits()
         self._store = store
         self._upstream = upstream
         self._holdings = holdings
@@ -148,6 +150,7 @@ class Fetcher:
             nursery,
             clock,
             MovingAverage(monotonic),
+            self._limits,
         )
         self._unasked: set[FileKey] = set()  # under way though no client has asked for them
         # What came before a client asked: from where, and from which peer.

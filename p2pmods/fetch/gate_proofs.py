@@ -9,7 +9,8 @@ import structlog
 import trio
 
 from p2pmods.errors import PeerError, SourceError, SumdbError
-from p2pmods.fetch.proofs import AT_ONCE, statement_for
+from p2pmods.fetch.limits import ProofLimits
+from p2pmods.fetch.proofs import statement_for
 from p2pmods.mesh.transfer import gate as gates
 from p2pmods.mesh.transfer.gate import Gate
 
@@ -73,11 +74,13 @@ class GateProofs:
         nursery: Tasks,
         *,
         wait_calm: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
+        limits: ProofLimits | None = None,
     ) -> None:
+        self._limits = limits or ProofLimits()
         self._records = records
         self._nursery = nursery
         self._wait_calm = wait_calm
-        self._turns = trio.CapacityLimiter(AT_ONCE)
+        self._turns = trio.CapacityLimiter(self._limits.under_way)
 
     def shut(self, mesh: Mesh, key: FileKey) -> Gate:
         """A gate that nothing opens, for a zip that has no source yet."""

@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.store.store import Store
 
-AT_ONCE: Final = 4  # module versions; more would only make a stick seek
+READERS: Final = 4  # module versions; more would only make a stick seek
 _ORDER: Final = (FileKind.MOD, FileKind.ZIP, FileKind.INFO)
 
 
@@ -100,7 +100,7 @@ class Importer:
         for key in sorted(keys, key=lambda key: _ORDER.index(key.kind)):
             by_module.setdefault(key.module, []).append(key)
         log = RemoteLog(self._checksums.name, DirectorySumdb(directory.as_uri()))
-        limiter = trio.CapacityLimiter(AT_ONCE)
+        limiter = trio.CapacityLimiter(READERS)
         found: list[Imported] = []
 
         async def take(module: ModuleVersion, keys: list[FileKey]) -> None:

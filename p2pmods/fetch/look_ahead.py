@@ -47,7 +47,7 @@ if TYPE_CHECKING:
 
     Fetch = Callable[[FileKey], Awaitable[None]]
 
-AT_ONCE: Final = 32  # files under way for one command; it halves when the upstream cannot bear them
+MAX_AHEAD: Final = 32  # files under way for one command; it halves when the upstream cannot bear them
 # Files that may be fetched for each file of that kind that the command asked for. Small ones come first.
 PER_REQUEST: Final = {FileKind.MOD: 64, FileKind.INFO: 64, FileKind.ZIP: 16}
 PER_GUESS: Final = 4  # the same for zips that no project lists, for each of these that it asked for
@@ -79,7 +79,7 @@ class Plan:
     def __init__(self, pins: GoSum | None = None, on_fetched: Callable[[Served], None] = lambda _: None) -> None:
         self.h1_to_ask_by = (pins or GoSum({})).h1_to_ask_by
         self.on_fetched = on_fetched
-        self.at_once = AT_ONCE
+        self.at_once = MAX_AHEAD
         self.running = 0
         self.has_missed = False  # it asked for something that was not here
         self.is_wanted = trio.Event()  # that file has come, or had its HEAD_START
@@ -181,7 +181,7 @@ class LookAhead:
         self._nursery = nursery
         self._is_public = is_public
         self._may_fetch = may_fetch
-        self._places = trio.CapacityLimiter(2 * AT_ONCE)  # so that one command's slow files keep no other waiting
+        self._places = trio.CapacityLimiter(2 * MAX_AHEAD)  # so that one command's slow files keep no other waiting
         self._unknown, self._unknown_until = Plan(), -math.inf
 
     def plan_of_unknown(self) -> Plan:

@@ -28,6 +28,7 @@ from p2pmods.errors import (
 from p2pmods.fetch.by_hash import blame, receive_by_hash
 from p2pmods.fetch.gate_proofs import GiversRecord
 from p2pmods.fetch.intake import take_peer_small, take_peer_zip
+from p2pmods.fetch.limits import SearchLimits
 from p2pmods.fetch.spool import IN_MEMORY, Spool
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.routing.keys import key_of_file
@@ -61,15 +62,9 @@ if TYPE_CHECKING:
 RELAY_BURST: Final = 2000  # zips fetched for others at once: a large build, for nodes that hardly reach each other
 RELAY_EVERY: Final = 10.0  # seconds until one more is allowed
 
-PATIENCE: Final = 0.05  # seconds for a home's first response; then this node goes upstream itself
-MOST_PATIENCE: Final = 0.3  # the same, where the upstream is slower because the line or machine is busy
-UNHURRIED: Final = 2.0  # the same for what no client waits for, so that a busy line carries it once
 
 PEERS: Final = "peers"
 NAMED: Final = 3  # nodes in an error text
-LIST_TIME: Final = 5.0  # seconds for the proofs of a list's versions
-MOST_PROVEN: Final = 32  # versions of a list that are proven, the highest ones
-PROOF_TIME: Final = 20.0  # seconds for the proof of a zip fetched under a lease; without it the zip is not advertised
 
 log = structlog.get_logger()
 
@@ -149,7 +144,9 @@ class PeerFetching:
         meshes: Callable[[], Sequence[Mesh]],
         *,
         clock: Callable[[], float],
+        limits: SearchLimits | None = None,
     ) -> None:
+        self._limits = limits or SearchLimits()
         self._meshes = meshes
         self._intake = intake
         self._checksums = checksums
@@ -214,7 +211,11 @@ class PeerFetching:
 
         `elsewhere`: seconds that this node's upstream usually takes for one.
         """
-        patience = min(max(PATIENCE, elsewhere), MOST_PATIENCE) if is_awaited() else UNHURRIED
+        patience = (
+            min(max(self._limits.home, elsewhere), self._limits.home_at_most)
+            if is_awaited()
+            else self._limits.home_unhurried
+        )
         found = await self.mesh.peers.small(key, patience)
         return None if found is None else await self._take_small(key, *found)
 
@@ -282,9 +283,9 @@ class PeerFetching:
                 if proof.zip_h1 is not None and proof.mod_h1 is not None:
                     proven.append(module.version)
 
-        with trio.move_on_after(LIST_TIME):
+        with trio.move_on_after(self._limits.listing):
             async with trio.open_nursery() as nursery:
-                for module in named[:MOST_PROVEN]:
+                for module in named[: self._limits.listed]:
                     nursery.start_soon(prove, module)
         return proven
 
@@ -375,7 +376,7 @@ class PeerFetching:
         gate.verified(served.h1)
         if served.size <= IN_MEMORY:
             await self._proofs.wait_calm()
-        with trio.move_on_after(PROOF_TIME):
+        with trio.move_on_after(self._limits.lease_proof):
             gate.want()
             if await gate.wait_decided():
                 key = key_of_file(self.mesh.swarm, served.key)

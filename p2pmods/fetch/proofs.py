@@ -17,6 +17,7 @@ import trio
 
 from p2pmods.errors import NotFound, PeerError, Poisoned, Refused, SourceError, StoreError, SumdbError, Tombstoned
 from p2pmods.fetch.alarms import Alarms, Contradiction, Receivers
+from p2pmods.fetch.limits import ProofLimits
 from p2pmods.fetch.singleflight import SharedWork, Singleflight
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.paths import is_toolchain
@@ -35,14 +36,7 @@ if TYPE_CHECKING:
     from p2pmods.supervision import Tasks
     from p2pmods.trust.files import VerifiedFile
 
-ANSWER_WAIT: Final = 0.25  # seconds that an answer waits at most for the proof of its bytes
-HOME_TIME: Final = 1.0  # seconds for a record from a near node
 NEEDED_WAIT: Final = 60.0  # seconds for toolchains and files from peers, which are never served without a proof
-AT_ONCE: Final = 16  # proofs under way from the queue
-BATCH: Final = 256  # module versions taken from the queue at once
-PAUSE: Final = 30.0  # seconds between two looks at the queue when nothing wakes it
-_NO_RECORD: Final = 24 * 3600.0  # seconds until the next try when the database has no record
-_LATER: Final = 60.0  # seconds until the next try when the database could not be reached
 _EXPECTED: Final = (SourceError, SumdbError)
 
 log = structlog.get_logger()
@@ -72,7 +66,9 @@ class Proofs:
         *,
         is_public: Callable[[str], bool],
         nursery: Tasks,
+        limits: ProofLimits | None = None,
     ) -> None:
+        self._limits = limits or ProofLimits()
         self._store = store
         self._checksums = checksums
         self._alarms = alarms
@@ -116,7 +112,7 @@ class Proofs:
         proof = self._checksums.held_proof(key.module)
         urgent = is_needed or is_toolchain(key.module.path)
         if proof is None and (urgent or not self._burst.is_on(now=trio.current_time())):
-            with patience(NEEDED_WAIT) if urgent else trio.move_on_after(ANSWER_WAIT):
+            with patience(NEEDED_WAIT) if urgent else trio.move_on_after(self._limits.answer):
                 try:
                     proof = await self.start(key.module).wait()
                 except _EXPECTED as error:
@@ -154,7 +150,7 @@ class Proofs:
         Raises StoreError.
         """
         unproven = await trio.to_thread.run_sync(self._unproven, modules)
-        limiter = trio.CapacityLimiter(AT_ONCE)
+        limiter = trio.CapacityLimiter(self._limits.under_way)
 
         async def prove(module: ModuleVersion) -> None:
             async with limiter:
@@ -248,13 +244,13 @@ class Proofs:
                     woken = trio.Event()  # nobody sets it
             except* StoreError as errors:
                 log.warning("the queue of proofs cannot be used", error=str(errors.exceptions[0]))
-            with trio.move_on_after(PAUSE):
+            with trio.move_on_after(self._limits.pause):
                 await woken.wait()
 
     async def _round(self) -> bool:
         """Until nothing is due. False as soon as a whole batch got no answer, for the next would get none either."""
-        limiter = trio.CapacityLimiter(AT_ONCE)
-        while modules := await trio.to_thread.run_sync(self._store.unproven_due, BATCH, self._is_public):
+        limiter = trio.CapacityLimiter(self._limits.under_way)
+        while modules := await trio.to_thread.run_sync(self._store.unproven_due, self._limits.batch, self._is_public):
             again: dict[ModuleVersion, float] = {}  # seconds until the next try of those that have no proof then
             with_home = {module for module in modules if self.record_home(module) is not None}
             for share in (set(modules) - with_home, with_home):  # first what others will ask here
@@ -262,31 +258,31 @@ class Proofs:
                     for module in share:
                         nursery.start_soon(self._prove_queued, module, limiter, again)
             await trio.to_thread.run_sync(self._store.postpone_proofs, again)
-            if len(modules) == BATCH and set(again.values()) == {_LATER}:
+            if len(modules) == self._limits.batch and set(again.values()) == {self._limits.unreached}:
                 return False
         return True
 
     async def _prove_pinned(self) -> None:
         """Files that only a go.sum vouches for are not in the queue. Ends when nobody answers."""
-        limiter, now = trio.CapacityLimiter(AT_ONCE), trio.current_time()
+        limiter, now = trio.CapacityLimiter(self._limits.under_way), trio.current_time()
         modules = filter(
             lambda one: self._is_public(one.path), await trio.to_thread.run_sync(self._store.pinned.modules)
         )
         due = [module for module in modules if self._pinned_due.get(module, now) <= now]
-        for start in range(0, len(due), AT_ONCE):
+        for start in range(0, len(due), self._limits.under_way):
             again: dict[ModuleVersion, float] = {}
             async with trio.open_nursery() as nursery:
-                for module in due[start : start + AT_ONCE]:
+                for module in due[start : start + self._limits.under_way]:
                     nursery.start_soon(self._prove_queued, module, limiter, again)
             self._pinned_due.update({module: now + seconds for module, seconds in again.items()})
-            if set(again.values()) == {_LATER}:
+            if set(again.values()) == {self._limits.unreached}:
                 break
 
     async def _ask_home(self, module: ModuleVersion) -> None:
         """Get the record from the near node that looks it up for all, if it has it already."""
         home = self.record_home(module)
         if home is not None and self._checksums.held_proof(module) is None:
-            with suppress(*_EXPECTED, PeerError), trio.move_on_after(HOME_TIME):
+            with suppress(*_EXPECTED, PeerError), trio.move_on_after(self._limits.home):
                 await self._checksums.receive(module, None, home)
 
     async def _prove_queued(
@@ -298,10 +294,10 @@ class Proofs:
             try:
                 await self._ask_home(module)
                 await self.start(module).wait()
-                again[module] = _NO_RECORD  # for a file that the record has no line for
+                again[module] = self._limits.no_record  # for a file that the record has no line for
             except NotFound:
-                again[module] = _NO_RECORD
+                again[module] = self._limits.no_record
             except StoreError:
                 raise
             except Exception:  # even a bug, which was logged, must not block the queue
-                again[module] = _LATER
+                again[module] = self._limits.unreached

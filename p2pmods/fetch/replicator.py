@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from p2pmods.store.store import Store
 
 NOT_OURS: Final = FIRST_OWN_CODE  # the error code for a request from outside this network
-AT_ONCE: Final = 2  # module versions copied
+MAX_COPIES: Final = 2  # module versions copied
 COPY_TIME: Final = 600.0  # seconds for one
 BUSY: Final = 4  # uploads at once during which no copy begins, …
 BUSY_PAUSE: Final = 0.5  # … seconds between two checks of that, …
@@ -113,7 +113,7 @@ class Replicator:
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._save_now_and_then)
-                for _ in range(AT_ONCE):
+                for _ in range(MAX_COPIES):
                     nursery.start_soon(self._work)
         finally:
             self._save()

@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from p2pmods.fetch.by_hash import HeldByHash
     from p2pmods.fetch.colleagues import Colleagues
     from p2pmods.fetch.intake import Intake
+    from p2pmods.fetch.limits import SearchLimits
     from p2pmods.fetch.moving_average import MovingAverage
     from p2pmods.fetch.peer_fetching import PeerFetching
     from p2pmods.fetch.proofs import Proofs
@@ -42,8 +43,6 @@ if TYPE_CHECKING:
     from p2pmods.upstream.route import Upstream
 
 MODULE_CACHE: Final = "module cache"
-OUTAGE: Final = 30.0  # seconds for which what one search learnt in an outage counts for the next ones
-OTHERS_TIME: Final = 5.0  # seconds to wait for another node to fetch a zip that our upstream did not deliver
 
 
 @dataclass(slots=True)
@@ -62,6 +61,7 @@ class Sources:
     nursery: Tasks
     clock: Callable[[], float]
     small_usually: MovingAverage  # how long the upstream takes for an `.info` or `.mod`
+    limits: SearchLimits
     neighbour_helped: float = -math.inf  # when one last gave by its hash what the upstream did not
     waited_in_vain: float = -math.inf  # when a wait for another node's fetch last brought nothing
 
@@ -73,6 +73,7 @@ class Search:
     """
 
     def __init__(self, sources: Sources, key: FileKey, h1: str | None) -> None:
+        self.limits = sources.limits
         self._of = sources
         self._key = key
         self._h1 = h1
@@ -140,7 +141,9 @@ class Search:
     # Any other module
 
     async def neighbours_in_an_outage(self) -> Served | None:
-        is_outage = self._of.upstream.is_offline or trio.current_time() < self._of.neighbour_helped + OUTAGE
+        is_outage = (
+            self._of.upstream.is_offline or trio.current_time() < self._of.neighbour_helped + self.limits.outage
+        )
         return await self.neighbours() if is_outage else None
 
     async def neighbours(self) -> Served | None:
@@ -196,9 +199,9 @@ class Search:
         peers, began = self._peers(), trio.current_time()
         if peers is None or not self._is_zip or not isinstance(self._failure, Unavailable):
             return None
-        if began >= self._of.waited_in_vain + OUTAGE:
-            while trio.current_time() < began + OTHERS_TIME:
-                await trio.sleep(OTHERS_TIME / 10)
+        if began >= self._of.waited_in_vain + self.limits.outage:
+            while trio.current_time() < began + self.limits.another:
+                await trio.sleep(self.limits.another / 10)
                 with suppress(Unavailable):
                     return await unharmed(self._of.nursery.start(self._claim, peers))
             self._of.waited_in_vain = trio.current_time()

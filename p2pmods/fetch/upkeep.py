@@ -4,12 +4,13 @@ within its limit."""
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import structlog
 import trio
 
 from p2pmods.errors import StoreError
+from p2pmods.fetch.limits import UpkeepLimits
 from p2pmods.supervision import supervised
 
 if TYPE_CHECKING:
@@ -20,13 +21,6 @@ if TYPE_CHECKING:
     from p2pmods.store.module_cache import ModuleCache
     from p2pmods.store.store import Store
 
-SHARE: Final = 0.1  # of a processor for listing go's module cache, and of the time for reading its files
-AT_ONCE: Final = 0.5  # seconds at the start without that limit: `up` waits so long for the number of modules
-RESCAN: Final = 300.0  # seconds between two scans of go's module cache
-RESCRUB: Final = 3600.0  # seconds between two scrubs of the store
-RELOOK: Final = 10.0  # seconds between two checks of a disk that takes no writes
-LOOK: Final = 60.0  # the same for a disk that takes writes
-SETTLE_IN: Final = 60.0  # seconds after start until the first scrub: the build that started the node goes first
 
 log = structlog.get_logger()
 
@@ -35,8 +29,14 @@ class Upkeep:
     """Runs all of it. `is_scanned` is set after the first scan of the module cache."""
 
     def __init__(
-        self, store: Store, module_cache: ModuleCache | None, proofs: Proofs, disk_limiter: DiskLimiter
+        self,
+        store: Store,
+        module_cache: ModuleCache | None,
+        proofs: Proofs,
+        disk_limiter: DiskLimiter,
+        limits: UpkeepLimits | None = None,
     ) -> None:
+        self._limits = limits or UpkeepLimits()
         self._store = store
         self._module_cache = module_cache
         self._proofs = proofs
@@ -64,18 +64,22 @@ class Upkeep:
             log.warning("what lies in the module cache is still offered", error=str(error))
 
     async def _watch(self, module_cache: ModuleCache) -> None:
-        scanner, after = self._store.scanner(module_cache), time.monotonic() + AT_ONCE
+        scanner, after = self._store.scanner(module_cache), time.monotonic() + self._limits.unrested
         while True:
             try:
-                report = await trio.to_thread.run_sync(scanner.scan, _resting(time.thread_time, after=after))
+                report = await trio.to_thread.run_sync(
+                    scanner.scan, _resting(time.thread_time, self._limits.share, after=after)
+                )
                 self.is_scanned = True
                 log.debug("took stock of the module cache", files=report.files, new=report.new, gone=report.gone)
                 # Counts waiting for the disk too, which builds need.
-                if await trio.to_thread.run_sync(scanner.verify, _resting(time.monotonic, after=after)):
+                if await trio.to_thread.run_sync(
+                    scanner.verify, _resting(time.monotonic, self._limits.share, after=after)
+                ):
                     self._proofs.wake()
             except StoreError as error:
                 log.warning("the module cache cannot be taken stock of", error=str(error))
-            await trio.sleep(RESCAN)
+            await trio.sleep(self._limits.rescan)
 
     async def _look_at_disk(self) -> None:
         """Notice when a full disk has room again, so that new files are stored."""
@@ -87,10 +91,10 @@ class Upkeep:
             elif trouble != before:
                 log.info("the disk takes new files again")
             before = trouble
-            await trio.sleep(RELOOK if trouble else LOOK)
+            await trio.sleep(self._limits.look_unwritable if trouble else self._limits.look)
 
     async def _scrub(self) -> None:
-        await trio.sleep(SETTLE_IN)
+        await trio.sleep(self._limits.first_scrub)
         while True:
             try:
                 await trio.to_thread.run_sync(self._store.rotate_log)
@@ -99,11 +103,11 @@ class Upkeep:
                     log.warning("damaged files were found and set aside", files=report.damaged)
             except StoreError as error:
                 log.warning("the store cannot be read through", error=str(error))
-            await trio.sleep(RESCRUB)
+            await trio.sleep(self._limits.rescrub)
 
 
-def _resting(clock: Callable[[], float], *, after: float) -> Callable[[], None]:
-    """A function for a worker thread to call between two parts of its work: it rests as SHARE demands.
+def _resting(clock: Callable[[], float], share: float, *, after: float) -> Callable[[], None]:
+    """A function for a worker thread to call between two parts of its work: it rests as `share` demands.
 
     `clock` measures the work; from `after` on, a monotonic time, there are rests.
     """
@@ -112,7 +116,7 @@ def _resting(clock: Callable[[], float], *, after: float) -> Callable[[], None]:
     def rest() -> None:
         nonlocal began
         if began is not None and time.monotonic() > after:
-            trio.from_thread.run(trio.sleep, (clock() - began) * (1 / SHARE - 1))
+            trio.from_thread.run(trio.sleep, (clock() - began) * (1 / share - 1))
         began = clock()
 
     return rest

@@ -11,12 +11,13 @@ import os
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import structlog
 import trio
 
 from p2pmods.errors import HashMismatch, Poisoned, StoreError, Tombstoned, words
+from p2pmods.fetch.limits import CommitLimits
 from p2pmods.fetch.outcome import Served
 from p2pmods.files import open_file
 from p2pmods.store.fs import SharedDescriptor
@@ -36,11 +37,6 @@ if TYPE_CHECKING:
     from p2pmods.trust.evidence import Pin
     from p2pmods.trust.files import VerifiedFile
 
-# Bounds of the queue. When one is reached, answers wait; at half of one, commits no longer wait for a burst to end.
-MOST: Final = 2048  # files
-MOST_BYTES: Final = 32 << 20  # of files that are held in memory
-MOST_OPEN: Final = 96  # temporary files, each with two descriptors
-WRITERS: Final = 4  # worker threads that wait for the disk
 
 log = structlog.get_logger()
 
@@ -64,9 +60,9 @@ class WriteBehind:
         burst: BurstDetector,
         on_committed: Callable[[VerifiedFile], None],
         *,
-        most_open: int | None = None,
+        limits: CommitLimits | None = None,
     ) -> None:
-        self._most_open = most_open
+        self._limits = limits or CommitLimits()
         self._store = store
         self._nursery = nursery
         self._burst = burst
@@ -77,7 +73,7 @@ class WriteBehind:
         self._queue: list[_Item] = []
         self._is_working = False
         self._files = self._open = self._bytes = 0
-        self._writers = trio.CapacityLimiter(WRITERS)
+        self._writers = trio.CapacityLimiter(self._limits.writers)
         self._flush_wanted = trio.Event()
         self._batch_done = trio.Event()
 
@@ -136,7 +132,11 @@ class WriteBehind:
 
     def _is_filled(self, parts: int) -> bool:
         """Whether the queue has reached 1/`parts` of one of its bounds."""
-        fillings = ((self._files, MOST), (self._bytes, MOST_BYTES), (self._open, self._most_open or MOST_OPEN))
+        fillings = (
+            (self._files, self._limits.files),
+            (self._bytes, self._limits.in_memory),
+            (self._open, self._limits.temporary),
+        )
         return any(there * parts >= most for there, most in fillings)
 
     def _count(self, content: TempFile | bytes, sign: int) -> None:

@@ -66,6 +66,7 @@ if TYPE_CHECKING:
     from p2pmods.config.values import Address
     from p2pmods.gomod.module import FileKey
     from p2pmods.mesh.policy import SharingPolicy
+    from p2pmods.mesh.transfer.limits import GivingLimits
     from p2pmods.protocol.directory.messages import Ability
     from p2pmods.protocol.identity.swarm import Swarm
     from p2pmods.protocol.wire.proofs import Question, Reply
@@ -99,6 +100,7 @@ class MeshContext:
     on_given: Callable[[str, FileKey, int, int], None]
     rate_cap: UploadRate
     names: MachineNames
+    limits: GivingLimits
 
 
 class Mesh:
@@ -192,9 +194,13 @@ class Mesh:
         )
         self.incoming_files = IncomingFiles()
         context.rate_cap.rate = upload_rate(settings.upload_limit, self.presence.kinds)
-        self.sender = FileSender(self.incoming_files, context.peer_files, policy, context.rate_cap, context.on_given)
+        self.sender = FileSender(
+            self.incoming_files, context.peer_files, policy, context.rate_cap, context.on_given, limits=context.limits
+        )
         self.piece_lists = PieceLists(self.incoming_files, context.peer_files, policy, key)
-        piece_server = PieceServer(self.links, self.sender, self.piece_lists, self.own_record, self.blame.strike)
+        piece_server = PieceServer(
+            self.links, self.sender, self.piece_lists, self.own_record, self.blame.strike, limits=context.limits
+        )
         piece_client = PieceClient(
             self.links, self.piece_lists.piece_sources, self.own_record, entropy, self.blame.strike
         )
@@ -205,7 +211,9 @@ class Mesh:
             record=lambda: self.own_record.record.raw,
         )
         self.links.introduce = self._introductions.ask
-        self.relay = ZipRelay(self.links, self._introductions, policy, context.peer_files, self.sender)
+        self.relay = ZipRelay(
+            self.links, self._introductions, policy, context.peer_files, self.sender, limits=context.limits
+        )
         self.receiving = ZipReceiver(self.links, piece_client, self.relay)
         self.by_hash = HashClient(
             self.links, lambda: self._rendezvous.directors, piece_client.by_peer, policy, self.blame

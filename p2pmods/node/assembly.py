@@ -5,6 +5,7 @@ from __future__ import annotations
 import secrets
 import signal
 import time
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -49,7 +50,7 @@ from p2pmods.fetch.recent_failures import Failures
 from p2pmods.fetch.small_files_for_peers import SmallFilesForPeers
 from p2pmods.fetch.upkeep import Upkeep
 from p2pmods.fetch.vouching import Vouching
-from p2pmods.fetch.write_behind import MOST_OPEN, WriteBehind
+from p2pmods.fetch.write_behind import WriteBehind
 from p2pmods.goenv import find_go
 from p2pmods.httpd.guard import allowed_hosts
 from p2pmods.httpd.listening import url_of
@@ -85,6 +86,7 @@ if TYPE_CHECKING:
     from p2pmods.fetch.checksums.for_peers import ChecksumsForPeers
     from p2pmods.httpd.message import Request
     from p2pmods.mesh.discovery.interfaces import Interface
+    from p2pmods.node.limits import NodeLimits
     from p2pmods.store.store import Store
     from p2pmods.supervision import Tasks
 
@@ -97,7 +99,10 @@ LOOK: Final = 10.0  # seconds between two looks at whether what is offered has b
 class Assembly:
     """The parts of one node. `serve` runs them."""
 
-    def __init__(self, config: Config, store: Store, environ: Mapping[str, str], background: Tasks) -> None:
+    def __init__(
+        self, config: Config, store: Store, environ: Mapping[str, str], background: Tasks, limits: NodeLimits
+    ) -> None:
+        self._limits = limits
         try:
             config = in_only_swarm(config)
         except UserError as error:
@@ -147,10 +152,11 @@ class Assembly:
             burst,
             is_public=self._is_public,
             nursery=background,
+            limits=self._limits.proofs,
         )
         self._files = openfiles.raise_limit()
-        most_open = openfiles.commits_for(self._files, MOST_OPEN)
-        self._write_behind = WriteBehind(store, background, burst, self._proofs.committed, most_open=most_open)
+        commits = replace(limits.commits, temporary=openfiles.commits_for(self._files, limits.commits.temporary))
+        self._write_behind = WriteBehind(store, background, burst, self._proofs.committed, limits=commits)
         self._module_cache = ModuleCache(config.module_cache) if config.module_cache else None
         self._disk_limiter = DiskLimiter(
             store,
@@ -159,8 +165,9 @@ class Assembly:
             locate=self._swarms.neighbours.locate,
             wait_calm=self._proofs.wait_calm,
             clock=time.time,
+            limits=self._limits.upkeep,
         )
-        self._upkeep = Upkeep(store, self._module_cache, self._proofs, self._disk_limiter)
+        self._upkeep = Upkeep(store, self._module_cache, self._proofs, self._disk_limiter, limits=self._limits.upkeep)
         self._holdings = HeldVersions(store, self._module_cache)
         self._tokens = Tokens(setup=self._setup_token, api=config.api_token, monotonic=time.monotonic)
         self._privacy.sessions = self._tokens.private
@@ -297,7 +304,9 @@ class Assembly:
             log.warning("no command finds this node: node.json cannot be written", reason=error.strerror)
 
     def _build_server(self, hosts: frozenset[str]) -> Server:
-        gate_proofs = GateProofs(self._proofs, self._background, wait_calm=self._proofs.wait_calm)
+        gate_proofs = GateProofs(
+            self._proofs, self._background, wait_calm=self._proofs.wait_calm, limits=self._limits.proofs
+        )
         checksums_for_peers = None if self._swarms.problem is not None else self._checksums_for_peers
         peer_fetching = kept_for_peers = colleagues = None
         signers = Signers(frozenset(self._config.signers), self._config.need, own=self._node_key.node_id)
@@ -306,9 +315,15 @@ class Assembly:
         intake = Intake(self._store, self._proofs, self._alarms, self._write_behind, manifests)
         if checksums_for_peers is not None:
             peer_fetching = PeerFetching(
-                intake, self._checksums, self._proofs, gate_proofs, self._swarms.meshes, clock=time.time
+                intake,
+                self._checksums,
+                self._proofs,
+                gate_proofs,
+                self._swarms.meshes,
+                clock=time.time,
+                limits=self._limits.search,
             )
-            colleagues = Colleagues(intake, manifests, peer_fetching.meshes)
+            colleagues = Colleagues(intake, manifests, peer_fetching.meshes, limits=self._limits.search)
             kept_for_peers = SmallFilesForPeers(
                 self._module_cache,
                 self._upstream,
@@ -333,6 +348,7 @@ class Assembly:
             kept_for_peers=kept_for_peers,
             clock=time.time,
             monotonic=time.monotonic,
+            limits=self._limits.search,
         )
         vouching = Vouching(self._store, self._module_cache, fetcher, manifests, lambda: self._node_key.private)
         if checksums_for_peers is not None:
@@ -354,6 +370,7 @@ class Assembly:
                 self._swarms.owns,
                 UploadRate(None),
                 self._names,
+                self._limits.giving,
             )
             self._swarms.build(parts)
             self._upstream.when_back(self._swarms.pardon_all)  # in the outage they had nothing to give
@@ -465,7 +482,7 @@ class Assembly:
     def _relay_fetching(self, checksums_for_peers: ChecksumsForPeers) -> RelayFetching:
         """Its records are looked up anonymously, as other nodes choose the zips."""
         intake = Intake(self._store, checksums_for_peers, self._alarms, self._write_behind)
-        gate_proofs = GateProofs(checksums_for_peers, self._background)
+        gate_proofs = GateProofs(checksums_for_peers, self._background, limits=self._limits.proofs)
         return RelayFetching(
             self._store, intake, gate_proofs, self._disk_limiter, self._write_behind, clock=time.time
         )

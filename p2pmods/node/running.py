@@ -11,6 +11,7 @@ import trio
 from p2pmods.httpd.listening import listen
 from p2pmods.httpd.server import shield
 from p2pmods.node.assembly import Assembly
+from p2pmods.node.limits import NodeLimits
 from p2pmods.store.store import Store
 from p2pmods.supervision import open_tasks
 from p2pmods.upstream.dial import look_up_names_apart
@@ -27,6 +28,7 @@ async def run_node(
     config: Config,
     *,
     environ: Mapping[str, str] | None = None,
+    limits: NodeLimits | None = None,
     task_status: trio.TaskStatus[Node] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Run a node until cancelled; started with the Node once it answers and node.json is written.
@@ -42,7 +44,7 @@ async def run_node(
             listeners = await listen(config.listen.host, config.listen.port)
             for listener in listeners:
                 held.enter_context(listener)
-            assembly = Assembly(config, store, environ, background)
+            assembly = Assembly(config, store, environ, background, limits or NodeLimits())
             held.callback(assembly.close)
             await assembly.serve(listeners, task_status)
 

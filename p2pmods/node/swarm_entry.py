@@ -54,6 +54,7 @@ if TYPE_CHECKING:
     from p2pmods.fetch.vouching import Vouching
     from p2pmods.gomod.module import FileKey
     from p2pmods.mesh.members.names import MachineNames
+    from p2pmods.mesh.transfer.limits import GivingLimits
     from p2pmods.mesh.upload_policy import UploadRate
     from p2pmods.store.store import Store
     from p2pmods.upstream.route import Upstream
@@ -137,6 +138,7 @@ class MeshParts:
     owns: Callable[[SwarmSetting, str], bool]  # whether the members of this swarm share the private path
     rate_cap: UploadRate
     names: MachineNames
+    limits: GivingLimits
 
 
 class SwarmEntry:
@@ -179,6 +181,7 @@ class SwarmEntry:
             on_given=on_given,
             rate_cap=parts.rate_cap,
             names=parts.names,
+            limits=parts.limits,
         )
         self.mesh = self._new_mesh()
 

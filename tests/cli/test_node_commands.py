@@ -20,6 +20,7 @@ from p2pmods.config.setup_record import SetupRecord, write_setup_record
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.trust.evidence import SourceKind
 from tests.cli.world import COLOUR, GREET, NEWER, World, read_until, wait_for
+from tests.scripts import script
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -240,6 +241,7 @@ async def test_get_says_what_it_could_not_have(world: World, up: subprocess.Pope
         assert (ended.status, len(ended.err.splitlines())) == (2, 1), wrong
 
 
+@pytest.mark.posix("a variable before a command")
 async def test_check_is_yes_only_when_everything_is_here(world: World) -> None:
     project = world.project(GREET, COLOUR)
     before = await world.p2pmods("check", project)
@@ -520,9 +522,7 @@ def test_after_the_demo_the_next_command_can_be_pasted(tmp_path: Path, monkeypat
     from p2pmods.cli.commands.demo import typed
 
     program = tmp_path / "a venv" / "p2pmods"
-    program.parent.mkdir()
-    program.write_text("#!/bin/sh\n")
-    program.chmod(0o755)
+    script(program, "")
     monkeypatch.setenv("PATH", "")
     monkeypatch.chdir(tmp_path)
     assert typed("a venv/p2pmods").strip("'\"") == str(program)

@@ -17,8 +17,10 @@ from p2pmods.errors import StoreChanged, StoreError
 from p2pmods.fetch import disk_limit as disk_limiter
 from p2pmods.fetch import store_state
 from p2pmods.fetch.disk_limit import DiskLimiter, is_cut_off, limit_on
+from p2pmods.fetch.limits import UpkeepLimits
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.node import assembly
+from p2pmods.node.limits import NodeLimits
 from p2pmods.store.eviction import IN_USE
 from p2pmods.store.store import Store
 from p2pmods.upstream.route import UpstreamStatistics
@@ -43,7 +45,7 @@ def zip_of(module: ModuleVersion) -> FileKey:
 class Scene:
     """A store with one zip of each of MODULES, in the order in which they were asked for; all are out of use."""
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: Store, upkeep: UpkeepLimits | None = None) -> None:
         self.now = 1_700_000_000.0
         self.store = store
         self.limit: int | None = None
@@ -58,6 +60,7 @@ class Scene:
             locate=self.locate,
             wait_calm=self.wait_calm,
             clock=lambda: self.now,
+            limits=upkeep,
         )
 
     async def locate(self, keys: Iterable[FileKey]) -> set[FileKey]:
@@ -92,7 +95,7 @@ class Scene:
 
 
 @pytest.fixture
-def scene(tmp_path: Path) -> Iterator[Scene]:
+def scene(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Scene]:
     scenes: list[Scene] = []
     store = Store.open(tmp_path / "data", clock=lambda: scenes[0].now if scenes else 0.0)
     scenes.append(Scene(store))
@@ -138,10 +141,8 @@ async def test_while_the_upstream_is_away_what_nobody_else_has_goes_last(scene: 
     assert scene.zips == [1, 2]
 
 
-async def test_the_directory_is_asked_in_batches_and_no_more_than_is_needed(
-    scene: Scene, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(disk_limiter, "LOCATE_BATCH", 2)
+@pytest.mark.limits(upkeep=UpkeepLimits(located=2))
+async def test_the_directory_is_asked_in_batches_and_no_more_than_is_needed(scene: Scene) -> None:
     scene.is_cut_off = True
     scene.elsewhere = {zip_of(module) for module in MODULES}
     scene.let_go(3)
@@ -169,10 +170,10 @@ async def test_the_directory_is_not_asked_when_the_module_cache_has_enough(
     assert (scene.asked, evicted) == ([], [zip_of(module) for module in MODULES[2:4]])
 
 
+@pytest.mark.limits(upkeep=UpkeepLimits(locating=0.0))
 async def test_a_directory_that_does_not_answer_is_not_waited_for(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(disk_limiter, "LOCATE_TIME", 0.0)
 
     async def silence(_keys: object) -> None:
         await trio.sleep_forever()
@@ -201,9 +202,9 @@ async def test_what_is_in_use_stays_and_the_store_is_known_to_be_over(
     assert scene.zips == []
 
 
+@pytest.mark.limits(upkeep=UpkeepLimits(evicted=1))
 async def test_what_is_asked_for_while_others_go_stays(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     """A build that begins between the choice and the removal."""
-    monkeypatch.setattr(disk_limiter, "EVICT_BATCH", 1)
 
     async def build() -> None:
         await trio.lowlevel.checkpoint()
@@ -216,8 +217,8 @@ async def test_what_is_asked_for_while_others_go_stays(scene: Scene, monkeypatch
     assert scene.zips == [1, 3, 4]
 
 
+@pytest.mark.limits(upkeep=UpkeepLimits(evicted=1))
 async def test_a_build_in_a_hurry_goes_first(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(disk_limiter, "EVICT_BATCH", 1)
     is_over = trio.Event()
     monkeypatch.setattr(scene.disk_limiter, "_wait_calm", is_over.wait)
     scene.is_cut_off = True
@@ -259,7 +260,7 @@ async def test_a_failing_index_makes_it_try_again(
         raise StoreError("the disk is full")
 
     monkeypatch.setattr(scene.disk_limiter, "check", check)
-    with trio.move_on_after(disk_limiter.SETTLE_IN + 2.5 * disk_limiter.PACE):
+    with trio.move_on_after(UpkeepLimits().first_look + 2.5 * UpkeepLimits().look):
         await scene.disk_limiter.run()
     assert calls == 3
 
@@ -338,12 +339,10 @@ def test_of_a_disk_that_cannot_be_asked_nothing_is_removed(tmp_path: Path) -> No
 
 
 @pytest.fixture
-def at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def at_once(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     """Small limits may be set, and the node looks often."""
     monkeypatch.setattr(values, "MIN_SIZE", 1)
-    monkeypatch.setattr(disk_limiter, "SETTLE_IN", 0.0)
-    monkeypatch.setattr(disk_limiter, "PACE", 0.05)
-    monkeypatch.setattr(disk_limiter, "STUCK_PACE", 0.05)
+    world.limits = NodeLimits(upkeep=UpkeepLimits(first_look=0.0, look=0.05, look_stuck=0.05))
 
 
 async def fetch_all(client: Client) -> int:
@@ -377,7 +376,7 @@ async def test_a_node_over_its_limit_lets_zips_go_and_fetches_them_again(
         assert not status["over"]
         assert (status["modules"], status["files"]) == (5, 12)
         asked = world.asked(".zip")
-        monkeypatch.setattr(disk_limiter, "PACE", 1000.0)
+        monkeypatch.setattr("p2pmods.store.eviction.IN_USE", IN_USE)
         for module in MODULES:
             answer = await client.get(FileKey(module, FileKind.MOD))
             assert answer.headers["P2pmods-Source"] == "store"

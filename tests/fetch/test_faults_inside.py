@@ -13,6 +13,7 @@ import trio
 from p2pmods.errors import StoreError, Tombstoned
 from p2pmods.fetch.burst import BurstDetector
 from p2pmods.fetch.checksums.sources import LogSources
+from p2pmods.fetch.limits import CommitLimits
 from p2pmods.fetch.write_behind import WriteBehind
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.database import Database
@@ -86,9 +87,10 @@ async def test_the_same_file_may_arrive_twice_and_a_commit_may_fail_in_any_way(
             raise RuntimeError("a fault of ours")
 
         monkeypatch.setattr(store, "commit", broken)
-        monkeypatch.setattr("p2pmods.fetch.write_behind.MOST", 2)
         async with trio.open_nursery() as nursery:
-            write_behind = WriteBehind(store, nursery, BurstDetector(), lambda _: done.append("committed"))
+            write_behind = WriteBehind(
+                store, nursery, BurstDetector(), lambda _: done.append("committed"), limits=CommitLimits(files=2)
+            )
             for _ in range(4):  # more than there are places
                 await write_behind.put(verified_mod(text), text)
             await write_behind.wait_empty()

@@ -8,7 +8,7 @@ import pytest
 import trio
 import trio.testing
 
-from p2pmods.fetch.look_ahead import AT_ONCE, PER_REQUEST, Plan, files_of
+from p2pmods.fetch.look_ahead import MAX_AHEAD, PER_REQUEST, Plan, files_of
 from p2pmods.gomod.h1 import parse_go_sum
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh import upload_policy
@@ -126,12 +126,12 @@ async def test_nothing_more_comes_for_a_command_that_was_stopped(world: World) -
         world.upstream.fault(".info", hold)
         assert await command.get(modules[0], "info") == 200
         with trio.fail_after(20):
-            while world.asked(".info") < 1 + AT_ONCE:  # noqa: ASYNC110 - the fake upstream has no event for it
+            while world.asked(".info") < 1 + MAX_AHEAD:  # noqa: ASYNC110 - the fake upstream has no event for it
                 await trio.sleep(0.01)
         await command.end()
         released.set()
         await node.wait_proven()
-        assert world.asked(".info") == 1 + AT_ONCE < PER_REQUEST[FileKind.INFO]
+        assert world.asked(".info") == 1 + MAX_AHEAD < PER_REQUEST[FileKind.INFO]
 
 
 async def test_the_go_sum_of_another_project_brings_no_zip(world: World) -> None:

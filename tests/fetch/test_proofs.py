@@ -12,6 +12,7 @@ import trio
 from p2pmods.errors import NotFound, PeerError, Unavailable
 from p2pmods.fetch import alarms, proofs
 from p2pmods.fetch.burst import BurstDetector
+from p2pmods.fetch.limits import ProofLimits
 from p2pmods.gomod.h1 import hash_go_mod
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.store import Store
@@ -136,10 +137,8 @@ async def test_a_contradiction_that_comes_late_takes_the_bytes_away_and_names_wh
     assert [given["client"] for given in facts["served_to"]] == ["127.0.0.1"]
 
 
-async def test_a_database_that_does_not_answer_is_not_asked_for_the_whole_queue(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(proofs, "BATCH", 2)
+@pytest.mark.limits(proofs=ProofLimits(batch=2))
+async def test_a_database_that_does_not_answer_is_not_asked_for_the_whole_queue(tmp_path: Path) -> None:
     store = Store.open(tmp_path / "data")
     for number in range(9):
         put(store, FileKey(ModuleVersion("example.com/m", f"v1.{number}.0"), FileKind.MOD))
@@ -162,10 +161,10 @@ async def test_a_database_that_does_not_answer_is_not_asked_for_the_whole_queue(
     store.close()
 
 
+@pytest.mark.limits(proofs=ProofLimits(under_way=1))
 async def test_of_the_queue_each_node_of_a_room_looks_up_its_share_first_and_asks_the_others_for_theirs(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path,
 ) -> None:
-    monkeypatch.setattr(proofs, "AT_ONCE", 1)
     store = Store.open(tmp_path / "data")
     modules = [ModuleVersion("example.com/m", f"v1.{number}.0") for number in range(4)]
     for module in modules:

@@ -9,6 +9,7 @@ import pytest
 import trio
 
 from p2pmods.fetch import upkeep
+from p2pmods.fetch.limits import UpkeepLimits
 from p2pmods.gomod.module import FileKey, ModuleVersion
 from p2pmods.store.module_cache import ModuleCache
 from p2pmods.store.store import Store
@@ -24,11 +25,10 @@ if TYPE_CHECKING:
 LATER = ModuleVersion("example.com/later", "v0.1.0")
 
 
+@pytest.mark.limits(upkeep=UpkeepLimits(first_scrub=0, rescrub=0))
 async def test_a_running_node_reads_its_files_again_and_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(upkeep, "SETTLE_IN", 0)
-    monkeypatch.setattr(upkeep, "RESCRUB", 0)
     store = Store.open(tmp_path / "data")
     put_all(store)
     rot(store, key("zip"))
@@ -84,11 +84,8 @@ async def test_who_reads_the_module_cache_rests_nine_tenths_of_the_time(
     assert trio.current_time() - began == pytest.approx(rested)
 
 
-async def test_a_node_that_stops_does_not_wait_for_the_module_cache(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(upkeep, "AT_ONCE", 0)
-    monkeypatch.setattr(upkeep, "SHARE", 1e-12)
+@pytest.mark.limits(upkeep=UpkeepLimits(unrested=0, share=1e-12))
+async def test_a_node_that_stops_does_not_wait_for_the_module_cache(tmp_path: Path) -> None:
     store = Store.open(tmp_path / "data")
     cache = ModuleCache(tmp_path / "cache")
     for kind in ("info", "mod", "zip"):

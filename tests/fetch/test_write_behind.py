@@ -11,12 +11,13 @@ import trio.testing
 
 from p2pmods.errors import StoreError
 from p2pmods.fetch.burst import MANY, QUIET, BurstDetector
+from p2pmods.fetch.limits import CommitLimits
 from p2pmods.fetch.write_behind import WriteBehind
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.store import Store
 from p2pmods.trust.evidence import Source, SourceKind
 from p2pmods.trust.files import VerifiedFile, admit, check_mod, check_zip
-from tests.world import WIDGET, World
+from tests.world import WIDGET, World, limits_of
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator
@@ -43,13 +44,13 @@ def store(tmp_path: Path) -> Iterator[Store]:
 class Stormy:
     """A Writing in the middle of a storm; `committed` are the versions that reached the store."""
 
-    def __init__(self, store: Store, nursery: trio.Nursery) -> None:
+    def __init__(self, store: Store, nursery: trio.Nursery, commits: CommitLimits | None = None) -> None:
         self.committed: list[str] = []
         self.some = trio.Event()
         burst = BurstDetector()
         for _ in range(MANY):
             burst.note(now=trio.current_time())
-        self.write_behind = WriteBehind(store, nursery, burst, self._on_committed)
+        self.write_behind = WriteBehind(store, nursery, burst, self._on_committed, limits=commits)
 
     def _on_committed(self, verified: VerifiedFile) -> None:
         self.committed.append(verified.key.module.version)
@@ -57,9 +58,9 @@ class Stormy:
 
 
 @pytest.fixture
-async def stormy(store: Store, mock_clock: MockClock) -> AsyncIterator[Stormy]:
+async def stormy(request, store: Store, mock_clock: MockClock) -> AsyncIterator[Stormy]:
     async with trio.open_nursery() as nursery:
-        yield Stormy(store, nursery)
+        yield Stormy(store, nursery, **limits_of(request))
 
 
 async def test_a_slow_disk_delays_no_answer_and_nothing_is_fetched_twice(
@@ -123,8 +124,8 @@ async def test_in_a_storm_what_was_answered_is_written_when_it_is_over(stormy: S
     assert sorted(stormy.committed) == ["v1.0.0", "v1.0.1", "v1.0.2"]
 
 
-async def test_half_a_bound_ends_the_wait_too(stormy: Stormy, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("p2pmods.fetch.write_behind.MOST", 4)
+@pytest.mark.limits(commits=CommitLimits(files=4))
+async def test_half_a_bound_ends_the_wait_too(stormy: Stormy) -> None:
     for number in range(2):
         await stormy.write_behind.put(verified(number), GO_MOD)
     await stormy.some.wait()

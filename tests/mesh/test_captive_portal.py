@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 import trio
 
-from p2pmods.fetch import search
+from p2pmods.fetch.limits import SearchLimits
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.protocol.directory.claimant import Claimant
 from p2pmods.protocol.directory.home import LeaseHome
@@ -51,10 +51,10 @@ async def test_small_files_come_from_a_home_with_working_upstream(
 
 
 @pytest.mark.parametrize(("fault", "is_fault_of_the_way"), [(faults.login_page(), True), (faults.status(403), False)])
+@pytest.mark.limits(search=SearchLimits(another=0.0))
 async def test_unreachable_upstream_is_no_fault_of_the_fetcher(
     world: World, room: Room, monkeypatch: pytest.MonkeyPatch, fault: faults.Fault, *, is_fault_of_the_way: bool
 ) -> None:
-    monkeypatch.setattr(search, "OTHERS_TIME", 0.0)
     told, failed = [], Claimant.failed
 
     def tell(self: Claimant, *, out_of_reach: bool = False) -> list[ClaimAction]:
@@ -90,10 +90,8 @@ async def test_strikes_are_lifted_when_the_upstream_returns(
         assert (await ann.status())["upstream"]["state"] == "online"
 
 
-async def test_without_any_upstream_later_requests_fail_at_once(
-    world: World, room: Room, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(search, "OTHERS_TIME", 1.0)
+@pytest.mark.limits(search=SearchLimits(another=1.0))
+async def test_without_any_upstream_later_requests_fail_at_once(world: World, room: Room) -> None:
     ann = await room.start("ann")
     module, other = world.publish(), world.publish(ModuleVersion("example.org/acme/other", "v1.0.0"))
     world.upstream.fault("/@v/", faults.status(403))
@@ -102,9 +100,10 @@ async def test_without_any_upstream_later_requests_fail_at_once(
         before = trio.current_time()
         assert (await bob.file(module, "zip")).status_code == 404
         assert trio.current_time() >= before + 1.0
-        monkeypatch.setattr(search, "OTHERS_TIME", 60.0)
-        with trio.fail_after(30):
-            assert (await bob.file(other, "zip")).status_code == 404
+        claims = bob.node.mesh.zip_claims.outcomes
+        failed = claims["failed"]
+        assert (await bob.file(other, "zip")).status_code == 404
+        assert (failed > 1, claims["failed"]) == (True, failed + 1)  # who waits claims it again and again
 
 
 async def test_zip_comes_from_a_fetcher_that_starts_later(world: World, room: Room) -> None:

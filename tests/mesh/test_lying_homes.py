@@ -9,8 +9,8 @@ import trio
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from p2pmods.errors import PeerError, PeerRefused
-from p2pmods.fetch import peer_fetching
 from p2pmods.fetch.burst import BurstDetector
+from p2pmods.fetch.limits import SearchLimits
 from p2pmods.fetch.proofs import Proofs
 from p2pmods.gomod.h1 import hash_go_mod
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
@@ -273,7 +273,7 @@ async def test_slow_home_is_waited_for_as_long_as_upstream(scene: Scene, upstrea
     right = scene.world.upstream.files[f"/{FileKey(module, FileKind.MOD).url_path}"]
 
     async def hesitate(call: PeerRequest) -> None:
-        await trio.sleep(3 * peer_fetching.PATIENCE)
+        await trio.sleep(3 * SearchLimits().home)
         await small(SmallFiles(None, right))(call)
 
     scene.eve.answers[GetSmall] = hesitate
@@ -286,7 +286,7 @@ async def test_a_slow_home_is_waited_for_when_no_client_waits(scene: Scene) -> N
              for module in (asked, ahead)}  # fmt: skip
 
     async def hesitate(call: PeerRequest) -> None:
-        await trio.sleep(2 * peer_fetching.MOST_PATIENCE)
+        await trio.sleep(2 * SearchLimits().home_at_most)
         await small(SmallFiles(None, files[call.message.version]))(call)
 
     scene.eve.answers[GetSmall] = hesitate
@@ -516,10 +516,8 @@ async def test_malformed_answers_to_adverts(scene: Scene, monkeypatch: pytest.Mo
 
 
 @pytest.mark.parametrize("proven", [True, False])
-async def test_fetched_zip_is_advertised_only_when_proven(
-    scene: Scene, monkeypatch: pytest.MonkeyPatch, *, proven: bool
-) -> None:
-    monkeypatch.setattr(peer_fetching, "PROOF_TIME", 0.3)
+@pytest.mark.limits(search=SearchLimits(lease_proof=0.3))
+async def test_fetched_zip_is_advertised_only_when_proven(scene: Scene, *, proven: bool) -> None:
     module = scene.world.publish(versions_at(scene.ann.node.node_id, scene.eve.node_id)())
     if not proven:
         scene.world.upstream.fault("/sumdb/", faults.status(503))

@@ -11,8 +11,8 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from p2pmods.errors import PeerRefused
 from p2pmods.gomod.module import FileKey, FileKind
-from p2pmods.mesh.transfer import piece_server
 from p2pmods.mesh.transfer.incoming_files import IncomingFile
+from p2pmods.mesh.transfer.limits import GivingLimits
 from p2pmods.protocol.directory.messages import BeingFetched, Claim, Providers, Wait
 from p2pmods.protocol.pieces.bits import first_bits, pack, pieces_of, unpack
 from p2pmods.protocol.pieces.distribution import HAND
@@ -463,10 +463,8 @@ async def test_follow_needs_the_followers_own_record(scene: Scene, tmp_path: Pat
                 await scene.eve.ask(scene.ann, Follow(name, 0, record))
 
 
-async def test_extra_followers_only_learn_of_the_others(
-    scene: Scene, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(piece_server, "MAX_FOLLOWERS", 1)
+@pytest.mark.limits(giving=GivingLimits(followers=1))
+async def test_extra_followers_only_learn_of_the_others(scene: Scene, tmp_path: Path) -> None:
     name = await kept_object(scene)
     async with open_eve(tmp_path / "dan", scene.ann, 2) as dan:
         first = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))

@@ -17,9 +17,10 @@ from p2pmods.mesh.links.limits import GROWING_FLOOR, HELD_FLOOR
 from p2pmods.mesh.messages import FetchFor, FindFor
 from p2pmods.mesh.policy import SharingPolicy
 from p2pmods.mesh.transfer.byte_counts import ByteCounts
+from p2pmods.mesh.transfer.limits import GivingLimits
 from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
 from p2pmods.mesh.transfer.receiver import ZipReceiver
-from p2pmods.mesh.transfer.relay import MAX_JOBS, MAX_OF_PEER, RelayJob, ZipRelay
+from p2pmods.mesh.transfer.relay import RelayJob, ZipRelay
 from p2pmods.protocol.directory.messages import BeingFetched, Holder
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.pieces.messages import BUSY, NOT_HELD, ZIP, FileHead, GetFile
@@ -190,15 +191,15 @@ def numbered(number: int) -> FetchFor:
 
 
 async def test_jobs_per_peer_are_limited(case: Case) -> None:
-    codes = [await case.receive(numbered(number)) for number in range(MAX_OF_PEER + 2)]
-    assert codes == [None] * MAX_OF_PEER + [BUSY] * 2
+    codes = [await case.receive(numbered(number)) for number in range(GivingLimits().relayed_of_peer + 2)]
+    assert codes == [None] * GivingLimits().relayed_of_peer + [BUSY] * 2
     assert await case.receive(numbered(100), peer=ANN) is None
 
 
 async def test_jobs_are_limited_and_freed(case: Case) -> None:
-    peers = [f"{number:052}" for number in range(MAX_JOBS + 1)]
+    peers = [f"{number:052}" for number in range(GivingLimits().relayed + 1)]
     codes = [await case.receive(numbered(number), peer=peer) for number, peer in enumerate(peers)]
-    assert codes == [None] * MAX_JOBS + [BUSY]
+    assert codes == [None] * GivingLimits().relayed + [BUSY]
     case.come.set()
     await wait_all_tasks_blocked()
     assert await case.receive(numbered(50), peer=peers[0]) is None
@@ -207,9 +208,9 @@ async def test_jobs_are_limited_and_freed(case: Case) -> None:
 
 async def test_failed_job_can_be_started_again(case: Case) -> None:
     case.failure = PeerError(BOB, "has it no more")
-    for _ in range(MAX_OF_PEER + 1):
+    for _ in range(GivingLimits().relayed_of_peer + 1):
         assert await case.receive(question()) is None
-    assert len(case.brought) == MAX_OF_PEER + 1
+    assert len(case.brought) == GivingLimits().relayed_of_peer + 1
 
 
 @pytest.mark.parametrize(("sha256", "token"), [(None, None), (SHA, TOKEN)])

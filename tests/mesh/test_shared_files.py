@@ -11,7 +11,7 @@ import trio
 from p2pmods.errors import PeerError, PeerRefused
 from p2pmods.fetch import peer_serving
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.mesh.transfer import sender
+from p2pmods.mesh.transfer.limits import GivingLimits
 from p2pmods.protocol.pieces.messages import (
     BUSY,
     INFO,
@@ -268,8 +268,8 @@ async def test_out_of_bounds_message_reaches_no_handler(scene: Scene) -> None:
 # Many at once.
 
 
-async def test_uploads_are_limited(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sender, "MAX_UPLOADS", 3)
+@pytest.mark.limits(giving=GivingLimits(files=3))
+async def test_uploads_are_limited(scene: Scene) -> None:
     big = scene.world.publish(ModuleVersion("example.org/acme/big", "v1.0.0"), text=noise(8 << 20))
     await hold(scene, big)
     answers = [await scene.eve.ask(scene.ann, get(big)) for _ in range(3)]
@@ -283,8 +283,8 @@ async def test_uploads_are_limited(scene: Scene, monkeypatch: pytest.MonkeyPatch
     assert (await body(scene.eve, scene.ann, get(big)))[1] == scene.world.zips[big]
 
 
-async def test_uploads_per_peer_are_limited(scene: Scene, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    monkeypatch.setattr(sender, "MAX_OF_PEER", 2)
+@pytest.mark.limits(giving=GivingLimits(files_of_peer=2))
+async def test_uploads_per_peer_are_limited(scene: Scene, tmp_path: Path) -> None:
     big = scene.world.publish(ModuleVersion("example.org/acme/big", "v1.0.0"), text=noise(8 << 20))
     await hold(scene, big)
     answers = [await scene.eve.ask(scene.ann, get(big)) for _ in range(2)]  # and she takes nothing of them
@@ -319,8 +319,8 @@ async def test_home_reports_missing_files(scene: Scene) -> None:
     assert await refused(scene.eve, scene.ann, get_small(module, held_only=False)) == NOT_HELD
 
 
-async def test_home_reports_a_slow_upstream(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sender, "SMALL_DEADLINE", 0.2)
+@pytest.mark.limits(giving=GivingLimits(fetching=0.2))
+async def test_home_reports_a_slow_upstream(scene: Scene) -> None:
     module = scene.next_version()
     scene.world.upstream.fault(".mod", faults.hang())
     with trio.fail_after(10):

@@ -8,9 +8,10 @@ import pytest
 import trio
 
 from p2pmods.errors import PeerError, Refused, Unavailable
-from p2pmods.fetch import disk_limit, small_files_for_peers
+from p2pmods.fetch import small_files_for_peers
 from p2pmods.fetch.checksums import for_peers
 from p2pmods.fetch.checksums.peer_heads import PeerHead
+from p2pmods.fetch.limits import UpkeepLimits
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.transfer.relay import RelayJob
 from p2pmods.protocol.pieces.messages import (
@@ -252,8 +253,8 @@ async def kept_zips(scene: Scene) -> set[bytes]:
     return {path.read_bytes() for path in (scene.ann.node.config.data / "modules").rglob("*.zip")}
 
 
-async def test_relayed_zips_have_their_own_quota(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(disk_limit, "OF_OTHERS", 1)
+@pytest.mark.limits(upkeep=UpkeepLimits(for_peers=1))
+async def test_relayed_zips_have_their_own_quota(scene: Scene) -> None:
     wanted, *others = [scene.next_version() for _ in range(4)]
     await bring(scene, wanted)
     assert await kept_zips(scene) == {scene.world.zips[wanted]}

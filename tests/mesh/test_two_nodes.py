@@ -11,7 +11,7 @@ import httpx
 import pytest
 import trio
 
-from p2pmods.fetch import fetcher, peer_fetching
+from p2pmods.fetch.limits import SearchLimits
 from p2pmods.fetch.peer_fetching import PeerFetching
 from p2pmods.fetch.proofs import Proofs
 from p2pmods.gomod.info import Info
@@ -108,6 +108,7 @@ async def test_second_node_gets_files_and_proof_offline(world: World, room: Room
     assert (await bob.get(f"{sumdb}/supported")).status_code == 200
 
 
+@pytest.mark.limits(search=SearchLimits(upstream=0.0))
 async def test_peers_are_asked_while_the_upstream_is_slow(
     world: World, room: Room, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -118,7 +119,6 @@ async def test_peers_are_asked_while_the_upstream_is_slow(
         return None
 
     monkeypatch.setattr(PeerFetching, "small", no_home)
-    monkeypatch.setattr(fetcher, "SLOW", 0.0)
     world.upstream.fault(".mod", faults.hang())
     assert (await bob.file(WIDGET, "mod")).headers["P2pmods-Source"] == "peer"
 
@@ -390,10 +390,10 @@ async def test_a_command_is_told_how_many_colleagues_and_strangers_gave_it_somet
     assert report["givers"] == {"colleagues": int(not is_far), "strangers": int(is_far)}
 
 
+@pytest.mark.limits(search=SearchLimits(home_at_most=0.0))
 async def test_a_node_without_an_upstream_gets_a_go_mod_from_a_colleague_that_answers_late(
-    world: World, room: Room, monkeypatch: pytest.MonkeyPatch
+    world: World, room: Room
 ) -> None:
-    monkeypatch.setattr(peer_fetching, "MOST_PATIENCE", 0.0)
     ann = await room.start("ann")
     bob = await room.start("bob", ann, upstream="off")
     await wait_met(ann, bob)

@@ -12,6 +12,7 @@ import trio
 
 from p2pmods.errors import MalformedData, P2pmodsError, PeerError, StoreError
 from p2pmods.mesh.transfer.incoming_files import FetchStopped
+from p2pmods.mesh.transfer.limits import GivingLimits
 from p2pmods.mesh.transfer.piece_client import follow
 from p2pmods.mesh.transfer.piece_sources import PieceLists, PieceSource, PieceSourceStopped
 from p2pmods.protocol.identity.records import open_record
@@ -44,22 +45,20 @@ if TYPE_CHECKING:
     from p2pmods.mesh.transfer.sender import FileSender
 
 
-AT_ONCE: Final = 4
-OF_PEER: Final = 2
-MAX_QUEUE: Final = 128  # waiting requests
-MAX_QUEUE_OF_PEER: Final = 12
-
-
 class UploadSlots:
     """Limits piece uploads: a few at a time, first come first served, and a quota for each peer."""
 
-    def __init__(self) -> None:
+    def __init__(self, limits: GivingLimits | None = None) -> None:
+        self._limits = limits or GivingLimits()
         self._now: Counter[str] = Counter()
         self._waiting: list[tuple[str, trio.Event]] = []
 
     def may_queue(self, peer: str) -> bool:
         """Whether one more request of `peer` may wait for a slot."""
-        return len(self._waiting) < MAX_QUEUE and sum(one == peer for one, _ in self._waiting) < MAX_QUEUE_OF_PEER
+        return (
+            len(self._waiting) < self._limits.waiting
+            and sum(one == peer for one, _ in self._waiting) < self._limits.waiting_of_peer
+        )
 
     @asynccontextmanager
     async def slot(self, peer: str) -> AsyncIterator[None]:
@@ -81,17 +80,15 @@ class UploadSlots:
     def _fill_slots(self) -> None:
         for entry in list(self._waiting):
             peer, event = entry
-            if self._now.total() >= AT_ONCE:
+            if self._now.total() >= self._limits.pieces:
                 return
-            if self._now[peer] < OF_PEER:
+            if self._now[peer] < self._limits.pieces_of_peer:
                 self._waiting.remove(entry)
                 self._now[peer] += 1
                 event.set()
 
 
-MAX_FOLLOWERS: Final = 24  # of one object; any more are only told of the others
 TOGETHER: Final = 0.02  # seconds to collect news
-SEND_TIME: Final = 20.0  # seconds for one request: enough for the largest at the floor of 64 KiB/s
 
 log = structlog.get_logger()
 
@@ -116,14 +113,16 @@ class PieceServer:
         piece_lists: PieceLists,
         own_record: OwnRecord,
         strike: Callable[[str], None],
+        limits: GivingLimits | None = None,
     ) -> None:
         """`strike` is called for peers that send malformed data."""
+        self._limits = limits or GivingLimits()
         self._links = links
         self._sender = sender
         self._piece_lists = piece_lists
         self._own_record = own_record
         self._strike = strike
-        self._upload_slots = UploadSlots()
+        self._upload_slots = UploadSlots(limits)
 
     def serve(self) -> None:
         """Register the handlers."""
@@ -150,7 +149,7 @@ class PieceServer:
 
     async def _serve_follower(self, call: PeerRequest, source: PieceSource, key: FileKey) -> None:
         state = _FollowerState(call.message.known)
-        if len(source.followers) >= MAX_FOLLOWERS or call.peer in source.followers:
+        if len(source.followers) >= self._limits.followers or call.peer in source.followers:
             await call.reply_stream(Followed())
             await self._send_others(call, source, state)
             await call.end()
@@ -214,7 +213,7 @@ class PieceServer:
             return
         try:
             async with self._upload_slots.slot(call.peer):
-                with trio.fail_after(SEND_TIME):
+                with trio.fail_after(self._limits.sending):
                     await self._send(call, source, wanted)
         except (PieceSourceStopped, FetchStopped, StoreError, OSError) as error:
             await call.refuse(STOPPED, str(error))

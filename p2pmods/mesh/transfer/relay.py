@@ -11,7 +11,7 @@ import secrets
 from collections import Counter
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 import structlog
 import trio
@@ -20,6 +20,7 @@ from p2pmods.errors import P2pmodsError, PeerError, PeerRefused
 from p2pmods.gomod.h1 import h1_text
 from p2pmods.mesh.links.limits import floor_of
 from p2pmods.mesh.messages import FetchFor, FindFor
+from p2pmods.mesh.transfer.limits import GivingLimits
 from p2pmods.protocol.directory.messages import BeingFetched, Holder
 from p2pmods.protocol.pieces.messages import BUSY, NOT_HELD, TOKEN_SIZE, ZIP, GetFile
 from p2pmods.supervision import border
@@ -35,9 +36,6 @@ if TYPE_CHECKING:
     from p2pmods.mesh.policy import SharingPolicy
     from p2pmods.mesh.transfer.sender import FileSender, FilesForPeers
 
-MAX_JOBS: Final = 8  # zips that a node relays at once
-MAX_OF_PEER: Final = 2  # of these, started by one peer
-JOB_TIME: Final = 300.0  # seconds for one zip
 
 log = structlog.get_logger()
 
@@ -72,10 +70,14 @@ class ZipRelay:
         policy: SharingPolicy,
         peer_files: FilesForPeers,
         sender: FileSender,
+        limits: GivingLimits | None = None,
     ) -> None:
+        self._limits = limits or GivingLimits()
         self.bring: Bring | None = None
         self.find: Callable[[FileKey, str], Awaitable[None]] | None = None
-        self._finding = [trio.Lock() for _ in range(MAX_JOBS)]  # each hash has one: what many want is got once
+        self._finding = [
+            trio.Lock() for _ in range(self._limits.relayed)
+        ]  # each hash has one: what many want is got once
         self._links = links
         self._introductions = introductions
         self._policy = policy
@@ -133,11 +135,11 @@ class ZipRelay:
     async def _asked_by_hash(self, call: PeerRequest) -> None:
         """Neighbours are asked by GetByHash, which nobody passes on."""
         asked: FindFor = call.message
-        with suppress(P2pmodsError), trio.move_on_after(JOB_TIME):
+        with suppress(P2pmodsError), trio.move_on_after(self._limits.relaying):
             key, h1 = asked.key, h1_text(asked.h1)
             may_ask = self._policy.may_ask(key.module.path) and not self._policy.is_public
             if self.find is not None and may_ask and self._policy.gives_over(call.here):
-                async with self._finding[asked.h1[0] % MAX_JOBS]:
+                async with self._finding[asked.h1[0] % self._limits.relayed]:
                     if not await trio.to_thread.run_sync(self._peer_files.has_by_hash, key, h1):
                         await self.find(key, h1)
         await self._sender.by_hash(call)
@@ -171,7 +173,7 @@ class ZipRelay:
             return job
         if not self._policy.gives or self._nursery is None:
             return None
-        if len(self._under_way) >= MAX_JOBS or self._of_peer[peer] >= MAX_OF_PEER:
+        if len(self._under_way) >= self._limits.relayed or self._of_peer[peer] >= self._limits.relayed_of_peer:
             return None
         job = self._under_way[name] = RelayJob(secrets.token_bytes(TOKEN_SIZE))
         self._of_peer[peer] += 1
@@ -181,7 +183,11 @@ class ZipRelay:
     async def _run(self, job: RelayJob, name: tuple[FileKey, bytes], asked: FetchFor, peer: str) -> None:
         key, _ = name
         try:
-            with border("an errand", file=str(key)), suppress(P2pmodsError), trio.move_on_after(JOB_TIME):
+            with (
+                border("an errand", file=str(key)),
+                suppress(P2pmodsError),
+                trio.move_on_after(self._limits.relaying),
+            ):
                 await self._fetch(key, asked, job)
         finally:
             del self._under_way[name]

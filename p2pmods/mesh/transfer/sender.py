@@ -6,7 +6,7 @@ import os
 from collections import Counter
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, Protocol, Self
+from typing import TYPE_CHECKING, Protocol, Self
 
 import structlog
 import trio
@@ -16,6 +16,7 @@ from p2pmods.gomod.h1 import h1_text
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.transfer.byte_counts import ByteCounts
 from p2pmods.mesh.transfer.incoming_files import WINDOW, FetchStopped, IncomingFile, IncomingFiles
+from p2pmods.mesh.transfer.limits import GivingLimits
 from p2pmods.protocol.pieces import bits
 from p2pmods.protocol.pieces.messages import (
     BUSY,
@@ -46,9 +47,6 @@ if TYPE_CHECKING:
     from p2pmods.mesh.policy import SharingPolicy
     from p2pmods.mesh.upload_policy import UploadRate
 
-MAX_UPLOADS: Final = 32  # uploads at once; further requests are refused as BUSY
-MAX_OF_PEER: Final = 16  # uploads to one peer, which may read them slowly; go asks for ten files at once
-SMALL_DEADLINE: Final = 20.0  # seconds to fetch small files for a peer
 
 log = structlog.get_logger()
 
@@ -145,7 +143,9 @@ class FileSender:
         policy: SharingPolicy,
         rate_cap: UploadRate,
         on_given: Callable[[str, FileKey, int, int], None],
+        limits: GivingLimits | None = None,
     ) -> None:
+        self._limits = limits or GivingLimits()
         self.incoming_files = incoming_files
         self.peer_files = peer_files
         self.policy = policy
@@ -247,7 +247,7 @@ class FileSender:
             return
         if await self.refuse_if_not_giving(call):
             return
-        if self._uploads.total() >= MAX_UPLOADS or self._uploads[call.peer] >= MAX_OF_PEER:
+        if self._uploads.total() >= self._limits.files or self._uploads[call.peer] >= self._limits.files_of_peer:
             await call.refuse(BUSY, "gives enough already")
             return
         self._uploads[call.peer] += 1
@@ -329,7 +329,7 @@ class FileSender:
         else:
             await call.reply_stream(SmallHead(FETCHING))
             began = trio.current_time()
-            with trio.move_on_after(SMALL_DEADLINE):
+            with trio.move_on_after(self._limits.fetching):
                 if may:
                     small = await self.peer_files.fetch_small(question)
                 else:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from p2pmods.protocol.directory.claim_states import ClaimState
-from p2pmods.protocol.directory.claimant import ClaimState
 from simulations.virtual.room import VirtualRoom
 from simulations.virtual.roomnode import RoomNode
 

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING
 import pytest
 
 from p2pmods.protocol.directory.claim_states import ClaimState
-from p2pmods.protocol.directory.claimant import ClaimState
 from p2pmods.protocol.directory.messages import MAX_DELAY
 from p2pmods.protocol.directory.patience import BELIEVED
 from simulations.virtual.conditions import Conditions

@@ -1,0 +1,17 @@
+"""The limits of a node's parts, as one value. Tests pass smaller ones."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from p2pmods.fetch.limits import CommitLimits, ProofLimits, SearchLimits, UpkeepLimits
+from p2pmods.mesh.transfer.limits import GivingLimits
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NodeLimits:
+    search: SearchLimits = field(default_factory=SearchLimits)
+    proofs: ProofLimits = field(default_factory=ProofLimits)
+    commits: CommitLimits = field(default_factory=CommitLimits)
+    upkeep: UpkeepLimits = field(default_factory=UpkeepLimits)
+    giving: GivingLimits = field(default_factory=GivingLimits)
