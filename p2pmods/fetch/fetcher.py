@@ -184,8 +184,8 @@ class Fetcher:
         try:
             self._store.check_allowed(key.module)
             pending = self._pending(key)
-            if pending is not None:
-                return pending
+            if pending is not None:  # if it has only just come, its fetch still has to tell from where
+                return await self._join_fetch(key, only_held, h1) if key in self._unasked else pending
             with border("reading a stored file", expected=P2pmodsError, file=str(key)):  # a fault is a miss too
                 stored = await self._store.get(key)
                 if stored is not None and self._store.still_counts(stored):
@@ -196,6 +196,9 @@ class Fetcher:
             raise FetchFailed(str(key), FailureVerdict.REFUSED, [Refused("store", str(error))], str(error)) from error
         except (StoreChanged, StoreError):
             pass  # the file changed or the disk failed since the lookup: treat it as a miss
+        return await self._join_fetch(key, only_held, h1)
+
+    async def _join_fetch(self, key: FileKey, only_held: bool, h1: str | None) -> Served:
         shared = key, only_held, h1, shell_for(key.module.path)  # no command gets another one's "access denied"
         return await self._singleflight.get(shared, partial(self._fetch, key, only_held, h1))
 
