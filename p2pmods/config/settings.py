@@ -314,7 +314,7 @@ class Config:
         default="auto",
         option=Flag("--name", "NAME", "What colleagues and this network call this machine; off."),
         unset="`auto`: the host name without its domain",
-        meaning="what [colleagues and this network](how-to.md#what-strangers-see-and-get) call this machine: one "
+        meaning="what [colleagues and this network](trust.md#peers) call this machine: one "
         "line, 63 characters at most; `off`: no name",
     )
     signers: tuple[str, ...] = setting(  # none: all
