@@ -93,7 +93,6 @@ if TYPE_CHECKING:
 log = structlog.get_logger()
 
 STOPPING: Final = 10.0  # seconds for the last commits to reach the disk
-LOOK: Final = 10.0  # seconds between two looks at whether what is offered has become private
 
 
 class Assembly:
@@ -235,7 +234,7 @@ class Assembly:
         await self._background.start(supervised, "network", watch.run)
         await self._background.start(supervised, "checksum database", self._checksums.run)
         await self._swarms.start()
-        await self._background.start(supervised, "private paths", self._withdraw_private)
+        await self._background.start(supervised, "private paths", self._swarms.withdraw_private)
         await self._background.start(supervised, "commands", self._tokens.run)
         node = Node(
             config,
@@ -270,17 +269,6 @@ class Assembly:
             return None
         return record.token if record else None
 
-    async def _withdraw_private(self, *, task_status: trio.TaskStatus[None]) -> None:
-        """Until cancelled: stop advertising files whose paths became private, and advertise others again."""
-        task_status.started()
-        before = self._privacy.state
-        while True:
-            await trio.sleep(LOOK)
-            now, mesh = self._privacy.state, self._swarms.first
-            if now != before and mesh is not None:
-                mesh.offers.reconsider()
-                before = now
-
     def _look_around(self) -> None:
         """The interfaces changed; those of containers, which come and go all day, lead to no upstream."""
         before = self._interfaces
@@ -293,11 +281,8 @@ class Assembly:
         self._client.close()
         self._swarms.close()
 
-    def _peer_address(self) -> str | None:
-        return None if self._swarms.first is None else self._swarms.first.address
-
     def _write_facts(self) -> None:
-        facts = NodeFile(self._url, self._peer_address(), self._node_key.node_id, self._secret)
+        facts = NodeFile(self._url, self._swarms.address, self._node_key.node_id, self._secret)
         try:
             write_node_file(self._config.data, facts)
         except OSError as error:
@@ -493,7 +478,7 @@ class Assembly:
             "name": self._names.own or None,
             "version": __version__,
             "api": self._url,
-            "peer": self._peer_address(),
+            "peer": self._swarms.address,
             "private": self._privacy.to_json(),
             "swarms": self._swarms.report(),
             "share": self._share and self._share.report(),

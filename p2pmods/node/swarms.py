@@ -58,6 +58,7 @@ MAX_SECRETS: Final = 4  # of one swarm at a time: each has sockets and tasks of 
 LOOK: Final = 0.05  # seconds between two looks at who is there
 LAST_UPLOADS: Final = 60.0  # seconds to finish what is under way under the old secret
 HANDOVER: Final = 2.0  # seconds for the uploads under way when the node stops
+PRIVATE_LOOK: Final = 10.0  # seconds between two looks at whether what is offered has become private
 CHANGED: Final = "the swarm goes on under another secret"
 SHOWN: Final = 8  # characters of a node id
 
@@ -139,6 +140,11 @@ class Swarms:
     def first(self) -> Mesh | None:
         """None for a node in no swarm."""
         return self._entries[0].mesh if self._entries else None
+
+    @property
+    def address(self) -> str | None:
+        """`host:port` for the peers of the first."""
+        return None if self.first is None else self.first.address
 
     @property
     def policy(self) -> SharingPolicy:
@@ -377,6 +383,16 @@ class Swarms:
                 with trio.CancelScope(shield=True):  # who asked for it may hang up
                     await entry.end()
                 self._entries = [one for one in self._entries if one is not entry]
+
+    async def withdraw_private(self, *, task_status: trio.TaskStatus[None]) -> None:
+        """Until cancelled: stop advertising files whose paths became private, and advertise others again."""
+        task_status.started()
+        before = self._privacy.state
+        while True:
+            await trio.sleep(PRIVATE_LOOK)
+            if (now := self._privacy.state) != before and self.first is not None:
+                self.first.offers.reconsider()
+                before = now
 
     def pardon_all(self) -> None:
         """Forgive all peers that failed."""

@@ -20,13 +20,12 @@ from p2pmods.fetch.disk_limit import DiskLimiter, is_cut_off, limit_on
 from p2pmods.fetch.limits import UpkeepLimits
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.node import assembly
-from p2pmods.node.limits import NodeLimits
 from p2pmods.store.eviction import IN_USE
 from p2pmods.store.store import Store
 from p2pmods.upstream.route import UpstreamStatistics
 from tests.mesh.people import captured_log
 from tests.store.files import put_all
-from tests.world import noise, open_room, wait_met, wait_offered
+from tests.world import limits_of, noise, open_room, wait_met, wait_offered
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -98,7 +97,7 @@ class Scene:
 def scene(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Scene]:
     scenes: list[Scene] = []
     store = Store.open(tmp_path / "data", clock=lambda: scenes[0].now if scenes else 0.0)
-    scenes.append(Scene(store))
+    scenes.append(Scene(store, **limits_of(request)))
     scenes[0].fill()
     yield scenes[0]
     store.close()
@@ -339,10 +338,9 @@ def test_of_a_disk_that_cannot_be_asked_nothing_is_removed(tmp_path: Path) -> No
 
 
 @pytest.fixture
-def at_once(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Small limits may be set, and the node looks often."""
+def any_size(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Small limits may be set."""
     monkeypatch.setattr(values, "MIN_SIZE", 1)
-    world.limits = NodeLimits(upkeep=UpkeepLimits(first_look=0.0, look=0.05, look_stuck=0.05))
 
 
 async def fetch_all(client: Client) -> int:
@@ -355,7 +353,8 @@ async def fetch_all(client: Client) -> int:
     return held
 
 
-@pytest.mark.usefixtures("at_once")
+@pytest.mark.usefixtures("any_size")
+@pytest.mark.limits(upkeep=UpkeepLimits(first_look=0.0, look=0.05, look_stuck=0.05))
 async def test_a_node_over_its_limit_lets_zips_go_and_fetches_them_again(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -387,7 +386,8 @@ async def test_a_node_over_its_limit_lets_zips_go_and_fetches_them_again(
         assert world.asked(".zip") == asked + 3
 
 
-@pytest.mark.usefixtures("at_once")
+@pytest.mark.usefixtures("any_size")
+@pytest.mark.limits(upkeep=UpkeepLimits(first_look=0.0, look=0.05, look_stuck=0.05))
 async def test_a_node_that_is_cut_off_lets_go_first_what_a_neighbour_has_and_names_nothing_private(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:

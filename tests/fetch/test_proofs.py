@@ -137,7 +137,6 @@ async def test_a_contradiction_that_comes_late_takes_the_bytes_away_and_names_wh
     assert [given["client"] for given in facts["served_to"]] == ["127.0.0.1"]
 
 
-@pytest.mark.limits(proofs=ProofLimits(batch=2))
 async def test_a_database_that_does_not_answer_is_not_asked_for_the_whole_queue(tmp_path: Path) -> None:
     store = Store.open(tmp_path / "data")
     for number in range(9):
@@ -154,14 +153,20 @@ async def test_a_database_that_does_not_answer_is_not_asked_for_the_whole_queue(
     nobody: Any = None
     async with trio.open_nursery() as nursery:
         queue = proofs.Proofs(
-            store, database, nobody, nobody, BurstDetector(), is_public=lambda _: True, nursery=nursery
+            store,
+            database,
+            nobody,
+            nobody,
+            BurstDetector(),
+            is_public=lambda _: True,
+            nursery=nursery,
+            limits=ProofLimits(batch=2),
         )
         assert not await queue._round()
     assert len(asked) == 6
     store.close()
 
 
-@pytest.mark.limits(proofs=ProofLimits(under_way=1))
 async def test_of_the_queue_each_node_of_a_room_looks_up_its_share_first_and_asks_the_others_for_theirs(
     tmp_path: Path,
 ) -> None:
@@ -189,7 +194,14 @@ async def test_of_the_queue_each_node_of_a_room_looks_up_its_share_first_and_ask
     nobody: Any = None
     async with trio.open_nursery() as nursery:
         queue = proofs.Proofs(
-            store, database, nobody, nobody, BurstDetector(), is_public=lambda _: True, nursery=nursery
+            store,
+            database,
+            nobody,
+            nobody,
+            BurstDetector(),
+            is_public=lambda _: True,
+            nursery=nursery,
+            limits=ProofLimits(under_way=1),
         )
         queue.record_home = {modules[0]: "ann", modules[1]: "ann"}.get
         await queue._round()

@@ -25,7 +25,6 @@ if TYPE_CHECKING:
 LATER = ModuleVersion("example.com/later", "v0.1.0")
 
 
-@pytest.mark.limits(upkeep=UpkeepLimits(first_scrub=0, rescrub=0))
 async def test_a_running_node_reads_its_files_again_and_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -43,7 +42,7 @@ async def test_a_running_node_reads_its_files_again_and_again(
     monkeypatch.setattr(store, "scrub", scrub_and_tell)
     idle: Any = SimpleNamespace(run=trio.sleep_forever)
     async with trio.open_nursery() as nursery:
-        await nursery.start(upkeep.Upkeep(store, None, idle, idle).run)
+        await nursery.start(upkeep.Upkeep(store, None, idle, idle, UpkeepLimits(first_scrub=0, rescrub=0)).run)
         with trio.fail_after(20):
             assert [await rounds.receive() for _ in range(2)] == [1, 0]
         nursery.cancel_scope.cancel()
@@ -77,14 +76,13 @@ async def test_who_reads_the_module_cache_rests_nine_tenths_of_the_time(
 ) -> None:
     monkeypatch.setattr(upkeep, "time", SimpleNamespace(monotonic=lambda: 50.0))
     worked = iter([1.0, 3.0, 3.0])  # two seconds
-    rest = upkeep._resting(lambda: next(worked), after=after)
+    rest = upkeep._resting(lambda: next(worked), UpkeepLimits().share, after=after)
     await trio.to_thread.run_sync(rest)
     began = trio.current_time()
     await trio.to_thread.run_sync(rest)
     assert trio.current_time() - began == pytest.approx(rested)
 
 
-@pytest.mark.limits(upkeep=UpkeepLimits(unrested=0, share=1e-12))
 async def test_a_node_that_stops_does_not_wait_for_the_module_cache(tmp_path: Path) -> None:
     store = Store.open(tmp_path / "data")
     cache = ModuleCache(tmp_path / "cache")
@@ -93,7 +91,7 @@ async def test_a_node_that_stops_does_not_wait_for_the_module_cache(tmp_path: Pa
     idle: Any = SimpleNamespace(run=trio.sleep_forever)
     with trio.fail_after(20):
         async with trio.open_nursery() as nursery:
-            await nursery.start(upkeep.Upkeep(store, cache, idle, idle).run)
+            await nursery.start(upkeep.Upkeep(store, cache, idle, idle, UpkeepLimits(unrested=0, share=1e-12)).run)
             while not store.held(key("zip", LATER)):  # noqa: ASYNC110 - a row of an unverified file is no news
                 await trio.sleep(0.01)
             nursery.cancel_scope.cancel()

@@ -141,11 +141,17 @@ async def test_whoever_asks_what_is_held_ends_the_wait(stormy: Stormy) -> None:
     await stormy.write_behind.wait_empty()
 
 
-@pytest.mark.parametrize(("bound", "most"), [("MOST", 4), ("MOST_BYTES", 4 * len(GO_MOD)), ("MOST_OPEN", 4)])
+@pytest.mark.parametrize(("bound", "most"), [("files", 4), ("in_memory", 4 * len(GO_MOD)), ("temporary", 4)])
 async def test_a_storm_may_not_fill_memory_or_use_up_descriptors(
-    store: Store, stormy: Stormy, world: World, monkeypatch: pytest.MonkeyPatch, bound: str, most: int
+    store: Store,
+    nursery: trio.Nursery,
+    mock_clock: MockClock,
+    world: World,
+    monkeypatch: pytest.MonkeyPatch,
+    bound: str,
+    most: int,
 ) -> None:
-    monkeypatch.setattr(f"p2pmods.fetch.write_behind.{bound}", most)
+    stormy = Stormy(store, nursery, CommitLimits(**{bound: most}))
     gate = threading.Event()
     commit = store.commit
 
@@ -156,7 +162,7 @@ async def test_a_storm_may_not_fill_memory_or_use_up_descriptors(
     monkeypatch.setattr(store, "commit", slow)
 
     async def put(number: int) -> None:
-        if bound != "MOST_OPEN":
+        if bound != "temporary":
             await stormy.write_behind.put(verified(number), GO_MOD)
             return
         module = ModuleVersion(WIDGET.path, f"v1.0.{number}")

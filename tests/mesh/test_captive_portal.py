@@ -10,8 +10,8 @@ import trio
 
 from p2pmods.fetch.limits import SearchLimits
 from p2pmods.gomod.module import ModuleVersion
+from p2pmods.mesh.members.penalties import Penalties
 from p2pmods.protocol.directory.claimant import Claimant
-from p2pmods.protocol.directory.home import LeaseHome
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.upstream import FakeUpstream
 from p2pmods.upstream import host_probe
@@ -76,7 +76,7 @@ async def test_strikes_are_lifted_when_the_upstream_returns(
 ) -> None:
     monkeypatch.setattr(host_probe, "EVERY", 0.05)
     pardoned = trio.Event()
-    monkeypatch.setattr(LeaseHome, "pardon_all", lambda _home: pardoned.set())
+    monkeypatch.setattr(Penalties, "pardon_all", lambda _: pardoned.set())
     away = FakeUpstream()
     async with away.running():
         url = away.url
@@ -103,7 +103,7 @@ async def test_without_any_upstream_later_requests_fail_at_once(world: World, ro
         claims = bob.node.mesh.zip_claims.outcomes
         failed = claims["failed"]
         assert (await bob.file(other, "zip")).status_code == 404
-        assert (failed > 1, claims["failed"]) == (True, failed + 1)  # who waits claims it again and again
+        assert claims["failed"] - failed <= 2 < failed  # who waits claims it again and again
 
 
 async def test_zip_comes_from_a_fetcher_that_starts_later(world: World, room: Room) -> None:

@@ -92,7 +92,7 @@ def test_write_failure_is_only_logged(data: Path, monkeypatch: pytest.MonkeyPatc
 
     remembered = KnownPeers(data, "tag")
     remembered.write(MEMBERS)
-    monkeypatch.setattr("p2pmods.files.open_file", full)
+    monkeypatch.setattr("p2pmods.files.pwrite", full)
     with pytest.raises(StoreError, match="the disk is full"):
         remembered.write(())
     logs = captured_log(monkeypatch, known_peers)

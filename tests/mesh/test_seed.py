@@ -11,7 +11,8 @@ import trio
 import trio.testing
 
 from p2pmods.errors import PeerRefused, SumdbError
-from p2pmods.fetch import peer_fetching, replicator
+from p2pmods.fetch import replicator
+from p2pmods.fetch.limits import SearchLimits
 from p2pmods.fetch.replicator import NOT_OURS
 from p2pmods.fetch.singleflight import SharedWork
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
@@ -108,12 +109,9 @@ async def test_seed_serves_zips_of_a_laptop_that_left(world: World, room: Room) 
     assert FileKey(WIDGET, FileKind.ZIP) in seed.node.mesh.offers.offered()  # type: ignore[union-attr]
 
 
-async def test_seed_copies_a_go_mod_fetched_by_a_home(
-    world: World, room: Room, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.mark.limits(search=SearchLimits(home=20.0, home_at_most=20.0))  # also on a busy machine its answer counts
+async def test_seed_copies_a_go_mod_fetched_by_a_home(world: World, room: Room) -> None:
     """The home keeps it only in memory, so the node that requested it names it."""
-    for name in ("PATIENCE", "MOST_PATIENCE"):  # also on a busy machine it is the home's first answer that counts
-        monkeypatch.setattr(peer_fetching, name, 20.0)
     seed = await room.start("seed", seed=True, upstream="off")
     ann = await room.start("ann", seed)
     bob = await room.start("bob", seed, ann, upstream="off")
@@ -331,7 +329,7 @@ async def test_public_seed_looks_up_without_credentials(world: World, room: Room
         refused.fail(SumdbError("nobody could"))
         return refused
 
-    work._for_strangers = SimpleNamespace(start=start)  # type: ignore[assignment]
+    work._checksums_for_peers = SimpleNamespace(start=start)  # type: ignore[assignment]
     ann = await room.start("ann", seed)
     await wait_met(seed, ann)
     await fetch(ann, WIDGET, "zip")

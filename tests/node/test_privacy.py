@@ -97,7 +97,7 @@ async def test_it_is_hidden_from_peers_and_from_whoever_waits_to_have_it_proven(
 
 
 async def test_what_becomes_private_is_offered_to_nobody_any_more(tmp_path, environ, monkeypatch):
-    monkeypatch.setattr("p2pmods.node.assembly.LOOK", 0.05)
+    monkeypatch.setattr("p2pmods.node.swarms.PRIVATE_LOOK", 0.05)
     async with open_world(tmp_path) as world, world.node(private=None, environ=environ, **world.meshed()) as node:
         world.publish()
         await node.file(WIDGET, "mod")

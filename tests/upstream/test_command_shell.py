@@ -80,10 +80,10 @@ async def test_only_what_is_private_is_fetched_in_the_shell_of_its_command(vcs: 
 async def test_a_shell_that_hangs_keeps_nobody_else_waiting(vcs: VersionControl) -> None:
     async with trio.open_nursery() as nursery:
         with command_shell(shell(SLEEP="600")):
-            for i in range(module.AT_ONCE):
+            for i in range(module.MAX_DOWNLOADS):
                 nursery.start_soon(environ_for, vcs, f"{SECRET}{i}")
         with trio.fail_after(60):
-            while len(vcs._began) < module.AT_ONCE:  # noqa: ASYNC110 - programs that start
+            while len(vcs._began) < module.MAX_DOWNLOADS:  # noqa: ASYNC110 - programs that start
                 await trio.sleep(0.01)
             assert await environ_for(vcs, SECRET)
         nursery.cancel_scope.cancel()
