@@ -5,13 +5,18 @@ from __future__ import annotations
 import json
 import os
 import subprocess
+from contextlib import suppress
 from pathlib import Path
 
+import psutil
 import pytest
 
+from p2pmods.api.who_asks import is_alive
 from p2pmods.cli.process import NoSuchProgram, execute, find_program
 from p2pmods.goenv import find_go
 from p2pmods.programs import invocation, look_path
+from p2pmods.upstream.process import Overrun, run_bounded
+from tests.cli.world import wait_for
 from tests.scripts import script
 
 ECHO = "print(json.dumps(sys.argv[1:]))"
@@ -75,3 +80,19 @@ def test_a_script_gets_its_arguments_whole(tmp_path, words):
 def test_what_cmd_would_change_is_refused(tmp_path, word):
     with pytest.raises(OSError, match="takes no argument"):
         invocation([script(tmp_path / "echo", ECHO), word], os.environ)
+
+
+async def test_a_program_that_overruns_is_ended_with_what_it_started(tmp_path):
+    """As go, whose git hangs."""
+    code = (
+        "import subprocess\n"
+        "child = subprocess.Popen([sys.executable, '-c', 'import time; time.sleep(600)'])\n"
+        "with open('pid', 'w') as file: file.write(str(child.pid))\n"
+        "print('too much', flush=True)\n"
+        "child.wait()"
+    )
+    with pytest.raises(Overrun, match="printed more"):
+        await run_bounded([script(tmp_path / "go", code)], cwd=tmp_path, env=os.environ, deadline=60, max_output=1)
+    with suppress(psutil.NoSuchProcess):
+        child = psutil.Process(int((tmp_path / "pid").read_text()))
+        wait_for(lambda: not is_alive(child))

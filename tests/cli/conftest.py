@@ -15,7 +15,7 @@ ROOT = Path(__file__).parents[2]
 
 
 @pytest.fixture(autouse=True)
-def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+def home(tmp_path: Path, tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> Path:
     """An empty home directory for this test, with every variable that p2pmods and go would read cleared."""
     home = tmp_path / "home"
     home.mkdir()
@@ -29,7 +29,8 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setenv("WIN_PD_OVERRIDE_LOCAL_APPDATA", str(home / "local"))  # platformdirs asks Windows otherwise
     monkeypatch.setenv("PYTHONPATH", str(ROOT))
     if os.name == "nt":  # the user's own task is not for tests to remove
-        monkeypatch.setenv("PATH", str(script(tmp_path / "system/schtasks", "sys.exit(1)").parent), prepend=";")
+        schtasks = script(tmp_path_factory.getbasetemp() / "system" / "schtasks", "sys.exit(1)")
+        monkeypatch.setenv("PATH", str(schtasks.parent), prepend=";")
     return home
 
 

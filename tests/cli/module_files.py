@@ -48,4 +48,6 @@ class ModuleFiles:
 
 def contents(directory: Path) -> dict[str, bytes]:
     """Every file below it."""
-    return {str(path.relative_to(directory)): path.read_bytes() for path in directory.rglob("*") if path.is_file()}
+    return {
+        path.relative_to(directory).as_posix(): path.read_bytes() for path in directory.rglob("*") if path.is_file()
+    }

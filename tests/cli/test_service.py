@@ -20,11 +20,11 @@ import trio
 from p2pmods.cli.commands import service
 from p2pmods.cli.commands.service import lasting_program
 from p2pmods.cli.service_manager import launchd_agent, logon_task, service_manager, systemd_unit
-from p2pmods.cli.service_settings import MAX_LOG, kept_environment, open_log
+from p2pmods.cli.service_settings import MAX_LOG, ServiceSettings, kept_environment, open_log, write_settings
 from p2pmods.cli.systemd_unit import unit_of
 from p2pmods.errors import UserError
 from tests.cli.runner import p2pmods_here
-from tests.cli.world import World, read_until
+from tests.cli.world import World, read_until, wait_for
 from tests.scripts import script
 
 if TYPE_CHECKING:
@@ -313,6 +313,22 @@ def test_launchd_is_asked_again_while_it_still_holds_the_earlier_agent(home: Pat
     monkeypatch.setenv("PATH", str(home))
     manager = service_manager("darwin")
     assert manager.install(home / "python") == manager.install(home / "python") == manager.installed()
+
+
+@pytest.mark.windows("pythonw.exe")
+def test_what_the_windows_task_starts_runs_a_node_until_it_is_stopped(home: Path) -> None:
+    data = home / "data"
+    write_settings(
+        ServiceSettings({"data": str(data), "listen": "127.0.0.1:0", "mesh": False, "upstream": "off"}, {})
+    )
+    with subprocess.Popen([Path(sys.executable).with_name("pythonw.exe"), "-m", "p2pmods", "service", "run"]) as task:
+        try:
+            wait_for((data / "node.json").exists, 90)
+            wait_for(lambda: "ready http" in (data / "service.log").read_text("utf-8"))
+            assert p2pmods_here("stop", "--data", data).status == 0
+            assert task.wait(60) == 0
+        finally:
+            task.kill()
 
 
 def test_a_long_log_of_the_service_begins_anew(tmp_path: Path) -> None:

@@ -17,7 +17,7 @@ from p2pmods.config import load_config
 from p2pmods.config.own_swarms import OwnSwarm, new_secret, write_own_swarms
 from p2pmods.errors import UserError
 from p2pmods.gomod.patterns import Patterns
-from p2pmods.hints import command_line
+from p2pmods.hints import command_line, quoted
 from tests.cli.runner import p2pmods_here
 from tests.scripts import script
 
@@ -219,7 +219,7 @@ def test_the_private_paths_of_a_swarm_come_into_gos_settings_and_go_with_undo(
     assert go_env(go_command, "GOPRIVATE") == "mine.example,*.corp.example"
     undone = p2pmods_here("setup", "--undo").out
     assert go_env(go_command, "GOPRIVATE") == "mine.example"
-    assert "until you type  go env -w GOPRIVATE='mine.example,*.corp.example'\n" in undone
+    assert f"until you type  go env -w GOPRIVATE={quoted('mine.example,*.corp.example')}\n" in undone
     p2pmods_here("setup")
     undone = p2pmods_here("setup", "--undo", env={"GOPRIVATE": "*.corp.example"}).out
     assert "taken out of go's settings" in undone

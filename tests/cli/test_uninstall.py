@@ -134,6 +134,7 @@ def test_a_link_is_not_followed(home: Path) -> None:
 
 
 @pytest.mark.go
+@pytest.mark.posix("a script with a #! line")
 def test_after_a_failure_the_rest_goes_and_the_way_back_stays(
     env: dict[str, str], home: Path, go_command: Path
 ) -> None:
