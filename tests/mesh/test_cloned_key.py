@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 from typing import TYPE_CHECKING
 
 import trio
@@ -61,7 +62,7 @@ async def test_new_key_is_saved_and_reported(world: World, room: Room) -> None:
     await wait_for(lambda: json.loads((data / "node.json").read_text())["node_id"] != CLONED)
     assert json.loads((data / "node.json").read_text())["node_id"] == bob.node.node_id
     assert node_id(parse_key((data / "identity.key").read_bytes())) == bob.node.node_id
-    assert (data / "identity.key").stat().st_mode & 0o777 == 0o600
+    assert os.name == "nt" or (data / "identity.key").stat().st_mode & 0o777 == 0o600
     assert (await bob.status())["node_id"] == bob.node.node_id
     assert bob.peer == bob.node.mesh.address  # the port is the same
 

@@ -41,6 +41,7 @@ def test_address_blocks(host: str, block: str) -> None:
     assert block_of(host) == block
 
 
+@pytest.mark.posix("TCP_NOTSENT_LOWAT")
 def test_without_notsent_lowat_the_send_buffer_is_small(monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.socket() as sock:
         before = sock.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF)

@@ -10,6 +10,7 @@ import trio
 
 from p2pmods.errors import PeerError, PeerRefused
 from p2pmods.fetch import peer_serving
+from p2pmods.files import unlink
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.transfer.limits import GivingLimits
 from p2pmods.protocol.pieces.messages import (
@@ -351,7 +352,8 @@ def put_in_place(scene: Scene, kind: str, data: bytes | None = None) -> None:
     for path in (scene.ann.node.config.data / "modules").rglob(f"*.{kind}"):
         copy = path.with_suffix(".copy")
         copy.write_bytes(path.read_bytes() if data is None else data)
-        copy.replace(path)
+        unlink(path)  # the node may have it open
+        copy.rename(path)
 
 
 @pytest.mark.parametrize("large", [False, True], ids=["small", "large"])

@@ -267,6 +267,7 @@ async def test_accepting_resumes_when_descriptors_are_free(tmp_path: Path) -> No
         assert await ask(bob, ann) == Echo("hello")
 
 
+@pytest.mark.posix("permissions")
 def test_key_file_is_temporary(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     seen: list[tuple[int, bool]] = []
     load = ssl.SSLContext.load_cert_chain

@@ -212,6 +212,7 @@ async def pair() -> AsyncIterator[tuple[socket.socket, socket.socket]]:
     made[1].close()
 
 
+@pytest.mark.posix("a long datagram is cut, not dropped")
 async def test_datagrams_are_received_and_sent(pair: tuple[socket.socket, socket.socket]) -> None:
     mine, other = pair
     case = Case(mine)

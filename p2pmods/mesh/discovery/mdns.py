@@ -127,7 +127,8 @@ class MdnsSession:
         self._requests: set[asyncio.Task[None]] = set()
         self._woken = asyncio.Event()
         self._stopped = False
-        self._runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
+        # Windows' usual loop leaves a socket open that is closed while the goodbye is being sent.
+        self._runner = asyncio.Runner(loop_factory=asyncio.SelectorEventLoop)
         self._loop = self._runner.get_loop()
         self._loop.set_exception_handler(_note)
 
