@@ -4,12 +4,16 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from p2pmods.api.limits import ApiLimits
 from p2pmods.fetch.limits import CommitLimits, ProofLimits, SearchLimits, UpkeepLimits
 from p2pmods.mesh.transfer.limits import GivingLimits
+from p2pmods.store.limits import StoreLimits
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeLimits:
+    api: ApiLimits = field(default_factory=ApiLimits)
+    store: StoreLimits = field(default_factory=StoreLimits)
     search: SearchLimits = field(default_factory=SearchLimits)
     proofs: ProofLimits = field(default_factory=ProofLimits)
     commits: CommitLimits = field(default_factory=CommitLimits)
