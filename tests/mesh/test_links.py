@@ -49,22 +49,27 @@ async def test_simultaneous_requests_share_one_dial(tmp_path: Path) -> None:
 async def test_cancelled_request_does_not_stop_a_shared_dial(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann, bob = await w.start(), await w.start()
-        with listening() as silent:
-            w.places[bob.node_id].insert(0, Endpoint("127.0.0.1", silent.getsockname()[1]))
-            first = trio.CancelScope()
+        first, has_left, dials = trio.CancelScope(), trio.Event(), []
 
-            async def leave() -> None:
-                with first:
-                    await ask(ann, bob)
+        async def hold_dial(endpoint: Endpoint) -> bool:
+            dials.append(endpoint)
+            await has_left.wait()
+            return True
 
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(leave)
-                await wait_all_tasks_blocked()
-                nursery.start_soon(ask, ann, bob)
-                await wait_all_tasks_blocked()
-                first.cancel()
+        async def leave() -> None:
+            with first:
+                await ask(ann, bob)
+            has_left.set()
+
+        ann.may_dial = hold_dial
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(leave)
+            await wait_all_tasks_blocked()
+            nursery.start_soon(ask, ann, bob)
+            await wait_all_tasks_blocked()
+            first.cancel()
         assert first.cancelled_caught
-        assert ann.statistics().dialled == 2
+        assert len(dials) == ann.statistics().dialled == 1
 
 
 @pytest.mark.parametrize("size", [0, 1, 100_000, 20_000_000])
