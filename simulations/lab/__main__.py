@@ -241,7 +241,7 @@ def _parser() -> argparse.ArgumentParser:
 def _table(storms: Sequence[Storm]) -> str:
     alone = {storm.mirror: storm.seconds for storm in storms if storm.way == "one node alone"}
     heads = "way", "upstream", "swarm", "last has all", "/ alone", "/ bound", "upstream requests", "zip copies"
-    rows = [(*heads, "upstream MB", "CPU", "")]
+    rows = [(*heads, "small copies", "upstream MB", "CPU", "")]
     for storm in storms:
         ratio = f"{storm.seconds / alone[storm.mirror]:.2f}" if storm.mirror in alone else ""
         megabytes = f"{(storm.zip_bytes + storm.small_bytes) / 1e6:.1f}"
@@ -257,6 +257,7 @@ def _table(storms: Sequence[Storm]) -> str:
             f"{storm.seconds / storm.bound:.2f}",
             str(storm.requests),
             f"{storm.copies:.3f}",
+            f"{storm.small_copies:.2f}",
         )
         rows.append((*row, megabytes, f"{storm.cpu:.0%}", remark))
     return _aligned(rows)

@@ -49,6 +49,7 @@ class Storm:
     zip_bytes: int
     small_bytes: int
     distinct_zip_bytes: int
+    small_copies: float  # requests for an `.info` or `.mod`, over the distinct ones
     bound: float
     cpu: float
     nodes: tuple[dict[str, Any], ...]
@@ -148,6 +149,7 @@ class Room:
             statuses = tuple(control(machine, "status") for machine in nodes)
         zips = {path: row for path, row in sent.items() if path.endswith(".zip")}
         sizes = {path: (self._project.modules / path.lstrip("/")).stat().st_size for path in zips}
+        small = [row["requests"] for path, row in sent.items() if path.endswith((".info", ".mod"))]
         return Storm(
             way,
             self._mirror.name,
@@ -157,6 +159,7 @@ class Room:
             sum(row["bytes"] for row in zips.values()),
             sum(row["bytes"] for path, row in sent.items() if path not in zips),
             sum(sizes.values()),
+            sum(small) / max(len(small), 1),
             self._lab.shortest(sum(sizes.values()), len(machines)),
             cpu[0],
             statuses,
