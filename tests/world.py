@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import zlib
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from random import Random
 from typing import TYPE_CHECKING, Any
 
@@ -13,6 +13,7 @@ import httpx
 import trio
 
 from p2pmods.config import load_config
+from p2pmods.config.values import DiskLimit
 from p2pmods.gomod.h1 import hash_go_mod
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.zipcheck import check_module_zip
@@ -161,7 +162,8 @@ class World:
             "mesh": False,
             **settings,
         }
-        config = load_config(flags, environ, lambda: None)
+        parsed = {key: flags.pop(key) for key, value in settings.items() if isinstance(value, DiskLimit)}
+        config = replace(load_config(flags, environ, lambda: None), **parsed)
         async with trio.open_nursery() as nursery:
             node: Node = await nursery.start(
                 lambda task_status: run_node(config, environ=environ, limits=self.limits, task_status=task_status)

@@ -47,6 +47,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
 
     from p2pmods.api.go_sessions import GoSessions
+    from p2pmods.api.limits import ApiLimits
     from p2pmods.api.prefetch import Prefetch
     from p2pmods.api.sessions import Session, Tokens
     from p2pmods.api.share import Share
@@ -88,7 +89,9 @@ class ControlApi:
         monotonic: Callable[[], float],
         metrics: Callable[[], bytes],
         stop: Callable[[], None],
+        limits: ApiLimits,
     ) -> None:
+        self._limits = limits
         self.held = self._commands = commands
         self._tokens = tokens
         self._go_sessions = go_sessions
@@ -98,7 +101,7 @@ class ControlApi:
         self._share = share
         self._projects = projects
         self._config = config
-        self._page_keys = PageKeys(monotonic)
+        self._page_keys = PageKeys(monotonic, limits)
         self._prefetch = prefetch
         self._secret = secret
         self._url = url
@@ -181,7 +184,7 @@ class ControlApi:
         if handler is None:
             return text(404, f"the control API has no {printable(request.method)} {printable(head)}")
         if head not in UNWRITTEN:
-            await self._commands.wait_written()
+            await self._commands.wait_written(self._limits.written)
         return await handler(request, rest)
 
     async def _of_the_table(self, command: Command, request: Request, rest: str) -> Response:
@@ -206,7 +209,7 @@ class ControlApi:
     async def _prove(self, request: Request, _rest: str) -> Response:
         body = parse_body(request.body)
         with offline_command(body.get("offline") is True):
-            return _json(await self._commands.prove(await modules_of(body)))
+            return _json(await self._commands.prove(await modules_of(body), self._limits.proofs))
 
     async def _check(self, request: Request, _rest: str) -> Response:
         body = parse_body(request.body)
@@ -344,9 +347,9 @@ class ControlApi:
         if request.query != "pass_on" or not await self._go_sessions.pass_on(session):
             self._tokens.close(token)
         if late := session.tally.unproven():
-            await self._commands.wait_written()
+            await self._commands.wait_written(self._limits.written)
             with offline_command(session.is_offline):
-                session.tally.record_proofs(await self._commands.proven(late))
+                session.tally.record_proofs(await self._commands.proven(late, self._limits.late_proofs))
         return await self._report(session, ended, self._commands.neighbours.tell_apart(session.tally.givers))
 
     async def _report(self, session: Session, now: float, givers: Mapping[str, int] | None = None) -> Response:

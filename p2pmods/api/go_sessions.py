@@ -12,7 +12,7 @@ from weakref import WeakKeyDictionary, WeakValueDictionary
 
 import trio
 
-from p2pmods.api.sessions import LOOK, Access, Session
+from p2pmods.api.sessions import Access, Session
 from p2pmods.api.tally import Tally
 from p2pmods.api.who_asks import GoProcesses, command_of, editor_of, find_heir, is_alive
 from p2pmods.bounded_dict import BoundedDict
@@ -31,6 +31,7 @@ if TYPE_CHECKING:
 
     from psutil import Process
 
+    from p2pmods.api.limits import ApiLimits
     from p2pmods.api.sessions import Tokens
     from p2pmods.config import Config
     from p2pmods.config.privacy import Privacy
@@ -41,10 +42,7 @@ if TYPE_CHECKING:
     from p2pmods.project.files import GoFiles
     from p2pmods.supervision import Tasks
 
-MOMENT: Final = 0.008  # seconds after which what is proven is served to a client that is still being looked at
-DEADLINE: Final = 10.0  # seconds after which everything is: its directory may be on a server that is gone
-MAX_GO_MOD: Final = 1 << 20  # bytes, some 15,000 requirements: a larger one takes longer to read than it saves
-MAX_LISTED: Final = 20  # commands
+MAX_MOD_READ: Final = 1 << 20  # bytes of a go.mod, 15,000 requirements: reading more takes longer than it saves
 
 
 @dataclass(slots=True)
@@ -69,7 +67,9 @@ class GoSessions:
         environ: Mapping[str, str],
         nursery: Tasks,
         tell_apart: Callable[[Collection[str]], Mapping[str, int]],
+        limits: ApiLimits,
     ) -> None:
+        self._limits = limits
         self._tokens = tokens
         self._privacy = privacy
         self._projects = projects
@@ -83,7 +83,7 @@ class GoSessions:
         self._askers: WeakKeyDictionary[Ends, Asker] = WeakKeyDictionary()
         self._sessions: WeakValueDictionary[tuple[Process, Session | None], Session] = WeakValueDictionary()
         self._opening: Singleflight[Session | None] = Singleflight(nursery, ())
-        self._listed: BoundedDict[object, tuple[dict[str, Any], Tally]] = BoundedDict(MAX_LISTED)
+        self._listed: BoundedDict[object, tuple[dict[str, Any], Tally]] = BoundedDict(limits.listed)
 
     def known(self, ends: Ends | None, given: Access) -> Access | None:
         """`given`, with the session of the client if that is a go command; None until that was looked at."""
@@ -94,7 +94,7 @@ class GoSessions:
         return None if is_local and (given.session is None or given.session.is_launcher) else given
 
     async def wait_known(self, ends: Ends | None, given: Access, is_same_for_all: Callable[[], bool]) -> Access:
-        """As `known`, once it is. A request whose answer `is_same_for_all` waits for a MOMENT at most, except
+        """As `known`, once it is. A request whose answer `is_same_for_all` waits for a moment at most, except
         under `run`, whose last line is to tell of a veto too."""
         if (access := self.known(ends, given)) is not None:
             return access
@@ -103,7 +103,7 @@ class GoSessions:
         if asker is None or asker.given is not given:
             early = Tally()
             access = replace(given, session=Session(early), is_early=True)
-            asker = self._askers[ends] = Asker(given, access, trio.current_time() + MOMENT)
+            asker = self._askers[ends] = Asker(given, access, trio.current_time() + self._limits.unknown_client)
             self._nursery.start_soon(self._look_at, ends, asker, early)
         with trio.move_on_at(asker.patient_until):
             await asker.known.wait()
@@ -114,7 +114,7 @@ class GoSessions:
     async def _look_at(self, ends: Ends, asker: Asker, early: Tally) -> None:
         session, run = None, asker.given.session
         try:
-            with trio.move_on_after(DEADLINE):
+            with trio.move_on_after(self._limits.hung_client):
                 known = [process.pid for (process, _), one in self._sessions.items() if not one.has_ended]
                 find = partial(self._processes.find, ends, reversed(known))
                 process = await trio.to_thread.run_sync(find, limiter=self._searching, abandon_on_cancel=True)
@@ -145,7 +145,7 @@ class GoSessions:
         needs = partial(self._needs, files if command.loads_project else None)
 
         async def read_project() -> None:
-            with trio.move_on_after(LOOK):  # while it misses nothing, only the page wants to know
+            with trio.move_on_after(self._limits.look):  # while it misses nothing, only the page wants to know
                 await plan.is_wanted.wait()
             plan.expect(await in_thread(needs))
 
@@ -185,7 +185,7 @@ class GoSessions:
     def _needs(self, files: GoFiles | None) -> list[FileKey]:
         """What the project takes; nothing without its whole go.mod, which may replace private modules. Blocks."""
         with suppress(P2pmodsError, OSError):
-            project = None if files is None else files.read(MAX_GO_MOD)
+            project = None if files is None else files.read(MAX_MOD_READ)
             if project is not None and project.mods and all(mod.module_path for mod in project.mods):
                 if project.directory is not None and project.files.sums:
                     self._projects.note(project.directory, project.sums, project.selected)

@@ -19,8 +19,8 @@ from p2pmods.httpd.message import Response
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-LINK_TIME: Final = 300.0  # seconds: somebody may have to forward a port first
-MAX_KEYS: Final = 64  # and links; the oldest go
+    from p2pmods.api.limits import ApiLimits
+
 FILES: Final = {
     "/": ("page.html", "text/html; charset=utf-8"),
     "/-/page.css": ("page.css", "text/css; charset=utf-8"),
@@ -59,14 +59,15 @@ class _Link:
 class PageKeys:
     """The links and keys of this start. A key only reads."""
 
-    def __init__(self, monotonic: Callable[[], float]) -> None:
+    def __init__(self, monotonic: Callable[[], float], limits: ApiLimits) -> None:
+        self._limits = limits
         self._monotonic = monotonic
-        self._links: BoundedDict[str, _Link] = BoundedDict(MAX_KEYS)
+        self._links: BoundedDict[str, _Link] = BoundedDict(limits.page_keys)
 
     def new_link(self, user: int | None = None) -> str:
-        """A token that `redeem` takes once, within LINK_TIME, and only from this user, if one is named."""
+        """A token that `redeem` takes once, within `limits.link`, and only from this user, if one is named."""
         token = secrets.token_urlsafe(24)
-        self._links[token] = _Link(self._monotonic() + LINK_TIME, user)
+        self._links[token] = _Link(self._monotonic() + self._limits.link, user)
         return token
 
     def redeem(self, token: str, user: int | None = None) -> str | None:

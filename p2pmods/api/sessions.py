@@ -10,7 +10,7 @@ import hmac
 import secrets
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 import trio
 
@@ -20,16 +20,13 @@ from p2pmods.errors import HashMismatch
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from p2pmods.api.limits import ApiLimits
     from p2pmods.config.private_lists import PrivateLists
     from p2pmods.fetch.look_ahead import Plan
     from p2pmods.fetch.outcome import FetchFailed, Served
     from p2pmods.gomod.h1 import GoSum
     from p2pmods.gomod.module import FileKey
     from p2pmods.upstream.command_shell import CommandShell
-
-MAX_SESSIONS: Final = 256  # with a token
-ABANDONED: Final = 3600.0  # seconds without a request after which a command that named no process counts as ended
-LOOK: Final = 0.5  # seconds between two looks at which commands have ended
 
 
 @dataclass(eq=False, repr=False)
@@ -106,9 +103,12 @@ class Access:
 class Tokens:
     """All sessions, and the path tokens: of some sessions, of `setup --strict`, and `api`, for a remote address."""
 
-    def __init__(self, *, setup: Callable[[], str | None], api: str | None, monotonic: Callable[[], float]) -> None:
+    def __init__(
+        self, *, setup: Callable[[], str | None], api: str | None, monotonic: Callable[[], float], limits: ApiLimits
+    ) -> None:
         """`setup` returns the current token of `setup --strict`, if any."""
         self._monotonic = monotonic
+        self._limits = limits
         self._setup = setup
         self._sessions: dict[str, Access] = {}
         self._running: set[Session] = set()
@@ -119,7 +119,7 @@ class Tokens:
     def open(self, pins: GoSum | None, origin: str, **more: Any) -> Session:
         """A new session with a token, and `more` of its fields; the oldest is closed when there are too many."""
         self._end_abandoned()
-        while len(self._sessions) >= MAX_SESSIONS:
+        while len(self._sessions) >= self._limits.sessions:
             self.close(next(iter(self._sessions)))
         token, now = "run-" + secrets.token_urlsafe(16), self._monotonic()
         session = Session(pins=pins, origin=origin, token=token, started=now, used=now, **more)
@@ -139,7 +139,7 @@ class Tokens:
         """Until cancelled: end the sessions of commands that have ended."""
         task_status.started()
         while True:
-            await trio.sleep(LOOK)
+            await trio.sleep(self._limits.look)
             await self.end_finished()
             self._end_abandoned()
 
@@ -152,7 +152,7 @@ class Tokens:
 
     def _end_abandoned(self) -> None:
         for session in list(self._running):
-            if session.lives is None and self._monotonic() - session.used > ABANDONED:
+            if session.lives is None and self._monotonic() - session.used > self._limits.abandoned:
                 self._end(session)
 
     def _end(self, session: Session) -> None:

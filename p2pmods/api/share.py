@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 import hmac
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -41,6 +41,7 @@ from p2pmods.supervision import log_fault
 if TYPE_CHECKING:
     import socket
 
+    from p2pmods.api.limits import ApiLimits
     from p2pmods.api.routes import Route
     from p2pmods.fetch.checksums.for_peers import ChecksumsForPeers
     from p2pmods.fetch.checksums.interface import Checksums
@@ -49,11 +50,6 @@ if TYPE_CHECKING:
     from p2pmods.supervision import Tasks
 
 PORT: Final = 3080  # if it is taken, a free one
-PATIENCE: Final = 20.0  # seconds without a word from the command, after which it counts as dead
-HEAD_TIME: Final = 5.0  # seconds
-MAX_CLIENTS: Final = 500  # addresses that are remembered
-MAX_MODULES: Final = 1000  # names that are remembered of each
-MAX_TILES: Final = 2000  # that are fetched for others during one share: 16 MB
 LIMITS: Final = ServerLimits(connections=400, connections_of_one=40, leaving=100, idle_timeout=60.0)
 _WORDS: Final = """
 acorn alder amber apple april arrow aspen badger bamboo barley basil beach beetle berry birch bison breeze brook
@@ -72,13 +68,13 @@ log = structlog.get_logger()
 class Taken:
     """What one machine got: the names of its modules, and the bytes of all files."""
 
-    modules: BoundedDict[str, None] = field(default_factory=lambda: BoundedDict(MAX_MODULES))
+    modules: BoundedDict[str, None]
     files: int = 0
     bytes: int = 0
 
 
 class Share:
-    """At most one is open. It closes when the command that opened it has been silent for PATIENCE."""
+    """At most one is open. It closes when the command that opened it has fallen silent."""
 
     def __init__(
         self,
@@ -87,17 +83,19 @@ class Share:
         checksums_for_peers: ChecksumsForPeers,
         nursery: Tasks,
         node_id: str,
+        limits: ApiLimits,
     ) -> None:
         """`node_id` decides the word in the address, so that a line on the board is right after a restart too."""
         self._files = files
         self._checksums = checksums
         self._checksums_for_peers = checksums_for_peers
         self._nursery = nursery
+        self._limits = limits
         words = _WORDS.split()
         self._word = words[int.from_bytes(hashlib.sha256(node_id.encode()).digest()) % len(words)]
         self._scope: trio.CancelScope | None = None
         self._urls: list[str] = []
-        self._clients: BoundedDict[str, Taken] = BoundedDict(MAX_CLIENTS)
+        self._clients: BoundedDict[str, Taken] = BoundedDict(limits.share_guests)
         self._tiles_left = 0
 
     async def open(self, host: str | None) -> None:
@@ -106,7 +104,7 @@ class Share:
             raise UserError(f"this machine shares already: {', '.join(self._urls) or 'it begins to'}")
         self._scope = scope = trio.CancelScope()
         try:
-            with trio.move_on_after(HEAD_TIME), suppress(SourceError, SumdbError):
+            with trio.move_on_after(self._limits.share_head), suppress(SourceError, SumdbError):
                 await self._checksums.latest()  # a tree head with all signatures
             listeners = await _listen([host] if host else await trio.to_thread.run_sync(_hosts))
         except BaseException as error:
@@ -116,14 +114,14 @@ class Share:
             raise
         self._urls = [f"http://{address(*one.getsockname()[:2])}/{self._word}" for one in listeners]
         self._clients.clear()
-        self._tiles_left = MAX_TILES
+        self._tiles_left = self._limits.share_tiles
         self.keep_open()
         self._nursery.start_soon(self._serve, scope, list(zip(self._urls, listeners, strict=True)))
 
     def keep_open(self) -> None:
         """The command that shares lives."""
         if self._scope is not None:
-            self._scope.deadline = trio.current_time() + PATIENCE
+            self._scope.deadline = trio.current_time() + self._limits.share_silence
 
     def close(self) -> None:
         """Answers under way have two seconds to end."""
@@ -194,7 +192,7 @@ class Share:
         if found is None:
             return None
         if request.method == "GET":
-            taken = self._clients.get(request.client) or Taken()
+            taken = self._clients.get(request.client) or Taken(BoundedDict(self._limits.share_modules))
             self._clients[request.client] = taken
             taken.files += 1
             taken.bytes += found.size

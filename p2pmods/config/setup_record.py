@@ -72,3 +72,12 @@ def write_setup_record(data: Path, record: SetupRecord) -> None:
 def delete_setup_record(data: Path) -> None:
     """Delete the record, if there is one."""
     (data / FILE_NAME).unlink(missing_ok=True)
+
+
+def strict_token(data: Path) -> str | None:
+    """The path token that `setup --strict` recorded; None without one, or when the record is damaged."""
+    try:
+        record = read_setup_record(data)
+    except UserError:
+        return None
+    return record.token if record else None

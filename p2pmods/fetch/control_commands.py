@@ -5,6 +5,7 @@ See also `mesh_commands`.
 
 from __future__ import annotations
 
+import math
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any, Final
 
@@ -31,9 +32,6 @@ if TYPE_CHECKING:
     from p2pmods.store.stored import StoredFile
     from p2pmods.upstream.route import Upstream
 
-WRITTEN_TIME: Final = 10.0  # seconds that a command waits at most for a slow disk or a locked index
-PROVE_TIME: Final = 20.0  # seconds that `get` waits at most for proofs of what it fetched
-LATE_TIME: Final = 1.0  # the same at the end of a `run`, whose user waits for the prompt
 MAX_FETCHING: Final = 10  # files under way that are named, zips first
 
 
@@ -72,9 +70,9 @@ class ControlCommands(StoreState):
         self._write_behind = write_behind
         self.neighbours = neighbours
 
-    async def wait_written(self) -> None:
-        """Wait, WRITTEN_TIME at most, until all served files are in the store, where the commands look."""
-        with trio.move_on_after(WRITTEN_TIME):
+    async def wait_written(self, within: float = math.inf) -> None:
+        """Wait, `within` seconds at most, until all served files are in the store, where the commands look."""
+        with trio.move_on_after(within):
             await self._write_behind.wait_empty()
 
     def status(self) -> dict[str, Any]:
@@ -139,20 +137,20 @@ class ControlCommands(StoreState):
     def frozen(self) -> str | None:
         return self._checksums.name if self._checksums.statistics().state == "frozen" else None
 
-    async def prove(self, modules: Sequence[ModuleVersion]) -> dict[str, Any]:
-        """Wait PROVE_TIME at most for proofs. `unproven` files still have none; None when nothing can tell."""
+    async def prove(self, modules: Sequence[ModuleVersion], within: float) -> dict[str, Any]:
+        """Wait `within` seconds for proofs. `unproven` files still have none; None when nothing can tell."""
         if self._checksums.statistics().state == "off":
             return {"unproven": None}
         try:
-            return {"unproven": await self._proofs.prove_all(modules, within=PROVE_TIME)}
+            return {"unproven": await self._proofs.prove_all(modules, within=within)}
         except StoreError:
             return {"unproven": None}
 
-    async def proven(self, keys: Sequence[FileKey]) -> set[FileKey]:
-        """Which of these files have a proof, after waiting LATE_TIME at most."""
+    async def proven(self, keys: Sequence[FileKey], within: float) -> set[FileKey]:
+        """Which of these files have a proof, after waiting `within` seconds at most."""
         modules = list(dict.fromkeys(key.module for key in keys))
         try:
-            await self._proofs.prove_all(modules, within=LATE_TIME)
+            await self._proofs.prove_all(modules, within=within)
             return await trio.to_thread.run_sync(self._which_proven, keys)
         except StoreError:
             return set()

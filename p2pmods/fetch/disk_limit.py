@@ -172,7 +172,8 @@ class DiskLimiter:
         while after is not None:
             page, after = self._store.zips_page(after)
             found += page
-        return in_order((one for one in found if one.key not in self._of_others), now=self._clock())
+        own = (one for one in found if one.key not in self._of_others)
+        return in_order(own, now=self._clock(), in_use=self._store.limits.in_use)
 
     async def _held_elsewhere(self, ordered: list[HeldZip], size: int) -> set[FileKey]:
         """The zips that other nodes hold too, until `size` bytes are found. Private paths are not asked about."""

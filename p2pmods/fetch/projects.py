@@ -21,10 +21,9 @@ if TYPE_CHECKING:
 
     from p2pmods.fetch.holdings import HeldVersions
     from p2pmods.gomod.h1 import GoSum
+    from p2pmods.store.limits import StoreLimits
 
 FILE_NAME: Final = "projects.json"
-MAX_PROJECTS: Final = 8  # the newest are kept
-MAX_FILES: Final = 20_000  # of one project; a larger one is not kept
 MAX_FILE: Final = 32 << 20
 MAX_NAMED: Final = 5  # missing files that a report names
 
@@ -47,7 +46,8 @@ class Project:
 class Projects:
     """Kept in DATA/projects.json, newest last."""
 
-    def __init__(self, data: Path, holdings: HeldVersions, clock: Callable[[], float]) -> None:
+    def __init__(self, data: Path, holdings: HeldVersions, clock: Callable[[], float], limits: StoreLimits) -> None:
+        self._limits = limits
         self._file = data / FILE_NAME
         self._holdings = holdings
         self._clock = clock
@@ -58,12 +58,12 @@ class Projects:
         """A command works in this project, whose build takes `selected`. Blocks when something is new about it."""
         keys = [FileKey(module, kind) for module in selected for kind in (FileKind.MOD, FileKind.ZIP)]
         needs = tuple(key for key in keys if pins.h1(key) is not None)
-        if len(needs) > MAX_FILES:
+        if len(needs) > self._limits.project_files:
             return
         with self._writing:
             before = self._projects.pop(directory, None)
             project = self._projects[directory] = Project(directory, self._clock(), needs)
-            for oldest in list(self._projects)[:-MAX_PROJECTS]:
+            for oldest in list(self._projects)[: -self._limits.projects]:
                 del self._projects[oldest]
             if before is None or before.needs != project.needs:
                 try:

@@ -15,8 +15,7 @@ if TYPE_CHECKING:
     from p2pmods.store.stored import Alarm, Amount, StoredFile, StoreStatistics
     from p2pmods.trust.evidence import Source
 
-MAX_REFUSED: Final = 100  # entries of each kind
-MAX_FOUND: Final = 100  # module versions in one answer to a search
+MAX_LISTED: Final = 100  # entries of one list on the page
 
 
 def status_report(
@@ -93,15 +92,15 @@ def why_report(store: Store, module: ModuleVersion, held_back: dict[str, Any] | 
 
 def held_report(store: Store, text: str) -> dict[str, Any]:
     """The module versions whose PATH@VERSION has `text`, or the newest. Blocks."""
-    count, rows = store.search(text, MAX_FOUND)
+    count, rows = store.search(text, MAX_LISTED)
     names = ("module", "version", "bytes", "proven", "zip")
     return {"count": count, "modules": [dict(zip(names, row, strict=True)) for row in rows]}
 
 
 def refused_report(store: Store) -> dict[str, Any]:
     """Versions that are not served, and bytes that were refused, of all modules: the newest first. Blocks."""
-    marks = sorted(store.all_marks(), key=lambda mark: -mark.at)[:MAX_REFUSED]
-    refusals = store.all_refusals()[: -MAX_REFUSED - 1 : -1]
+    marks = sorted(store.all_marks(), key=lambda mark: -mark.at)[:MAX_LISTED]
+    refusals = store.all_refusals()[: -MAX_LISTED - 1 : -1]
     return {
         "withdrawn": [
             {"module": mark.module.path, "version": mark.module.version, "state": mark.state.value, "at": mark.at}

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 import trio
 
@@ -16,8 +16,6 @@ if TYPE_CHECKING:
     from p2pmods.fetch.holdings import HeldVersions
     from p2pmods.store.store import Store
     from p2pmods.store.stored import Amount, StoredFile
-
-PART: Final = 64 << 20  # bytes that `verify` reads before it can be cancelled
 
 
 class StoreState:
@@ -98,7 +96,7 @@ def verify_files(store: Store, modules: Sequence[ModuleVersion] | None) -> Itera
     Blocks for each part, and yields the number of files read and the damaged ones. Raises StoreError.
     """
     for page in store.pages() if modules is None else _held_of(store, modules):
-        for files in _parts(page):
+        for files in _parts(page, store.limits.verified_bytes):
             bad = store.find_damaged(files)
             yield (
                 len(files),
@@ -112,12 +110,12 @@ def _held_of(store: Store, modules: Sequence[ModuleVersion]) -> Iterator[list[St
         yield [held for held in found if not held.in_module_cache]
 
 
-def _parts(files: list[StoredFile]) -> Iterator[list[StoredFile]]:
-    """Split `files`, in order, into lists of at most PART bytes, or of one file that is larger."""
+def _parts(files: list[StoredFile], most: int) -> Iterator[list[StoredFile]]:
+    """Split `files`, in order, into lists of up to `most` bytes, or of one file that is larger."""
     part: list[StoredFile] = []
     size = 0
     for file in files:
-        if part and size + file.size > PART:
+        if part and size + file.size > most:
             yield part
             part, size = [], 0
         part.append(file)

@@ -18,7 +18,7 @@ from p2pmods.supervision import border
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-_ACCEPT_AT_ONCE: Final = 64
+_ACCEPTS_PER_TURN: Final = 64  # connections taken before other tasks run
 _LISTENER_GONE: Final = frozenset({errno.EBADF, errno.EINVAL, errno.ENOTSOCK})
 _REASONS = {
     errno.EADDRINUSE: "another program listens there",
@@ -83,7 +83,7 @@ async def accept_from(
     while True:
         await trio.lowlevel.wait_readable(listener)
         try:
-            for _ in range(_ACCEPT_AT_ONCE):
+            for _ in range(_ACCEPTS_PER_TURN):
                 sock, where = listener.accept()
                 sock.setblocking(False)
                 with contextlib.suppress(OSError):

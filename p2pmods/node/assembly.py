@@ -25,7 +25,7 @@ from p2pmods.api.sessions import Tokens
 from p2pmods.api.share import Share
 from p2pmods.config.gosettings import GoSettings
 from p2pmods.config.privacy import Privacy
-from p2pmods.config.setup_record import read_setup_record
+from p2pmods.config.setup_record import strict_token
 from p2pmods.errors import UserError
 from p2pmods.fetch.alarms import Alarms, Receivers
 from p2pmods.fetch.burst import BurstDetector
@@ -168,9 +168,10 @@ class Assembly:
         )
         self._upkeep = Upkeep(store, self._module_cache, self._proofs, self._disk_limiter, limits=self._limits.upkeep)
         self._holdings = HeldVersions(store, self._module_cache)
-        self._tokens = Tokens(setup=self._setup_token, api=config.api_token, monotonic=time.monotonic)
+        setup = partial(strict_token, config.data)  # read anew each time: it may come while the node runs
+        self._tokens = Tokens(setup=setup, api=config.api_token, monotonic=time.monotonic, limits=limits.api)
         self._privacy.sessions = self._tokens.private
-        self._projects = Projects(config.data, self._holdings, time.time)
+        self._projects = Projects(config.data, self._holdings, time.time, limits.store)
         self._go_sessions = GoSessions(
             self._tokens,
             self._privacy,
@@ -179,6 +180,7 @@ class Assembly:
             environ,
             background,
             self._swarms.neighbours.tell_apart,
+            limits.api,
         )
         self._commands = ControlCommands(
             store,
@@ -260,14 +262,6 @@ class Assembly:
                 for last in (self._swarms.say_farewell, self._write_behind.wait_empty):
                     with border("stopping"):
                         await last()
-
-    def _setup_token(self) -> str | None:
-        """Read anew each time: `setup --strict` may come while the node runs."""
-        try:
-            record = read_setup_record(self._config.data)
-        except UserError:
-            return None
-        return record.token if record else None
 
     def _look_around(self) -> None:
         """The interfaces changed; those of containers, which come and go all day, lead to no upstream."""
@@ -404,7 +398,12 @@ class Assembly:
                 self._store, self._checksums_for_peers, is_private, self._holdings, fetcher, vouching
             )
             self._share = Share(
-                files, self._checksums, self._checksums_for_peers, self._background, self._node_key.node_id
+                files,
+                self._checksums,
+                self._checksums_for_peers,
+                self._background,
+                self._node_key.node_id,
+                self._limits.api,
             )
         control = ControlApi(
             self._commands,
@@ -422,6 +421,7 @@ class Assembly:
             monotonic=time.monotonic,
             metrics=lambda: metrics.text(),
             stop=partial(signal.raise_signal, signal.SIGINT),  # as Ctrl-C does, also on Windows
+            limits=self._limits.api,
         )
         names = frozenset({self._checksums.name})
         app = App(

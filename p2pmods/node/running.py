@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from contextlib import ExitStack, asynccontextmanager
+from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
@@ -36,15 +37,16 @@ async def run_node(
     Raises StoreError and CannotListen, whose texts say what to do.
     """
     environ = os.environ if environ is None else environ
+    limits = limits or NodeLimits()
     look_up_names_apart()
-    store = await trio.to_thread.run_sync(Store.open, config.data)
+    store = await trio.to_thread.run_sync(partial(Store.open, config.data, limits=limits.store))
     with ExitStack() as held:
         held.callback(store.close)
         async with trio.open_nursery() as nursery, _background(nursery) as background:
             listeners = await listen(config.listen.host, config.listen.port)
             for listener in listeners:
                 held.enter_context(listener)
-            assembly = Assembly(config, store, environ, background, limits or NodeLimits())
+            assembly = Assembly(config, store, environ, background, limits)
             held.callback(assembly.close)
             await assembly.serve(listeners, task_status)
 

@@ -21,8 +21,6 @@ if TYPE_CHECKING:
 
 MIN_ROTATED: Final = 16 << 20  # bytes; a shorter log is left alone
 BYTES_PER_FILE: Final = 2048  # of log for each file held: three times what the new log needs
-PAGE: Final = 500  # rows read together
-MAX_GIVEN: Final = 100_000  # private files with a node that got each; the oldest go first
 
 
 def rotate_audit(core: StoreCore, *, least: int = MIN_ROTATED) -> bool:
@@ -59,14 +57,14 @@ def _current_state(core: StoreCore) -> Iterator[bytes]:
         yield refusal_line(refusal.source.at, refusal.key, refusal.source, refusal.reason)
     yield from _given(core)
     after = None
-    while page := core.rows.page(after, PAGE, in_module_cache=False):
+    while page := core.rows.page(after, core.limits.page, in_module_cache=False):
         yield b"".join(entry_line(row.source.at, row) for row in page if row.sha256 and not row.synthesised)
         after = page[-1].key
 
 
 def _given(core: StoreCore) -> Iterator[bytes]:
     """When each node first got each private file: nothing else tells that."""
-    first: BoundedDict[tuple[str, str, str, str], float] = BoundedDict(MAX_GIVEN)
+    first: BoundedDict[tuple[str, str, str, str], float] = BoundedDict(core.limits.receipts)
     for entry in read_audit(core.layout.audit):
         if entry.get("event") == "given":
             given = str(entry.get("path")), str(entry.get("version")), str(entry.get("kind")), str(entry.get("to"))

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.store.layout import Layout
+    from p2pmods.store.limits import StoreLimits
     from p2pmods.store.stored import StoredFile
 
 _STRIPES: Final = 64
@@ -35,17 +36,18 @@ QUARANTINED: Final = "quarantined"  # the counter's name
 class StoreCore:
     """The shared state of one open store. May be used from any thread."""
 
-    def __init__(self, layout: Layout, clock: Callable[[], float]) -> None:
+    def __init__(self, layout: Layout, clock: Callable[[], float], limits: StoreLimits) -> None:
         """Raises StoreError."""
+        self.limits: Final = limits
         self.layout: Final = layout
         self.clock: Final = clock
         self.audit: Final = Audit(layout.audit, clock)
         self.database: Final = Database(
-            layout.index, lambda connection: recovery.rebuild(connection, layout, clock())
+            layout.index, lambda connection: recovery.rebuild(connection, layout, clock(), limits)
         )
         self.rows: Final = FileRows(self.database, layout)
-        self.upstream_lists: Final = UpstreamLists(self.database)
-        self.notes: Final = Notes(self.database)
+        self.upstream_lists: Final = UpstreamLists(self.database, limits.answers)
+        self.notes: Final = Notes(self.database, limits)
         try:
             self.marks: Final = Marks(self.database)
             self.counters: Final = TrafficCounters(self.database)
@@ -160,7 +162,7 @@ class StoreCore:
         """Move the file into quarantine. The caller holds the path's lock. Raises StoreError when that fails."""
         self.generation += 1
         try:
-            kept_as = quarantine.set_aside(self.layout, stored.key, stored.path, self.clock())
+            kept_as = quarantine.set_aside(self.layout, stored.key, stored.path, self.clock(), self.limits)
         except FileNotFoundError:
             kept_as = None
         except OSError as error:

@@ -27,7 +27,6 @@ if TYPE_CHECKING:
 
 HIGH_WATER: Final = 0.8  # parts of the limit
 LOW_WATER: Final = 0.6
-IN_USE: Final = 3600.0  # seconds since it was requested or arrived: a build may still need it
 
 
 def is_above(held: int, limit: int) -> bool:
@@ -40,13 +39,13 @@ def surplus(held: int, limit: int) -> int:
     return held - int(limit * LOW_WATER) if is_above(held, limit) else 0
 
 
-def in_order(zips: Iterable[HeldZip], *, now: float) -> list[HeldZip]:
+def in_order(zips: Iterable[HeldZip], *, now: float, in_use: float) -> list[HeldZip]:
     """The zips that may be evicted, in this order: those in the module cache too, then least recently used first, and
     last those from version control, which no mirror need have.
 
-    A zip used in the future counts as in use: the clock may have been set back.
+    A zip used within `in_use` seconds stays, and so does one used in the future: the clock may have been set back.
     """
-    unused = [one for one in zips if now - one.used >= IN_USE]
+    unused = [one for one in zips if now - one.used >= in_use]
     return sorted(unused, key=lambda one: (not one.is_cached, one.is_from_vcs, one.used, one.key))
 
 

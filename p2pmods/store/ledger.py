@@ -22,9 +22,7 @@ if TYPE_CHECKING:
     from p2pmods.gomod.module import FileKey, ModuleVersion
 
 COUNTING: Final = 0.02  # largest share of time spent on counting the files of the module cache
-FLUSH_EVERY: Final = 5.0  # seconds between writes of the counters
 MAX_FACTS: Final = 1 << 20  # bytes of an evidence.json or a note, which have a few thousand
-FLUSHED: Final = 256  # request times written at once
 _GIVEN: Final = "given"
 _SOURCES: Final = frozenset(kind.value for kind in SourceKind)
 
@@ -34,7 +32,7 @@ class Ledger:
 
     def __init__(self, core: StoreCore) -> None:
         self._core = core
-        self._evidence = quarantine.Evidence(core.layout)
+        self._evidence = quarantine.Evidence(core.layout, core.limits)
         self._requested: dict[FileKey, float] = {}
         self._flushed_at = core.clock()
         self._totals: tuple[int, tuple[int, int, int]] = (-1, (0, 0, 0))
@@ -157,22 +155,22 @@ class Ledger:
 
     def flush(self) -> None:
         """Blocks: save the counters and request times. Raises StoreError."""
-        for _ in range(0, len(self._requested) + 1, FLUSHED):
+        for _ in range(0, len(self._requested) + 1, self._core.limits.flushed):
             self._flush_some()
 
     def _flush_some(self) -> bool:
-        """Save the counters and at most FLUSHED request times, which takes some ms; True when there may be more."""
+        """Save the counters and some request times; True when there may be more."""
         self._core.counters.flush()
-        requested = dict(itertools.islice(self._requested.copy().items(), FLUSHED))
+        requested = dict(itertools.islice(self._requested.copy().items(), self._core.limits.flushed))
         if requested:
             self._core.rows.touch(requested)
         for key, at in requested.items():  # only now that their rows have the times: see `Evictor`
             if self._requested.get(key) == at:
                 self._requested.pop(key, None)
-        return len(requested) == FLUSHED
+        return len(requested) == self._core.limits.flushed
 
     def _flush_now_and_then(self) -> None:
-        if abs(self._core.clock() - self._flushed_at) <= FLUSH_EVERY:  # abs: the clock may be set back
+        if abs(self._core.clock() - self._flushed_at) <= self._core.limits.flush:  # the clock may be set back
             return
         try:
             if self._flush_some():

@@ -12,7 +12,7 @@ import stat
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from p2pmods.errors import InvalidPath, MalformedData, ZipRefused
 from p2pmods.gomod.h1 import hash_go_mod
@@ -83,9 +83,6 @@ class ModuleCache:
         return [HeldVersion.of(version, found[version]) for version in in_order(found)]
 
 
-_BATCH: Final = 500
-
-
 @dataclass(frozen=True, slots=True)
 class ScanReport:
     """How many files are in the module cache, and how many rows were written and deleted."""
@@ -114,7 +111,7 @@ class ModuleCacheScanner:
             rest()
         files, new = 0, 0
         found = self._module_cache.scan()
-        while batch := list(itertools.islice(found, _BATCH)):
+        while batch := list(itertools.islice(found, self._core.limits.page)):
             before = {key: known.pop(key, None) for key, _ in batch}
             seen = [row for key, path in batch if (row := self._seen(key, path, before[key])) is not None]
             self._core.rows.put_many(seen, changed=[row.key for row in seen if before[row.key] is not None])
@@ -126,7 +123,7 @@ class ModuleCacheScanner:
 
     def _known(self) -> Iterator[list[StoredFile]]:
         last = None
-        while page := self._core.rows.page(last, _BATCH, in_module_cache=True):
+        while page := self._core.rows.page(last, self._core.limits.page, in_module_cache=True):
             yield page
             last = page[-1].key
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from p2pmods.errors import Poisoned, Tombstoned
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
@@ -16,9 +16,7 @@ if TYPE_CHECKING:
     import sqlite3
     from collections.abc import Sequence
 
-
-MAX_REFUSALS: Final = 10_000  # rows; the oldest go first
-MAX_PINNED: Final = 100_000  # the same
+    from p2pmods.store.limits import StoreLimits
 
 
 class WithdrawnState(StrEnum):
@@ -104,14 +102,14 @@ def _read_marks(connection: sqlite3.Connection) -> list[Mark]:
     return marks
 
 
-def put_refusal(connection: sqlite3.Connection, refusal: RefusedBytes) -> None:
-    """Write `refusal`, inside a transaction of `Database.write`, and drop the oldest beyond MAX_REFUSALS."""
+def put_refusal(connection: sqlite3.Connection, refusal: RefusedBytes, most: int) -> None:
+    """Write `refusal`, inside a transaction of `Database.write`, and drop the oldest beyond `most`."""
     module, source = refusal.key.module, refusal.source
     cursor = connection.execute(
         "INSERT INTO refusals (path, version, kind, source_kind, source_id, at, reason) VALUES (?, ?, ?, ?, ?, ?, ?)",
         (module.path, module.version, refusal.key.kind.value, *_source_columns(source), refusal.reason),
     )
-    connection.execute("DELETE FROM refusals WHERE id <= ?", ((cursor.lastrowid or 0) - MAX_REFUSALS,))
+    connection.execute("DELETE FROM refusals WHERE id <= ?", ((cursor.lastrowid or 0) - most,))
 
 
 def put_alarm(connection: sqlite3.Connection, alarm: Alarm) -> None:
@@ -127,13 +125,14 @@ def put_alarm(connection: sqlite3.Connection, alarm: Alarm) -> None:
 class Notes:
     """Refusals, sources of pinned files, and alarms. Every method raises StoreError when the index cannot be used."""
 
-    def __init__(self, database: Database) -> None:
+    def __init__(self, database: Database, limits: StoreLimits) -> None:
         self._database = database
+        self._limits = limits
         self._alarms: tuple[Alarm, ...] | None = None  # as they are in the index, which nobody else writes
         self._alarms_written = 0
 
     def add_refusal(self, refusal: RefusedBytes) -> None:
-        self._database.write(lambda connection: put_refusal(connection, refusal))
+        self._database.write(lambda connection: put_refusal(connection, refusal, self._limits.refusals))
 
     def refusals(self, module: ModuleVersion) -> list[RefusedBytes]:
         """The refused files of `module`, oldest first."""
@@ -149,7 +148,7 @@ class Notes:
         return self._database.query(look)
 
     def all_refusals(self) -> list[RefusedBytes]:
-        """At most MAX_REFUSALS, oldest first."""
+        """All that are kept, oldest first."""
 
         def look(connection: sqlite3.Connection) -> list[RefusedBytes]:
             rows = connection.execute(
@@ -166,7 +165,7 @@ class Notes:
         def put(connection: sqlite3.Connection) -> None:
             connection.execute(PINNED)
             added = connection.execute("INSERT OR REPLACE INTO pinned VALUES (?, ?, ?, ?, ?, ?)", values).lastrowid
-            connection.execute("DELETE FROM pinned WHERE rowid <= ?", ((added or 0) - MAX_PINNED,))
+            connection.execute("DELETE FROM pinned WHERE rowid <= ?", ((added or 0) - self._limits.receipts,))
 
         self._database.write(put)
 

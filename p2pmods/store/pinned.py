@@ -28,7 +28,6 @@ if TYPE_CHECKING:
     from p2pmods.store.notes import Notes
     from p2pmods.trust.files import CheckedFile, VerifiedFile
 
-MAX_BYTES: Final = 4 << 30  # of all files; the oldest make room
 _REMEMBERED: Final = 20_000  # files that need not be verified again
 _STRIPES: Final = 16  # locks, one for the files whose paths have the same hash
 
@@ -36,7 +35,8 @@ _STRIPES: Final = 16  # locks, one for the files whose paths have the same hash
 class PinnedFiles:
     """All but `has` block while whole files are read or written: call them in a worker thread."""
 
-    def __init__(self, layout: Layout, notes: Notes) -> None:
+    def __init__(self, layout: Layout, notes: Notes, max_bytes: int) -> None:
+        self._max_bytes = max_bytes
         self._directory = layout.pinned
         self._tmp = layout.tmp
         self._notes = notes
@@ -142,13 +142,13 @@ class PinnedFiles:
 
     def _make_room(self, size: int) -> None:
         """Count `size` bytes more, and remove the oldest files if there are too many."""
-        if self._bytes is not None and self._bytes + size <= MAX_BYTES:
+        if self._bytes is not None and self._bytes + size <= self._max_bytes:
             self._bytes += size
             return
         files = sorted((status.st_mtime, status.st_size, path) for path, status in self._statuses())
         self._bytes = sum(length for _, length, _ in files) + size
         for _, length, path in files:
-            if self._bytes <= MAX_BYTES:
+            if self._bytes <= self._max_bytes:
                 break
             if fs.remove(path):
                 self._bytes -= length

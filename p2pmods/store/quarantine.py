@@ -1,9 +1,8 @@
 """Damaged files in DATA/quarantine, and evidence of contradictions in DATA/evidence.
 
 Quarantined files are kept for inspection, within bounds: the oldest are removed first. Evidence is never removed.
-Each contradiction has one directory, named by a hash of its content, so the same one is kept once. From
-MAX_EVIDENCE_BYTES on, only the hashes of new files are kept, in evidence.json; from MAX_CONTRADICTIONS on, nothing is
-added. Strangers cannot fill these limits, as only authenticated statements are kept.
+Each contradiction has one directory, named by a hash of its content, so the same one is kept once. Strangers cannot
+fill its limits, as only authenticated statements are kept.
 """
 
 from __future__ import annotations
@@ -25,6 +24,7 @@ if TYPE_CHECKING:
 
     from p2pmods.gomod.module import FileKey
     from p2pmods.store.layout import Layout
+    from p2pmods.store.limits import StoreLimits
 
 
 _FICLONE: Final = 0x40049409  # linux/fs.h: _IOW(0x94, 9, int)
@@ -90,14 +90,10 @@ def _reflink(source: int, target: int) -> bool:
     return True
 
 
-MAX_QUARANTINE_FILES: Final = 100
-MAX_QUARANTINE_BYTES: Final = 1 << 30
-MAX_EVIDENCE_BYTES: Final = 4 << 30
-MAX_CONTRADICTIONS: Final = 10_000
 _UNSAFE: Final = re.compile(r"[^A-Za-z0-9@._+-]")
 
 
-def set_aside(layout: Layout, key: FileKey, path: Path, now: float) -> str | None:
+def set_aside(layout: Layout, key: FileKey, path: Path, now: float, limits: StoreLimits) -> str | None:
     """Move the file at `path` into quarantine and return its new name; None when it could only be removed.
 
     Raises OSError when it can be neither moved nor removed.
@@ -108,24 +104,25 @@ def set_aside(layout: Layout, key: FileKey, path: Path, now: float) -> str | Non
     except OSError:
         fs.unlink(path)
         return None
-    _prune(layout.quarantine)
+    _prune(layout.quarantine, limits)
     return name
 
 
-def _prune(directory: Path) -> None:
+def _prune(directory: Path, limits: StoreLimits) -> None:
     """Remove the oldest files beyond either bound; the newest one always stays."""
     found = sorted(directory.iterdir(), key=lambda path: path.lstat().st_ctime_ns, reverse=True)
     total = 0
     for count, path in enumerate(found, 1):
         total += path.lstat().st_size
-        if count > MAX_QUARANTINE_FILES or (total > MAX_QUARANTINE_BYTES and count > 1):
+        if count > limits.quarantine_files or (total > limits.quarantine_bytes and count > 1):
             fs.remove(path)
 
 
 class Evidence:
     """DATA/evidence. What is there is counted once, as each look at thousands of directories takes a while."""
 
-    def __init__(self, layout: Layout) -> None:
+    def __init__(self, layout: Layout, limits: StoreLimits) -> None:
+        self._limits = limits
         self._layout = layout
         self._lock = threading.Lock()
         self._held: tuple[int, int] | None = None  # contradictions, and bytes of their files
@@ -135,7 +132,7 @@ class Evidence:
     ) -> str | None:
         """Keep `blobs` (file name → content) and `statement`; the directory's name.
 
-        None when there are MAX_CONTRADICTIONS already. Raises OSError.
+        None when there are too many already. Raises OSError.
         """
         hashes = {name: _sha256(blob) for name, blob in sorted(blobs.items())}
         digest = hashlib.sha256(json.dumps([str(key), hashes]).encode()).hexdigest()[:16]
@@ -145,12 +142,12 @@ class Evidence:
             if final.exists():
                 return name
             count, used = self._count()
-            if count >= MAX_CONTRADICTIONS:
+            if count >= self._limits.contradictions:
                 return None
             working = self._layout.tmp / f"{name}.evidence"
             shutil.rmtree(working, ignore_errors=True)
             working.mkdir(mode=0o700)
-            if used < MAX_EVIDENCE_BYTES:
+            if used < self._limits.evidence_bytes:
                 for file, blob in blobs.items():
                     _put(working / _slug(file), blob)
             facts = {"file": str(key), "at": now, "sha256": hashes, **statement}
@@ -163,7 +160,8 @@ class Evidence:
 
     def _count(self) -> tuple[int, int]:
         """Somebody may have removed some of it: a directory that seems full is counted again."""
-        if self._held is None or self._held[0] >= MAX_CONTRADICTIONS or self._held[1] >= MAX_EVIDENCE_BYTES:
+        limits = self._limits
+        if self._held is None or self._held[0] >= limits.contradictions or self._held[1] >= limits.evidence_bytes:
             held = list(self._layout.evidence.iterdir())
             self._held = len(held), sum(_size(directory) for directory in held if directory.is_dir())
         return self._held

@@ -26,8 +26,10 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
+    from p2pmods.store.limits import StoreLimits
 
-def rebuild(connection: sqlite3.Connection, layout: Layout, now: float) -> None:
+
+def rebuild(connection: sqlite3.Connection, layout: Layout, now: float, limits: StoreLimits) -> None:
     """Fill empty tables. Raises sqlite3.Error, and OSError when the log cannot be read."""
     replay = _replayed(layout)
     for key, _ in walk(layout.modules):
@@ -38,7 +40,7 @@ def rebuild(connection: sqlite3.Connection, layout: Layout, now: float) -> None:
     for alarm in replay.alarms.values():
         put_alarm(connection, alarm)
     for refusal in dict.fromkeys(replay.refusals):  # a rotated log may contain one twice
-        put_refusal(connection, refusal)
+        put_refusal(connection, refusal, limits.refusals)
 
 
 def marks_in_log(layout: Layout) -> list[Mark]:

@@ -22,7 +22,6 @@ if TYPE_CHECKING:
 
 LONGEST_WAIT: Final = 48 * 3600.0  # seconds; a proof is never postponed for longer
 MAX_RECENT: Final = 5_000  # rows cached in memory; any write empties the cache
-_FORGOTTEN: Final = 500  # rows deleted in one transaction
 _COLUMNS: Final = (
     "path, version, kind, place, file, size, sha256, h1, source_kind, source_id, source_at, evidence, proven,"
     " synthesised, fingerprint, seal"
@@ -207,9 +206,9 @@ class FileRows:
         self._database.write(lambda connection: connection.executemany(sql, keys))
         self._tell([item.key for item in stored])
 
-    def forget_module_cache(self) -> None:
-        """Delete the rows of the module cache, in batches."""
-        while page := self.page(None, _FORGOTTEN, in_module_cache=True):
+    def forget_module_cache(self, batch: int) -> None:
+        """Delete the rows of the module cache, `batch` in one transaction."""
+        while page := self.page(None, batch, in_module_cache=True):
             self.delete(page)
 
     def of_path(self, path: str) -> list[tuple[str, str, bool]]:

@@ -24,13 +24,14 @@ from p2pmods.store.core import StoreCore
 from p2pmods.store.eviction import Evictor, Withdrawer
 from p2pmods.store.layout import Layout
 from p2pmods.store.ledger import Ledger
+from p2pmods.store.limits import StoreLimits
 from p2pmods.store.manifest_files import ManifestFiles
 from p2pmods.store.module_cache import ModuleCache, ModuleCacheScanner
 from p2pmods.store.notes import Mark, WithdrawnState
 from p2pmods.store.pinned import PinnedFiles
 from p2pmods.store.stored import Alarm, HeldVersion, HeldZip, RefusedBytes, RemoveReport, StoredFile, rank
 from p2pmods.store.temp import TempFile
-from p2pmods.store.verification import AGE, RATE, FileVerifier, Scrubber, ScrubReport
+from p2pmods.store.verification import FileVerifier, Scrubber, ScrubReport
 from p2pmods.trust.evidence import SourceKind
 from p2pmods.trust.files import admit
 
@@ -46,8 +47,6 @@ if TYPE_CHECKING:
 
 __all__ = ["Store", "StoredFile"]
 
-VERIFIERS: Final = 2  # threads that verify whole files at the same time
-PAGE: Final = 500  # rows read at once
 _NOTED: Final = 10_000  # refusals, and receivers of private files, that need not be recorded again
 
 
@@ -58,26 +57,27 @@ class Store(Ledger):
         """Use `Store.open`."""
         super().__init__(core)
         self._lock = lock
+        self.limits = core.limits
         self._verifier = FileVerifier(core)
         self._committer = Committer(core, self._verifier)
         self._withdrawer = Withdrawer(core)
         self._evictor = Evictor(core, self._requested)
         self._scrubber = Scrubber(core, self._verifier)
-        self._limiter = trio.CapacityLimiter(VERIFIERS)
-        self.pinned = PinnedFiles(core.layout, core.notes)
+        self._limiter = trio.CapacityLimiter(core.limits.verifiers)
+        self.pinned = PinnedFiles(core.layout, core.notes, core.limits.pinned_bytes)
         self.manifests = ManifestFiles(core.layout)
         self._noted: BoundedDict[tuple[FileKey, str], None] = BoundedDict(_NOTED)
         self._receivers: BoundedDict[tuple[FileKey, str], None] = BoundedDict(_NOTED)
 
     @classmethod
-    def open(cls, data: Path, *, clock: Callable[[], float] = time.time) -> Store:
+    def open(cls, data: Path, *, clock: Callable[[], float] = time.time, limits: StoreLimits | None = None) -> Store:
         """Create or open the store in directory `data`. Raises StoreError, whose text says what to do."""
         layout = Layout(data)
         data_directory.prepare(layout)
         lock = data_directory.lock(layout)
         try:
             data_directory.sweep(layout)
-            return cls(StoreCore(layout, clock), lock)
+            return cls(StoreCore(layout, clock, limits or StoreLimits()), lock)
         except BaseException:
             lock.release()
             raise
@@ -161,12 +161,12 @@ class Store(Ledger):
         """Blocks: verify these files; the damaged ones, which are in quarantine now, and why."""
         return self._verifier.find_damaged(files)
 
-    async def scrub(self, *, rate: float = RATE, age: float = AGE) -> ScrubReport:
-        """Verify every file that was not read for `age` seconds, at `rate` bytes a second. Raises StoreError.
+    async def scrub(self) -> ScrubReport:
+        """Verify, slowly, every file that was not read for `limits.scrub_age`. Raises StoreError.
 
         Finds corruption that changed no status, and adds files that a killed process left without a row.
         """
-        return await self._scrubber.scrub(rate=rate, age=age)
+        return await self._scrubber.scrub()
 
     def scanner(self, module_cache: ModuleCache) -> ModuleCacheScanner:
         """A scanner that indexes the user's module cache, so that its files can be counted, proven and offered."""
@@ -174,7 +174,7 @@ class Store(Ledger):
 
     def forget_module_cache(self) -> None:
         """Drop the module cache from the index, as the user turned it off. Raises StoreError."""
-        self._core.rows.forget_module_cache()
+        self._core.rows.forget_module_cache(self.limits.page)
 
     def open_file(self, stored: StoredFile) -> int:
         """A descriptor to read `stored`; the caller closes it.
@@ -230,7 +230,7 @@ class Store(Ledger):
 
         Raises StoreError.
         """
-        page = self._core.rows.page(after, PAGE, in_module_cache=in_module_cache)
+        page = self._core.rows.page(after, self.limits.page, in_module_cache=in_module_cache)
         proven = [row for row in page if row.proven and not self._core.marks.of(row.key.module)]
         return proven, page[-1].key if page else None
 
@@ -239,10 +239,10 @@ class Store(Ledger):
 
         Raises StoreError.
         """
-        page = self._core.rows.page(None, PAGE)
+        page = self._core.rows.page(None, self.limits.page)
         while page:
             yield page
-            page = self._core.rows.page(page[-1].key, PAGE)
+            page = self._core.rows.page(page[-1].key, self.limits.page)
 
     def search(self, text: str, limit: int) -> tuple[int, list[Row]]:
         """As FileRows.search. Blocks."""
@@ -337,7 +337,7 @@ class Store(Ledger):
 
         Raises StoreError.
         """
-        page = self._core.rows.zips(after, PAGE)
+        page = self._core.rows.zips(after, self.limits.page)
         return page, page[-1].key if page else None
 
     def zip(self, key: FileKey) -> HeldZip | None:

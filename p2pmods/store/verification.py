@@ -193,8 +193,6 @@ def stored_file(verified: VerifiedFile, path: Path, status: os.stat_result) -> S
     )
 
 
-AGE: Final = 14 * 24 * 3600.0  # seconds after which a file is read again
-RATE: Final = 8 << 20  # bytes a second
 SMALLEST: Final = 64 << 10  # bytes that a smaller file counts as: opening it costs too
 _BATCH: Final = 64
 
@@ -219,23 +217,23 @@ class Scrubber:
         self._core = core
         self._verifier = verifier
 
-    async def scrub(self, *, rate: float = RATE, age: float = AGE) -> ScrubReport:
-        """Read every file that was not read for `age` seconds, at `rate` bytes a second. Raises StoreError.
+    async def scrub(self) -> ScrubReport:
+        """See `Store.scrub`. Raises StoreError.
 
         First checks the index, and adds files without a row: their process died between the rename and the row.
         """
         await trio.to_thread.run_sync(self._core.database.check)
         await trio.to_thread.run_sync(self._add_missing_rows)
         files = size = damaged = 0
-        while batch := await trio.to_thread.run_sync(self._due, age):
+        while batch := await trio.to_thread.run_sync(self._due):
             for stored in batch:
                 sound = await trio.to_thread.run_sync(self._check, stored)
                 files, size, damaged = files + 1, size + stored.size, damaged + (not sound)
-                await trio.sleep(max(stored.size, SMALLEST) / rate)
+                await trio.sleep(max(stored.size, SMALLEST) / self._core.limits.scrub_rate)
         return ScrubReport(files, size, damaged)
 
-    def _due(self, age: float) -> list[StoredFile]:
-        now = self._core.clock()
+    def _due(self) -> list[StoredFile]:
+        now, age = self._core.clock(), self._core.limits.scrub_age
         return self._core.rows.read_long_ago(_BATCH, now - age, now + age)
 
     def _check(self, stored: StoredFile) -> bool:

@@ -20,13 +20,14 @@ if TYPE_CHECKING:
 
 
 MAX_ANSWER: Final = 16 << 20  # bytes; the longest list of the public mirror is below 1 MiB
-MAX_ANSWERS: Final = 50_000  # rows; the oldest go first
 
 
 class UpstreamLists:
     """Every method raises StoreError when the index cannot be used."""
 
-    def __init__(self, database: Database) -> None:
+    def __init__(self, database: Database, most: int) -> None:
+        """Beyond `most` answers the oldest tenth goes."""
+        self._most = most
         self._database = database
 
     def remember(self, path: str, query: str, answer: RememberedAnswer) -> None:
@@ -43,11 +44,11 @@ class UpstreamLists:
                 (*values[:2], answer.body, *values[2:], seal),
             )
             (count,) = connection.execute("SELECT COUNT(*) FROM answers").fetchone()
-            if count > MAX_ANSWERS:
+            if count > self._most:
                 connection.execute(
                     "DELETE FROM answers WHERE (path, query) IN"
                     " (SELECT path, query FROM answers ORDER BY at LIMIT ?)",
-                    (MAX_ANSWERS // 10,),
+                    (max(1, self._most // 10),),
                 )
 
         self._database.write(keep)

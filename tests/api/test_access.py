@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from p2pmods.api.app import MAX_STRANGERS_BODY
+from p2pmods.api.limits import ApiLimits
 from p2pmods.config.setup_record import SetupRecord, write_setup_record
 from p2pmods.errors import StoreError
-from p2pmods.fetch import control_commands as commands
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.store import Store
 from p2pmods.testing import upstream_faults as faults
@@ -194,10 +194,8 @@ async def test_a_file_whose_proof_came_after_it_was_served_is_proven_when_the_co
         assert (await node.control("DELETE", f"sessions/{mine['token']}"))["unproven"] == 2
 
 
-async def test_a_command_ends_though_the_checksum_database_does_not_answer(
-    world: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(commands, "LATE_TIME", 0.01)
+@pytest.mark.limits(api=ApiLimits(late_proofs=0.01))
+async def test_a_command_ends_though_the_checksum_database_does_not_answer(world: World) -> None:
     world.publish()
     world.upstream.fault("/lookup/", faults.hang())
     async with world.node() as node:
@@ -220,9 +218,9 @@ async def test_a_command_that_ends_before_its_file_is_written_is_told_of_the_pro
             assert may_write.wait(20)
             return commit(*arguments)
 
-        async def waited() -> None:
+        async def waited(within: float) -> None:
             may_write.set()
-            await wait_written()
+            await wait_written(within)
 
         monkeypatch.setattr(store, "commit", slow)
         mine = await node.control("POST", "sessions", {})
@@ -347,6 +345,7 @@ async def test_rm_of_what_is_not_held_leaves_no_tombstone(world: World) -> None:
         assert (await node.get(MOD)).status_code == 200
 
 
+@pytest.mark.limits(api=ApiLimits(written=0.01))
 async def test_a_disk_that_hangs_keeps_no_command_waiting_for_ever(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -360,7 +359,6 @@ async def test_a_disk_that_hangs_keeps_no_command_waiting_for_ever(
         return commit(store, verified, content)
 
     monkeypatch.setattr(Store, "commit", hang)
-    monkeypatch.setattr(commands, "WRITTEN_TIME", 0.01)
     async with world.node() as node:
         assert (await node.file(WIDGET, "mod")).status_code == 200
         assert (await node.status())["held"]["files"] == 0

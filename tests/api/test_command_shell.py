@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import trio
 
-from p2pmods.api import sessions
+from p2pmods.api.limits import ApiLimits
 from p2pmods.api.sessions import Tokens
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.upstream.command_shell import CommandShell
@@ -72,10 +72,8 @@ async def test_an_environment_that_is_none_is_refused_in_one_line(world: World, 
         await open_session(node, None)  # as a command of an earlier version
 
 
-async def test_the_environment_of_a_killed_command_is_forgotten(
-    world: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(sessions, "LOOK", 0.02)
+@pytest.mark.limits(api=ApiLimits(look=0.02))
+async def test_the_environment_of_a_killed_command_is_forgotten(world: World) -> None:
     body = {"private": [LISTS], "environ": {"TOKEN": "k1lled"}}
     async with world.node() as node:
         command = await trio.lowlevel.open_process(
@@ -111,11 +109,11 @@ def kept(token: str = "k1lled") -> int:
 
 def test_of_a_command_without_a_lease_it_is_forgotten_after_an_hour_of_silence() -> None:
     now = 0.0
-    tokens = Tokens(setup=lambda: None, api=None, monotonic=lambda: now)
+    tokens = Tokens(setup=lambda: None, api=None, monotonic=lambda: now, limits=ApiLimits())
     session = tokens.open(None, "", shell=CommandShell({"TOKEN": "t0ken"}, lambda _: True))
-    now = sessions.ABANDONED - 1
+    now = ApiLimits().abandoned - 1
     tokens.find(session.token)
-    now += sessions.ABANDONED - 1
+    now += ApiLimits().abandoned - 1
     tokens.open(None, "")
     assert session.shell is not None
     now += 2

@@ -8,12 +8,14 @@ import shutil
 import socket
 import sys
 import threading
+from dataclasses import replace
 from functools import partial
 
 import pytest
 import trio
 
 from p2pmods.api import go_sessions, who_asks
+from p2pmods.api.limits import ApiLimits
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.testing import upstream_faults
 from tests.api.test_command_shell import kept
@@ -172,9 +174,9 @@ async def test_a_hidden_environment_leaves_the_go_sum(world, monkeypatch):
         assert "pin" in [one["kind"] for one in (await node.why(WIDGET))["files"][-1]["evidence"]]
 
 
+@pytest.mark.limits(api=ApiLimits(hung_client=600))
 async def test_what_is_proven_does_not_wait_for_a_directory_that_hangs(world, monkeypatch):
     released, reading = threading.Event(), go_sessions.read_sums
-    monkeypatch.setattr(go_sessions, "DEADLINE", 600)
     monkeypatch.setattr(go_sessions, "read_sums", lambda paths: released.wait(60) and reading(paths))
     directory = project(world, [world.publish()])
     async with world.node() as node:
@@ -183,7 +185,9 @@ async def test_what_is_proven_does_not_wait_for_a_directory_that_hangs(world, mo
         await node.wait_proven()
         with trio.fail_after(30):
             await go(node, directory, "mod download")
-            monkeypatch.setattr(go_sessions, "DEADLINE", 0.1)
+    world.limits = replace(world.limits, api=ApiLimits(hung_client=0.1))
+    async with world.node() as node:
+        with trio.fail_after(30):
             await go(node, project(world, [world.publish(MODULES[0])], "not held"), "mod download")
         released.set()
 
@@ -247,17 +251,17 @@ async def test_a_port_that_is_used_again_at_once_is_of_the_new_command(world):
 
 @on_linux
 @pytest.mark.usefixtures("patient")
-async def test_of_200_commands_at_once_each_has_its_own_go_sum(world, monkeypatch):
+@pytest.mark.limits(api=ApiLimits(hung_client=600))
+async def test_of_200_commands_at_once_each_has_its_own_go_sum(world):
     async def expect(directory, status):
         assert await ask(node, directory) == status
 
-    monkeypatch.setattr(go_sessions, "DEADLINE", 600)
     honest, lying = project(world, [world.publish()]), project(world, [WIDGET], "lying", go_sum=LIE)
     async with world.node() as node:
         async with trio.open_nursery() as nursery:
             for case in [(honest, 200), (lying, 403)] * 100:
                 nursery.start_soon(expect, *case)
-        assert len(await commands(node)) == go_sessions.MAX_LISTED
+        assert len(await commands(node)) == ApiLimits().listed
 
 
 @on_linux

@@ -11,10 +11,13 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import trio
 
-from p2pmods.api.page import FILES, LINK_TIME, MAX_KEYS, PageKeys
+from p2pmods.api.limits import ApiLimits
+from p2pmods.api.page import FILES, PageKeys
 from p2pmods.fetch import projects
 from p2pmods.fetch.control_commands import ControlCommands
+from p2pmods.fetch.store_report import MAX_LISTED
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.store.limits import StoreLimits
 from p2pmods.trust.evidence import Source, SourceKind
 from p2pmods.upstream import route
 from tests.world import WIDGET
@@ -111,20 +114,20 @@ async def test_nobody_gets_a_key_without_a_link(world: World, body: bytes) -> No
 
 def test_a_link_is_good_once_and_for_a_while() -> None:
     now = 0.0
-    keys = PageKeys(lambda: now)
+    keys = PageKeys(lambda: now, ApiLimits())
     first, second = keys.new_link(), keys.new_link()
     key = keys.redeem(first)
     assert key is not None
     assert keys.is_valid(key)
     assert not keys.is_valid("")
-    now = LINK_TIME + 1
+    now = ApiLimits().link + 1
     assert keys.redeem(second) is None
     assert keys.redeem(first) is None
     assert keys.is_valid(key), "an old link, found in a browser's history, does no harm"
 
 
 def test_whoever_was_quicker_with_a_link_loses_the_key() -> None:
-    keys = PageKeys(lambda: 0.0)
+    keys = PageKeys(lambda: 0.0, ApiLimits())
     link = keys.new_link()
     stolen = keys.redeem(link)
     assert stolen is not None
@@ -134,9 +137,9 @@ def test_whoever_was_quicker_with_a_link_loses_the_key() -> None:
 
 
 def test_keys_do_not_pile_up() -> None:
-    keys = PageKeys(lambda: 0.0)
-    given = [keys.redeem(keys.new_link()) or "" for _ in range(MAX_KEYS + 1)]
-    assert [keys.is_valid(key) for key in given] == [False] + [True] * MAX_KEYS
+    keys = PageKeys(lambda: 0.0, ApiLimits())
+    given = [keys.redeem(keys.new_link()) or "" for _ in range(ApiLimits().page_keys + 1)]
+    assert [keys.is_valid(key) for key in given] == [False] + [True] * ApiLimits().page_keys
 
 
 async def test_the_room_and_outside_are_told_apart(
@@ -158,7 +161,7 @@ async def test_the_room_and_outside_are_told_apart(
 async def test_what_moves_is_told_while_files_are_being_written(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def wait_written(_self: ControlCommands) -> None:
+    async def wait_written(_self: ControlCommands, _within: float) -> None:
         await trio.sleep_forever()
 
     monkeypatch.setattr(ControlCommands, "wait_written", wait_written)
@@ -189,21 +192,23 @@ async def test_what_is_held_is_found_by_a_part_of_its_name(world: World) -> None
         assert (await node.control("GET", "held?text=refused"))["count"] == 0
 
 
-async def test_what_was_refused_or_removed_is_listed(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("p2pmods.fetch.store_report.MAX_REFUSED", 2)
+async def test_what_was_refused_or_removed_is_listed(world: World) -> None:
     for module in (WIDGET, OTHER, THIRD):
         world.publish(module)
     async with world.node() as node:
+        for number in range(MAX_LISTED):
+            node.node.store.remove(ModuleVersion("example.org/old", f"v1.0.{number}"))
         for module in (WIDGET, OTHER, THIRD):
             await node.file(module, "zip")
             await node.control("POST", "rm", {"modules": [str(module)]})
         source = Source(SourceKind.UPSTREAM, "https://mirror.example", 1.0)
-        for reason in ("first", "second", "third"):
+        for reason in map(str, range(MAX_LISTED + 1)):
             node.node.store.refuse(FileKey(OTHER, FileKind.ZIP), source, reason)
         found = await node.control("GET", "refused")
-    assert [one["module"] for one in found["withdrawn"]] == [THIRD.path, OTHER.path]
+    assert [one["module"] for one in found["withdrawn"][:3]] == [THIRD.path, OTHER.path, WIDGET.path]
+    assert len(found["withdrawn"]) == MAX_LISTED
     assert {one["state"] for one in found["withdrawn"]} == {"removed"}
-    assert [one["reason"] for one in found["refused"]] == ["third", "second"]
+    assert [one["reason"] for one in found["refused"]] == list(map(str, range(MAX_LISTED, 0, -1)))
 
 
 async def test_the_settings_are_shown_without_their_secrets(world: World) -> None:
@@ -242,17 +247,15 @@ async def test_a_project_builds_offline_once_all_that_it_needs_is_here(world: Wo
         assert (await node.control("GET", "projects"))["projects"] == []
 
 
-async def test_a_project_of_too_many_files_is_not_remembered(
-    world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(projects, "MAX_FILES", 3)
+@pytest.mark.limits(store=StoreLimits(project_files=3))
+async def test_a_project_of_too_many_files_is_not_remembered(world: World, tmp_path: Path) -> None:
     async with world.node() as node:
         await node.control("POST", "sessions", session(tmp_path, WIDGET, OTHER))
         assert (await node.control("GET", "projects"))["projects"] == []
 
 
 async def test_only_the_newest_projects_are_remembered(world: World, tmp_path: Path) -> None:
-    names = [f"p{i}" for i in range(projects.MAX_PROJECTS + 1)]
+    names = [f"p{i}" for i in range(StoreLimits().projects + 1)]
     async with world.node() as node:
         for name in names:
             (tmp_path / name).mkdir()

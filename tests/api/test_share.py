@@ -10,7 +10,7 @@ import httpx
 import pytest
 import trio
 
-from p2pmods.api import share
+from p2pmods.api.limits import ApiLimits
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.sumdb.records import lookup_path
 from tests.sumdb.reference import BuildFails, GoClient
@@ -113,20 +113,23 @@ async def test_the_page_has_the_lines_and_nothing_that_a_visitor_sent(world: Wor
         assert not any(word in page.text + unknown.text for word in ("<script", "\u202e", "evil"))
 
 
-async def test_only_one_share_is_open_and_a_silent_command_ends_it(
-    world: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_only_one_share_is_open(world: World) -> None:
     async with world.node() as node:
         async with shared(node):
             with pytest.raises(AssertionError, match="shares already"):
                 await node.control("POST", "share", {"open": True, "address": "127.0.0.1"})
-        monkeypatch.setattr(share, "PATIENCE", 0.1)
-        async with shared(node) as pupil:
-            with trio.fail_after(10):
-                while (await node.status())["share"] is not None:  # noqa: ASYNC110 - HTTP brings no event
-                    await trio.sleep(0.02)
-            with pytest.raises(httpx.TransportError):
-                await pupil.get("")
+        async with shared(node):
+            assert (await node.status())["share"] is not None
+
+
+@pytest.mark.limits(api=ApiLimits(share_silence=0.5))
+async def test_a_silent_command_ends_its_share(world: World) -> None:
+    async with world.node() as node, shared(node) as pupil:
+        with trio.fail_after(10):
+            while (await node.status())["share"] is not None:  # noqa: ASYNC110 - HTTP brings no event
+                await trio.sleep(0.02)
+        with pytest.raises(httpx.TransportError):
+            await pupil.get("")
 
 
 async def test_a_single_file_hands_itself_out(world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -157,12 +160,10 @@ async def test_of_a_toolchain_the_zip_is_enough(world: World) -> None:
             assert "GOTOOLCHAIN=go1.99.1+auto" in (await pupil.get(str(pupil.base_url).rstrip("/"))).text
 
 
-async def test_tiles_for_a_go_command_that_knows_another_head_are_fetched_up_to_a_limit(
-    world: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.mark.limits(api=ApiLimits(share_tiles=2))
+async def test_tiles_for_a_go_command_that_knows_another_head_are_fetched_up_to_a_limit(world: World) -> None:
     world.log.grow(2000)
     world.publish()
-    monkeypatch.setattr(share, "MAX_TILES", 2)
     async with world.node(swarm=f"room:{bytes(32).hex()}") as node:  # that may ask an upstream on loopback
         await hold(node, WIDGET)
         async with shared(node) as pupil:
@@ -170,10 +171,8 @@ async def test_tiles_for_a_go_command_that_knows_another_head_are_fetched_up_to_
             assert got == [200, 200, 404, 404]
 
 
-async def test_go_commands_that_verified_elsewhere_need_no_uplink(
-    world: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(share, "MAX_TILES", 0)
+@pytest.mark.limits(api=ApiLimits(share_tiles=0))
+async def test_go_commands_that_verified_elsewhere_need_no_uplink(world: World) -> None:
     world.publish()
     world.log.grow(299)
     old, elsewhere = world.log.head(), world.log.grow(700)[250]

@@ -93,7 +93,6 @@ def test_a_list_that_was_answered_later_is_not_missing() -> None:
     assert missing(session(["go.example/x/@v/list"], listings=("go.example/x/@v/list",))) == []
 
 
-def test_the_lists_that_a_session_remembers_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tally, "MAX_LISTINGS", 1)
-    lists = ("other.example/a/@v/list", "go.example/x/text/@v/list")
+def test_the_lists_that_a_session_remembers_are_bounded() -> None:
+    lists = (*(f"other.example/a{n}/@v/list" for n in range(tally.MAX_LISTINGS)), "go.example/x/text/@v/list")
     assert missing(session(["go.example/x/@v/list"], listings=lists)) == ["go.example/x/@v/list"]

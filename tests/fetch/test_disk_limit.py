@@ -11,7 +11,6 @@ import pytest
 import trio
 import trio.testing
 
-from p2pmods.config import values
 from p2pmods.config.values import DiskLimit
 from p2pmods.errors import StoreChanged, StoreError
 from p2pmods.fetch import disk_limit as disk_limiter
@@ -20,7 +19,7 @@ from p2pmods.fetch.disk_limit import DiskLimiter, is_cut_off, limit_on
 from p2pmods.fetch.limits import UpkeepLimits
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.node import assembly
-from p2pmods.store.eviction import IN_USE
+from p2pmods.store.limits import StoreLimits
 from p2pmods.store.store import Store
 from p2pmods.upstream.route import UpstreamStatistics
 from tests.mesh.people import captured_log
@@ -35,6 +34,7 @@ if TYPE_CHECKING:
     from tests.world import Client, World
 
 MODULES = [ModuleVersion("example.org/acme/widget", f"v1.{number}.0") for number in range(5)]
+IN_USE = StoreLimits().in_use
 
 
 def zip_of(module: ModuleVersion) -> FileKey:
@@ -96,8 +96,9 @@ class Scene:
 @pytest.fixture
 def scene(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Scene]:
     scenes: list[Scene] = []
-    store = Store.open(tmp_path / "data", clock=lambda: scenes[0].now if scenes else 0.0)
-    scenes.append(Scene(store, **limits_of(request)))
+    limits = limits_of(request)
+    store = Store.open(tmp_path / "data", clock=lambda: scenes[0].now if scenes else 0.0, limits=limits.get("store"))
+    scenes.append(Scene(store, limits.get("upkeep")))
     scenes[0].fill()
     yield scenes[0]
     store.close()
@@ -307,9 +308,9 @@ def test_what_left_since_it_was_listed_is_not_called_damaged(scene: Scene) -> No
     assert [set(scene.store.find_damaged(page)) for page in listed] == [{zip_of(MODULES[1])}]
 
 
-def test_verify_reads_a_bounded_part_at_a_time(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.limits(store=StoreLimits(verified_bytes=500))
+def test_verify_reads_a_bounded_part_at_a_time(scene: Scene) -> None:
     files = [file for page in scene.store.pages() for file in page]
-    monkeypatch.setattr(store_state, "PART", max(file.size for file in files))
     parts = list(store_state.verify_files(scene.store, None))
     assert len(parts) > 1
     assert sum(count for count, _ in parts) == len(files)
@@ -337,12 +338,6 @@ def test_of_a_disk_that_cannot_be_asked_nothing_is_removed(tmp_path: Path) -> No
 # With a whole node
 
 
-@pytest.fixture
-def any_size(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Small limits may be set."""
-    monkeypatch.setattr(values, "MIN_SIZE", 1)
-
-
 async def fetch_all(client: Client) -> int:
     """All files of MODULES; how much the store holds then."""
     for module in MODULES:
@@ -353,29 +348,26 @@ async def fetch_all(client: Client) -> int:
     return held
 
 
-@pytest.mark.usefixtures("any_size")
 @pytest.mark.limits(upkeep=UpkeepLimits(first_look=0.0, look=0.05, look_stuck=0.05))
-async def test_a_node_over_its_limit_lets_zips_go_and_fetches_them_again(
-    world: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_node_over_its_limit_lets_zips_go_and_fetches_them_again(world: World) -> None:
     for number, module in enumerate(MODULES):
         world.publish(module, noise(200_000 + 2 * number))
     async with world.node(disk_limit="off") as client:
         held = await fetch_all(client)
         assert ((await client.status())["held"]["limit"], (await client.status())["held"]["over"]) == (None, False)
-    limit = f"{held / 1e6:.3f}MB"
+    limit = DiskLimit(held, None)  # smaller than a user may set it
     async with world.node(disk_limit=limit) as client:
         status = (await client.status())["held"]
-        assert (status["bytes"], status["limit"], status["over"]) == (held, int(float(limit[:-2]) * 1e6), True)
-    monkeypatch.setattr("p2pmods.store.eviction.IN_USE", 0.0)
+        assert (status["bytes"], status["limit"], status["over"]) == (held, held, True)
+    usual, world.limits = world.limits, replace(world.limits, store=StoreLimits(in_use=0.0))
     async with world.node(disk_limit=limit) as client:
         with trio.fail_after(20):
             while (status := (await client.status())["held"])["bytes"] > 0.6 * held:  # noqa: ASYNC110
                 await trio.sleep(0.02)  # HTTP brings no event
         assert not status["over"]
         assert (status["modules"], status["files"]) == (5, 12)
-        asked = world.asked(".zip")
-        monkeypatch.setattr("p2pmods.store.eviction.IN_USE", IN_USE)
+    asked, world.limits = world.asked(".zip"), usual
+    async with world.node(disk_limit=limit) as client:
         for module in MODULES:
             answer = await client.get(FileKey(module, FileKind.MOD))
             assert answer.headers["P2pmods-Source"] == "store"
@@ -386,7 +378,6 @@ async def test_a_node_over_its_limit_lets_zips_go_and_fetches_them_again(
         assert world.asked(".zip") == asked + 3
 
 
-@pytest.mark.usefixtures("any_size")
 @pytest.mark.limits(upkeep=UpkeepLimits(first_look=0.0, look=0.05, look_stuck=0.05))
 async def test_a_node_that_is_cut_off_lets_go_first_what_a_neighbour_has_and_names_nothing_private(
     world: World, monkeypatch: pytest.MonkeyPatch
@@ -409,10 +400,10 @@ async def test_a_node_that_is_cut_off_lets_go_first_what_a_neighbour_has_and_nam
             assert (await bob.get(FileKey(shared, kind))).status_code == 200
         await wait_offered(ann, shared)
         await room.stop(ann)
+        world.limits = replace(world.limits, store=StoreLimits(in_use=0.0))
         ann = await room.start("ann", bob, private="private.example", no_proxy="", offline=True)
         await wait_met(ann, bob)
         await wait_offered(ann, shared)
-        monkeypatch.setattr("p2pmods.store.eviction.IN_USE", 0.0)
         peers = ann.node.mesh.peers  # type: ignore[union-attr]
         asked: list[FileKey] = []
         locate_all = peers.locate_all

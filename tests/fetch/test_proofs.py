@@ -210,18 +210,17 @@ async def test_of_the_queue_each_node_of_a_room_looks_up_its_share_first_and_ask
     store.close()
 
 
-def test_of_many_unproven_files_and_clients_the_first_clients_and_the_latest_files_are_remembered(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(alarms, "MAX_REMEMBERED", 2)
-    monkeypatch.setattr(alarms, "MAX_RECEIVERS", 3)
+def test_of_many_unproven_files_and_clients_the_first_clients_and_the_latest_files_are_remembered() -> None:
     receivers = alarms.Receivers(lambda: 1.0)
-    files = [FileKey(ModuleVersion(WIDGET.path, f"v1.0.{number}"), FileKind.ZIP) for number in range(4)]
+    versions = (ModuleVersion(WIDGET.path, f"v1.0.{number}") for number in range(alarms.MAX_REMEMBERED + 2))
+    files = [FileKey(module, FileKind.ZIP) for module in versions]
+    clients = list(map(str, range(alarms.MAX_RECEIVERS + 2)))
     for file in files:
-        for client in "abcde":
-            receivers.note(file, client)
-    assert [len(receivers.of(file)) for file in files] == [0, 0, 3, 3]
-    assert [client for _, client in receivers.of(files[3])] == ["a", "b", "c"]
+        receivers.note(file, clients[0])
+    for client in clients[1:]:
+        receivers.note(files[-1], client)
+    assert [len(receivers.of(file)) for file in files[:4]] == [0, 0, 1, 1]
+    assert [client for _, client in receivers.of(files[-1])] == clients[:-2]
 
 
 async def test_a_forged_mod_is_refused_too(world: World) -> None:

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from p2pmods.store.store import Store
+from tests.world import limits_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -32,7 +33,7 @@ def data(tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def store(data: Path, clock: Clock) -> Iterator[Store]:
-    opened = Store.open(data, clock=clock)
+def store(request: pytest.FixtureRequest, data: Path, clock: Clock) -> Iterator[Store]:
+    opened = Store.open(data, clock=clock, limits=limits_of(request).get("store"))
     yield opened
     opened.close()

@@ -112,24 +112,26 @@ async def test_what_the_disk_does_not_take_is_served_all_the_same_and_written_la
 
 
 def test_only_so_much_waits_in_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(checksum_files, "MAX_UNSAVED", 3 * 8192)
     files = ChecksumFiles(tmp_path, LOG.name)
     die_at(monkeypatch, 0, OSError(errno.ENOSPC, "no space left on device"))
     for number in range(2):
         files.save_tiles({Tile(0, number, 256): LOG.tile(Tile(0, number, 256))})
     with pytest.raises(StoreError, match="make room"):
-        files.save_tiles({Tile(0, number, 256): bytes(8192) for number in range(2, 9)})
+        files.save_tiles(
+            {Tile(0, number, 256): bytes(8192) for number in range(2, checksum_files.MAX_UNSAVED // 8192 + 1)}
+        )
 
 
-def test_only_the_newest_heads_are_listed_but_all_tiles_stay(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(checksum_files, "MAX_HEADS", 3)
+def test_only_the_newest_heads_are_listed_but_all_tiles_stay(tmp_path: Path) -> None:
     files = ChecksumFiles(tmp_path, LOG.name)
-    heads = [open_head(LOG.head(size), VERIFIER) for size in (10, 20, 30, 40)]
-    for number, head in enumerate(heads):
-        files.save_tiles({tile: LOG.tile(tile) for tile in right_edge(head.size)})
-        files.save_heads(heads[: number + 1])
+    log = LOG.fork(700)
+    log.grow(checksum_files.MAX_HEADS)
+    heads = [open_head(log.head(10 + number), VERIFIER) for number in range(checksum_files.MAX_HEADS + 1)]
+    for count in (1, len(heads)):
+        files.save_tiles({tile: log.tile(tile) for tile in right_edge(heads[count - 1].size)})
+        files.save_heads(heads[:count])
     again = ChecksumFiles(tmp_path, LOG.name)
-    assert [head.size for head in again.load_heads(VERIFIER)] == [20, 30, 40]
+    assert [head.size for head in again.load_heads(VERIFIER)] == [head.size for head in heads[1:]]
     assert (again.root / "tile" / "8" / "0" / "000.p" / "10").read_bytes() == LOG.tile(Tile(0, 0, 10))
 
 

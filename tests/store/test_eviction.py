@@ -9,6 +9,7 @@ import pytest
 
 from p2pmods.errors import StoreChanged, StoreError
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.store.limits import StoreLimits
 from p2pmods.store.module_cache import ModuleCache
 from p2pmods.store.store import Store
 from p2pmods.trust.evidence import Source, SourceKind
@@ -51,10 +52,8 @@ def take_stock(store: Store, cache: ModuleCache) -> None:
     scanner.verify()
 
 
-def test_the_zips_that_may_have_to_go_are_those_of_the_store_in_pages(
-    store: Store, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("p2pmods.store.store.PAGE", 1)
+@pytest.mark.limits(store=StoreLimits(page=1))
+def test_the_zips_that_may_have_to_go_are_those_of_the_store_in_pages(store: Store) -> None:
     assert zips(store) == {}
     for module in (WIDGET, OTHER, GREEN):
         put_all(store, module)

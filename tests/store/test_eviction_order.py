@@ -11,7 +11,6 @@ from hypothesis import strategies as st
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.eviction import (
     HIGH_WATER,
-    IN_USE,
     LOW_WATER,
     enough,
     in_order,
@@ -19,9 +18,11 @@ from p2pmods.store.eviction import (
     last_copies_last,
     surplus,
 )
+from p2pmods.store.limits import StoreLimits
 from p2pmods.store.stored import HeldZip
 
 NOW = 1_700_000_000.0
+IN_USE = StoreLimits().in_use
 
 
 def held(number: int, *, size: int = 100, hours: float = 2.0, is_cached: bool = False) -> HeldZip:
@@ -39,23 +40,23 @@ def test_nothing_goes_up_to_high_water_and_then_all_above_low_water() -> None:
 
 def test_what_the_module_cache_has_too_goes_first_and_then_what_was_not_used_for_longest() -> None:
     zips = [held(1, hours=3), held(2, hours=9), held(3, hours=2, is_cached=True), held(4, hours=5, is_cached=True)]
-    assert in_order(zips, now=NOW) == [zips[3], zips[2], zips[1], zips[0]]
+    assert in_order(zips, now=NOW, in_use=IN_USE) == [zips[3], zips[2], zips[1], zips[0]]
 
 
 def test_what_came_from_version_control_goes_after_all_others_for_no_mirror_need_have_it() -> None:
     zips = [replace(held(1, hours=90), is_from_vcs=True), held(2, hours=2), held(3, hours=3)]
-    assert in_order(zips, now=NOW) == [zips[2], zips[1], zips[0]]
+    assert in_order(zips, now=NOW, in_use=IN_USE) == [zips[2], zips[1], zips[0]]
 
 
 @pytest.mark.parametrize("hours", [0.0, 0.5, 0.999, -0.1, -100.0])
 def test_what_was_used_within_the_hour_never_goes_nor_what_seems_to_be_of_the_future(hours: float) -> None:
-    assert in_order([held(1, hours=hours), held(2, hours=hours, is_cached=True)], now=NOW) == []
-    assert in_order([held(1, hours=1.0)], now=NOW) != []
+    assert in_order([held(1, hours=hours), held(2, hours=hours, is_cached=True)], now=NOW, in_use=IN_USE) == []
+    assert in_order([held(1, hours=1.0)], now=NOW, in_use=IN_USE) != []
 
 
 def test_what_nobody_else_has_goes_last_of_all_unless_the_module_cache_has_it() -> None:
     zips = [held(1, hours=9), held(2, hours=8), held(3, hours=7, is_cached=True), held(4, hours=6)]
-    ordered = last_copies_last(in_order(zips, now=NOW), {zips[1].key, zips[3].key})
+    ordered = last_copies_last(in_order(zips, now=NOW, in_use=IN_USE), {zips[1].key, zips[3].key})
     assert ordered == [zips[2], zips[1], zips[3], zips[0]]
 
 
@@ -86,7 +87,7 @@ def test_whatever_is_held_the_choice_is_safe_sufficient_and_in_order(
 ) -> None:
     """`others` are bytes of files that never go."""
     before = others + sum(one.size for one in zips)
-    ordered = in_order(zips, now=NOW)
+    ordered = in_order(zips, now=NOW, in_use=IN_USE)
     elsewhere = {one.key for one in zips if data.draw(st.booleans())}
     is_cut_off = data.draw(st.booleans())
     if is_cut_off:
@@ -115,5 +116,5 @@ def test_whatever_is_held_the_choice_is_safe_sufficient_and_in_order(
 
 def test_two_of_the_same_age_always_go_in_the_same_order() -> None:
     zips = [held(number) for number in range(5)]
-    assert in_order(reversed(zips), now=NOW) == in_order(zips, now=NOW)
-    assert in_order([replace(one, size=1) for one in zips], now=NOW)[0].key == zips[0].key
+    assert in_order(reversed(zips), now=NOW, in_use=IN_USE) == in_order(zips, now=NOW, in_use=IN_USE)
+    assert in_order([replace(one, size=1) for one in zips], now=NOW, in_use=IN_USE)[0].key == zips[0].key

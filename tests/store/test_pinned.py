@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+import pytest
+
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.store import pinned
+from p2pmods.store.limits import StoreLimits
 from p2pmods.trust.evidence import Pin, Source, SourceKind
 from p2pmods.trust.files import Statement, VerifiedFile, admit, check_mod
 
 if TYPE_CHECKING:
-    import pytest
-
     from p2pmods.store.store import Store
 
 
@@ -32,8 +32,8 @@ def test_two_forks_with_one_go_mod_keep_their_names(store: Store) -> None:
         assert found.key == verified.key
 
 
-def test_the_oldest_files_make_room(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pinned, "MAX_BYTES", 50)
+@pytest.mark.limits(store=StoreLimits(pinned_bytes=50))
+def test_the_oldest_files_make_room(store: Store) -> None:
     for i in range(5):
         data = b"module a.example/m%d\n" % i
         store.pinned.keep(go_mod(f"a.example/m{i}", data), data)

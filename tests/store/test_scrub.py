@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store import fs
-from p2pmods.store.verification import AGE
 from tests.store.files import WIDGET, content_of, key, put, put_all
 
 if TYPE_CHECKING:
@@ -39,7 +38,7 @@ async def test_a_file_is_read_again_only_after_a_while(store: Store, clock: Cloc
     put_all(store)
     assert (await store.scrub()).files == 3
     assert (await store.scrub()).files == 0
-    clock.now += AGE + 1
+    clock.now += store.limits.scrub_age + 1
     assert (await store.scrub()).files == 3
 
 
@@ -79,6 +78,6 @@ async def test_a_rotten_synthesised_info_is_written_again(store: Store, clock: C
     put(store, key("zip", module))
     before = (store.modules / key("info", module).url_path).read_bytes()
     rot(store, key("info", module))
-    clock.now += AGE + 1
+    clock.now += store.limits.scrub_age + 1
     await store.scrub()
     assert (store.modules / key("info", module).url_path).read_bytes() == before

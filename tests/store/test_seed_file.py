@@ -63,9 +63,8 @@ def test_a_damaged_file_is_forgotten(file: SeedFile, text: str) -> None:
     assert file.read() == (0, [])
 
 
-def test_a_file_without_end_is_not_read(file: SeedFile, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(seed_file, "MAX_FILE", 40)
-    file.path.write_text(json.dumps(GOOD))
+def test_a_file_without_end_is_not_read(file: SeedFile) -> None:
+    file.path.write_text(" " * seed_file.MAX_FILE + json.dumps(GOOD))
     assert file.read() == (0, [])
 
 

@@ -11,10 +11,11 @@ import trio
 
 from p2pmods.errors import HashMismatch, Poisoned, StoreChanged, StoreError, Tombstoned
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.store import fs, ledger
+from p2pmods.store import fs
 from p2pmods.store import quarantine as keeping
 from p2pmods.store import verification as verifying
 from p2pmods.store.commit import MAX_EVIDENCE
+from p2pmods.store.limits import StoreLimits
 from p2pmods.store.store import Store
 from p2pmods.trust.evidence import FromUpstream, Pin, Source, SourceKind, SumdbProof
 from tests.store.files import PROOF, UPSTREAM, WIDGET, content_of, key, put, put_all, verified
@@ -446,21 +447,19 @@ def test_a_poisoned_version_is_an_alarm_until_it_is_cleared(store: Store, data: 
     assert [alarm.acknowledged for alarm in store.alarms()] == [False]
 
 
-@pytest.mark.parametrize(("bound", "most"), [("MAX_QUARANTINE_FILES", 2), ("MAX_QUARANTINE_BYTES", 100)])
-def test_quarantine_keeps_no_more_than_it_may(
-    store: Store, data: Path, monkeypatch: pytest.MonkeyPatch, bound: str, most: int
-) -> None:
-    monkeypatch.setattr(keeping, bound, most)
+@pytest.mark.parametrize("limits", [StoreLimits(quarantine_files=2), StoreLimits(quarantine_bytes=100)])
+def test_quarantine_keeps_no_more_than_it_may(data: Path, limits: StoreLimits) -> None:
+    store = Store.open(data, limits=limits)
     for number in range(4):
         put(store, key("mod"), note="x" * number)  # of some 40 bytes each
         store.quarantine(key("mod"), "damaged")
+    store.close()
     assert len(list((data / "quarantine").iterdir())) == 2
 
 
-def test_evidence_has_bounds_of_its_own(store: Store, data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.limits(store=StoreLimits(evidence_bytes=500, contradictions=2))
+def test_evidence_has_bounds_of_its_own(store: Store, data: Path) -> None:
     """Blobs are left out when there is no room for them, and at last the whole: never what was kept before."""
-    monkeypatch.setattr(keeping, "MAX_EVIDENCE_BYTES", 500)
-    monkeypatch.setattr(keeping, "MAX_CONTRADICTIONS", 2)
     names = [store.keep_contradiction(key("zip"), {}, {"refused.zip": bytes([i]) * 500}) for i in range(3)]
     assert names[2] is None
     held = {name: {path.name for path in (data / "evidence" / name).iterdir()} for name in names if name}
@@ -550,12 +549,12 @@ def test_counters_reach_the_disk_within_seconds(store: Store, data: Path, clock:
     again.close()
 
 
+@pytest.mark.limits(store=StoreLimits(flushed=2))
 def test_times_of_requests_are_written_in_bounded_parts(
     store: Store, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     put_all(store)
     written: list[int] = []
-    monkeypatch.setattr(ledger, "FLUSHED", 2)
     monkeypatch.setattr(store._core.rows, "touch", lambda requested: written.append(len(requested)))
     for kind in ("info", "mod", "zip"):
         assert store.get_nowait(key(kind)) is not None
