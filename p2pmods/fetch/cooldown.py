@@ -20,6 +20,7 @@ import trio
 
 from p2pmods.bounded_dict import BoundedDict
 from p2pmods.errors import MalformedData, SourceError, StoreError, SumdbError
+from p2pmods.fetch.limits import SearchLimits
 from p2pmods.fetch.outcome import FailureVerdict, FetchFailed
 from p2pmods.fetch.singleflight import gather
 from p2pmods.gomod import semver
@@ -38,7 +39,6 @@ if TYPE_CHECKING:
 
 EARLIER: Final = 3  # minor versions below the newest one that is old enough whose patches are looked up too
 ONE_BY_ONE: Final = 255  # versions that are all looked up; of more the first old one is found by bisection
-WAIT: Final = 10.0  # seconds for the age of one version: the database may have to fetch it first
 TIMES: Final = 10_000  # of `.info` files that are remembered
 
 
@@ -70,7 +70,9 @@ class Cooldown:
         *,
         is_private: Callable[[str], bool],
         clock: Callable[[], float],
+        limits: SearchLimits | None = None,
     ) -> None:
+        self._limits = limits or SearchLimits()
         self._days = days
         self._checksums = checksums
         self._fetcher = fetcher
@@ -108,7 +110,7 @@ class Cooldown:
         """What is known of the version's age. Asks the checksum database, or for the `.info`."""
         growth, today = self._checksums.growth, self._today()
         oldest = growth.first_day(0, today=today)
-        with trio.move_on_after(WAIT):
+        with trio.move_on_after(self._limits.age):
             if oldest is None or today <= oldest + self._days:
                 return Age(await self._day_of_info(module))
             try:

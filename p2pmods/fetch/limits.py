@@ -13,13 +13,12 @@ class SearchLimits:
     home_at_most: float = 0.3  # … and at most this; a dead home adds it to each small file until it is struck
     home_unhurried: float = 2.0  # the same for what no client waits for, so that a busy line carries it once
     upstream: float = 10.0  # its head start for a small file, before providers are asked too
-    another: float = (
-        5.0  # for another node to begin a zip that our upstream lacks; a failing build ends so much later
-    )
+    another: float = 5.0  # for another node to begin a zip that our upstream lacks; a build fails so much later
     outage: float = 30.0  # for which what one search learnt in an outage counts for the next ones
     lease_proof: float = 20.0  # for the proof of a zip fetched under a lease; without it the zip is not advertised
     listing: float = 5.0  # for the proofs or manifests of a list that peers gave
     listed: int = 32  # the highest versions of such a list, each of which costs a look-up
+    age: float = 10.0  # for the age of one version under a cooldown: the database may have to fetch it first
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -33,6 +32,19 @@ class ProofLimits:
     pause: float = 30.0  # between two looks at the queue when nothing wakes it
     no_record: float = 24 * 3600.0  # until the next try when the database has no record
     unreached: float = 60.0  # the same when it could not be reached
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ForPeersLimits:
+    """What other nodes can have this one fetch. They choose it, so it stays in memory."""
+
+    memory: int = 16 << 20  # bytes of small files, and as many of records and tiles: those of 1,500 versions
+    under_way: int = 512  # fetches, and as many look-ups; most of them wait for their turn, any more fail at once
+    heads: int = 64  # tree heads, after which the checksum client for peers is begun anew
+    proof: float = 15.0  # that a peer's request waits for the proof of a file
+    not_found: float = 60.0  # until the upstream is asked again, as the public mirror and go expect of a 404
+    not_found_files: int = 4096
+    relayed: tuple[float, int] = (1 / 10, 2000)  # zips a second, and at once: a large build
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

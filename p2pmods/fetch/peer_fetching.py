@@ -26,8 +26,8 @@ from p2pmods.errors import (
     Unavailable,
 )
 from p2pmods.fetch.by_hash import blame, receive_by_hash
-from p2pmods.fetch.gate_proofs import GiversRecord
-from p2pmods.fetch.intake import take_peer_small, take_peer_zip
+from p2pmods.fetch.gate_proofs import GateProofs, GiversRecord
+from p2pmods.fetch.intake import Intake, take_peer_small, take_peer_zip
 from p2pmods.fetch.limits import SearchLimits
 from p2pmods.fetch.spool import IN_MEMORY, Spool
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
@@ -43,10 +43,10 @@ from p2pmods.upstream.demand import is_awaited
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Sequence
 
+    from p2pmods.fetch.alarms import Alarms
+    from p2pmods.fetch.checksums.for_peers import ChecksumsForPeers
     from p2pmods.fetch.checksums.interface import Checksums
     from p2pmods.fetch.disk_limit import DiskLimiter
-    from p2pmods.fetch.gate_proofs import GateProofs
-    from p2pmods.fetch.intake import Intake
     from p2pmods.fetch.outcome import Served
     from p2pmods.fetch.proofs import Proofs
     from p2pmods.fetch.write_behind import WriteBehind
@@ -57,10 +57,8 @@ if TYPE_CHECKING:
     from p2pmods.protocol.directory.messages import BeingFetched, Holder
     from p2pmods.protocol.pieces.messages import SmallFilesBody
     from p2pmods.store.store import Store
+    from p2pmods.supervision import Tasks
     from p2pmods.trust.evidence import Source
-
-RELAY_BURST: Final = 2000  # zips fetched for others at once: a large build, for nodes that hardly reach each other
-RELAY_EVERY: Final = 10.0  # seconds until one more is allowed
 
 
 PEERS: Final = "peers"
@@ -75,21 +73,19 @@ class RelayFetching:
     def __init__(
         self,
         store: Store,
-        intake: Intake,
-        gate_proofs: GateProofs,
+        checksums: ChecksumsForPeers,
+        alarms: Alarms,
         disk_limiter: DiskLimiter,
         write_behind: WriteBehind,
-        *,
-        clock: Callable[[], float],
+        nursery: Tasks,
     ) -> None:
-        """`intake` and `gate_proofs` look up records anonymously, without this user's credentials."""
+        """`checksums` looks up their records anonymously, as other nodes choose the zips."""
         self._store = store
-        self._intake = intake
-        self._gate_proofs = gate_proofs
+        self._intake = Intake(store, checksums, alarms, write_behind)
+        self._gate_proofs = GateProofs(checksums, nursery)
         self._disk_limiter = disk_limiter
         self._write_behind = write_behind
-        self._clock = clock
-        self._allowance = TokenBucket(1 / RELAY_EVERY, RELAY_BURST)
+        self._allowance = TokenBucket(*checksums.limits.relayed)
 
     def serve(self, mesh: Mesh) -> None:
         """Relay for the nodes of this mesh."""
@@ -123,7 +119,7 @@ class RelayFetching:
                     job.begun.set()
                     node = await mesh.receiving.whole(key, source, incoming)
                     incoming.finish()
-                    content, at = sink.content(), self._clock()
+                    content, at = sink.content(), time.time()
                     await take_peer_zip(self._intake, mesh.blame, key, content, giver=node, culprit=node, at=at)
                 if is_new:
                     self._write_behind.after_commit(key, partial(self._disk_limiter.note_for_peers, key))

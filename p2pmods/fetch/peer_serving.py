@@ -35,7 +35,6 @@ if TYPE_CHECKING:
     from p2pmods.store.stored import StoredFile
 
 MOST_LISTED: Final = 200  # versions of one module in an answer to a peer
-PROOF_TIME: Final = 15.0  # seconds that a peer's request waits for the proof of a file that was fetched for it
 
 
 class PeerFiles:
@@ -94,7 +93,7 @@ class PeerFiles:
 
     async def _prove_and_open(self, key: FileKey, h1: str) -> OpenFile | None:
         """A file that is held without a proof is offered once that has been fetched."""
-        with trio.move_on_after(PROOF_TIME), suppress(SourceError, SumdbError):
+        with trio.move_on_after(self._checksums.limits.proof), suppress(SourceError, SumdbError):
             await self._fetcher.attach_proof(key.module, await self._checksums.start(key.module).wait())
         return self._open_offered(key, h1)
 
@@ -150,7 +149,7 @@ class PeerFiles:
         proof = self._checksums.start(key.module)  # at the same time as the file: the peer needs both
         try:
             await self._fetcher.get_for_peer(key)
-            with trio.move_on_after(PROOF_TIME):
+            with trio.move_on_after(self._checksums.limits.proof):
                 await proof.wait()
         except (FetchFailed, SourceError, SumdbError, StoreError):
             return None

@@ -188,14 +188,14 @@ class Proofs:
             if statement is None:
                 continue
             try:
-                proven += [key for held in self._store.held(key) if self._settle_file(held, statement)]
+                proven += [key for held in self._store.held(key) if self._judge_stored(held, statement)]
                 kept = [file for file in self._store.pinned.of(module) if file.key == key]
-                proven += [key for file in kept if self._settle_pinned(file, statement)]
+                proven += [key for file in kept if self._judge_pinned(file, statement)]
             except StoreError as error:
                 log.warning("a proof could not be held against the file", file=str(key), error=str(error))
         return proven
 
-    def _settle_file(self, held: StoredFile, statement: Statement) -> bool:
+    def _judge_stored(self, held: StoredFile, statement: Statement) -> bool:
         """Whether the file got its proof now. Raises StoreError."""
         assert isinstance(statement.evidence, SumdbProof)
         if held.h1 is None or (held.h1 == statement.h1 and held.proven):
@@ -206,7 +206,7 @@ class Proofs:
         self._take_out(held, Contradiction(held.key, statement.h1, held.h1, statement.evidence, held.source))
         return False
 
-    def _settle_pinned(self, kept: StoredFile, statement: Statement) -> bool:
+    def _judge_pinned(self, kept: StoredFile, statement: Statement) -> bool:
         """The same for a file that only a go.sum vouched for: it serves everybody from now on, or nobody."""
         assert isinstance(statement.evidence, SumdbProof)
         assert kept.h1 is not None

@@ -15,7 +15,6 @@ import structlog
 
 from p2pmods.bounded_dict import BoundedDict
 from p2pmods.errors import MalformedData, NotFound, PeerError, Refused, SourceError, SumdbError, Unavailable
-from p2pmods.fetch.checksums.for_peers import MOST_AT_ONCE
 from p2pmods.fetch.outcome import FailureVerdict, FetchFailed, Served, verdict_of
 from p2pmods.fetch.proofs import statement_for
 from p2pmods.fetch.singleflight import Singleflight
@@ -38,9 +37,6 @@ if TYPE_CHECKING:
     from p2pmods.supervision import Tasks
     from p2pmods.upstream.route import Upstream
 
-MAX_BYTES: Final = 16 << 20  # the `.mod`s and `.info`s of some ten large builds
-NOT_FOUND_FOR: Final = 60.0  # seconds until the upstream is asked again, as the public mirror and go expect of a 404
-MAX_NOT_FOUND: Final = 4096  # of these; the oldest goes first
 OVERHEAD: Final = 1 << 10  # bytes of memory that a file costs beside its content
 
 log = structlog.get_logger()
@@ -61,13 +57,14 @@ class SmallFilesForPeers:
         monotonic: Callable[[], float],
     ) -> None:
         """`peer_fetching` gets files from nodes that advertised them here."""
+        self._limits = checksums.limits
         self._module_cache = module_cache
         self._upstream = upstream
         self._checksums = checksums
         self._peer_fetching = peer_fetching
         self._clock = clock
         self._monotonic = monotonic
-        self._not_found: BoundedDict[FileKey, tuple[float, FetchFailed]] = BoundedDict(MAX_NOT_FOUND)
+        self._not_found: BoundedDict[FileKey, tuple[float, FetchFailed]] = BoundedDict(self._limits.not_found_files)
         self._singleflight: Singleflight[Served] = Singleflight(nursery, FetchFailed)
         self._files: OrderedDict[FileKey, tuple[Served, Source]] = OrderedDict()
         self.bytes = 0
@@ -98,9 +95,9 @@ class SmallFilesForPeers:
         It may not be proven yet. Raises FetchFailed.
         """
         not_found = self._not_found.get(key)
-        if not_found is not None and self._monotonic() < not_found[0] + NOT_FOUND_FOR:
+        if not_found is not None and self._monotonic() < not_found[0] + self._limits.not_found:
             raise not_found[1].with_traceback(None)
-        if len(self._singleflight) >= MOST_AT_ONCE:
+        if len(self._singleflight) >= self._limits.under_way:
             busy = Unavailable("upstream", "too much is fetched for other nodes")
             raise FetchFailed(str(key), FailureVerdict.UNAVAILABLE, [busy])
         found = self._files.get(key)
@@ -178,7 +175,7 @@ class SmallFilesForPeers:
         self._drop(key)
         self._files[key] = served, source
         self.bytes += len(data) + OVERHEAD
-        while self.bytes > MAX_BYTES:
+        while self.bytes > self._limits.memory:
             self._drop(next(iter(self._files)))
         if self._checksums.held_proof(key.module) is not None and self.get(key) is None:
             self._drop(key)

@@ -83,7 +83,6 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from p2pmods.config import Config
-    from p2pmods.fetch.checksums.for_peers import ChecksumsForPeers
     from p2pmods.httpd.message import Request
     from p2pmods.mesh.discovery.interfaces import Interface
     from p2pmods.node.limits import NodeLimits
@@ -116,7 +115,11 @@ class Assembly:
         offline = OfflineState(forced=config.offline)
         go = GoSettings(environ)
         self._client = ProxyClient(
-            offline, environ=environ, goauth=partial(go.get, "GOAUTH"), strangers=config.swarm.secret is None
+            offline,
+            limits=limits.upstream,
+            environ=environ,
+            goauth=partial(go.get, "GOAUTH"),
+            strangers=config.swarm.secret is None,
         )
         self._privacy = Privacy(config, go)
         self._vcs = self._version_control(offline, environ)
@@ -140,6 +143,7 @@ class Assembly:
             peers=self._swarms.checksum_peers,
             clock=self._clock.latest,
             nursery=background,
+            limits=limits,
         )
         self._share: Share | None = None
         self._burst = burst = BurstDetector()
@@ -336,7 +340,14 @@ class Assembly:
                 self._store,
                 self._is_ci,
                 fetcher,
-                self._relay_fetching(checksums_for_peers),
+                RelayFetching(
+                    self._store,
+                    checksums_for_peers,
+                    self._alarms,
+                    self._disk_limiter,
+                    self._write_behind,
+                    self._background,
+                ),
                 intake,
                 self._checksums,
                 checksums_for_peers,
@@ -360,6 +371,7 @@ class Assembly:
             self._upstream,
             is_private=self._privacy.is_private,
             clock=self._clock.earliest,
+            limits=self._limits.search,
         )
         self._commands.held_back = cooldown.report
         listings = Listings(
@@ -463,14 +475,6 @@ class Assembly:
         policy = self._swarms.policy
         await policy.line_known.wait()
         return not policy.is_metered and self._disk_limiter.why_full() is None
-
-    def _relay_fetching(self, checksums_for_peers: ChecksumsForPeers) -> RelayFetching:
-        """Its records are looked up anonymously, as other nodes choose the zips."""
-        intake = Intake(self._store, checksums_for_peers, self._alarms, self._write_behind)
-        gate_proofs = GateProofs(checksums_for_peers, self._background, limits=self._limits.proofs)
-        return RelayFetching(
-            self._store, intake, gate_proofs, self._disk_limiter, self._write_behind, clock=time.time
-        )
 
     def _about(self) -> dict[str, Any]:
         return {

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from p2pmods.fetch.alarms import Alarms
     from p2pmods.fetch.checksums.interface import Checksums, DatabaseAlarm
     from p2pmods.fetch.checksums.peer_source import PeerChecksumSource
+    from p2pmods.node.limits import NodeLimits
     from p2pmods.supervision import Tasks
     from p2pmods.upstream.route import Upstream
 
@@ -29,6 +30,7 @@ def build_checksums(
     peers: Callable[[], PeerChecksumSource],
     clock: Callable[[], float],
     nursery: Tasks,
+    limits: NodeLimits,
 ) -> tuple[Checksums, ChecksumsForPeers | None]:
     """The node's own client, and the one that looks up records for other nodes; None for GOSUMDB=off."""
     setting = config.sumdb
@@ -42,7 +44,7 @@ def build_checksums(
         return not is_private(path)
 
     files = ChecksumFiles(config.data, setting.name, clock=clock)
-    fetched = FetchedFiles(files.root)
+    fetched = FetchedFiles(files.root, limits.for_peers.memory)
     checksums = DatabaseChecksums(
         setting.verifier_key,
         data=config.data,
@@ -58,6 +60,7 @@ def build_checksums(
         fetched=fetched,
         source_for_heads=AnonymousUpstream(upstream) if config.swarm.secret is None else None,
         is_dating=config.cooldown > 0,
+        limits=limits.checksums,
     )
     checksums_for_peers = ChecksumsForPeers(
         checksums,
@@ -70,5 +73,6 @@ def build_checksums(
         on_alarm=on_alarm,
         peers=peers,
         may_name=may_name,
+        limits=limits.for_peers,
     )
     return checksums, checksums_for_peers

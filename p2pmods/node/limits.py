@@ -5,9 +5,11 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from p2pmods.api.limits import ApiLimits
-from p2pmods.fetch.limits import CommitLimits, ProofLimits, SearchLimits, UpkeepLimits
+from p2pmods.fetch.checksums.limits import ChecksumLimits
+from p2pmods.fetch.limits import CommitLimits, ForPeersLimits, ProofLimits, SearchLimits, UpkeepLimits
 from p2pmods.mesh.transfer.limits import GivingLimits
 from p2pmods.store.limits import StoreLimits
+from p2pmods.upstream.limits import UpstreamLimits
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -16,6 +18,9 @@ class NodeLimits:
     store: StoreLimits = field(default_factory=StoreLimits)
     search: SearchLimits = field(default_factory=SearchLimits)
     proofs: ProofLimits = field(default_factory=ProofLimits)
+    checksums: ChecksumLimits = field(default_factory=ChecksumLimits)
+    for_peers: ForPeersLimits = field(default_factory=ForPeersLimits)
+    upstream: UpstreamLimits = field(default_factory=UpstreamLimits)
     commits: CommitLimits = field(default_factory=CommitLimits)
     upkeep: UpkeepLimits = field(default_factory=UpkeepLimits)
     giving: GivingLimits = field(default_factory=GivingLimits)

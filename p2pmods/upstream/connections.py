@@ -32,7 +32,6 @@ if TYPE_CHECKING:
 
     from p2pmods.upstream.hosts import UpstreamHost
 
-_KEEPALIVE: Final = 50.0  # seconds; most servers close after 60 or more
 _SCHEMES: Final = ("http", "https")  # of upstreams
 _Answered = tuple[UpstreamConnection, ResponseHead]
 _PROXY_PORTS: Final = {"http": 80, "https": 443, "socks5": 1080, "socks5h": 1080}
@@ -41,7 +40,8 @@ _PROXY_PORTS: Final = {"http": 80, "https": 443, "socks5": 1080, "socks5h": 1080
 class Connections:
     """Opens and pools connections. `environ` has the trusted certificates and the web proxies."""
 
-    def __init__(self, environ: Mapping[str, str]) -> None:
+    def __init__(self, environ: Mapping[str, str], idle_for: float) -> None:
+        self._idle_for = idle_for
         self._environ = environ
         self._proxies: NetProxies = net_proxies(environ)
         self._names = NameResolver()
@@ -118,7 +118,7 @@ class Connections:
         idle = self._idle.get((origin.scheme, origin.authority), [])
         while idle:
             connection = idle.pop()
-            if trio.current_time() - connection.idle_since < _KEEPALIVE and connection.is_quiet():
+            if trio.current_time() - connection.idle_since < self._idle_for and connection.is_quiet():
                 return connection
             connection.close()
         return None
@@ -145,7 +145,7 @@ class Connections:
 
     def _close_stale(self) -> None:
         for idle in self._idle.values():  # each list is ordered by idle_since
-            while idle and trio.current_time() - idle[0].idle_since >= _KEEPALIVE:
+            while idle and trio.current_time() - idle[0].idle_since >= self._idle_for:
                 idle.pop(0).close()
 
     def forget(self, authority: str) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -13,9 +13,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from p2pmods.upstream.proxy import ProxyClient
-
-EVERY: Final = 2.0  # seconds between probes, and up to a quarter more
-PATIENCE: Final = 15.0  # seconds for an answer, on the slowest line
 
 
 class HostProbe:
@@ -30,7 +27,7 @@ class HostProbe:
         async with open_tasks() as nursery:
             task_status.started()
             while True:
-                await trio.sleep(EVERY * (1 + self._random() / 4))
+                await trio.sleep(self._client.limits.probe_every * (1 + self._random() / 4))
                 self._client.log_long_waits()
                 now = trio.current_time()
                 host = self._client.offline.next_to_probe(self._client.authorities, now=now)
@@ -39,5 +36,5 @@ class HostProbe:
                     nursery.start_soon(self._probe, host)
 
     async def _probe(self, host: str) -> None:
-        with trio.move_on_after(PATIENCE):
+        with trio.move_on_after(self._client.limits.probe):
             await self._client.probe(host)

@@ -19,11 +19,9 @@ if TYPE_CHECKING:
     from p2pmods.upstream.limits import UpstreamLimits
 
 
-RACE_AFTER: Final = 1.0  # seconds without an answer on an idle connection, after which a new one is tried beside it
 RISE: Final = 1.0  # seconds
 LONGEST_RISE: Final = 60.0
 TOGETHER: Final = 1.0  # seconds between refusals that have one reason
-RACES: Final = 4  # at once, as a host may only be slow, and should not get every request twice
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,12 +150,13 @@ class UpstreamHost:
     """One host; `authority` is its `host:port`."""
 
     def __init__(self, authority: str, limits: UpstreamLimits) -> None:
-        self.small = RequestSlots(limits.small_at_once)
-        self.zips = RequestSlots(limits.zips_at_once)
-        self.others = RequestSlots(limits.others_at_once, self.small)
-        self.load = HostLoad(limits.small_at_once + limits.zips_at_once)
-        self.races = trio.CapacityLimiter(RACES)
-        self.race_after = RACE_AFTER
+        self._limits = limits
+        self.small = RequestSlots(limits.small)
+        self.zips = RequestSlots(limits.zips)
+        self.for_peers = RequestSlots(limits.for_peers, self.small)
+        self.load = HostLoad(limits.small + limits.zips)
+        self.races = trio.CapacityLimiter(limits.races)
+        self.race_after = limits.race_after
         self.received = 0
         self.retries = 0
         self._authority = authority
@@ -170,7 +169,7 @@ class UpstreamHost:
     def raced(self, seconds: float, *, won: bool) -> None:
         """An answer came on an idle connection (`won`), or on a new one that raced it, as the idle one was dead."""
         if not won:
-            self.race_after = RACE_AFTER
+            self.race_after = self._limits.race_after
         elif seconds >= self.race_after:
             self.race_after = min(2 * seconds, DEAD)
 

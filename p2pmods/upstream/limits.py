@@ -58,9 +58,15 @@ class UpstreamLimits:
     backoff_longest: float = 5.0
     retry_after: float = 10.0  # a longer Retry-After is not waited for
     redirects: int = 10  # as net/http
-    small_at_once: int = 32  # requests to one host
-    others_at_once: int = 16  # of these for other nodes, so that the user's own builds always get a slot
-    zips_at_once: int = 8
+    small: int = 32  # requests under way at one host
+    for_peers: int = 16  # of these for other nodes, so that the user's own builds always get a slot
+    zips: int = 8
+    idle: float = 50.0  # after which a connection is closed; most servers do so after 60 or more
+    race_after: float = 1.0  # without an answer on an idle connection, after which a new one is tried beside it
+    races: int = 4  # under way at one host, which may only be slow, and should not get every request twice
+    probe_every: float = 2.0  # in an outage, and up to a quarter more: its end is noticed so much later
+    probe: float = 15.0  # for the answer, on the slowest line
+    just_now: float = 2.0  # for which a file that has come still counts as being fetched, so that a page shows it
 
     def total(self, want: Want) -> float:
         """Seconds for one whole request, all attempts included."""

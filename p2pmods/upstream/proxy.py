@@ -89,9 +89,9 @@ class ProxyClient:
         """
         environ = os.environ if environ is None else environ
         self.offline = offline
-        self._limits = limits or UpstreamLimits()
-        self._connections = Connections(environ)
-        self.reach = Reach(self._connections, offline, self._limits)
+        self.limits = limits or UpstreamLimits()
+        self._connections = Connections(environ, self.limits.idle)
+        self.reach = Reach(self._connections, offline, self.limits)
         self._goauth = GoAuth(environ, goauth, netrc=netrc)
         self._anonymity = Anonymity(self._connections, self._goauth, strangers=strangers)
         self._random = random_fraction
@@ -138,7 +138,7 @@ class ProxyClient:
             raise credentials_refusal(origin)
         self._bases[origin.authority] = base
         _check_reach(origin, self.offline.left(origin.authority, now=trio.current_time()))  # before it waits in turn
-        async with host.zips if want is Want.ZIP else host.others if anonymous else host.small:
+        async with host.zips if want is Want.ZIP else host.for_peers if anonymous else host.small:
             started = trio.current_time()
             if anonymous and self.offline.is_out(origin.authority):
                 raise Unreachable(origin.name, "out of reach")
@@ -146,11 +146,11 @@ class ProxyClient:
             if anonymous:
                 check = partial(self._anonymity.check_outside, origin)  # may have to resolve the name
                 has_proxy = self._connections.proxy_for(origin) is not None  # for which no resolver here speaks
-                await _or_silent(origin, self.reach.contact(origin, for_stranger=has_proxy).make(check))
+                await _or_silent(origin, self.reach.contact(origin, is_peers_choice=has_proxy).make(check))
             elif found := await self._credentials(origin, goauth):
                 origin = parse_origin(base, path, found)
             transfer = (Question if ask_only else Transfer)(origin.name, want, sink, listener)
-            deadline = started + self._limits.total(want)
+            deadline = started + self.limits.total(want)
             request = Request(path, origin, want, transfer, host, deadline, goauth, anonymous)
             request.has_next = has_next
             request.is_public = self.is_anonymous(base)
@@ -188,7 +188,7 @@ class ProxyClient:
         started = trio.current_time()
         origin = parse_origin(self._bases[authority], _PROBE_PATH, self._goauth.known() or {})
         transfer = Transfer(origin.name, Want.SUMDB, BytesSink())
-        deadline = started + self._limits.total(Want.SUMDB)
+        deadline = started + self.limits.total(Want.SUMDB)
         error: UpstreamFailed | None = None
         try:
             host = self._host(authority)
@@ -224,7 +224,7 @@ class ProxyClient:
 
     def _host(self, authority: str) -> UpstreamHost:
         if authority not in self._hosts:
-            self._hosts[authority] = UpstreamHost(authority, self._limits)
+            self._hosts[authority] = UpstreamHost(authority, self.limits)
         return self._hosts[authority]
 
     async def _credentials(self, origin: Origin, goauth: GoAuth) -> Mapping[str, Headers]:
@@ -261,7 +261,7 @@ class ProxyClient:
 
     async def _fetch_with_retries(self, request: Request) -> None:
         """Retry with backoff until the file is complete, the attempts are used up, or the deadline has passed."""
-        retries = Retries(self._limits, request.host.load, self._random)
+        retries = Retries(self.limits, request.host.load, self._random)
         while True:
             try:
                 return await self._attempt_in_turn(request, retries)
@@ -306,7 +306,7 @@ class ProxyClient:
             raise TryAgain(Unreachable(request.origin.name, _words(error)), attempts=_TWICE) from error
         except BrokeOff as error:
             if request.head is not None and isinstance(error.__cause__, TimeoutError):
-                request.lost_until = trio.current_time() + self._limits.outage
+                request.lost_until = trio.current_time() + self.limits.outage
             raise TryAgain(UpstreamUnavailable(request.origin.name, f"broke off: {_words(error)}")) from error
 
     async def _exchange_logged_in(self, request: Request) -> None:
@@ -339,7 +339,7 @@ class ProxyClient:
         origin, request.head = request.origin, None
         servers: list[str] = []
         is_public = request.is_public
-        for _ in range(self._limits.redirects + 1):
+        for _ in range(self.limits.redirects + 1):
             connection, head = await self._ask(request, origin)
             servers.append(connection.server)
             is_public &= not origin.credentials and self._connections.proxy_for(origin) is None
@@ -349,7 +349,7 @@ class ProxyClient:
                     request.servers = servers if is_public else None
                     await self._receive_body(request, head, connection)
                     return
-                with self._deadline(request, self._limits.silence):
+                with self._deadline(request, self.limits.silence):
                     await connection.read_start(MAX_ERROR_BODY)  # so that the connection can be used again
             finally:
                 self._connections.put_back(origin, connection)
@@ -357,7 +357,7 @@ class ProxyClient:
             if request.anonymous:
                 check = partial(self._anonymity.check_redirect, origin)
                 await _or_silent(origin, self._contact(request, origin).make(check))
-        raise UpstreamUnavailable(request.origin.name, f"stopped after {self._limits.redirects} redirects")
+        raise UpstreamUnavailable(request.origin.name, f"stopped after {self.limits.redirects} redirects")
 
     @contextmanager
     def _deadline(self, request: Request, seconds: float) -> Iterator[None]:
@@ -376,7 +376,7 @@ class ProxyClient:
         request.deadline += max(trio.current_time() - began - seconds, 0.0)
 
     def _too_late(self, request: Request) -> Exception:
-        name, limits = request.origin.name, self._limits
+        name, limits = request.origin.name, self.limits
         if trio.current_time() >= request.deadline:
             total = limits.total(request.want)
             return UpstreamUnavailable(name, f"not complete after {total:.0f} s, given up")
@@ -387,14 +387,14 @@ class ProxyClient:
 
     def _contact(self, request: Request, origin: Origin) -> Contact:
         is_redirected = origin is not request.origin
-        return self.reach.contact(request.origin, for_stranger=request.anonymous and is_redirected)
+        return self.reach.contact(request.origin, is_peers_choice=request.anonymous and is_redirected)
 
     async def _ask(self, request: Request, origin: Origin) -> tuple[UpstreamConnection, ResponseHead]:
         """The head of the answer, and the connection from which to read the rest; return that with `put_back`."""
         request.head, request.is_logged = None, False
         data, contact = self._request_bytes(origin, request.transfer), self._contact(request, origin)
         taken = await self._connections.take(origin, contact)
-        with self._deadline(request, self._limits.answer):
+        with self._deadline(request, self.limits.answer):
             connection, request.head = await self._connections.ask(taken, origin, data, contact, request.host)
         request.is_logged = False
         request.host.told(request.head.headers, at=self._clock())
@@ -407,7 +407,7 @@ class ProxyClient:
             await self._raise_error_status(request, head, connection)
         request.transfer.begin(head)
         request.transfer.comes_from(request.servers)
-        floor = RateFloor(self._limits, now=trio.current_time())
+        floor = RateFloor(self.limits, now=trio.current_time())
         self._bodies += 1
         request.host.load.bodies += 1
         try:
@@ -422,14 +422,14 @@ class ProxyClient:
         request.transfer.finish()
 
     async def _read(self, request: Request, connection: UpstreamConnection) -> bytes:
-        stall = self._limits.stall * 2**request.stalls if request.transfer.is_soon_resumed else math.inf
-        with trio.move_on_after(stall), self._deadline(request, self._limits.silence):
+        stall = self.limits.stall * 2**request.stalls if request.transfer.is_soon_resumed else math.inf
+        with trio.move_on_after(stall), self._deadline(request, self.limits.silence):
             return await connection.read()
         raise _Stalled
 
     def _on_slow_body(self, request: Request) -> None:
         if request.anonymous or not is_awaited():
-            floor = self._limits.floor >> 10
+            floor = self.limits.floor >> 10
             slow = UpstreamUnavailable(request.origin.name, f"slower than {floor} KiB/s, given up")
             raise TryAgain(slow, attempts=_TWICE)
         self._log_wait(request, "an upstream is slow")
@@ -443,7 +443,7 @@ class ProxyClient:
     async def _raise_error_status(self, request: Request, head: ResponseHead, connection: UpstreamConnection) -> None:
         if head.status == 416:
             request.transfer.refuse_range()
-        with self._deadline(request, self._limits.silence):
+        with self._deadline(request, self.limits.silence):
             text = await connection.read_start(MAX_ERROR_BODY)
         raise_for_status(
             request.origin.name,

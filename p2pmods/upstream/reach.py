@@ -40,12 +40,12 @@ class Reach:
         """The hosts of `visit`."""
         return self._visited.keys()
 
-    def contact(self, origin: Origin, *, for_stranger: bool = False) -> Contact:
+    def contact(self, origin: Origin, *, is_peers_choice: bool = False) -> Contact:
         """For one connection that serves a request to `origin`.
 
-        `for_stranger`: another node chose whereto the request was redirected, and could make the host look dead.
+        `is_peers_choice`: another node chose whereto the request was redirected, and could make the host look dead.
         """
-        offline, limits = OfflineState() if for_stranger else self._offline, self._limits
+        offline, limits = OfflineState() if is_peers_choice else self._offline, self._limits
         return Contact(offline, origin.authority, silence=limits.unanswered, patience=limits.connect)
 
     async def is_inside(self, origin: Origin) -> bool:

@@ -43,7 +43,6 @@ if TYPE_CHECKING:
 
 _VCS: Final = "version control"
 MAX_NAMED: Final = 64  # files that `statistics` can name
-JUST_NOW: Final = 2.0
 
 T = TypeVar("T")
 
@@ -53,7 +52,7 @@ class UpstreamStatistics:
     """`state` is `online`, `offline`, or `off` when the list is empty or begins with `off`.
 
     `is_captive`: there is probably a captive portal. `last_success` is Unix time. `fetching`: files under way, and
-    those of the last JUST_NOW seconds. `is_tried`: without it nothing has been asked yet, and `online` is a hope.
+    those that came just now. `is_tried`: without it nothing has been asked yet, and `online` is a hope.
     """
 
     state: str
@@ -207,7 +206,11 @@ class Upstream:
             tuple(step.redacted for step in self._steps),
             max(successes, default=None),
             hosts,
-            tuple(key for key, ended in self._fetched.items() if trio.current_time() < ended + JUST_NOW),
+            tuple(
+                key
+                for key, ended in self._fetched.items()
+                if trio.current_time() < ended + self._client.limits.just_now
+            ),
             not self._offline.is_untried,
         )
 

@@ -19,7 +19,7 @@ from p2pmods.fetch.store_report import MAX_LISTED
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.limits import StoreLimits
 from p2pmods.trust.evidence import Source, SourceKind
-from p2pmods.upstream import route
+from p2pmods.upstream.limits import UpstreamLimits
 from tests.world import WIDGET
 
 if TYPE_CHECKING:
@@ -142,20 +142,19 @@ def test_keys_do_not_pile_up() -> None:
     assert [keys.is_valid(key) for key in given] == [False] + [True] * ApiLimits().page_keys
 
 
+@pytest.mark.parametrize(("just_now", "shown"), [(60, [f"{WIDGET}.zip"]), (0, [])])
 async def test_the_room_and_outside_are_told_apart(
-    world: World, only_asked: None, monkeypatch: pytest.MonkeyPatch
+    world: World, only_asked: None, just_now: float, shown: list[str]
 ) -> None:
     world.publish()
+    world.limits = replace(world.limits, upstream=UpstreamLimits(just_now=just_now))
     async with world.node() as node:
         await node.file(WIDGET, "zip")
         live = await node.control("GET", "live")
-        monkeypatch.setattr(route, "JUST_NOW", 0.0)
-        later = await node.control("GET", "live")
     assert live["traffic"]["upstream"] == {"files": 1, "bytes": len(world.zips[WIDGET])}
     assert live["traffic"]["peer"] == {"files": 0, "bytes": 0}
     assert live["upstream"]["received"] >= len(world.zips[WIDGET])
-    assert live["upstream"]["fetching"][0] == f"{WIDGET}.zip"
-    assert later["upstream"]["fetching"] == []
+    assert live["upstream"]["fetching"] == shown
 
 
 async def test_what_moves_is_told_while_files_are_being_written(

@@ -15,9 +15,9 @@ import pytest
 import trio
 
 from p2pmods.errors import NotFound
-from p2pmods.fetch import cooldown
 from p2pmods.fetch.checksums.interface import NoChecksums
 from p2pmods.fetch.cooldown import EARLIER, Cooldown
+from p2pmods.fetch.limits import SearchLimits
 from p2pmods.fetch.outcome import FailureVerdict, FetchFailed
 from p2pmods.gomod.info import Info, format_info
 from p2pmods.gomod.module import FileKind, ModuleVersion
@@ -146,10 +146,8 @@ async def test_a_clock_that_is_behind_dates_no_head_back(world: World) -> None:
 
 
 @pytest.mark.parametrize("trouble", [faults.status(500), faults.hang()])
-async def test_a_database_in_trouble_opens_nothing(
-    world: World, trouble: faults.Fault, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(cooldown, "WAIT", 0.5)
+@pytest.mark.limits(search=SearchLimits(age=0.5))
+async def test_a_database_in_trouble_opens_nothing(world: World, trouble: faults.Fault) -> None:
     publish(world, "v1.0.0", "v1.1.0")
     have_seen_log(world, days=8)
     publish(world, "v1.2.0")

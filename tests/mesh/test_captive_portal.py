@@ -14,7 +14,7 @@ from p2pmods.mesh.members.penalties import Penalties
 from p2pmods.protocol.directory.claimant import Claimant
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.upstream import FakeUpstream
-from p2pmods.upstream import host_probe
+from p2pmods.upstream.limits import UpstreamLimits
 from tests.mesh.hostile import versions_at
 from tests.world import wait_met
 
@@ -71,10 +71,10 @@ async def test_unreachable_upstream_is_no_fault_of_the_fetcher(
     assert told == [is_fault_of_the_way]
 
 
+@pytest.mark.limits(upstream=UpstreamLimits(probe_every=0.05))
 async def test_strikes_are_lifted_when_the_upstream_returns(
     world: World, room: Room, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(host_probe, "EVERY", 0.05)
     pardoned = trio.Event()
     monkeypatch.setattr(Penalties, "pardon_all", lambda _: pardoned.set())
     away = FakeUpstream()

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from p2pmods.errors import PeerError, PeerRefused
-from p2pmods.fetch import peer_serving
+from p2pmods.fetch.limits import ForPeersLimits
 from p2pmods.files import unlink
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.transfer.limits import GivingLimits
@@ -328,8 +328,8 @@ async def test_home_reports_a_slow_upstream(scene: Scene) -> None:
         assert await refused(scene.eve, scene.ann, get_small(module, held_only=False)) == NOT_HELD
 
 
-async def test_home_waits_for_the_proof_only_briefly(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(peer_serving, "PROOF_TIME", 0.2)
+@pytest.mark.limits(for_peers=ForPeersLimits(proof=0.2))
+async def test_home_waits_for_the_proof_only_briefly(scene: Scene) -> None:
     module = scene.next_version()
     scene.world.upstream.fault("/lookup/", faults.hang())
     with trio.fail_after(10):

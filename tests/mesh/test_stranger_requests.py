@@ -9,9 +9,8 @@ import trio
 
 from p2pmods.errors import PeerError, Refused, Unavailable
 from p2pmods.fetch import small_files_for_peers
-from p2pmods.fetch.checksums import for_peers
 from p2pmods.fetch.checksums.peer_heads import PeerHead
-from p2pmods.fetch.limits import UpkeepLimits
+from p2pmods.fetch.limits import ForPeersLimits, UpkeepLimits
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.transfer.relay import RelayJob
 from p2pmods.protocol.pieces.messages import (
@@ -26,7 +25,6 @@ from p2pmods.protocol.pieces.messages import (
 )
 from p2pmods.protocol.wire.proofs import AskRecord, RecordBundle
 from p2pmods.testing import upstream_faults as faults
-from p2pmods.token_bucket import TokenBucket
 from p2pmods.upstream.proxy import ProxyClient
 from p2pmods.upstream.sink import BytesSink
 from tests.mesh.hostile import digest, sending, versions_at
@@ -149,10 +147,8 @@ async def test_stored_files_are_not_fetched_again_for_peers(
     assert scene.world.asked(f"{module.version}.mod") == 1
 
 
-async def test_memory_for_others_is_limited(
-    scene: Scene, own_version: Callable[..., ModuleVersion], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(small_files_for_peers, "MAX_BYTES", 4 * small_files_for_peers.OVERHEAD)
+@pytest.mark.limits(for_peers=ForPeersLimits(memory=4 * small_files_for_peers.OVERHEAD))
+async def test_memory_for_others_is_limited(scene: Scene, own_version: Callable[..., ModuleVersion]) -> None:
     modules = [own_version() for _ in range(8)]
     for module in modules:
         assert (await small(scene, module)).mod == mod_of(module)
@@ -163,11 +159,10 @@ async def test_memory_for_others_is_limited(
     assert len(scene.world.upstream.requests) == asked + 1
 
 
+@pytest.mark.limits(for_peers=ForPeersLimits(under_way=1))
 async def test_simultaneous_requests_by_strangers_are_limited(
-    scene: Scene, own_version: Callable[..., ModuleVersion], monkeypatch: pytest.MonkeyPatch
+    scene: Scene, own_version: Callable[..., ModuleVersion]
 ) -> None:
-    for place in (small_files_for_peers, for_peers):
-        monkeypatch.setattr(place, "MOST_AT_ONCE", 1)
     first, second = own_version(), own_version()
     scene.world.upstream.fault(first.version, faults.hang())
     async with trio.open_nursery() as nursery:
@@ -267,9 +262,8 @@ async def test_relayed_zips_have_their_own_quota(scene: Scene) -> None:
     assert [path.name for path in records] == [f"widget@{wanted.version}"]
 
 
+@pytest.mark.limits(for_peers=ForPeersLimits(relayed=(0.001, 1)))
 async def test_relayed_zips_are_limited(scene: Scene) -> None:
-    brought: Any = scene.mesh.relay.bring
-    brought.func.__self__._allowance = TokenBucket(rate=0.1, burst=1)
     await bring(scene, scene.next_version())
     with pytest.raises(PeerError, match="got enough for others"):
         await bring(scene, scene.next_version())

@@ -256,7 +256,7 @@ class Resolver(trio.abc.HostnameResolver):
 )
 async def test_what_is_inside(host: str, addresses: list[str], inside: bool) -> None:
     trio.socket.set_custom_hostname_resolver(Resolver(*addresses))
-    assert await Connections({}).is_inside(parse_origin(f"https://{host}", "", {})) is inside
+    assert await Connections({}, QUICK.idle).is_inside(parse_origin(f"https://{host}", "", {})) is inside
 
 
 async def test_a_name_that_only_a_web_proxy_knows_may_be_inside(fake: FakeUpstream) -> None:
@@ -302,9 +302,9 @@ async def test_however_much_others_ask_for_there_are_places_left(fake: FakeUpstr
             await walk.fetch_sumdb("x", f"others/{number}", url=fake.url, anonymous=True)
 
     async with trio.open_nursery() as nursery:
-        for number in range(QUICK.small_at_once * 2):
+        for number in range(QUICK.small * 2):
             nursery.start_soon(ask, number)
         await trio.testing.wait_all_tasks_blocked(0.02)
-        assert sum("/others/" in path for path in fake.requests) == QUICK.others_at_once < QUICK.small_at_once
+        assert sum("/others/" in path for path in fake.requests) == QUICK.for_peers < QUICK.small
         with trio.fail_after(0.2):
             await walk.fetch_file(MOD, BytesSink(), delivered)

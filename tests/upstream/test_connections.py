@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import socket
-from typing import TYPE_CHECKING, Any
+from dataclasses import replace
+from typing import Any
 
 import pytest
 import trio
 
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.upstream import FakeUpstream
-from p2pmods.upstream import dial as dialling
 from p2pmods.upstream.connections import Connections
 from p2pmods.upstream.contact import Contact
 from p2pmods.upstream.dial import NameResolver, dial, interleaved
@@ -18,11 +18,9 @@ from p2pmods.upstream.failure import Unreachable
 from p2pmods.upstream.limits import UpstreamLimits, Want
 from p2pmods.upstream.offline import OfflineState
 from p2pmods.upstream.origin import parse_origin
+from p2pmods.upstream.proxy import ProxyClient
 from p2pmods.upstream.sockets import DEAD, TcpStream
 from tests.upstream.world import QUICK, ZIP
-
-if TYPE_CHECKING:
-    from p2pmods.upstream.proxy import ProxyClient
 
 
 async def test_a_connection_whose_other_end_is_out_of_reach_is_given_up_long_before_one_that_thinks() -> None:
@@ -76,13 +74,12 @@ async def test_a_connection_that_the_server_closed_meanwhile_is_replaced(client:
     assert client.statistics()[0].retries == 0
 
 
-async def test_a_connection_that_was_idle_too_long_is_closed(
-    fake: FakeUpstream, client: ProxyClient, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("p2pmods.upstream.connections._KEEPALIVE", 0.0)
+async def test_a_connection_that_was_idle_too_long_is_closed(fake: FakeUpstream) -> None:
+    client = ProxyClient(OfflineState(), limits=replace(QUICK, idle=0), environ={}, netrc={})
     fake.files = {f"/x/@v/v1.{n}.0.mod": b"module x\n" for n in range(3)}
     for path in fake.files:
         assert await client.get(fake.url, path.removeprefix("/"), Want.MOD)
+    client.close()
     assert fake.connections == 3
 
 
@@ -92,7 +89,7 @@ async def test_at_most_eight_zips_come_at_once(fake: FakeUpstream, client: Proxy
     async with trio.open_nursery() as nursery:
         for path in [path for path in fake.files if path.startswith("/x/")]:
             nursery.start_soon(client.get, fake.url, path.removeprefix("/"), Want.ZIP)
-    assert fake.connections <= QUICK.zips_at_once
+    assert fake.connections <= QUICK.zips
 
 
 async def test_many_connections_ask_the_resolver_once(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -131,7 +128,6 @@ async def test_a_black_hole_costs_a_head_start(fake: FakeUpstream, monkeypatch: 
         return await real(host, port)
 
     monkeypatch.setattr(trio, "open_tcp_stream", swallow)
-    monkeypatch.setattr(dialling, "ROUND_TRIP", 0.01)
     stream = await dial(("2001:db8::1", "127.0.0.1"), fake.port)
     await stream.aclose()
 
@@ -143,7 +139,7 @@ async def test_when_no_address_answers_it_says_why() -> None:
 
 async def test_a_connection_that_is_given_back_after_the_end_is_closed(fake: FakeUpstream) -> None:
     fake.files = {"/x/@v/v1.0.0.mod": b"module x\n"}
-    connections = Connections({})
+    connections = Connections({}, QUICK.idle)
     origin = parse_origin(fake.url, "x/@v/v1.0.0.mod", {})
     contact = Contact(OfflineState(), origin.authority, silence=5, patience=5)
     connection = await connections.connect(origin, contact)

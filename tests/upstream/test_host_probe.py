@@ -10,8 +10,8 @@ import trio
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.upstream import FakeUpstream
 from p2pmods.upstream.failure import Unreachable
-from p2pmods.upstream.host_probe import EVERY, PATIENCE, HostProbe
-from p2pmods.upstream.limits import Want
+from p2pmods.upstream.host_probe import HostProbe
+from p2pmods.upstream.limits import UpstreamLimits, Want
 from p2pmods.upstream.offline import WANTED_FOR, OfflineState
 
 if TYPE_CHECKING:
@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     from p2pmods.upstream.proxy import ProxyClient
 
 HOST = "proxy.example.com:443"
+LIMITS = UpstreamLimits()
+EVERY = LIMITS.probe_every
 MODULE = "x/@v/v1.0.0.mod"
 
 
@@ -27,6 +29,7 @@ class Line:
     """Somebody asked of HOST, in vain; `looks` says when it was looked after, and nobody ever answers."""
 
     def __init__(self) -> None:
+        self.limits = LIMITS
         self.offline = OfflineState()
         self.authorities = frozenset({HOST})
         self.looks: list[float] = []
@@ -64,7 +67,7 @@ async def test_looks_are_further_apart_by_chance_and_none_takes_long(autojump_cl
     await look_out(line, 100, fraction=0.8)
     pauses = [round(after - before, 3) for before, after in zip(line.looks, line.looks[1:], strict=False)]
     assert set(pauses) == {EVERY * 1.2}
-    assert line.given_up[0] - line.looks[0] == pytest.approx(PATIENCE)
+    assert line.given_up[0] - line.looks[0] == pytest.approx(LIMITS.probe)
 
 
 async def test_what_is_in_reach_is_left_alone(autojump_clock: MockClock) -> None:

@@ -12,7 +12,6 @@ import trio
 from p2pmods.errors import Unavailable
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.upstream import FakeUpstream
-from p2pmods.upstream import hosts
 from p2pmods.upstream.demand import client_waits
 from p2pmods.upstream.dial import NameResolver
 from p2pmods.upstream.failure import Silent
@@ -120,17 +119,14 @@ async def test_an_idle_connection_whose_other_end_is_gone_costs_a_second_and_no_
         fake.fault("", faults.hang(), times=1)  # on the connection that is idle now
         began = trio.current_time()
         await _succeed(client, fake.url)
-        assert hosts.RACE_AFTER <= trio.current_time() - began < 3
+        assert LIMITS.race_after <= trio.current_time() - began < 3
         assert fake.connections == 2
         assert client.statistics()[0].retries == 0
 
 
-async def test_a_host_that_is_only_slow_gets_few_requests_twice(
-    fake: FakeUpstream, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(hosts, "RACE_AFTER", 0.05)
+async def test_a_host_that_is_only_slow_gets_few_requests_twice(fake: FakeUpstream) -> None:
     fake.files = {f"/{MODULE}": b"module x\n"}
-    with asking() as client:
+    with asking(replace(LIMITS, race_after=0.05)) as client:
         await client.get(fake.url, MODULE, Want.MOD)
         fake.fault("", faults.late(0.2))
         for _ in range(10):

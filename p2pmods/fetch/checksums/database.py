@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import contextlib
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import trio
 
 from p2pmods.errors import MalformedData, NotFound, PeerError, SourceError, StoreError, SumdbError
 from p2pmods.fetch.checksums.go_clients import LocalClients
 from p2pmods.fetch.checksums.interface import ChecksumStatistics, DatabaseAlarm
+from p2pmods.fetch.checksums.limits import ChecksumLimits
 from p2pmods.fetch.checksums.log import CheckedLog
 from p2pmods.fetch.checksums.peer_heads import SeenHeads
 from p2pmods.fetch.checksums.peer_replies import PeerReplies
@@ -40,9 +41,6 @@ if TYPE_CHECKING:
     from p2pmods.sumdb.growth import LogGrowth
     from p2pmods.sumdb.tiles import Tile
     from p2pmods.supervision import Tasks
-
-LOOK_AT_CLIENTS: Final = 60.0  # seconds between looks at the heads that local clients hold
-ASK_AGAIN: Final = 3600.0  # seconds between two requests for the day's tree head
 
 
 class DatabaseChecksums:
@@ -75,6 +73,7 @@ class DatabaseChecksums:
         fetched: SumdbDirectory | None = None,
         source_for_heads: SumdbSource | None = None,
         is_dating: bool = False,
+        limits: ChecksumLimits | None = None,
     ) -> None:
         verifier = parse_verifier(key)
         files = files or ChecksumFiles(data, verifier.name)
@@ -83,7 +82,9 @@ class DatabaseChecksums:
         cache = clients.directory
         if fetched is not None:
             cache = fetched if cache is None else BothDirectories(fetched, cache)
-        log = CheckedLog(verifier, files, cache, nursery=nursery, on_alarm=on_alarm)
+        log = CheckedLog(
+            verifier, files, cache, nursery=nursery, on_alarm=on_alarm, limits=limits or ChecksumLimits()
+        )
         sources = LogSources(log, remote, peers, may_name, nursery)
         for_heads = sources
         if source_for_heads is not None:
@@ -101,6 +102,10 @@ class DatabaseChecksums:
         self._for_heads = for_heads
         self._records = ChecksumRecords(verifier, files, sources, cache, log, seen, heads, nursery=nursery)
         self._replies = PeerReplies(log, self._records, may_name)
+
+    @property
+    def limits(self) -> ChecksumLimits:
+        return self._log.limits
 
     @property
     def growth(self) -> LogGrowth:
@@ -179,10 +184,11 @@ class DatabaseChecksums:
                 await self._see_head_of_day()
             with contextlib.suppress(StoreError):
                 await trio.to_thread.run_sync(self._files.flush)
-            await trio.sleep(LOOK_AT_CLIENTS)
+            await trio.sleep(self.limits.again)
 
     async def _see_head_of_day(self) -> None:
-        if self._files.today in self.growth.sizes or trio.current_time() < self._seen.refreshed + ASK_AGAIN:
+        is_asked = trio.current_time() < self._seen.refreshed + self.limits.dating
+        if is_asked or self._files.today in self.growth.sizes:
             return
         with contextlib.suppress(SourceError, SumdbError):
             await self._sources.with_upstream(self._seen.refresh)

@@ -11,7 +11,7 @@ import threading
 from collections import OrderedDict
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from p2pmods.errors import SumdbSecurityError
     from p2pmods.fetch.checksums.interface import Checksums, DatabaseAlarm, Proof
     from p2pmods.fetch.checksums.peer_source import PeerChecksumSource
+    from p2pmods.fetch.limits import ForPeersLimits
     from p2pmods.gomod.module import FileKey, ModuleVersion
     from p2pmods.protocol.wire.proofs import Question, RecordBundle, Reply
     from p2pmods.sumdb.tiles import Tile
@@ -38,15 +39,11 @@ if TYPE_CHECKING:
     from p2pmods.trust.files import Statement
     from p2pmods.upstream.route import Upstream
 
-MAX_BYTES: Final = 16 << 20  # of tiles and records: those of some 1,500 module versions that lie far apart in the log
-MAX_HEADS: Final = 64  # tree heads after which the second client is replaced by a new one
-MOST_AT_ONCE: Final = 512  # lookups under way, most of them waiting for their turn
-
 
 class FetchedFiles(SumdbDirectory):
     """Files below `root` that exist in memory only, in an LRU cache. Thread-safe."""
 
-    def __init__(self, root: Path, most: int = MAX_BYTES) -> None:
+    def __init__(self, root: Path, most: int) -> None:
         super().__init__(root)
         self._most = most
         self._files: OrderedDict[Path, bytes] = OrderedDict()
@@ -140,7 +137,9 @@ class ChecksumsForPeers:
         on_alarm: Callable[[DatabaseAlarm], None],
         peers: Callable[[], PeerChecksumSource],
         may_name: Callable[[str], bool],
+        limits: ForPeersLimits,
     ) -> None:
+        self.limits = limits
         self.name = checksums.name
         self._checksums = checksums
         self._singleflight: Singleflight[Proof] = Singleflight(nursery, (SourceError, SumdbError))
@@ -161,6 +160,7 @@ class ChecksumsForPeers:
             may_name=may_name,
             files=_MemoryFiles(data, checksums.name, fetched),
             clients=clients,
+            limits=checksums.limits,
         )
         self._client: DatabaseChecksums | None = None
 
@@ -175,8 +175,8 @@ class ChecksumsForPeers:
         return self._client.reply(question) if isinstance(reply, NotHeld) and self._client is not None else reply
 
     def start(self, module: ModuleVersion) -> SharedWork[Proof]:
-        """Start or join the lookup of this module version's record. Beyond MOST_AT_ONCE it fails at once."""
-        if len(self._singleflight) < MOST_AT_ONCE:
+        """Start or join the lookup of this module version's record. One too many fails at once."""
+        if len(self._singleflight) < self.limits.under_way:
             return self._singleflight.start(module, partial(self._prove, module))
         refused: SharedWork[Proof] = SharedWork()
         refused.fail(SumdbError(f"{self.name}: too much is looked up for other nodes"))
@@ -207,7 +207,7 @@ class ChecksumsForPeers:
         """The second client, with a tree head no older than the node's own. Raises SumdbError."""
         if self._checksums.statistics().alarm is not None:
             raise SumdbError(f"{self.name} is frozen: nothing new is accepted")
-        if self._client is None or self._client.statistics().heads > MAX_HEADS:
+        if self._client is None or self._client.statistics().heads > self.limits.heads:
             self._client = self._new_client()
         view = self._client
         await view.follow_clients()

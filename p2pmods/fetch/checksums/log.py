@@ -12,7 +12,7 @@ from them.
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 import trio
 
@@ -34,14 +34,13 @@ from p2pmods.sumdb.tiles import FULL, Position, Tile, chain, parent, right_edge,
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
+    from p2pmods.fetch.checksums.limits import ChecksumLimits
     from p2pmods.fetch.checksums.upstream_source import LogSource
     from p2pmods.store.checksum_files import ChecksumFiles, DatabaseAlarm, SumdbDirectory
     from p2pmods.sumdb.note import Verifier
     from p2pmods.sumdb.tlog import Tree, TreeHead
     from p2pmods.supervision import Tasks
 
-TILES_IN_MEMORY: Final = 512  # full tiles of 8 KiB
-TREES_IN_MEMORY: Final = 1024  # older trees that S is known to contain
 
 T = TypeVar("T")
 
@@ -63,7 +62,9 @@ class CheckedLog:
         *,
         nursery: Tasks,
         on_alarm: Callable[[DatabaseAlarm], None],
+        limits: ChecksumLimits,
     ) -> None:
+        self.limits = limits
         self.verifier = verifier
         self.name = verifier.name
         self.alarm = files.load_alarm()
@@ -72,8 +73,8 @@ class CheckedLog:
         self._on_alarm = on_alarm
         self._heads = {head.size: head for head in files.load_heads(verifier)}
         self._edge: ProvenHead | None = None
-        self._contained: BoundedDict[Tree, None] = BoundedDict(TREES_IN_MEMORY)
-        self._tiles: BoundedDict[Position, bytes] = BoundedDict(TILES_IN_MEMORY)
+        self._contained: BoundedDict[Tree, None] = BoundedDict(limits.trees)
+        self._tiles: BoundedDict[Position, bytes] = BoundedDict(limits.tiles)
         self._singleflight: Singleflight[bytes] = Singleflight(nursery, (SourceError, SumdbError, PeerError))
         self._moving = trio.Lock()
 

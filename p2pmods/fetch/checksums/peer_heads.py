@@ -45,18 +45,6 @@ if TYPE_CHECKING:
     from p2pmods.sumdb.tlog import TreeHead
     from p2pmods.supervision import Tasks
 
-MAX_CHECKS: Final = 32  # burst of heads from lookup answers that may cost requests
-CHECK_EVERY: Final = 15.0  # seconds until one more is allowed
-PATIENCE: Final = 1.0  # seconds that a record waits for the check of the head that came with it
-SLOW: Final = 60.0  # seconds without such waits after one was in vain
-MAX_JOINS: Final = 64  # burst of older heads from peers that are connected, each with some tiles of 8 KiB
-JOIN_EVERY: Final = 900.0  # seconds until one more is allowed
-MAX_ADVANCES: Final = 16  # burst of newer heads from peers that S advances to
-ADVANCE_EVERY: Final = 600.0  # seconds until one more is allowed
-TURN: Final = 60.0  # seconds between two heads of one peer that cost requests
-MAX_TURNS: Final = 1024  # peers whose last turn is remembered
-MAX_WAITING: Final = 8  # heads of peers that wait for their turn
-MAX_UNCHECKED: Final = 256  # heads that are remembered until they can be checked; one for each peer
 
 _FAILURES: Final = (SourceError, SumdbError, PeerError)
 _ATTEMPTS: Final = 3  # at one head, while S moves on
@@ -93,11 +81,11 @@ class SeenHeads:
         self._for_peers = for_peers
         self._no_source = NoSource(verifier.name)
         self._singleflight: Singleflight[None] = Singleflight(nursery, _FAILURES)
-        self._checks = TokenBucket(1 / CHECK_EVERY, MAX_CHECKS)
+        self._checks = TokenBucket(*log.limits.checks)
         self._working = trio.Lock()
-        self._joins = TokenBucket(1 / JOIN_EVERY, MAX_JOINS)
-        self._advances = TokenBucket(1 / ADVANCE_EVERY, MAX_ADVANCES)
-        self._turns: BoundedDict[str, float] = BoundedDict(MAX_TURNS)
+        self._joins = TokenBucket(*log.limits.joins)
+        self._advances = TokenBucket(*log.limits.advances)
+        self._turns: BoundedDict[str, float] = BoundedDict(log.limits.turns)
         self._unchecked: OrderedDict[str | Tree, tuple[TreeHead, str | None]] = OrderedDict()
         self._slow_until = -math.inf
         self.refreshed = -math.inf  # when a source was last asked for its newest head
@@ -159,17 +147,17 @@ class SeenHeads:
         """Check a head that came with a record, from this peer or (None) from another source.
 
         Raises SumdbSecurityError when it contradicts S. Returns when it does not, and also when that cannot be found
-        out now, or not within PATIENCE.
+        out now, or not soon.
         """
         if self._log.compare(head):
             return
-        patience = PATIENCE if trio.current_time() >= self._slow_until else 0.0
+        patience = self._log.limits.patience if trio.current_time() >= self._slow_until else 0.0
         with trio.move_on_after(patience) as waiting:
             await self._check_contained(head, node_id)
         if waiting.cancelled_caught and not self._log.compare(head):
             self._remember(head, node_id)
             if patience:
-                self._slow_until = trio.current_time() + SLOW
+                self._slow_until = trio.current_time() + self._log.limits.again
 
     async def meet(self, head: TreeHead, node_id: str) -> PeerHead:
         """Check the tree head that a peer holds."""
@@ -253,7 +241,7 @@ class SeenHeads:
         self._log.compare(head)
         if self._is_known(head):
             return PeerHead.KNOWN
-        if self._working.statistics().tasks_waiting >= MAX_WAITING:
+        if self._working.statistics().tasks_waiting >= self._log.limits.waiting:
             return PeerHead.LATER
         async with self._working:
             if self._is_known(head):
@@ -282,7 +270,7 @@ class SeenHeads:
 
     def _remember(self, head: TreeHead, node_id: str | None) -> None:
         key = node_id or head.tree
-        if key in self._unchecked or len(self._unchecked) < MAX_UNCHECKED:
+        if key in self._unchecked or len(self._unchecked) < self._log.limits.unchecked:
             self._unchecked[key] = (head, node_id)
 
     def _is_newer(self, head: TreeHead) -> bool:
@@ -292,7 +280,7 @@ class SeenHeads:
         return not self._is_newer(head) and self._log.joins(head)
 
     def _is_turn(self, node_id: str) -> bool:
-        return trio.current_time() - self._turns.get(node_id, -math.inf) >= TURN
+        return trio.current_time() - self._turns.get(node_id, -math.inf) >= self._log.limits.again
 
     def _turn_taken(self, node_id: str) -> None:
         self._turns[node_id] = trio.current_time()

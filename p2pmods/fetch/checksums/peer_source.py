@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.sumdb.tiles import Position, Tile
 
-DEADLINE: Final = 5.0  # seconds for one answer, which a peer gives from what it holds
 _FEW: Final = 8  # tiles of one level that are looked up one by one; a level with more counts as incomplete
 
 T = TypeVar("T")
@@ -111,11 +110,12 @@ class PeerLog:
         return self._note
 
     async def _ask(self, question: Question, wanted: type[T], what: str) -> T:
+        seconds = self._log.limits.peer_answer
         try:
-            with trio.fail_after(DEADLINE):
+            with trio.fail_after(seconds):
                 answer = await self._peers().ask(self.node_id, question)
         except trio.TooSlowError:
-            raise PeerError(self.node_id, f"did not answer for {what} within {DEADLINE:.0f} seconds") from None
+            raise PeerError(self.node_id, f"did not answer for {what} within {seconds:.0f} seconds") from None
         if isinstance(answer, NotHeld):
             raise Unavailable(self.node_id, f"does not hold {what}")
         if not isinstance(answer, wanted):

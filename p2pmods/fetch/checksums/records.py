@@ -28,7 +28,6 @@ if TYPE_CHECKING:
     from p2pmods.sumdb.note import Verifier
     from p2pmods.supervision import Tasks
 
-IN_MEMORY: Final = 4096  # records
 ATTEMPTS: Final = 2  # when an answer proves nothing; the source itself retries failed requests
 
 
@@ -63,7 +62,7 @@ class ChecksumRecords:
         self._seen = seen
         self._heads = heads
         self._singleflight: Singleflight[ProvenRecord] = Singleflight(nursery, (SourceError, SumdbError))
-        self._proven: BoundedDict[ModuleVersion, ProvenRecord] = BoundedDict(IN_MEMORY)
+        self._proven: BoundedDict[ModuleVersion, ProvenRecord] = BoundedDict(log.limits.records)
         self.count = 0
 
     def held(self, module: ModuleVersion) -> ProvenRecord | None:

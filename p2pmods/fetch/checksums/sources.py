@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 import trio
 
@@ -34,10 +34,6 @@ if TYPE_CHECKING:
     from p2pmods.protocol.wire.proofs import RecordBundle
     from p2pmods.supervision import Tasks
 
-UPSTREAM_DEADLINE: Final = 60.0  # seconds for a record and its proof, when no client waits for it
-PEER_DEADLINE: Final = 15.0  # seconds for the same from one peer
-MAX_PEERS: Final = 4  # asked for one record, head or tile
-PATIENCE: Final = 1.0  # seconds that the upstream has before peers are asked as well
 
 T = TypeVar("T")
 
@@ -57,6 +53,7 @@ class LogSources:
         nursery: Tasks,
     ) -> None:
         self._log = log
+        self._limits = log.limits
         self._upstream = upstream
         self._peers = peers
         self._may_name = may_name
@@ -65,7 +62,7 @@ class LogSources:
     async def use(self, attempt: Callable[[LogSource], Awaitable[T]], module: ModuleVersion | None = None) -> T:
         """The result of `attempt` with the first source that succeeds.
 
-        Peers are asked when the upstream has failed or taken PATIENCE seconds, as a dead uplink may stay silent for
+        Peers are asked when the upstream has failed or used its head start, as a dead uplink may stay silent for
         long. The upstream's "not found" is final, and so is a database that contradicts itself. When no peer helps
         either, the upstream's error is raised; if it was only silent, a client's request waits for it now.
         """
@@ -73,7 +70,7 @@ class LogSources:
         final = (NotFound, SumdbSecurityError)
         attempts = [
             # It goes on when a peer is faster: later requests need to know whether the upstream is reachable.
-            Attempt(partial(self.with_upstream, attempt), PATIENCE, final, lasting=self._nursery),
+            Attempt(partial(self.with_upstream, attempt), self._limits.patience, final, lasting=self._nursery),
             Attempt(partial(self._with_peers, attempt, module, asked), final=Exception),
         ]
         try:
@@ -91,7 +88,7 @@ class LogSources:
         self, attempt: Callable[[LogSource], Awaitable[T]], module: ModuleVersion | None, asked: list[str]
     ) -> T:
         if module is None or self._may_name(module.path):
-            asked += (await self._peers().candidates(module))[:MAX_PEERS]
+            asked += (await self._peers().candidates(module))[: self._limits.peers]
         for node_id in asked:
             try:
                 return await self.with_peer(node_id, attempt)
@@ -103,9 +100,9 @@ class LogSources:
 
     async def with_upstream(self, attempt: Callable[[LogSource], Awaitable[T]], *, is_hasty: bool = True) -> T:
         """Run `attempt` with the upstream alone. `is_hasty`: give up when it is silent, as others can be asked."""
-        with in_haste(0.0 if is_hasty else math.inf), patience(UPSTREAM_DEADLINE):
+        with in_haste(0.0 if is_hasty else math.inf), patience(self._limits.upstream):
             return await attempt(self._upstream)
-        raise Unavailable(self._log.name, f"the proof did not arrive within {UPSTREAM_DEADLINE:.0f} seconds")
+        raise Unavailable(self._log.name, f"the proof did not arrive within {self._limits.upstream:.0f} seconds")
 
     async def with_peer(
         self, node_id: str, attempt: Callable[[LogSource], Awaitable[T]], bundle: RecordBundle | None = None
@@ -116,10 +113,10 @@ class LogSources:
         """
         source = PeerLog(self._log, self._peers, node_id, bundle)
         try:
-            with trio.fail_after(PEER_DEADLINE):
+            with trio.fail_after(self._limits.peer):
                 return await attempt(source)
         except trio.TooSlowError:
-            raise Unavailable(node_id, f"no proof from it within {PEER_DEADLINE:.0f} seconds") from None
+            raise Unavailable(node_id, f"no proof from it within {self._limits.peer:.0f} seconds") from None
         except SumdbSecurityError:
             raise
         except (SumdbError, MalformedData) as error:

@@ -25,9 +25,6 @@ if TYPE_CHECKING:
     from p2pmods.sumdb.tlog import TreeHead
     from p2pmods.supervision import Tasks
 
-RENEWAL: Final = 60.0  # seconds between two tries to replace a head that lacks a signature
-MAX_KEPT: Final = 32  # heads in H, from which on those that come with records are not added
-FRESH: Final = 5.0  # seconds until the newest head is requested, or a local client's head tried, again
 _FAILURES: Final = (SourceError, SumdbError)
 
 
@@ -69,7 +66,7 @@ class TreeHeads:
         head = self._log.head
         if head is None or has_all_signatures(head.note, self._log.verifier):
             return
-        if trio.current_time() - self._seen.refreshed >= RENEWAL:
+        if trio.current_time() - self._seen.refreshed >= self._log.limits.again:
             with suppress(*_FAILURES):
                 await self._singleflight.get("refresh", lambda: self._sources.use(self._seen.refresh))
 
@@ -94,7 +91,7 @@ class TreeHeads:
         `p2pmods share` needs old heads: see `Share._checksum`.
         """
         oldest = self._log.oldest_with(record)
-        if oldest is not None and head.size < oldest.size and len(self._log.heads) < MAX_KEPT:
+        if oldest is not None and head.size < oldest.size and len(self._log.heads) < self._log.limits.kept:
             await self._merged_from_local_tiles(head)
 
     async def reach(self, tile: Tile) -> None:
@@ -103,7 +100,7 @@ class TreeHeads:
         if self._has(tile):
             return
         await self.follow_clients()
-        if not self._has(tile) and trio.current_time() - self._seen.refreshed >= FRESH:
+        if not self._has(tile) and trio.current_time() - self._seen.refreshed >= self._log.limits.fresh:
             await self._singleflight.get("refresh", lambda: self._sources.use(self._seen.refresh))
         if not self._has(tile):
             theirs = self._clients.latest()
@@ -155,7 +152,7 @@ class TreeHeads:
 
     def _just_tried(self, head: TreeHead, *, local_only: bool) -> bool:
         note, at = self._tried
-        if note == head.note and trio.current_time() - at < FRESH:
+        if note == head.note and trio.current_time() - at < self._log.limits.fresh:
             return True
         if not local_only:
             self._tried = (head.note, trio.current_time())

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.fetch.checksums.interface import DatabaseAlarm
+    from p2pmods.fetch.checksums.limits import ChecksumLimits
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.protocol.wire.proofs import Question
     from tests.fetch.checksums.world import LogSource
@@ -35,6 +36,7 @@ class Room:
     questions: list[object] = field(default_factory=list)
     blamed: list[PeerError] = field(default_factory=list)
     alarms: list[DatabaseAlarm] = field(default_factory=list)
+    limits: ChecksumLimits | None = None
 
     @asynccontextmanager
     async def open(
@@ -58,6 +60,7 @@ class Room:
                 on_alarm=self.alarms.append,
                 peers=partial(Seat, self, node_id),
                 may_name=lambda path: path != private,
+                limits=self.limits,
             )
             yield self.nodes[node_id]
             del self.nodes[node_id]

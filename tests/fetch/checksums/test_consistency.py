@@ -10,10 +10,8 @@ import trio
 import trio.testing
 
 from p2pmods.errors import NotFound, SumdbError, SumdbSecurityError, Unavailable
-from p2pmods.fetch.checksums import peer_heads
-from p2pmods.fetch.checksums.database import LOOK_AT_CLIENTS
-from p2pmods.fetch.checksums.peer_heads import MAX_CHECKS, PeerHead
-from p2pmods.fetch.checksums.tree_heads import FRESH
+from p2pmods.fetch.checksums.limits import ChecksumLimits
+from p2pmods.fetch.checksums.peer_heads import PeerHead
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.protocol.wire.codec import evolve
 from p2pmods.protocol.wire.proofs import AskRecord, RecordBundle
@@ -25,7 +23,7 @@ from p2pmods.sumdb.tlog import open_head
 from p2pmods.testing.sumdb import ForkableLog
 from tests.fetch.checksums.room import Room
 from tests.fetch.checksums.test_growth import base
-from tests.fetch.checksums.world import H1, TOML, LogSource, client_of, install_client, open_node, until
+from tests.fetch.checksums.world import H1, LIMITS, TOML, LogSource, client_of, install_client, open_node, until
 from tests.sumdb.reference import GoClient
 
 if TYPE_CHECKING:
@@ -123,7 +121,7 @@ async def test_a_forked_newest_head_is_a_contradiction(
 ) -> None:
     async with open_node(data, source) as node:
         await node.prove(LAST)
-        mock_clock.jump(FRESH)
+        mock_clock.jump(LIMITS.fresh)
         fork = fork_of(source.log, 100, size)
         source.log.replace("latest", fork.head())
         if size > source.log.size:
@@ -223,7 +221,7 @@ async def test_a_head_whose_tiles_cannot_be_had_waits_for_them(
         await until(lambda: bool(source.requests))  # it tries at once, and again in a minute
         assert not alarms
         source.log.behave()
-        await until(lambda: node.statistics().problem is None, lambda: mock_clock.jump(LOOK_AT_CLIENTS))
+        await until(lambda: node.statistics().problem is None, lambda: mock_clock.jump(LIMITS.again))
         assert len(alarms) == is_forked
         nursery.cancel_scope.cancel()
 
@@ -236,14 +234,14 @@ async def test_a_newest_head_that_its_tiles_do_not_prove_is_judged_when_the_log_
         await node.prove(LAST)
         source.log.grow(99)
         source.log.replace("latest", fork_of(source.log, 100, 700).head())
-        mock_clock.jump(FRESH)
+        mock_clock.jump(LIMITS.fresh)
         with pytest.raises(SumdbError, match="do not hash to the root"):
             await node.tile("8/0/002.p/150")
         assert (node.statistics().tree_size, alarms) == (601, [])
         source.log.behave()
         source.log.grow(100)
         await nursery.start(node.run)
-        await until(lambda: bool(alarms), lambda: mock_clock.jump(LOOK_AT_CLIENTS))
+        await until(lambda: bool(alarms), lambda: mock_clock.jump(LIMITS.again))
         nursery.cancel_scope.cancel()
     assert_evidence_convinces(data, source.log)
 
@@ -263,27 +261,23 @@ async def test_a_peers_head_that_was_seen_offline_is_judged_when_there_is_an_ups
 
 
 async def test_the_tiles_of_a_go_command_judge_the_heads_in_its_cache_at_no_cost(
-    data: Path, source: LogSource, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    data: Path, source: LogSource, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(peer_heads, "MAX_CHECKS", 0)
     source.log.roll_back(450)
     client = await client_of(source.log, EARLY)
     source.log.behave()
     await client.lookup(lookup_path(LAST))
     install_client(client, tmp_path / "unread", tmp_path)
-    async with open_node(data, source) as node:
+    async with open_node(data, source, limits=ChecksumLimits(checks=(0, 0))) as node:
         await node.prove(LAST)
     source.online = False
-    async with open_node(data, source, module_cache=tmp_path) as node:
+    async with open_node(data, source, module_cache=tmp_path, limits=ChecksumLimits(checks=(0, 0))) as node:
         await node.prove(EARLY)
         assert node.statistics().problem is None
 
 
-async def test_only_so_many_heads_are_remembered(
-    data: Path, source: LogSource, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(peer_heads, "MAX_UNCHECKED", 3)
-    async with open_node(data, source) as node:
+async def test_only_so_many_heads_are_remembered(data: Path, source: LogSource) -> None:
+    async with open_node(data, source, limits=ChecksumLimits(unchecked=3)) as node:
         await node.prove(LAST)
         source.online = False
         for number in range(9):
@@ -319,12 +313,9 @@ class Hanging(LogSource):
         return await super().fetch_sumdb(name, endpoint, url=url)
 
 
-async def test_a_build_waits_once_for_a_tile_that_does_not_come(
-    data: Path, log: ForkableLog, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(peer_heads, "PATIENCE", 0.5)
+async def test_a_build_waits_once_for_a_tile_that_does_not_come(data: Path, log: ForkableLog) -> None:
     source = Hanging(log)
-    async with open_node(data, source) as node:
+    async with open_node(data, source, limits=ChecksumLimits(patience=0.5)) as node:
         await node.prove(LAST)
         started = trio.current_time()
         for number in range(301, 341):
@@ -353,17 +344,11 @@ async def test_a_head_is_judged_while_the_record_is_proven(data: Path, log: Fork
 # What it costs.
 
 
-@pytest.fixture
-def patient(monkeypatch: pytest.MonkeyPatch) -> None:
-    """However busy this machine is."""
-    monkeypatch.setattr(peer_heads, "PATIENCE", 60.0)
-
-
 async def prove_all(log: ForkableLog, data: Path, heads: list[int], *, unjudged: bool) -> int:
     """How many tiles are asked for to prove as many records, each of which comes with another head."""
     source, newest, sizes = LogSource(log), log.head(), iter(heads)
     log.change("lookup/", lambda answer: (answer[0], answer[1].replace(newest, log.head(next(sizes)))))
-    async with open_node(data, source) as node:
+    async with open_node(data, source, limits=ChecksumLimits(patience=60)) as node:  # however busy this machine is
         await node.supported()
         source.requests.clear()
         async with trio.open_nursery() as nursery:
@@ -374,7 +359,6 @@ async def prove_all(log: ForkableLog, data: Path, heads: list[int], *, unjudged:
         return tiles_asked(source)
 
 
-@pytest.mark.usefixtures("patient")
 async def test_a_build_with_another_older_head_for_each_record_costs_the_tiles_that_they_end_in(data: Path) -> None:
     log = base(65_400).fork()
     asked = await prove_all(log, data, [65_000 - 3 * number for number in range(512)], unjudged=False)
@@ -384,14 +368,14 @@ async def test_a_build_with_another_older_head_for_each_record_costs_the_tiles_t
 async def test_heads_from_everywhere_cost_no_more_than_the_allowance(data: Path) -> None:
     log = base(65_400).fork()
     asked = await prove_all(log, data, [2_000 + 256 * number for number in range(240)], unjudged=True)
-    assert asked <= 1 + MAX_CHECKS
+    assert asked <= 1 + LIMITS.checks[1]
 
 
 async def test_tiles_that_cannot_be_had_are_not_asked_for_again_and_again(data: Path) -> None:
     log = base(65_400).fork()
     log.omit("tile/8/0/100")
     asked = await prove_all(log, data, [25_601 + number % 200 for number in range(256)], unjudged=True)
-    assert asked <= 1 + 2 * MAX_CHECKS
+    assert asked <= 1 + 2 * LIMITS.checks[1]
 
 
 async def test_newer_heads_cost_one_step_to_the_newest(data: Path, source: LogSource) -> None:
@@ -427,7 +411,7 @@ async def test_an_older_newest_head_is_compared_and_changes_nothing(
 ) -> None:
     async with open_node(data, source) as node:
         await node.prove(LAST)
-        mock_clock.jump(FRESH)
+        mock_clock.jump(LIMITS.fresh)
         source.log.replace("latest", source.log.head(200))
         with pytest.raises((NotFound, Unavailable)):
             await node.tile("8/0/002.p/200")

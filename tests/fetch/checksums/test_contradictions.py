@@ -11,12 +11,11 @@ import trio
 import trio.testing
 
 from p2pmods.errors import NotFound, SumdbSecurityError, Unavailable
-from p2pmods.fetch.checksums.tree_heads import FRESH
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.protocol.wire.proofs import RecordBundle
 from p2pmods.sumdb.records import lookup_path, parse_lookup
 from p2pmods.testing.sumdb import ForkableLog
-from tests.fetch.checksums.world import LogSource, go_client, install_client, open_node
+from tests.fetch.checksums.world import LIMITS, LogSource, go_client, install_client, open_node
 from tests.sumdb.reference import GoClient, SecurityError
 
 if TYPE_CHECKING:
@@ -174,7 +173,7 @@ async def test_frozen_means_that_nothing_new_is_believed_from_anybody(
         asked = len(source.requests)
         await node.follow_clients()
         assert "frozen" in str(node.statistics().problem)
-        mock_clock.jump(FRESH)
+        mock_clock.jump(LIMITS.fresh)
         with pytest.raises(SumdbSecurityError, match="frozen"):
             await node.tile("8/0/003.p/9")
         assert len(source.requests) == asked

@@ -15,6 +15,7 @@ from p2pmods.fetch.checksums.database import DatabaseChecksums
 from p2pmods.fetch.checksums.for_peers import ChecksumsForPeers, FetchedFiles
 from p2pmods.fetch.checksums.peer_heads import PeerHead
 from p2pmods.fetch.checksums.peer_source import NoPeers
+from p2pmods.fetch.limits import ForPeersLimits
 from p2pmods.protocol.wire.proofs import AskRecord, AskTile, NotHeld, RecordBundle, TileBytes
 from p2pmods.store.checksum_files import ChecksumFiles
 from tests.fetch.checksums.test_peer_heads import tiles_on_disk
@@ -52,10 +53,11 @@ class Views:
 
 
 @asynccontextmanager
-async def open_views(data: Path, source: LogSource) -> AsyncIterator[Views]:
+async def open_views(data: Path, source: LogSource, **smaller: int) -> AsyncIterator[Views]:
+    limits = ForPeersLimits(**smaller)
     upstream: Any = Upstream(source, LogSource(source.log))
     key, alarms = source.log.verifier_key, []
-    fetched = FetchedFiles(ChecksumFiles(data, source.log.name).root)
+    fetched = FetchedFiles(ChecksumFiles(data, source.log.name).root, limits.memory)
     async with trio.open_nursery() as nursery:
         own = DatabaseChecksums(
             key,
@@ -77,6 +79,7 @@ async def open_views(data: Path, source: LogSource) -> AsyncIterator[Views]:
             on_alarm=alarms.append,
             peers=NoPeers,
             may_name=lambda _path: True,
+            limits=limits,
         )
         yield Views(upstream, own, others, fetched, alarms)
         nursery.cancel_scope.cancel()
@@ -118,11 +121,8 @@ async def test_the_memory_has_a_bound(data: Path, source: LogSource) -> None:
     assert fetched.read(data / "9", 29) is None
 
 
-async def test_after_many_steps_forward_the_view_is_made_anew(
-    data: Path, source: LogSource, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(for_peers, "MAX_HEADS", 3)
-    async with open_views(data, source) as views:
+async def test_after_many_steps_forward_the_view_is_made_anew(data: Path, source: LogSource) -> None:
+    async with open_views(data, source, heads=3) as views:
         for _ in range(10):
             await views.others.start(source.log.grow(1)[0]).wait()
             assert views.others._client is not None
@@ -154,11 +154,8 @@ async def test_a_database_that_is_caught_with_others_is_believed_nowhere(data: P
         assert list((data / "evidence").iterdir())
 
 
-async def test_one_search_too_many_fails_at_once(
-    data: Path, source: LogSource, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(for_peers, "MOST_AT_ONCE", 1)
-    async with open_views(data, source) as views:
+async def test_one_search_too_many_fails_at_once(data: Path, source: LogSource) -> None:
+    async with open_views(data, source, under_way=1) as views:
         first, second = views.others.start(TOML), views.others.start(source.log.grow(1)[0])
         with pytest.raises(SumdbError, match="too much is looked up"):
             await second.wait()

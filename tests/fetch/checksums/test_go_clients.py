@@ -10,10 +10,10 @@ import trio
 import trio.testing
 
 from p2pmods.errors import Unavailable
-from p2pmods.fetch.checksums.database import LOOK_AT_CLIENTS
 from p2pmods.sumdb.records import lookup_path
 from tests.fetch.checksums.world import (
     H1,
+    LIMITS,
     TOML,
     LogSource,
     client_of,
@@ -94,7 +94,7 @@ async def test_a_running_node_looks_every_minute_what_its_clients_hold(
         await nursery.start(node.run)
         newer = source.log.grow(500)[-1]
         install_client(await client_of(source.log, newer), tmp_path, tmp_path / "mod")
-        await until(lambda: node.statistics().tree_size == 1101, lambda: mock_clock.jump(LOOK_AT_CLIENTS))
+        await until(lambda: node.statistics().tree_size == 1101, lambda: mock_clock.jump(LIMITS.again))
         nursery.cancel_scope.cancel()
 
 

@@ -19,7 +19,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from p2pmods.errors import PeerError, SourceError, SumdbError, SumdbSecurityError
-from p2pmods.fetch.checksums import tree_heads
+from p2pmods.fetch.checksums.limits import ChecksumLimits
 from p2pmods.protocol.wire.proofs import AskRecord, RecordBundle
 from p2pmods.sumdb.records import lookup_path
 from tests.fetch.checksums.room import Room
@@ -58,7 +58,7 @@ class Street:
     directory: Path
     log: ForkableLog
     modules: list[ModuleVersion]
-    room: Room = field(default_factory=Room)
+    room: Room = field(default_factory=lambda: Room(limits=ChecksumLimits(fresh=0)))  # steps are far apart
     houses: dict[str, Household] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
@@ -223,13 +223,11 @@ async def play(street: Street, story: list[Step]) -> None:
 )
 @settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 def test_no_history_of_a_mesh_breaks_a_client(size: int, story: list[Step]) -> None:
-    directory, fresh = Path(tempfile.mkdtemp()), tree_heads.FRESH
-    tree_heads.FRESH = 0.0  # type: ignore[misc] # what happens, happens long after what happened before
+    directory = Path(tempfile.mkdtemp())
     try:
         log = base(size).fork()
         trio.run(play, Street(directory, log, log.grow(3)), story)
     finally:
-        tree_heads.FRESH = fresh  # type: ignore[misc]
         shutil.rmtree(directory)
 
 

@@ -9,13 +9,13 @@ import trio
 import trio.testing
 
 from p2pmods.errors import PeerError
-from p2pmods.fetch.checksums import peer_heads
-from p2pmods.fetch.checksums.peer_heads import JOIN_EVERY, MAX_ADVANCES, MAX_JOINS, MAX_WAITING, TURN, PeerHead
+from p2pmods.fetch.checksums.limits import ChecksumLimits
+from p2pmods.fetch.checksums.peer_heads import PeerHead
 from p2pmods.protocol.wire.proofs import AskHead, HeadBundle
 from p2pmods.sumdb.note import make_signer
 from p2pmods.testing.sumdb import ForkableLog
 from tests.fetch.checksums.test_growth import base
-from tests.fetch.checksums.world import TOML, LogSource, open_node
+from tests.fetch.checksums.world import LIMITS, TOML, LogSource, open_node
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -80,7 +80,7 @@ async def test_without_an_upstream_it_is_later(data: Path, source: LogSource) ->
         source.online = True
         await node.supported()
         source.online = False
-        for number in range(2 * MAX_JOINS):  # and that is not counted against anybody
+        for number in range(2 * LIMITS.joins[1]):  # and that is not counted against anybody
             assert await node.note_peer_head(source.log.head(200), f"peer{number}") == PeerHead.LATER
         source.online = True
         assert await node.note_peer_head(source.log.head(200), "peer0") == PeerHead.JOINED
@@ -137,11 +137,12 @@ async def test_a_liar_with_many_real_heads_costs_little(data: Path, mock_clock: 
         await node.supported()
         before = tiles_on_disk(data)
         outcomes = [
-            await node.note_peer_head(log.head(256 * number + 7), f"peer{number}") for number in range(MAX_JOINS + 20)
+            await node.note_peer_head(log.head(256 * number + 7), f"peer{number}")
+            for number in range(LIMITS.joins[1] + 20)
         ]
-        assert outcomes == [PeerHead.JOINED] * MAX_JOINS + [PeerHead.LATER] * 20
-        assert tiles_on_disk(data) <= before + MAX_JOINS
-        mock_clock.jump(JOIN_EVERY)
+        assert outcomes == [PeerHead.JOINED] * LIMITS.joins[1] + [PeerHead.LATER] * 20
+        assert tiles_on_disk(data) <= before + LIMITS.joins[1]
+        mock_clock.jump(1 / LIMITS.joins[0])
         outcomes = [
             await node.note_peer_head(log.head(256 * 200 + 256 * number), f"p{number}") for number in range(3)
         ]
@@ -158,10 +159,10 @@ async def test_newer_heads_move_the_node_a_bounded_number_of_times(
         source.log.behave()
         outcomes = [
             await node.note_peer_head(source.log.head(602 + number), f"peer{number}")
-            for number in range(MAX_ADVANCES + 10)
+            for number in range(LIMITS.advances[1] + 10)
         ]
-        assert outcomes.count(PeerHead.ADVANCED) == MAX_ADVANCES
-        assert node.statistics().heads == MAX_ADVANCES + 1
+        assert outcomes.count(PeerHead.ADVANCED) == LIMITS.advances[1]
+        assert node.statistics().heads == LIMITS.advances[1] + 1
 
 
 async def test_each_peer_has_one_turn_a_minute(data: Path, mock_clock: trio.testing.MockClock) -> None:
@@ -172,7 +173,7 @@ async def test_each_peer_has_one_turn_a_minute(data: Path, mock_clock: trio.test
         assert await node.note_peer_head(log.head(100), "ann") == PeerHead.JOINED
         assert await node.note_peer_head(log.head(400), "ann") == PeerHead.LATER
         assert await node.note_peer_head(log.head(400), "ben") == PeerHead.JOINED
-        mock_clock.jump(TURN)
+        mock_clock.jump(LIMITS.again)
         assert await node.note_peer_head(log.head(700), "ann") == PeerHead.JOINED
 
 
@@ -184,19 +185,16 @@ async def test_of_many_heads_at_once_only_a_few_wait(data: Path, source: LogSour
         async def tell(number: int) -> None:
             outcomes.append(await node.note_peer_head(source.log.head(200), f"peer{number}"))
 
-        for number in range(MAX_WAITING + 5):
+        for number in range(LIMITS.waiting + 5):
             nursery.start_soon(tell, number)
     assert outcomes.count(PeerHead.JOINED) == 1
-    assert outcomes.count(PeerHead.KNOWN) == MAX_WAITING  # they waited for the first
+    assert outcomes.count(PeerHead.KNOWN) == LIMITS.waiting  # they waited for the first
     assert outcomes.count(PeerHead.LATER) == 4
 
 
-async def test_the_turns_of_few_peers_are_remembered(
-    data: Path, source: LogSource, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(peer_heads, "MAX_TURNS", 1)
+async def test_the_turns_of_few_peers_are_remembered(data: Path, source: LogSource) -> None:
     source.log.grow(400)
-    async with open_node(data, source) as node:
+    async with open_node(data, source, limits=ChecksumLimits(turns=1)) as node:
         await node.supported()
         for size, name in ((100, "ann"), (300, "ben"), (600, "ann")):
             assert await node.note_peer_head(source.log.head(size), name) == PeerHead.JOINED

@@ -10,9 +10,10 @@ import trio
 import trio.testing
 
 from p2pmods.errors import NotFound, PeerError, SumdbError, SumdbSecurityError, Unavailable
-from p2pmods.fetch.checksums import peer_replies, peer_source, sources
+from p2pmods.fetch.checksums import peer_replies
 from p2pmods.fetch.checksums.database import DatabaseChecksums
 from p2pmods.fetch.checksums.interface import NoChecksums, PeerHead
+from p2pmods.fetch.checksums.limits import ChecksumLimits
 from p2pmods.fetch.checksums.peer_source import levels_wanted
 from p2pmods.fetch.proofs import statement_for
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
@@ -33,7 +34,7 @@ from p2pmods.sumdb.tlog import Tree, format_tree
 from p2pmods.testing.sumdb import ForkableLog
 from p2pmods.trust.evidence import SumdbProof
 from tests.fetch.checksums.room import Room
-from tests.fetch.checksums.world import H1, TOML, LogSource, file_client, go_client
+from tests.fetch.checksums.world import H1, LIMITS, TOML, LogSource, file_client, go_client
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
@@ -571,7 +572,7 @@ async def test_only_a_few_peers_are_asked_for_one_record(pair: Pair) -> None:
     pair.room.lies["giver"] = ATTACKS["an empty record"]
     with pytest.raises(Unavailable):
         await pair.asker.prove(TOML)
-    assert len(pair.room.questions) == sources.MAX_PEERS
+    assert len(pair.room.questions) == LIMITS.peers
 
 
 async def test_a_peer_that_vanishes_is_blamed(pair: Pair) -> None:
@@ -628,7 +629,7 @@ async def test_a_peer_that_says_nothing_is_given_up_and_blamed(
         started = trio.current_time()
         with pytest.raises(Unavailable):
             await node.prove(TOML)
-        assert trio.current_time() - started <= peer_source.DEADLINE
+        assert trio.current_time() - started <= LIMITS.peer_answer
         assert [error.node_id for error in silent.blamed] == ["silent"]
 
 
@@ -684,11 +685,8 @@ class SilentSource(LogSource):
         return await super().fetch_sumdb(name, endpoint, url=url)
 
 
-async def test_a_silent_upstream_does_not_keep_peers_from_proving(
-    log: ForkableLog, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(sources, "PATIENCE", 0.01)
-    room, silent = Room(), SilentSource(log, online=False)
+async def test_a_silent_upstream_does_not_keep_peers_from_proving(log: ForkableLog, tmp_path: Path) -> None:
+    room, silent = Room(limits=ChecksumLimits(patience=0.01)), SilentSource(log, online=False)
     async with (
         room.open("giver", tmp_path / "giver", LogSource(log)) as giver,
         room.open("asker", tmp_path / "asker", silent) as asker,
@@ -700,11 +698,8 @@ async def test_a_silent_upstream_does_not_keep_peers_from_proving(
         assert silent.given_up == 0  # whoever comes next is to know that it is out of reach
 
 
-async def test_what_a_slow_upstream_says_counts_when_no_peer_can_help(
-    log: ForkableLog, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(sources, "PATIENCE", 0.01)
-    room, slow = Room(), SilentSource(log)
+async def test_what_a_slow_upstream_says_counts_when_no_peer_can_help(log: ForkableLog, tmp_path: Path) -> None:
+    room, slow = Room(limits=ChecksumLimits(patience=0.01)), SilentSource(log)
 
     def cannot_help(_question: object, answer: object) -> object:
         slow.speaks.set()

@@ -10,9 +10,9 @@ import trio.testing
 
 from p2pmods.errors import NotFound, Unavailable
 from p2pmods.fetch.checksums import log as checked_log
-from p2pmods.fetch.checksums import tree_heads
 from p2pmods.fetch.checksums.database import DatabaseChecksums
 from p2pmods.fetch.checksums.interface import NoChecksums
+from p2pmods.fetch.checksums.limits import ChecksumLimits
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.sumdb.records import lookup_path, parse_lookup
 from tests.fetch.checksums.world import LogSource, go_client, open_node
@@ -125,11 +125,10 @@ async def test_the_url_of_gosumdb_reaches_the_source(data: Path, source: LogSour
 async def test_old_heads_that_come_with_records_are_kept_up_to_a_limit(
     data: Path, source: LogSource, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(tree_heads, "MAX_KEPT", 3)
     log, newest = source.log, source.log.head()
     sizes = iter((500, 550, 400, 300))
     log.change("lookup/", lambda answer: (answer[0], answer[1].replace(newest, log.head(next(sizes)))))
-    async with open_node(data, source) as node:
+    async with open_node(data, source, limits=ChecksumLimits(kept=3)) as node:
         await node.supported()
         for number, heads in enumerate((2, 2, 3, 3)):
             await node.prove(ModuleVersion("example.com/filler", f"v0.{number}.0"))

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from p2pmods.errors import NotFound, SumdbError
-from p2pmods.fetch.checksums import log as checksum_log
+from p2pmods.fetch.checksums.limits import ChecksumLimits
 from p2pmods.fetch.checksums.upstream_source import MAX_DATA_TILE
 from tests.fetch.checksums.world import LogSource, open_node
 
@@ -46,9 +46,8 @@ async def test_an_endless_answer_is_cut_short(data: Path, source: LogSource) -> 
             await node.tile("8/data/001")
 
 
-async def test_few_tiles_are_kept_in_memory(data: Path, source: LogSource, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(checksum_log, "TILES_IN_MEMORY", 1)
-    async with open_node(data, source) as node:
+async def test_few_tiles_are_kept_in_memory(data: Path, source: LogSource) -> None:
+    async with open_node(data, source, limits=ChecksumLimits(tiles=1)) as node:
         for _ in range(2):
             for path in ("8/0/000", "8/0/001"):
                 assert await node.tile(path) == source.log.answer(f"tile/{path}")[1]

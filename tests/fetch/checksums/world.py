@@ -12,6 +12,7 @@ import trio.testing
 
 from p2pmods.errors import NotFound, P2pmodsError, Unavailable
 from p2pmods.fetch.checksums.database import DatabaseChecksums
+from p2pmods.fetch.checksums.limits import ChecksumLimits
 from p2pmods.gomod.module import ModuleVersion, unescape_path, unescape_version
 from p2pmods.sumdb.records import lookup_path
 from tests.sumdb.reference import BuildFails, GoClient
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
     from p2pmods.fetch.checksums.interface import Checksums, DatabaseAlarm
     from p2pmods.testing.sumdb import ForkableLog
 
+LIMITS = ChecksumLimits()
 H1 = "h1:" + "A" * 43 + "="
 TOML = ModuleVersion("github.com/BurntSushi/toml", "v1.2.0")
 
@@ -59,6 +61,7 @@ async def open_node(
     gopath: Path | None = None,
     module_cache: Path | None = None,
     alarms: list[DatabaseAlarm] | None = None,
+    limits: ChecksumLimits | None = None,
 ) -> AsyncIterator[DatabaseChecksums]:
     """A node from its start to its end; its state is in `data`."""
     async with trio.open_nursery() as nursery:
@@ -70,6 +73,7 @@ async def open_node(
             gopath=gopath,
             module_cache=module_cache,
             on_alarm=(alarms if alarms is not None else []).append,
+            limits=limits,
         )
         nursery.cancel_scope.cancel()
 
