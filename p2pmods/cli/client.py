@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import IO, TYPE_CHECKING, Any, Final
 from urllib.parse import quote, urlencode, urlsplit
 
+from p2pmods.cli.limits import LIMITS, CommandLimits
 from p2pmods.errors import UserError, printable, words
 from p2pmods.gomod.urls import parse_url
 from p2pmods.store.fs import elsewhere, is_ours, stream_regular
@@ -23,10 +24,6 @@ if TYPE_CHECKING:
 NODE_FILE: Final = "node.json"
 MAX_NODE_FILE: Final = 64 << 10
 MAX_ANSWER: Final = 256 << 20  # bytes; `check` for a hundred thousand modules needs far less
-HEALTH_DEADLINE: Final = 5.0  # seconds, on loopback
-FIRST_LOOK: Final = 0.2  # seconds without an answer before the lock shows whether a node runs at all
-DEADLINE: Final = 60.0  # seconds between two bytes of an answer
-UPLOAD_DEADLINE: Final = 600.0  # the same while the node reads all of a large zip, and may ask the checksum database
 BLOCK: Final = 256 << 10  # bytes of an upload that are sent at once
 MAX_PID: Final = 2**31 - 1  # C's int, as kill(2) takes it
 
@@ -55,7 +52,7 @@ class RunningNode:
         """GET /-/api/v1/`path` and return the answer's JSON. Raises NodeRefused for a status other than 200."""
         return self._ask("GET", path + (f"?{urlencode(query, quote_via=quote)}" if query else ""), None)
 
-    def post(self, path: str, body: object, *, deadline: float = DEADLINE) -> Any:
+    def post(self, path: str, body: object, *, deadline: float = LIMITS.answer) -> Any:
         """POST JSON, otherwise as `get`."""
         return self._ask("POST", path, json.dumps(body).encode(), deadline)
 
@@ -80,9 +77,9 @@ class RunningNode:
         credentials = b64encode(f"{user}:{self.token}".encode()).decode()
         size = os.fstat(file.fileno()).st_size
         headers = {"Authorization": f"Basic {credentials}", "Content-Length": str(size)}
-        return self._answer_of("PUT", session, target, headers, file, UPLOAD_DEADLINE)
+        return self._answer_of("PUT", session, target, headers, file, LIMITS.upload)
 
-    def _ask(self, method: str, path: str, body: bytes | None, deadline: float = DEADLINE) -> Any:
+    def _ask(self, method: str, path: str, body: bytes | None, deadline: float = LIMITS.answer) -> Any:
         headers = {"Authorization": f"Bearer {self.token}", "Content-Type": "application/json"}
         if body is None:
             del headers["Content-Type"]
@@ -119,7 +116,7 @@ class NodeRefused(UserError):
         self.status = status
 
 
-def find_node(data: Path) -> RunningNode | None:
+def find_node(data: Path, limits: CommandLimits = LIMITS) -> RunningNode | None:
     """The node that runs on `data`; None without one, even if a dead node left a node.json.
 
     A CI cache may bring such a file from another machine; then its process id and port belong to other programs here.
@@ -130,13 +127,13 @@ def find_node(data: Path) -> RunningNode | None:
         return None
     try:
         try:
-            return node if _accepts_token(node, FIRST_LOOK) else None
+            return node if _accepts_token(node, limits.first_look) else None
         except TimeoutError:
             from p2pmods.store.data_directory import is_locked
 
             if not is_locked(data):
                 return None  # the program that does not answer there is not a node
-            return node if _accepts_token(node, HEALTH_DEADLINE) else None
+            return node if _accepts_token(node, limits.health) else None
     except TimeoutError as error:
         raise UserError(f"the node (process {node.pid}, {node.api}) does not answer") from error
     except OSError:

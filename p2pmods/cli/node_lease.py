@@ -22,6 +22,7 @@ from typing import IO, TYPE_CHECKING, Final
 import p2pmods
 from p2pmods.cli.client import RunningNode, find_node, read_node_file
 from p2pmods.cli.context import data_directory_of_flags
+from p2pmods.cli.limits import LIMITS, CommandLimits
 from p2pmods.cli.output import note
 from p2pmods.cli.progress import waiting
 from p2pmods.config.settings import BY_KEY
@@ -33,10 +34,6 @@ from p2pmods.store.leases import NodeLease, is_leased
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-START_DEADLINE: Final = 60.0  # seconds until `ready`; opening a large store that was damaged rebuilds its index
-STOP_DEADLINE: Final = 15.0
-PATIENCE: Final = 30.0  # seconds for another command's node to become ready or to end
-BETWEEN_STARTS: Final = 0.5  # seconds
 BUSY: Final = 75  # exit status of a node whose data directory is in use: EX_TEMPFAIL of sysexits.h
 READY: Final = b"ready "
 
@@ -75,7 +72,7 @@ def _mention_ignored(flags: Mapping[str, object]) -> None:
 
 def _start_or_find(data: Path, flags: Mapping[str, object]) -> tuple[RunningNode, subprocess.Popen[bytes] | None]:
     """A new node and its process; or the node that another command started at the same moment, and None."""
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + LIMITS.busy
     while True:
         with tempfile.TemporaryFile() as complaints:
             process = _start(data, flags, complaints)
@@ -133,9 +130,9 @@ def _environment(flags: Mapping[str, object]) -> dict[str, str]:
     return {**os.environ, **secret, "PYTHONPATH": f"{root}{os.pathsep}{inherited}" if inherited else root}
 
 
-def _wait_ready(data: Path, process: subprocess.Popen[bytes]) -> RunningNode | None:
-    """Read the node's stdout up to the `ready` line, for at most START_DEADLINE; None if it ended before that."""
-    timer = threading.Timer(START_DEADLINE, _kill, [process])
+def _wait_ready(data: Path, process: subprocess.Popen[bytes], limits: CommandLimits = LIMITS) -> RunningNode | None:
+    """Read the node's stdout up to the `ready` line, for at most `limits.start`; None if it ended before that."""
+    timer = threading.Timer(limits.start, _kill, [process])
     try:
         timer.start()
         assert process.stdout is not None
@@ -150,7 +147,7 @@ def _wait_ready(data: Path, process: subprocess.Popen[bytes]) -> RunningNode | N
 
 def _wait_for_another(data: Path) -> RunningNode | None:
     """The node of another command on the same data; None if it is not ready soon, as it may be ending."""
-    deadline = time.monotonic() + BETWEEN_STARTS
+    deadline = time.monotonic() + LIMITS.between_starts
     while time.monotonic() < deadline:
         node = find_node(data)
         if node is not None:
@@ -165,7 +162,7 @@ def _last_line(complaints: IO[bytes]) -> str:
     return printable(lines[-1].removeprefix("p2pmods: "), 500) if lines else "it said nothing"
 
 
-def _stop(data: Path, process: subprocess.Popen[bytes]) -> None:
+def _stop(data: Path, process: subprocess.Popen[bytes], limits: CommandLimits = LIMITS) -> None:
     """Close the pipe, and wait for the node to end, unless other commands still use it."""
     assert process.stdin is not None
     assert process.stdout is not None
@@ -175,7 +172,7 @@ def _stop(data: Path, process: subprocess.Popen[bytes]) -> None:
     if process.poll() is None and is_leased(data):
         return
     try:
-        process.wait(STOP_DEADLINE)
+        process.wait(limits.stop)
     except subprocess.TimeoutExpired:
         _kill(process)
         process.wait()

@@ -105,8 +105,8 @@ class ProxyTree:
         """
         self._doing("", self._sync)
 
-    def module_files(self) -> list[FileKey]:
-        """The module files below it. Links, and all that can be no module, are passed over."""
+    def module_files(self, most: int = MAX_ENTRIES) -> list[FileKey]:
+        """The module files below it, among `most` names. Links, and all that can be no module, are passed over."""
         found: list[FileKey] = []
         seen, left = 0, [""]
         while left:
@@ -115,7 +115,7 @@ class ProxyTree:
             with suppress(OSError), os.scandir(self.root / path) as entries:  # one damaged directory hides no other
                 for entry in entries:
                     seen += 1
-                    if seen > MAX_ENTRIES:
+                    if seen > most:
                         raise UserError(f"{self._shown} holds millions of files: name the directory with the modules")
                     if path.endswith(f"/{VERSIONS}"):
                         names += [entry.name] if entry.is_file(follow_symlinks=False) else []

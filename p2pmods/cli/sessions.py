@@ -7,7 +7,8 @@ from dataclasses import dataclass
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.cli.client import UPLOAD_DEADLINE, NodeRefused, exchange
+from p2pmods.cli.client import NodeRefused, exchange
+from p2pmods.cli.limits import LIMITS
 from p2pmods.config.gosettings import GoSettings
 from p2pmods.errors import UserError, printable
 
@@ -66,9 +67,7 @@ class ProxySession:
 
     def _ask_for(self, key: FileKey) -> str | None:
         try:
-            status, body = exchange(
-                self.url, "GET", f"/{key.url_path}", {"Range": "bytes=0-0"}, None, UPLOAD_DEADLINE
-            )
+            status, body = exchange(self.url, "GET", f"/{key.url_path}", {"Range": "bytes=0-0"}, None, LIMITS.upload)
         except OSError as error:
             return f"the node hung up: {error}"
         return None if status in (200, 206) else reason_of(body.decode("utf-8", "replace")) or f"status {status}"

@@ -107,7 +107,7 @@ def _unescaped(found: re.Match[str]) -> str:
     return chr(code)
 
 
-MAX_GO_MOD: Final = 16 << 20  # x/mod/zip.MaxGoMod
+MAX_GO_MOD: Final = 16 << 20  # bytes, also of a LICENSE; x/mod/zip.MaxGoMod, MaxLICENSE
 
 _GO: Final = re.compile(r"[1-9][0-9]*\.(?:0|[1-9][0-9]*)(?:\.(?:0|[1-9][0-9]*))?(?:[a-z]+[0-9]+)?")
 _LAX_GO: Final = re.compile(r"v?([1-9][0-9]*\.(?:0|[1-9][0-9]*))[^0-9].*")

@@ -13,17 +13,17 @@ from typing import TYPE_CHECKING
 from p2pmods.errors import InvalidPath, InvalidVersion, ZipRefused, ZipTooLarge, printable
 from p2pmods.gomod.h1 import hash1
 from p2pmods.gomod.inflate import EXACT, Inflater
+from p2pmods.gomod.modfile import MAX_GO_MOD
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.gomod.paths import check_file_path
 from p2pmods.gomod.zipcontent import PackedReader, read_entries
 from p2pmods.gomod.zipdirectory import MAX_ZIP, parse_entries, read_directory
+from p2pmods.gomod.ziplimits import ZIP_LIMITS, ZipLimits
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
 
-# Our own: bytes for all names and all their directories, of which deep names make very many.
-MAX_NAMES = 128 << 20
 _NAME_COST = 128  # of an object, and its places in the sets
 
 # An ASCII path element that check_file_path accepts: most of them, without its cost. Never a superset.
@@ -55,9 +55,10 @@ class NameChecker:
     """Checks the names of one zip, in order and without the `path@version/` prefix, as golang.org/x/mod/zip does
     (checkZip, collisionChecker, strToFold)."""
 
-    __slots__ = ("_cost", "_directories", "_folded")
+    __slots__ = ("_cost", "_directories", "_folded", "_most")
 
-    def __init__(self) -> None:
+    def __init__(self, limits: ZipLimits = ZIP_LIMITS) -> None:
+        self._most = limits.names
         self._directories: set[bytes] = {b""}
         self._folded: set[bytes] = set()
         self._cost = 0
@@ -92,7 +93,7 @@ class NameChecker:
             name if folded == name else folded
         )  # One object in both sets: most names fold to themselves.
         self._cost += _NAME_COST + len(name)
-        if self._cost > MAX_NAMES:
+        if self._cost > self._most:
             raise ZipTooLarge("its names and directories take more memory than p2pmods gives them")
 
 
@@ -106,7 +107,6 @@ def _check(name: bytes) -> None:
 
 
 MAX_UNPACKED = MAX_ZIP  # bytes of all files together; x/mod/zip.MaxZipFile
-MAX_GO_MOD = 16 << 20  # bytes of go.mod, and of LICENSE; x/mod/zip.MaxGoMod, MaxLICENSE
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,20 +120,25 @@ class ZipSummary:
 
 
 def check_module_zip(
-    module: ModuleVersion | None, size: int, pread: Callable[[int, int], bytes], *, inflater: Inflater = EXACT
+    module: ModuleVersion | None,
+    size: int,
+    pread: Callable[[int, int], bytes],
+    *,
+    inflater: Inflater = EXACT,
+    limits: ZipLimits = ZIP_LIMITS,
 ) -> ZipSummary:
     """Check the zip of `size` bytes that `pread(offset, length)` reads; raises ZipRefused with the reason.
 
     Use `inflater` FAST only for files that go itself would have received without us (see inflate.py). Without a
-    module, the first entry's name determines it. Reads are at most 8 MiB for the directory, and else 256 KiB and in
-    order. Errors of `pread` pass through.
+    module, the first entry's name determines it. All before the directory is read in order.
+    Errors of `pread` pass through.
     """
-    directory = read_directory(size, pread)
+    directory = read_directory(size, pread, limits)
     names, headers, sizes = parse_entries(directory)
     prefix = f"{module or _module_of(names)}/".encode()
-    _check_names(prefix, names)
+    _check_names(prefix, names, limits)
     unpacked = _check_sizes(prefix, names, sizes)
-    reader = PackedReader(pread, directory.offset, inflater)
+    reader = PackedReader(pread, directory.offset, inflater, limits)
     digests = read_entries(reader, names, headers)
     if reader.at != directory.offset:
         raise ZipRefused("bytes between the last entry and the directory")
@@ -162,8 +167,8 @@ def _module_of(names: list[bytes]) -> ModuleVersion:
     return module
 
 
-def _check_names(prefix: bytes, names: list[bytes]) -> None:
-    add = NameChecker().add
+def _check_names(prefix: bytes, names: list[bytes], limits: ZipLimits) -> None:
+    add = NameChecker(limits).add
     length = len(prefix)
     for name in names:
         if not name.startswith(prefix):

@@ -13,9 +13,8 @@ from p2pmods.gomod.zipdirectory import FLAG_DESCRIPTOR, FLAGS_OF_DEFLATE, STORED
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-WINDOW = 1 << 18  # bytes read at once; a name and an extra field together are half of that at most
-STEP = 1 << 16  # packed bytes that are inflated at once
-PIECE = 1 << 18  # bytes of inflated content that are held at once
+    from p2pmods.gomod.ziplimits import ZipLimits
+
 
 # Of a directory header: flags, method, CRC, packed, size, offset.
 _HEADER = Struct("<8xHH4xIII14xI")
@@ -33,9 +32,9 @@ _WRONG_LENGTH = "deflate data of another length than its header says"
 class PackedReader:
     """Reads the bytes before the directory once and in order; `sha256` covers all that was read."""
 
-    __slots__ = ("_end", "_pread", "_view", "_window_at", "at", "inflater", "sha256", "window")
+    __slots__ = ("_end", "_pread", "_view", "_window_at", "at", "inflater", "limits", "sha256", "window")
 
-    def __init__(self, pread: Callable[[int, int], bytes], end: int, inflater: Inflater) -> None:
+    def __init__(self, pread: Callable[[int, int], bytes], end: int, inflater: Inflater, limits: ZipLimits) -> None:
         self._pread = pread
         self._end = end
         self._window_at = 0  # the offset of the window's first byte
@@ -43,10 +42,11 @@ class PackedReader:
         self._view = memoryview(self.window)
         self.at = 0  # the offset of the next byte
         self.inflater = inflater
+        self.limits = limits
         self.sha256 = hashlib.sha256()
 
     def find(self, length: int) -> int:
-        """The position of the next bytes in `window`: `length` or WINDOW of them, or fewer before the directory."""
+        """The position of the next bytes in `window`: `length` or a window of them, or fewer before the directory."""
         start = self.at - self._window_at
         if start + length > len(self.window) and self.at + length <= self._end:
             self._refill()
@@ -54,7 +54,7 @@ class PackedReader:
         return start
 
     def take(self, length: int) -> int:
-        """Like `find`, and advance; `length` is at most WINDOW, and that many bytes must exist."""
+        """Like `find`, and advance; `length` is at most a window, and that many bytes must exist."""
         start = self.find(length)
         if start + length > len(self.window):
             raise ZipRefused("an entry that reaches into the directory")
@@ -70,7 +70,7 @@ class PackedReader:
         read_to = self._window_at + len(self.window)
         rest = self.window[self.at - self._window_at :]
         self.window, self._view = b"", memoryview(b"")
-        fresh = read_exact(self._pread, read_to, min(WINDOW, self._end - read_to))
+        fresh = read_exact(self._pread, read_to, min(self.limits.window, self._end - read_to))
         self.sha256.update(fresh)
         self.window = rest + fresh
         self._view = memoryview(self.window)
@@ -94,7 +94,7 @@ def _read_ordinary(reader: PackedReader, name: bytes, header: bytes) -> bytes | 
     data_at = _LOCAL_SIZE + len(name)
     length = data_at + packed + _DESCRIPTOR_SIZE
     # The descriptor of an empty file may be longer than it looks: see _read_descriptor.
-    if offset != reader.at or not flags & FLAG_DESCRIPTOR or method == STORED or not 0 < size <= PIECE:
+    if offset != reader.at or not flags & FLAG_DESCRIPTOR or method == STORED or not 0 < size <= reader.limits.piece:
         return None
     start = reader.find(length)
     window = reader.window
@@ -117,7 +117,7 @@ def _read_any(reader: PackedReader, name: bytes, header: bytes) -> bytes:
     _read_local_header(reader, name, flags, method, (crc, packed, size))
     if method == STORED:
         digest, got = _read_stored(reader, name, packed, size)
-    elif max(packed, size) <= PIECE:
+    elif max(packed, size) <= reader.limits.piece:
         start = reader.take(packed)
         data = reader.part(start, start + packed)
         content = reader.inflater.whole(data, crc, size) or _inflate(reader.inflater, data, name, crc, size)
@@ -183,7 +183,7 @@ def _read_stored(reader: PackedReader, name: bytes, packed: int, size: int) -> t
     sha256 = hashlib.sha256()
     crc = 0
     while size:
-        length = min(size, STEP)
+        length = min(size, reader.limits.step)
         start = reader.take(length)
         content = reader.window[start : start + length]
         sha256.update(content)
@@ -213,12 +213,12 @@ def _inflate_in_pieces(reader: PackedReader, name: bytes, packed: int, size: int
     data = b""
     while size >= 0 and not stream.eof:
         if not data and packed:
-            length = min(packed, STEP)
+            length = min(packed, reader.limits.step)
             start = reader.take(length)
             data = reader.window[start : start + length]
             packed -= length
         try:
-            content = stream.decompress(data, min(size + 1, PIECE))
+            content = stream.decompress(data, min(size + 1, reader.limits.piece))
         except reader.inflater.error as error:
             raise _refused(name, f"malformed deflate data ({error})") from error
         sha256.update(content)

@@ -13,6 +13,7 @@ from struct import Struct
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from p2pmods.errors import ZipRefused, ZipTooLarge
+from p2pmods.gomod.ziplimits import ZIP_LIMITS, ZipLimits
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -20,12 +21,7 @@ if TYPE_CHECKING:
     PRead = Callable[[int, int], bytes]
 
 MAX_ZIP = 500 << 20  # bytes of the zip itself; x/mod/zip.MaxZipFile
-# Our own, for what is held in memory; Go has none. A module that reaches them has files of 2 kB on average when it is
-# as large as Go allows, or names of 200 bytes.
-MAX_ENTRIES = 1 << 18
-MAX_DIRECTORY = 64 << 20  # bytes
 MAX_FIELDS = 16  # extra fields of one header; our own: no tool writes more than five
-MAX_READ = 8 << 20  # bytes read at once
 
 # signature, disk, disk of the directory, entries on this disk, entries, size, offset, comment length
 _END = Struct("<4sHHHHIIH")
@@ -89,8 +85,8 @@ def read_exact(pread: PRead, offset: int, length: int) -> bytes:
     return data
 
 
-def read_directory(size: int, pread: PRead) -> Directory:
-    """Find the directory of a zip of `size` bytes and read it; it is then in memory, at most MAX_DIRECTORY bytes."""
+def read_directory(size: int, pread: PRead, limits: ZipLimits = ZIP_LIMITS) -> Directory:
+    """Find the directory of a zip of `size` bytes and read all of it into memory."""
     if size > MAX_ZIP:
         raise ZipTooLarge(f"{size} bytes, more than the {MAX_ZIP} that Go allows")
     if size < _END.size:
@@ -106,11 +102,12 @@ def read_directory(size: int, pread: PRead) -> Directory:
         tail = record + before + tail
     if offset + length != at:
         raise ZipRefused("bytes before the archive, or between the directory and its end record")
-    if entries > MAX_ENTRIES:
-        raise ZipTooLarge(f"{entries} entries, more than the {MAX_ENTRIES} that p2pmods reads")
-    if length > MAX_DIRECTORY:
-        raise ZipTooLarge(f"a directory of {length} bytes, more than the {MAX_DIRECTORY} that p2pmods reads")
-    data = b"".join(read_exact(pread, offset + at, min(MAX_READ, length - at)) for at in range(0, length, MAX_READ))
+    if entries > limits.entries:
+        raise ZipTooLarge(f"{entries} entries, more than the {limits.entries} that p2pmods reads")
+    if length > limits.directory:
+        raise ZipTooLarge(f"a directory of {length} bytes, more than the {limits.directory} that p2pmods reads")
+    step = limits.directory_read
+    data = b"".join(read_exact(pread, offset + at, min(step, length - at)) for at in range(0, length, step))
     return Directory(offset, data, entries, tail)
 
 

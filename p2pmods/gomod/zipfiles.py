@@ -6,7 +6,8 @@ import re
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from p2pmods.errors import ZipTooLarge, printable
-from p2pmods.gomod.zipcheck import MAX_GO_MOD, MAX_UNPACKED, NameChecker
+from p2pmods.gomod.modfile import MAX_GO_MOD
+from p2pmods.gomod.zipcheck import MAX_UNPACKED, NameChecker
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING
 from p2pmods.errors import InvalidPath, MalformedData, ZipRefused
 from p2pmods.gomod.h1 import hash_go_mod
 from p2pmods.gomod.listing import in_order
+from p2pmods.gomod.modfile import MAX_GO_MOD
 from p2pmods.gomod.module import FileKey, FileKind, escape_path
-from p2pmods.gomod.zipcheck import MAX_GO_MOD
 from p2pmods.store import fs
 from p2pmods.store.layout import VERSIONS, parse_names
 from p2pmods.store.recovery import walk

@@ -15,9 +15,9 @@ import trio
 
 from p2pmods.errors import MalformedData, StoreError, ZipRefused
 from p2pmods.gomod.info import MAX_INFO
+from p2pmods.gomod.modfile import MAX_GO_MOD
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.gomod.paths import is_toolchain
-from p2pmods.gomod.zipcheck import MAX_GO_MOD
 from p2pmods.store import fs
 from p2pmods.store.file_proxy import synthesised_info, synthesised_row
 from p2pmods.store.quarantine import hash_file

@@ -14,8 +14,9 @@ from p2pmods.errors import HashMismatch, MalformedData
 from p2pmods.gomod.h1 import hash_go_mod
 from p2pmods.gomod.inflate import EXACT, FAST
 from p2pmods.gomod.info import Info, parse_info
+from p2pmods.gomod.modfile import MAX_GO_MOD
 from p2pmods.gomod.module import FileKey, FileKind
-from p2pmods.gomod.zipcheck import MAX_GO_MOD, check_module_zip
+from p2pmods.gomod.zipcheck import check_module_zip
 from p2pmods.trust.evidence import (
     Evidence,
     FromModuleCache,

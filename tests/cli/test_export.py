@@ -10,6 +10,7 @@ import pytest
 import trio
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+from p2pmods.cli.commands.import_ import FILES_PER_STEP
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.store.manifest_files import manifest_name
@@ -257,7 +258,11 @@ async def test_a_disk_that_is_pulled_out_ends_the_import_and_what_came_is_kept(
     world: World, elsewhere: Elsewhere, stick: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await world.p2pmods("export", stick, cwd=world.project(GREET, COLOUR))
-    monkeypatch.setattr("p2pmods.cli.commands.import_.FILES_PER_REQUEST", 1)
+    for number in range(FILES_PER_STEP - 1):  # they come first, and all but fill the first part
+        module = ModuleVersion("a.example/early", f"v1.0.{number}")
+        info = stick / FileKey(module, FileKind.INFO).url_path
+        info.parent.mkdir(parents=True, exist_ok=True)
+        info.write_text(json.dumps({"Version": module.version}))
     colour = stick / FileKey(COLOUR, FileKind.MOD).url_path
     monkeypatch.setattr("p2pmods.cli.commands.import_.progress", _Pull(stick).progress)
     assert colour.is_file()

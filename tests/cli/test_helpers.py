@@ -23,6 +23,7 @@ from p2pmods.cli.client import NODE_FILE, RunningNode, find_node, read_node_file
 from p2pmods.cli.commands.run import _project
 from p2pmods.cli.commands.status import human as status_human
 from p2pmods.cli.get_plan import Query, plan_targets
+from p2pmods.cli.limits import CommandLimits
 from p2pmods.cli.node_lease import _wait_ready, node_command
 from p2pmods.cli.port_holder import process_on
 from p2pmods.cli.process import NoSuchProgram, NotExecutable, execute, find_program
@@ -392,19 +393,17 @@ def test_a_pipe_in_the_place_of_node_json_is_no_node_and_not_waited_for(tmp_path
     assert find_node(tmp_path) is None
 
 
-def test_a_node_that_hangs_is_an_error_that_names_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("p2pmods.cli.client.HEALTH_DEADLINE", 0.05)
+def test_a_node_that_hangs_is_an_error_that_names_it(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         write_node(tmp_path, f"http://127.0.0.1:{server.getsockname()[1]}", os.getpid())
         with closing(Store.open(tmp_path)), pytest.raises(UserError, match=f"process {os.getpid()}"):
-            find_node(tmp_path)
+            find_node(tmp_path, CommandLimits(health=0.05))
 
 
-def test_a_silent_port_of_another_program_is_not_waited_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("p2pmods.cli.client.HEALTH_DEADLINE", 600)
+def test_a_silent_port_of_another_program_is_not_waited_for(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         write_node(tmp_path, f"http://127.0.0.1:{server.getsockname()[1]}", os.getpid())
-        assert find_node(tmp_path) is None
+        assert find_node(tmp_path, CommandLimits(health=600)) is None
 
 
 class Anything(http.server.BaseHTTPRequestHandler):

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from p2pmods.cli import node_lease
+from p2pmods.cli.limits import CommandLimits
 from p2pmods.cli.node_lease import _environment, node_command
 from p2pmods.cli.service_manager import node_arguments
 from p2pmods.onefile import STARTED, free_children, hold_unpacked
@@ -45,17 +46,15 @@ def unpacking(command: str) -> subprocess.Popen[bytes]:
 
 @on_posix
 def test_a_node_that_does_not_get_ready_is_killed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(node_lease, "START_DEADLINE", 0.1)
     monkeypatch.setattr(node_lease, "read_node_file", lambda _: pytest.fail("it lives"))
     with unpacking("echo ready http://127.0.0.1:1") as process:
-        assert node_lease._wait_ready(tmp_path, process) is None
+        assert node_lease._wait_ready(tmp_path, process, CommandLimits(start=0.1)) is None
 
 
 @on_posix
-def test_a_node_that_does_not_end_is_killed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(node_lease, "STOP_DEADLINE", 0.1)
+def test_a_node_that_does_not_end_is_killed(tmp_path: Path) -> None:
     with unpacking("echo it lives >&2") as process:
-        node_lease._stop(tmp_path, process)
+        node_lease._stop(tmp_path, process, CommandLimits(stop=0.1))
         assert process.stderr is not None
         assert process.stderr.read() == b""
 

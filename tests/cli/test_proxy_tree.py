@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, NoReturn
 
 import pytest
 
-from p2pmods.cli import proxy_tree
 from p2pmods.cli.proxy_tree import ProxyTree
 from p2pmods.errors import UserError
 from p2pmods.store import fs
@@ -113,7 +112,7 @@ def test_everybody_may_read_what_was_written(tmp_path: Path) -> None:
     assert (tmp_path / "a.com/@v").stat().st_mode & 0o777 == 0o755
 
 
-def test_only_what_can_be_a_module_is_looked_at(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_what_can_be_a_module_is_looked_at(tmp_path: Path) -> None:
     for name in (
         "a.com/!big/@v/v1.0.0.mod",
         "a.com/!big/@v/._v1.0.0.mod",  # macOS leaves these on FAT
@@ -127,6 +126,5 @@ def test_only_what_can_be_a_module_is_looked_at(tmp_path: Path, monkeypatch: pyt
         (tmp_path / name).write_bytes(b"")
     (tmp_path / "a.com" / "loop").symlink_to(tmp_path)
     assert list(map(str, ProxyTree(tmp_path).module_files())) == ["a.com/Big@v1.0.0.mod"]
-    monkeypatch.setattr(proxy_tree, "MAX_ENTRIES", 5)
     with pytest.raises(UserError, match="holds millions of files: name the directory with the modules"):
-        ProxyTree(tmp_path).module_files()
+        ProxyTree(tmp_path).module_files(most=5)

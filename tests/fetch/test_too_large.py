@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
+import zlib
+from struct import pack
 from typing import TYPE_CHECKING
 
 import pytest
 
-from p2pmods.gomod import zipcheck, zipdirectory
+from p2pmods.gomod.modfile import MAX_GO_MOD
+from p2pmods.gomod.zipcheck import MAX_UNPACKED
+from p2pmods.gomod.ziplimits import ZIP_LIMITS
+from p2pmods.testing.modzips import Crafted, Ending, craft_zip
 from p2pmods.upstream.limits import Want
 from tests.world import WIDGET
 
 if TYPE_CHECKING:
     from tests.world import World
 
-UNPACKED = len(b"module example.org/acme/widget\n") + len(b"package widget\n")
+GO_MOD = f"module {WIDGET.path}\n".encode()
 
 
 async def ask(world: World, size: int, limit: int) -> None:
@@ -36,35 +41,37 @@ async def test_a_zip_of_one_byte_too_many(world: World, monkeypatch: pytest.Monk
     await ask(world, size, size - missing)
 
 
-@pytest.mark.parametrize("missing", [0, 1])
-async def test_a_zip_that_only_the_strict_reader_finds_too_large(
-    world: World, monkeypatch: pytest.MonkeyPatch, missing: int
-) -> None:
-    world.publish()
-    size = len(world.zips[WIDGET])
-    monkeypatch.setattr(zipdirectory, "MAX_ZIP", size - missing)
-    await ask(world, size, size - missing)
+def offer(world: World, *entries: Crafted, ending: Ending | None = None) -> None:
+    """A zip that the upstream has, and the checksum database does not."""
+    world.zips[WIDGET] = craft_zip(entries, ending)
+    world.upstream.add(WIDGET, world.zips[WIDGET], mod=GO_MOD)
 
 
-@pytest.mark.parametrize("missing", [0, 1])
-async def test_contents_of_one_byte_too_many(world: World, monkeypatch: pytest.MonkeyPatch, missing: int) -> None:
-    world.publish()
-    monkeypatch.setattr(zipcheck, "MAX_UNPACKED", UNPACKED - missing)
-    await ask(world, UNPACKED, UNPACKED - missing)
+def zeros(name: str, size: int) -> Crafted:
+    """A file of that many zeros, which are never all in memory."""
+    block, (whole, rest) = bytes(1 << 20), divmod(size, 1 << 20)
+    stream = zlib.compressobj(wbits=-zlib.MAX_WBITS)
+    raw = (stream.compress(block) + stream.flush(zlib.Z_FULL_FLUSH)) * whole
+    raw += stream.compress(block[:rest]) + stream.flush()
+    crc = zlib.crc32(block[:rest])
+    for _ in range(whole):
+        crc = zlib.crc32(block, crc)
+    descriptor = pack("<4sIII", b"PK\x07\x08", crc, len(raw), size)
+    return Crafted(f"{WIDGET}/{name}".encode(), raw=raw, descriptor=descriptor, central={"crc": crc, "size": size})
 
 
-@pytest.mark.parametrize("missing", [0, 1])
-async def test_a_go_mod_of_one_byte_too_many(world: World, monkeypatch: pytest.MonkeyPatch, missing: int) -> None:
-    world.publish()
-    size = len(b"module example.org/acme/widget\n")
-    monkeypatch.setattr(zipcheck, "MAX_GO_MOD", size - missing)
-    await ask(world, size, size - missing)
+@pytest.mark.parametrize("more", [0, 1])
+async def test_contents_of_one_byte_too_many(world: World, more: int) -> None:
+    offer(world, zeros("a", MAX_UNPACKED - 9), zeros("b", 9 + more))
+    await ask(world, MAX_UNPACKED + more, MAX_UNPACKED)
 
 
-@pytest.mark.parametrize("missing", [0, 1])
-async def test_a_zip_of_one_file_more_than_we_read(
-    world: World, monkeypatch: pytest.MonkeyPatch, missing: int
-) -> None:
-    world.publish()
-    monkeypatch.setattr(zipdirectory, "MAX_ENTRIES", 2 - missing)
-    await ask(world, 2, 2 - missing)
+@pytest.mark.parametrize("more", [0, 1])
+async def test_a_go_mod_of_one_byte_too_many(world: World, more: int) -> None:
+    offer(world, Crafted(f"{WIDGET}/go.mod".encode(), GO_MOD.ljust(MAX_GO_MOD + more)))
+    await ask(world, MAX_GO_MOD + more, MAX_GO_MOD)
+
+
+async def test_a_zip_of_one_file_more_than_we_read(world: World) -> None:
+    offer(world, zeros("a", 1), ending=Ending(count=ZIP_LIMITS.entries + 1))
+    await ask(world, ZIP_LIMITS.entries + 1, ZIP_LIMITS.entries)

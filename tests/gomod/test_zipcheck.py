@@ -13,11 +13,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from p2pmods.errors import ZipRefused
+from p2pmods.errors import ZipRefused, ZipTooLarge
 from p2pmods.gomod import inflate, zipcontent, zipdirectory
 from p2pmods.gomod.inflate import EXACT, FAST, Inflater
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.gomod.zipcheck import ZipSummary, check_module_zip
+from p2pmods.gomod.ziplimits import ZipLimits
 from p2pmods.testing.modzips import Crafted, craft_zip, deflate, make_module_zip
 from tests.gomod.zipcorpus import MODULE, corpus
 from tests.gomod.zipcorpus.contents import contents
@@ -33,9 +34,15 @@ FILES = {
 ZIP = make_module_zip(MODULE, FILES)
 
 
-def check(data: bytes, module: ModuleVersion | None = MODULE, inflater: Inflater = EXACT) -> ZipSummary:
+def check(
+    data: bytes, module: ModuleVersion | None = MODULE, inflater: Inflater = EXACT, **limits: int
+) -> ZipSummary:
     return check_module_zip(
-        module, len(data), lambda offset, length: data[offset : offset + length], inflater=inflater
+        module,
+        len(data),
+        lambda offset, length: data[offset : offset + length],
+        inflater=inflater,
+        limits=ZipLimits(**limits),
     )
 
 
@@ -66,29 +73,20 @@ def test_another_module_is_refused() -> None:
 
 @pytest.mark.parametrize("inflater", [EXACT, FAST], ids=["exact", "fast"])
 @pytest.mark.parametrize(("step", "piece"), [(1, 1 << 18), (7, 1000), (100, 1), (1 << 16, 4096), (1 << 16, 1 << 16)])
-def test_the_size_of_the_steps_changes_nothing(
-    inflater: Inflater, step: int, piece: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_size_of_the_steps_changes_nothing(inflater: Inflater, step: int, piece: int) -> None:
     data = make_module_zip(MODULE, {name: content[:20_000] for name, content in FILES.items()})
     whole = check(data)
-    monkeypatch.setattr(zipcontent, "WINDOW", 1 << 17)
-    monkeypatch.setattr(zipcontent, "STEP", step)
-    monkeypatch.setattr(zipcontent, "PIECE", piece)
-    assert check(data, inflater=inflater) == whole
+    assert check(data, inflater=inflater, window=1 << 17, step=step, piece=piece) == whole
 
 
 @pytest.mark.parametrize("inflater", [EXACT, FAST], ids=["exact", "fast"])
 @pytest.mark.parametrize("step", [5, 1 << 16])
 @pytest.mark.parametrize("name", [case.name for case in contents() if case.reason])
-def test_lies_about_content_are_found_in_large_files_too(
-    name: str, step: int, inflater: Inflater, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_lies_about_content_are_found_in_large_files_too(name: str, step: int, inflater: Inflater) -> None:
     if name == "deflate-incomplete-codes" and inflater is FAST:
         pytest.skip("what FAST is known not to see")
-    monkeypatch.setattr(zipcontent, "STEP", step)
-    monkeypatch.setattr(zipcontent, "PIECE", 9)
     with pytest.raises(ZipRefused, match=corpus()[name].reason):
-        check(corpus()[name].data, inflater=inflater)
+        check(corpus()[name].data, inflater=inflater, step=step, piece=9)
 
 
 @pytest.mark.parametrize(
@@ -122,15 +120,14 @@ def test_no_field_of_the_end_records_may_say_something_else(from_end: int, repla
         check(bytes(data))
 
 
-def test_every_byte_before_the_directory_is_read_once_and_in_order(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(zipdirectory, "MAX_READ", 100)
+def test_every_byte_before_the_directory_is_read_once_and_in_order() -> None:
     reads: list[tuple[int, int]] = []
 
     def pread(offset: int, length: int) -> bytes:
         reads.append((offset, length))
         return ZIP[offset : offset + length]
 
-    check_module_zip(MODULE, len(ZIP), pread)
+    check_module_zip(MODULE, len(ZIP), pread, limits=ZipLimits(directory_read=100))
     directory = ZIP.index(b"PK\x01\x02")
     before = [read for read in reads if read[0] < directory]
     assert before == sorted(before)
@@ -168,7 +165,7 @@ def test_memory_does_not_grow_with_the_zip() -> None:
 @pytest.mark.parametrize("inflater", [EXACT, FAST], ids=["exact", "fast"])
 def test_memory_does_not_grow_with_a_file_that_deflate_made_small(inflater: Inflater) -> None:
     data = make_module_zip(MODULE, {"zeros": bytes(64 << 20)})
-    assert len(data) < zipcontent.WINDOW
+    assert len(data) < ZipLimits().window
     tracemalloc.start()
     try:
         check(data, inflater=inflater)
@@ -267,14 +264,22 @@ def test_whole_streams_come_out_as_they_are_or_not_at_all() -> None:
         assert not FAST.whole(data, stated, size)
 
 
-def test_more_entries_or_a_longer_directory_than_we_hold_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(zipdirectory, "MAX_ENTRIES", 4)
-    with pytest.raises(ZipRefused, match="5 entries, more than the 4 that p2pmods reads"):
-        check(ZIP)
-    monkeypatch.setattr(zipdirectory, "MAX_ENTRIES", 5)
-    monkeypatch.setattr(zipdirectory, "MAX_DIRECTORY", 100)
-    with pytest.raises(ZipRefused, match="a directory of"):
-        check(ZIP)
+def test_more_entries_or_a_longer_directory_than_we_hold_are_refused() -> None:
+    with pytest.raises(ZipTooLarge, match="5 entries, more than the 4 that p2pmods reads"):
+        check(ZIP, entries=4)
+    assert check(ZIP, entries=5).files == 5
+    with pytest.raises(ZipTooLarge, match="a directory of"):
+        check(ZIP, directory=100)
+
+
+def test_a_zip_may_be_as_large_as_go_allows_and_no_byte_more() -> None:
+    def directory(size: int) -> zipdirectory.Directory:
+        end = pack("<4s4H2IH", b"PK\x05\x06", 0, 0, 0, 0, 0, size - 22, 0)
+        return zipdirectory.read_directory(size, lambda _offset, length: end.rjust(length, b"\0"))
+
+    assert directory(500 << 20).entries == 0
+    with pytest.raises(ZipTooLarge, match=f"more than the {500 << 20} that Go allows"):
+        directory((500 << 20) + 1)
 
 
 SMALL = make_module_zip(MODULE, {"go.mod": b"module example.com/m\n", "b/a.go": b"package b\n" * 9, "n": NOISE[:40]})

@@ -9,9 +9,9 @@ from hypothesis import assume, given
 from hypothesis import strategies as st
 
 from p2pmods.errors import InvalidPath, ZipRefused
-from p2pmods.gomod import zipcheck
 from p2pmods.gomod.paths import check_file_path
 from p2pmods.gomod.zipcheck import NameChecker, fold
+from p2pmods.gomod.ziplimits import ZipLimits
 
 # What a newer Unicode than that of the Go which made folds.json folds together: refused for the sake of newer Go.
 LATELY = {0xFB05, 0xFB06, 0x1FD3, 0x0390, 0x1FE3, 0x03B0}
@@ -69,12 +69,9 @@ def test_the_quick_way_through_accepts_nothing_that_the_rules_refuse(name: str) 
             NameChecker().add(name.encode())
 
 
-def test_very_deep_names_are_refused_before_their_directories_fill_the_memory(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(zipcheck, "MAX_NAMES", 1 << 20)
+def test_very_deep_names_are_refused_before_their_directories_fill_the_memory() -> None:
     with pytest.raises(ZipRefused, match="names and directories take more memory"):
-        NameChecker().add(b"a/" * 30_000 + b"a")
+        NameChecker(ZipLimits(names=1 << 20)).add(b"a/" * 30_000 + b"a")
 
 
 def test_names_as_long_as_the_format_allows_are_no_recursion() -> None:

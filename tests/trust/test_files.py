@@ -7,8 +7,8 @@ from dataclasses import replace
 import pytest
 
 from p2pmods.errors import HashMismatch, MalformedData
+from p2pmods.gomod.modfile import MAX_GO_MOD
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.gomod.zipcheck import MAX_GO_MOD
 from p2pmods.trust.evidence import (
     FromModuleCache,
     FromPeer,

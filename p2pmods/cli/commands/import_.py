@@ -6,8 +6,8 @@ import os
 from itertools import groupby
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.cli.client import UPLOAD_DEADLINE
 from p2pmods.cli.commands.get import FAILED, note_failures
+from p2pmods.cli.limits import LIMITS
 from p2pmods.cli.node_lease import leased_node
 from p2pmods.cli.output import plural, say, size
 from p2pmods.cli.progress import progress
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
     from p2pmods.gomod.module import FileKey
 
-FILES_PER_REQUEST: Final = 50  # files in one request, or some more: those of one version stay together
+FILES_PER_STEP: Final = 50  # of the progress bar, or some more: those of one version stay together
 
 
 def import_directory(flags: Mapping[str, object], directory: Path) -> int:
@@ -40,7 +40,7 @@ def import_directory(flags: Mapping[str, object], directory: Path) -> int:
                 "files": [[key.module.path, key.module.version, key.kind.value] for key in some],
                 "offline": load_offline(flags, os.environ),
             }
-            for name, outcome, length, reason in node.post("import", wanted, deadline=UPLOAD_DEADLINE)["files"]:
+            for name, outcome, length, reason in node.post("import", wanted, deadline=LIMITS.upload)["files"]:
                 counts[outcome] = counts.get(outcome, 0) + 1
                 taken += length if outcome == "taken" else 0
                 if reason:
@@ -58,7 +58,7 @@ def _parts(keys: Sequence[FileKey]) -> Iterator[list[FileKey]]:
     part: list[FileKey] = []
     for _, files in groupby(keys, key=lambda key: key.module):
         part += files
-        if len(part) >= FILES_PER_REQUEST:
+        if len(part) >= FILES_PER_STEP:
             yield part
             part = []
     if part:

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.cli.any_node import node_of
 from p2pmods.cli.context import data_directory
+from p2pmods.cli.limits import LIMITS
 from p2pmods.cli.module_targets import parse_module_version
 from p2pmods.cli.output import note, plural, say, say_json
 from p2pmods.errors import UsageError, printable
@@ -15,7 +16,6 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 FAILED: Final = 1
-VERIFY_DEADLINE: Final = 24 * 3600.0  # seconds; reading a large store on a slow disk takes hours
 
 
 def verify(names: list[str], data: Path | None, *, everything: bool, as_json: bool) -> int:
@@ -25,7 +25,7 @@ def verify(names: list[str], data: Path | None, *, everything: bool, as_json: bo
     modules = [parse_module_version(name) for name in names]
     with node_of(data_directory(data)) as node:
         body = {"all": True} if everything else {"modules": [str(module) for module in modules]}
-        report = node.post("verify", body, deadline=VERIFY_DEADLINE)
+        report = node.post("verify", body, deadline=LIMITS.verify)
     if as_json:
         say_json(report)
     else:
