@@ -1,8 +1,10 @@
-"""Raises an alarm, with evidence, when bytes contradict the checksum database, or two signed manifests each other."""
+"""Raises an alarm, with evidence, when bytes contradict the checksum database, or two signed manifests each other.
+
+`alarm_kinds.py` reads that evidence, and says what each kind means.
+"""
 
 from __future__ import annotations
 
-import json
 from collections import OrderedDict
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
@@ -10,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 import structlog
 
 from p2pmods.errors import StoreError
+from p2pmods.fetch.alarm_kinds import contents_in
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.trust.evidence import evidence_to_json
 
@@ -141,15 +144,3 @@ class Alarms:
             self._store.raise_alarm(alarm_id, text, evidence)
         except StoreError as error:
             log.warning("the alarm could not be recorded", error=str(error))
-
-
-def contents_in(store: Store, evidence: str | None) -> dict[str, list[str]]:
-    """The hashes that an alarm about several contents names, with who signed or gave each.
-
-    Empty when the evidence cannot be read.
-    """
-    try:
-        known = json.loads(store.read_evidence(f"{evidence}/evidence.json") or b"")
-        return {str(one["h1"]): list(map(str, one["by"])) for one in known["signed"]}
-    except (ValueError, KeyError, TypeError, RecursionError):
-        return {}

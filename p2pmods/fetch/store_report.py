@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any, Final
 
+from p2pmods.fetch.alarm_kinds import kind_of, name_in
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.eviction import is_above
 from p2pmods.store.stored import FileTraffic
@@ -72,7 +73,7 @@ def why_report(store: Store, module: ModuleVersion, held_back: dict[str, Any] | 
     ]
     marks = [{"state": m.state.value, "name": m.kind, "reason": m.reason, "at": m.at} for m in store.marks(module)]
     open_alarms = [alarm for alarm in store.alarms() if not alarm.acknowledged]
-    own = [a for a in open_alarms if a.id.startswith(f"hash:{module}.") or a.id == f"signed:{module}"]
+    own = [a for a in open_alarms if kind_of(a.id).is_told_by_why(name_in(a.id), module)]
     alarms = list(map(alarm_json, own))
     given = [{"to": node, "at": at} for node, at in store.receivers(module).items()]
     if not (files or pinned or refusals or marks or alarms or held_back or given):

@@ -85,9 +85,8 @@ class RefusedBytes:
 class Alarm:
     """Something a person must look at. `acknowledged`: somebody has.
 
-    `id` says what it is about: `hash:FILE:H1` (these bytes contradict the checksum database), `sumdb:NAME` (that
-    database contradicts itself) or `poisoned:MODULE@VERSION` (not served). `evidence` names a directory below
-    DATA/evidence, for `sumdb` files there, separated by ", ".
+    `id` is KIND:NAME, see `fetch/alarm_kinds.py`. `evidence` names a directory below DATA/evidence, or files there,
+    separated by ", ".
     """
 
     id: str

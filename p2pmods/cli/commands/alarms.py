@@ -11,7 +11,7 @@ from p2pmods.cli.context import NoStore, data_directory
 from p2pmods.cli.mesh_text import say_with_names
 from p2pmods.cli.output import FailureLine, ago, confirmed, date, note, plural, say, say_json, table
 from p2pmods.errors import UsageError, UserError, printable
-from p2pmods.fetch.alarm_texts import about_alarm, what_happened, what_to_do
+from p2pmods.fetch.alarm_kinds import name_in, what_happened, what_to_do
 from p2pmods.hints import hint
 
 if TYPE_CHECKING:
@@ -65,7 +65,7 @@ def clear(names: Sequence[str], data: Path | None, *, everything: bool, as_json:
     else:
         _say_cleared(report, directory)
     for alarm in report["frozen"]:
-        database = printable(about_alarm(alarm)[1])
+        database = printable(name_in(alarm["id"]))
         note(
             FailureLine(
                 f"p2pmods: {alarm['short']} stays: only you can find out which tree of {database} is right. To go on "
@@ -80,9 +80,8 @@ def _say_cleared(report: dict[str, Any], data: Path) -> None:
     for alarm in report["cleared_before"]:
         say(f"{alarm['short']} was cleared before")
     for alarm in report["cleared"]:
-        kind, name = about_alarm(alarm)
-        if kind == "poisoned":
-            say(f"{printable(name, 500)} is allowed again")
+        if alarm["id"].startswith("poisoned:"):
+            say(f"{printable(name_in(alarm['id']), 500)} is allowed again")
     if report["cleared"]:
         say(f"{plural(len(report['cleared']), 'alarm')} cleared; the evidence stays in {data / 'evidence'}")
     elif not report["cleared_before"] and not report["frozen"]:

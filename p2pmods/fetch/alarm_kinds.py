@@ -1,0 +1,206 @@
+"""Each kind of alarm: what its evidence says, how it is put in words, and whether a person may clear it.
+
+An alarm's id is KIND:NAME, and `alarms.py` raises it. Its `facts` are JSON values, so that a command can word them.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final
+
+from p2pmods.errors import MalformedData, printable
+from p2pmods.sumdb.tlog import parse_tree
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from p2pmods.gomod.module import ModuleVersion
+    from p2pmods.store.store import Store
+    from p2pmods.store.stored import Alarm
+
+Facts = dict[str, Any]
+
+
+@dataclass(frozen=True, slots=True)
+class Known:
+    """`frozen` is the name of the checksum database that the running node has frozen, whatever the disk says."""
+
+    store: Store
+    alarms: Sequence[Alarm]
+    frozen: str | None
+
+
+class AlarmKind:
+    """What holds where a kind says nothing else, and for a kind that only a later version knows."""
+
+    def evidence(self, alarm: Alarm, known: Known) -> str | None:
+        """Its names below DATA/evidence."""
+        return alarm.evidence
+
+    def facts(self, alarm: Alarm, known: Known) -> Facts | None:
+        """What the evidence holds; None when that cannot be read. Blocks."""
+        return None
+
+    def what(self, name: str, facts: Facts) -> str | None:
+        """What happened, in a few words; None for the alarm's own text."""
+        return None
+
+    def advice(self, facts: Facts) -> str:
+        """What to do about it, in a few words."""
+        return "look at the evidence"
+
+    def must_stay(self, alarm: Alarm, known: Known) -> bool:
+        """Whether `alarms clear` leaves it."""
+        return False
+
+    def is_told_by_why(self, name: str, module: ModuleVersion) -> bool:
+        return False
+
+
+class WrongBytes(AlarmKind):
+    """`hash:FILE:H1`: these bytes contradict the checksum database. See `Alarms.contradicted`."""
+
+    def facts(self, alarm: Alarm, known: Known) -> Facts | None:
+        return _contradiction(known.store, alarm.evidence)
+
+    def what(self, name: str, facts: Facts) -> str:
+        source = facts.get("source")
+        return f"wrong bytes for {printable(name, 500)}" + (f" from {printable(source['id'])}" if source else "")
+
+    def advice(self, facts: Facts) -> str:
+        if facts.get("served_to"):
+            clients = ", ".join(dict.fromkeys(printable(one["client"]) for one in facts["served_to"]))
+            return f"given to {clients}, so see that no go.sum lists them"
+        match facts and facts["source"]["kind"]:
+            case "module-cache":
+                return "go clean -modcache removes them"
+            case "vcs":
+                return "ask the author whether the tag was moved"
+        return "find out why before you use that source for this module"
+
+    def is_told_by_why(self, name: str, module: ModuleVersion) -> bool:
+        return name.startswith(f"{module}.")
+
+
+class PoisonedVersion(AlarmKind):
+    """`poisoned:MODULE@VERSION`: not served. The store makes this alarm of its mark, and lifts that with it."""
+
+    def evidence(self, alarm: Alarm, known: Known) -> str | None:
+        """That of the last contradiction about one of its files."""
+        own = f"hash:{alarm.poisoned}."
+        return next((one.evidence for one in reversed(known.alarms) if one.id.startswith(own)), None)
+
+    def facts(self, alarm: Alarm, known: Known) -> Facts | None:
+        return _contradiction(known.store, self.evidence(alarm, known))
+
+    def what(self, name: str, facts: Facts) -> str:
+        return f"{printable(name, 500)} is not served: the database has stated two hashes for it"
+
+    def advice(self, facts: Facts) -> str:
+        return "compare with the go.sum of other people"
+
+
+class ForkedDatabase(AlarmKind):
+    """`sumdb:NAME`: that checksum database contradicts itself."""
+
+    def facts(self, alarm: Alarm, known: Known) -> Facts:
+        """The two trees that cannot both be true. A tree is None when its note cannot be read."""
+        trees: dict[str, Facts | None] = {"ours": None, "theirs": None}
+        for name in (alarm.evidence or "").split(", "):
+            side = name.removesuffix(".note").rpartition("-")[2]
+            if name.endswith(".note") and side in trees:
+                try:
+                    tree = parse_tree(known.store.read_evidence(name) or b"")
+                except MalformedData:
+                    continue
+                trees[side] = {"tree": tree.size, "root": base64.b64encode(tree.root).decode()}
+        return {"database": name_in(alarm.id), "frozen": self.must_stay(alarm, known), **trees}
+
+    def what(self, name: str, facts: Facts) -> str:
+        return f"{printable(name)} has signed two trees that cannot both be true"
+
+    def advice(self, facts: Facts) -> str:
+        if facts.get("frozen"):
+            return "nothing new of it is believed until you decide which one is right"
+        return "new trees of it are believed again"
+
+    def must_stay(self, alarm: Alarm, known: Known) -> bool:
+        """While it is frozen: only people can find out which of its trees is the right one."""
+        name = name_in(alarm.id)
+        return name == known.frozen or known.store.is_frozen(name)
+
+
+class TwoContents(AlarmKind):
+    """`signed:MODULE@VERSION`: a private version was signed with one content, and signed or given with another."""
+
+    def facts(self, alarm: Alarm, known: Known) -> Facts | None:
+        contents = contents_in(known.store, alarm.evidence)
+        return {"signed": [{"h1": h1, "by": who} for h1, who in contents.items()]} if contents else None
+
+    def what(self, name: str, facts: Facts) -> str:
+        return f"there are two contents of {printable(name, 500)}"
+
+    def advice(self, facts: Facts) -> str:
+        return "ask who signed it which one is right; a go.sum that lists its hash decides for its project"
+
+    def is_told_by_why(self, name: str, module: ModuleVersion) -> bool:
+        return name == str(module)
+
+
+KINDS: Final = {
+    "hash": WrongBytes(),
+    "poisoned": PoisonedVersion(),
+    "sumdb": ForkedDatabase(),
+    "signed": TwoContents(),
+}
+
+
+def kind_of(alarm_id: str) -> AlarmKind:
+    return KINDS.get(alarm_id.partition(":")[0], AlarmKind())
+
+
+def name_in(alarm_id: str) -> str:
+    """The file, module version or database that the alarm is about."""
+    return alarm_id.partition(":")[2].partition(":h1:")[0]
+
+
+def what_happened(alarm: dict[str, Any]) -> str:
+    """In a few words, from the JSON of `alarms`."""
+    return kind_of(alarm["id"]).what(name_in(alarm["id"]), alarm["facts"] or {}) or printable(alarm["text"], 500)
+
+
+def what_to_do(alarm: dict[str, Any]) -> str:
+    """In a few words, from the JSON of `alarms`."""
+    return kind_of(alarm["id"]).advice(alarm["facts"] or {})
+
+
+def contents_in(store: Store, evidence: str | None) -> dict[str, list[str]]:
+    """The hashes that an alarm about several contents names, with who signed or gave each.
+
+    Empty when the evidence cannot be read.
+    """
+    try:
+        known = json.loads(store.read_evidence(f"{evidence}/evidence.json") or b"")
+        return {str(one["h1"]): list(map(str, one["by"])) for one in known["signed"]}
+    except (ValueError, KeyError, TypeError, RecursionError):
+        return {}
+
+
+def _contradiction(store: Store, evidence: str | None) -> Facts | None:
+    try:
+        kept = json.loads(store.read_evidence(f"{evidence}/evidence.json") or b"")
+        proof, source = kept["by"], kept["source"]
+        return {
+            "file": str(kept["file"]),
+            "stated": str(kept["stated"]),
+            "found": str(kept["found"]),
+            "database": str(proof["database"]),
+            "record": int(proof["record"]),
+            "tree": int(proof["tree"]),
+            "source": {"kind": str(source["kind"]), "id": str(source["id"]), "at": float(source["at"])},
+            "served_to": [{"at": float(one["at"]), "client": str(one["client"])} for one in kept["served_to"]],
+        }
+    except (ValueError, KeyError, TypeError, RecursionError):
+        return None
