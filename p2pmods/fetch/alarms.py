@@ -14,7 +14,7 @@ import structlog
 from p2pmods.errors import StoreError
 from p2pmods.fetch.alarm_kinds import contents_in
 from p2pmods.gomod.module import FileKey, FileKind
-from p2pmods.trust.evidence import evidence_to_json
+from p2pmods.trust.evidence import evidence_to_json, source_to_json
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -90,7 +90,7 @@ class Alarms:
             "stated": found.want,
             "found": found.got,
             "by": evidence_to_json(found.proof),
-            "source": {"kind": found.source.kind.value, "id": found.source.id, "at": found.source.at},
+            "source": source_to_json(found.source),
             "served_to": [{"at": at, "client": who} for at, who in receivers],
         }
         blobs: Mapping[str, bytes | Path] = {} if blob is None else {f"refused.{found.key.kind.value}": blob}

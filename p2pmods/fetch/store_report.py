@@ -9,12 +9,11 @@ from p2pmods.fetch.alarm_kinds import kind_of, name_in
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.eviction import is_above
 from p2pmods.store.stored import FileTraffic
-from p2pmods.trust.evidence import evidence_to_json
+from p2pmods.trust.evidence import source_to_json
 
 if TYPE_CHECKING:
     from p2pmods.store.store import Store
     from p2pmods.store.stored import Alarm, Amount, StoredFile, StoreStatistics
-    from p2pmods.trust.evidence import Source
 
 MAX_LISTED: Final = 100  # entries of one list on the page
 
@@ -65,11 +64,12 @@ def why_report(store: Store, module: ModuleVersion, held_back: dict[str, Any] | 
     """
     files = [_file(held) for kind in FileKind for held in store.held(FileKey(module, kind))[:1]]
     pinned = [
-        {"name": file.key.kind.value, "size": file.size, "h1": file.h1, "source": _source(file.source)}
+        {"name": file.key.kind.value, "size": file.size, "h1": file.h1, "source": source_to_json(file.source)}
         for file in store.pinned.of(module)
     ]
     refusals = [
-        {"name": r.key.kind.value, "source": _source(r.source), "reason": r.reason} for r in store.refusals(module)
+        {"name": r.key.kind.value, "source": source_to_json(r.source), "reason": r.reason}
+        for r in store.refusals(module)
     ]
     marks = [{"state": m.state.value, "name": m.kind, "reason": m.reason, "at": m.at} for m in store.marks(module)]
     open_alarms = [alarm for alarm in store.alarms() if not alarm.acknowledged]
@@ -112,7 +112,7 @@ def refused_report(store: Store) -> dict[str, Any]:
                 "module": one.key.module.path,
                 "version": one.key.module.version,
                 "name": one.key.kind.value,
-                "source": _source(one.source),
+                "source": source_to_json(one.source),
                 "reason": one.reason,
             }
             for one in refusals
@@ -131,19 +131,7 @@ def alarm_json(alarm: Alarm) -> dict[str, Any]:
 
 
 def _file(held: StoredFile) -> dict[str, Any]:
-    return {
-        "name": held.key.kind.value,
-        "sha256": held.sha256,
-        "size": held.size,
-        "h1": held.h1,
-        "source": _source(held.source),
-        "evidence": [evidence_to_json(item) for item in held.evidence],
-        "proven": held.proven,
-    }
-
-
-def _source(source: Source) -> dict[str, Any]:
-    return {"kind": source.kind.value, "id": source.id, "at": source.at}
+    return {"name": held.key.kind.value, "sha256": held.sha256, **held.facts(), "proven": held.proven}
 
 
 def _traffic(traffic: FileTraffic) -> dict[str, int]:

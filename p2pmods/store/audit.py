@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.store import fs
-from p2pmods.trust.evidence import Source, evidence_to_json
+from p2pmods.trust.evidence import Source, evidence_to_json, source_to_json
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
@@ -117,11 +117,11 @@ class Audit:
 
 def entry_line(at: float, stored: StoredFile) -> bytes:
     """`stored` entered the store."""
-    return _line(at, "entered", **_file(stored), source=_source(stored.source), evidence=_evidence(stored))
+    return _line(at, "entered", **_key(stored.key), **stored.facts())
 
 
 def refusal_line(at: float, key: FileKey, source: Source, reason: str) -> bytes:
-    return _line(at, "refused", **_key(key), source=_source(source), reason=_cut(reason))
+    return _line(at, "refused", **_key(key), source=source_to_json(source), reason=_cut(reason))
 
 
 def given_line(at: float, key: Mapping[str, str], node: str) -> bytes:
@@ -183,10 +183,6 @@ def _file(stored: StoredFile) -> dict[str, Any]:
 
 def _cut(text: str) -> str:
     return text[:2000]  # a reason may quote what a stranger sent
-
-
-def _source(source: Source) -> dict[str, Any]:
-    return {"kind": source.kind.value, "id": source.id, "at": source.at}
 
 
 def _evidence(stored: StoredFile) -> list[dict[str, Any]]:

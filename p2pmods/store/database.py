@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from p2pmods.errors import StoreError
 from p2pmods.files import rename
 from p2pmods.store import fs
+from p2pmods.store.stored import FILE_COLUMNS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -54,11 +55,8 @@ PINNED: Final = """CREATE TABLE IF NOT EXISTS pinned (
         at REAL NOT NULL, UNIQUE (path, version, kind, h1)
     )"""
 SCHEMA: Final = (
-    """CREATE TABLE files (
-        path TEXT NOT NULL, version TEXT NOT NULL, kind TEXT NOT NULL, place INTEGER NOT NULL,
-        file TEXT NOT NULL, size INTEGER NOT NULL, sha256 TEXT NOT NULL, h1 TEXT,
-        source_kind TEXT NOT NULL, source_id TEXT NOT NULL, source_at REAL NOT NULL,
-        evidence TEXT NOT NULL, proven INTEGER NOT NULL, synthesised INTEGER NOT NULL, fingerprint TEXT NOT NULL,
+    f"""CREATE TABLE files (
+        {", ".join(f"{name} {kind}" for name, (kind, _) in FILE_COLUMNS.items())},
         seal INTEGER NOT NULL,
         proof_next REAL NOT NULL DEFAULT 0, last_requested REAL NOT NULL DEFAULT 0, last_read REAL NOT NULL DEFAULT 0,
         PRIMARY KEY (path, version, kind, place)

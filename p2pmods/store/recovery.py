@@ -19,7 +19,7 @@ from p2pmods.store.layout import VERSIONS, Layout, parse_names
 from p2pmods.store.notes import Mark, WithdrawnState, put_alarm, put_mark, put_refusal
 from p2pmods.store.rows import put_row
 from p2pmods.store.stored import Alarm, RefusedBytes, StoredFile
-from p2pmods.trust.evidence import Evidence, Source, SourceKind, evidence_from_json
+from p2pmods.trust.evidence import Source, SourceKind, evidence_from_json, source_from_json
 
 if TYPE_CHECKING:
     import sqlite3
@@ -100,13 +100,13 @@ class Replay:
         key = FileKey(module, FileKind(entry["kind"]))
         match event:
             case "entered":
-                self.files[key] = self._file(key, entry, _source(entry["source"]))
+                self.files[key] = StoredFile.from_facts(key, entry, self._layout)
             case "evidence" if key in self.files and self.files[key].sha256 == entry["sha256"]:
-                self.files[key] = replace(self.files[key], evidence=_evidence(entry))
+                self.files[key] = replace(self.files[key], evidence=tuple(map(evidence_from_json, entry["evidence"])))
             case "quarantined" | "evicted":
                 self.files.pop(key, None)
             case "refused":
-                self.refusals.append(RefusedBytes(key, _source(entry["source"]), str(entry["reason"])))
+                self.refusals.append(RefusedBytes(key, source_from_json(entry["source"]), str(entry["reason"])))
 
     def _take_alarm(self, entry: dict[str, Any], at: float) -> None:
         alarm_id = str(entry["id"])
@@ -127,19 +127,6 @@ class Replay:
         for kind in FileKind:
             self.files.pop(FileKey(mark.module, kind), None)
 
-    def _file(self, key: FileKey, entry: dict[str, Any], source: Source) -> StoredFile:
-        h1 = entry["h1"]
-        return StoredFile(
-            key=key,
-            path=self._layout.file(key),
-            size=int(entry["size"]),
-            sha256=str(entry["sha256"]),
-            h1=None if h1 is None else str(h1),
-            source=source,
-            evidence=_evidence(entry),
-            fingerprint="",
-        )
-
 
 _STATES = {
     "removed": WithdrawnState.REMOVED,
@@ -147,11 +134,3 @@ _STATES = {
     "poisoned": WithdrawnState.POISONED,
     "absolved": WithdrawnState.POISONED,
 }
-
-
-def _source(data: dict[str, Any]) -> Source:
-    return Source(SourceKind(data["kind"]), str(data["id"]), float(data["at"]))
-
-
-def _evidence(entry: dict[str, Any]) -> tuple[Evidence, ...]:
-    return tuple(evidence_from_json(item) for item in entry["evidence"])

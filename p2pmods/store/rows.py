@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 import itertools
-import json
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.errors import P2pmodsError
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.store import fs
 from p2pmods.store.database import Damaged, Database, Row, seal_of
-from p2pmods.store.stored import Amount, HeldZip, StoredFile
-from p2pmods.trust.evidence import Source, SourceKind, evidence_from_json, evidence_to_json
+from p2pmods.store.stored import FILE_COLUMNS, Amount, HeldZip, StoredFile
+from p2pmods.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
     import sqlite3
@@ -22,14 +19,12 @@ if TYPE_CHECKING:
 
 LONGEST_WAIT: Final = 48 * 3600.0  # seconds; a proof is never postponed for longer
 MAX_RECENT: Final = 5_000  # rows cached in memory; any write empties the cache
-_COLUMNS: Final = (
-    "path, version, kind, place, file, size, sha256, h1, source_kind, source_id, source_at, evidence, proven,"
-    " synthesised, fingerprint, seal"
-)
-_SELECT: Final = f"SELECT {_COLUMNS} FROM files"  # noqa: S608 (constants only)
-_CHANGED: Final = ", ".join(f"{name} = excluded.{name}" for name in _COLUMNS.split(", ")[4:])
+_NAMES: Final = (*FILE_COLUMNS, "seal")
+_SELECT: Final = f"SELECT {', '.join(_NAMES)} FROM files"  # noqa: S608 (constants only)
+_CHANGED: Final = ", ".join(f"{name} = excluded.{name}" for name in _NAMES[4:])
 _UPSERT: Final = (
-    f"INSERT INTO files ({_COLUMNS}, last_read) VALUES ({', '.join('?' * 16)}, ?11)"  # noqa: S608 (constants only)
+    f"INSERT INTO files ({', '.join(_NAMES)}, last_read)"  # noqa: S608 (constants only)
+    f" VALUES ({', '.join('?' * len(_NAMES))}, ?{_NAMES.index('source_at') + 1})"  # it was read when it came
     f" ON CONFLICT DO UPDATE SET {_CHANGED}, proof_next = 0"
 )
 # What was published here may exist nowhere else, so it is no candidate for eviction.
@@ -64,24 +59,7 @@ def put_row(connection: sqlite3.Connection, stored: StoredFile) -> None:
 
 
 def _row_of(stored: StoredFile) -> Row:
-    module, source = stored.key.module, stored.source
-    values = (
-        module.path,
-        module.version,
-        stored.key.kind.value,
-        int(stored.in_module_cache),
-        str(stored.path) if stored.in_module_cache else "",
-        stored.size,
-        stored.sha256,
-        stored.h1,
-        source.kind.value,
-        source.id,
-        float(source.at),
-        json.dumps([evidence_to_json(item) for item in stored.evidence], separators=(",", ":")),
-        int(stored.proven),
-        int(stored.synthesised),
-        stored.fingerprint,
-    )
+    values = [value(stored) for _, value in FILE_COLUMNS.values()]
     return (*values, seal_of(*values))
 
 
@@ -191,8 +169,7 @@ class FileRows:
         values = []
         for before, after in changes:
             *old, old_seal = _row_of(before)
-            *_, fingerprint, seal = _row_of(after)
-            values.append((after.size, fingerprint, seal, *old[:3], old_seal))
+            values.append((after.size, after.fingerprint, _row_of(after)[-1], *old[:3], old_seal))
         sql = (
             "UPDATE files SET size = ?, fingerprint = ?, seal = ?"  # noqa: S608 (constants only)
             f"{_WHERE_KEY} AND place = 0 AND seal = ?"
@@ -315,22 +292,10 @@ class FileRows:
         *values, seal = row
         if seal_of(*values) != seal:
             raise Damaged("a row of files")
-        path, version, kind, place, file, size, sha256, h1, *_ = values
-        source_kind, source_id, source_at, evidence, _proven, synthesised, fingerprint = values[8:]
+        named = dict(zip(FILE_COLUMNS, values, strict=True))
         try:
-            key = key or FileKey(ModuleVersion(path, version), FileKind(kind))
-            return StoredFile(
-                key=key,
-                path=Path(file) if place else self._layout.file(key),
-                size=size,
-                sha256=sha256,
-                h1=h1,
-                source=Source(SourceKind(source_kind), source_id, source_at),
-                evidence=tuple(evidence_from_json(item) for item in json.loads(evidence)),
-                fingerprint=fs.kept_fingerprint(fingerprint),
-                in_module_cache=bool(place),
-                synthesised=bool(synthesised),
-            )
+            key = key or FileKey(ModuleVersion(named["path"], named["version"]), FileKind(named["kind"]))
+            return StoredFile.from_row(key, named, self._layout)
         except (ValueError, TypeError, P2pmodsError) as error:
             raise Damaged("a row of files") from error
 

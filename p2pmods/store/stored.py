@@ -1,19 +1,34 @@
-"""The value types of the store's interface."""
+"""The value types of the store's interface, and the forms in which a file's facts are kept."""
 
 from __future__ import annotations
 
 import hashlib
+import json
 from dataclasses import dataclass, field
 from functools import lru_cache
-from typing import TYPE_CHECKING
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.trust.evidence import STRONGEST_FIRST, Evidence, Signed, Source, is_proven
+from p2pmods.store import fs
+from p2pmods.trust.evidence import (
+    STRONGEST_FIRST,
+    Evidence,
+    Signed,
+    Source,
+    SourceKind,
+    evidence_from_json,
+    evidence_to_json,
+    is_proven,
+    source_from_json,
+    source_to_json,
+)
 from p2pmods.trust.manifest import EVERYBODY, Signers
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping
-    from pathlib import Path
+    from collections.abc import Callable, Collection, Mapping
+
+    from p2pmods.store.layout import Layout
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +55,69 @@ class StoredFile:
     def proven(self) -> bool:
         """Whether it may leave this machine."""
         return is_proven(self.evidence)
+
+    def facts(self) -> dict[str, Any]:
+        """What the audit log keeps of it, and `why --json` tells."""
+        return {
+            "size": self.size,
+            "sha256": self.sha256,
+            "h1": self.h1,
+            "source": source_to_json(self.source),
+            "evidence": [evidence_to_json(item) for item in self.evidence],
+        }
+
+    @classmethod
+    def from_facts(cls, key: FileKey, facts: Mapping[str, Any], layout: Layout) -> StoredFile:
+        """A file of the store, still to be verified. Raises KeyError, TypeError, ValueError, MalformedData."""
+        return cls(
+            key=key,
+            path=layout.file(key),
+            size=int(facts["size"]),
+            sha256=str(facts["sha256"]),
+            h1=None if facts["h1"] is None else str(facts["h1"]),
+            source=source_from_json(facts["source"]),
+            evidence=tuple(map(evidence_from_json, facts["evidence"])),
+            fingerprint="",
+        )
+
+    @classmethod
+    def from_row(cls, key: FileKey, row: Mapping[str, Any], layout: Layout) -> StoredFile:
+        """`row` has the FILE_COLUMNS. Raises TypeError, ValueError, MalformedData."""
+        return cls(
+            key=key,
+            path=Path(row["file"]) if row["place"] else layout.file(key),
+            size=row["size"],
+            sha256=row["sha256"],
+            h1=row["h1"],
+            source=Source(SourceKind(row["source_kind"]), row["source_id"], row["source_at"]),
+            evidence=tuple(map(evidence_from_json, json.loads(row["evidence"]))),
+            fingerprint=fs.kept_fingerprint(row["fingerprint"]),
+            in_module_cache=bool(row["place"]),
+            synthesised=bool(row["synthesised"]),
+        )
+
+
+_compact: Final = json.JSONEncoder(separators=(",", ":")).encode
+
+# A file's row in the index: the name of each column, its type, and its value. The first four are the key. An index
+# that lacks a column counts as damaged, and is rebuilt from the `facts` in the audit log.
+FILE_COLUMNS: Final[dict[str, tuple[str, Callable[[StoredFile], object]]]] = {
+    "path": ("TEXT NOT NULL", lambda file: file.key.module.path),
+    "version": ("TEXT NOT NULL", lambda file: file.key.module.version),
+    "kind": ("TEXT NOT NULL", lambda file: file.key.kind.value),
+    "place": ("INTEGER NOT NULL", lambda file: int(file.in_module_cache)),
+    "file": ("TEXT NOT NULL", lambda file: str(file.path) if file.in_module_cache else ""),
+    "size": ("INTEGER NOT NULL", lambda file: file.size),
+    "sha256": ("TEXT NOT NULL", lambda file: file.sha256),
+    "h1": ("TEXT", lambda file: file.h1),
+    "source_kind": ("TEXT NOT NULL", lambda file: file.source.kind.value),
+    "source_id": ("TEXT NOT NULL", lambda file: file.source.id),
+    "source_at": ("REAL NOT NULL", lambda file: float(file.source.at)),
+    "evidence": ("TEXT NOT NULL", lambda file: _compact([evidence_to_json(item) for item in file.evidence])),
+    "proven": ("INTEGER NOT NULL", lambda file: int(file.proven)),
+    "synthesised": ("INTEGER NOT NULL", lambda file: int(file.synthesised)),
+    "fingerprint": ("TEXT NOT NULL", lambda file: file.fingerprint),
+}
 
 
 def rank(evidence: tuple[Evidence, ...], signers: Signers = EVERYBODY) -> int:

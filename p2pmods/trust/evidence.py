@@ -131,6 +131,16 @@ def is_proven(evidence: tuple[Evidence, ...]) -> bool:
     return any(item.proven for item in evidence)
 
 
+def source_to_json(source: Source) -> dict[str, Any]:
+    """As `why --json` prints it, and as the audit log and evidence keep it."""
+    return {"kind": source.kind.value, "id": source.id, "at": source.at}
+
+
+def source_from_json(data: dict[str, Any]) -> Source:
+    """The inverse of `source_to_json`. Raises KeyError, TypeError and ValueError."""
+    return Source(SourceKind(data["kind"]), str(data["id"]), float(data["at"]))
+
+
 def evidence_to_json(item: Evidence) -> dict[str, Any]:
     """`{"kind": …}` and the fields, as `why --json` prints and the index stores it."""
     return {"kind": item.kind, **{name: getattr(item, name) for name in type(item).__slots__}}
