@@ -9,7 +9,7 @@ if TYPE_CHECKING:
 
     from p2pmods.fetch.checksums.interface import ChecksumStatistics
     from p2pmods.httpd.server import ServerStatistics
-    from p2pmods.store.stored import StoreStatistics
+    from p2pmods.store.ledger import StoreStatistics
     from p2pmods.upstream.route import UpstreamStatistics
 
 ALIVE: Final = ("alive", "suspect", "leaf", "linked")  # states of peers that count as alive

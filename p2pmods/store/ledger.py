@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import time
 from contextlib import suppress
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.errors import Poisoned, StoreError
@@ -12,7 +13,7 @@ from p2pmods.store import fs, quarantine
 from p2pmods.store.checksum_files import FROZEN
 from p2pmods.store.core import QUARANTINED, StoreCore
 from p2pmods.store.notes import WithdrawnState
-from p2pmods.store.stored import Alarm, Amount, FileTraffic, RememberedAnswer, StoreStatistics
+from p2pmods.store.stored import Alarm, Amount, FileTraffic, RememberedAnswer
 from p2pmods.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
@@ -25,6 +26,32 @@ COUNTING: Final = 0.02  # largest share of time spent on counting the files of t
 MAX_FACTS: Final = 1 << 20  # bytes of an evidence.json or a note, which have a few thousand
 _GIVEN: Final = "given"
 _SOURCES: Final = frozenset(kind.value for kind in SourceKind)
+
+
+def _no_traffic() -> dict[str, FileTraffic]:
+    return {kind.value: FileTraffic() for kind in SourceKind}
+
+
+@dataclass(frozen=True, slots=True)
+class StoreStatistics:
+    """The content of the store (without the module cache) and its traffic; by default, of an empty one.
+
+    `traffic` and `given` are totals over all starts, `traffic_now` and `given_now` those since this start; the keys
+    of traffic are `P2pmods-Source` values. `trouble` is the last disk or index error that was worked around, None
+    after a successful commit.
+    """
+
+    modules: int = 0
+    files: int = 0
+    bytes: int = 0
+    quarantined: int = 0
+    alarms: tuple[Alarm, ...] = ()
+    traffic: Mapping[str, FileTraffic] = field(default_factory=_no_traffic)
+    given: FileTraffic = field(default_factory=FileTraffic)
+    traffic_now: Mapping[str, FileTraffic] = field(default_factory=_no_traffic)
+    given_now: FileTraffic = field(default_factory=FileTraffic)
+    trouble: str | None = None
+    traffic_today: Mapping[str, FileTraffic] = field(default_factory=_no_traffic)
 
 
 class Ledger:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -231,25 +231,3 @@ class HeldVersion:
     @classmethod
     def of(cls, version: str, kinds: Collection[FileKind]) -> HeldVersion:
         return cls(version, FileKind.INFO in kinds, FileKind.MOD in kinds, FileKind.ZIP in kinds)
-
-
-@dataclass(frozen=True, slots=True)
-class StoreStatistics:
-    """The content of the store (without the module cache) and its traffic.
-
-    `traffic` and `given` are totals over all starts, `traffic_now` and `given_now` those since this start; the keys
-    of traffic are `P2pmods-Source` values. `trouble` is the last disk or index error that was worked around, None
-    after a successful commit.
-    """
-
-    modules: int
-    files: int
-    bytes: int
-    quarantined: int
-    alarms: tuple[Alarm, ...]
-    traffic: Mapping[str, FileTraffic]
-    given: FileTraffic
-    traffic_now: Mapping[str, FileTraffic]
-    given_now: FileTraffic
-    trouble: str | None
-    traffic_today: Mapping[str, FileTraffic] = field(default_factory=dict)

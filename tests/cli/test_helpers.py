@@ -37,8 +37,8 @@ from p2pmods.project.command import GoCommand
 from p2pmods.project.files import find_go_files, read_sums
 from p2pmods.store.fs import remove_tree
 from p2pmods.store.leases import NodeLease, is_leased
+from p2pmods.store.ledger import StoreStatistics
 from p2pmods.store.store import Store
-from p2pmods.store.stored import FileTraffic, StoreStatistics
 
 H1 = "h1:" + "A" * 43 + "="
 
@@ -519,9 +519,7 @@ def test_status_shows_nothing_that_a_terminal_would_obey() -> None:
 def test_status_says_how_much_of_the_disk_limit_is_used_and_when_that_is_too_much(
     held: int, limit: int | None, said: str | None
 ) -> None:
-    report = status_report(
-        StoreStatistics(1, 3, held, 0, (), {}, FileTraffic(), {}, FileTraffic(), None), None, limit
-    )
+    report = status_report(StoreStatistics(modules=1, files=3, bytes=held), None, limit)
     assert (report["held"]["bytes"], report["held"]["limit"]) == (held, limit)
     lines = [line.strip() for line in status_human(report, Path("data")) if "limit" in line]
     assert lines == ([said] if said else [])

@@ -50,11 +50,9 @@ def status_of(data: Path) -> dict[str, Any]:
     with suppress(NoStore), node_of(data) as node:
         return dict(node.get("status"))
     from p2pmods.fetch.store_report import status_report
-    from p2pmods.store.stored import FileTraffic, StoreStatistics
-    from p2pmods.trust.evidence import SourceKind
+    from p2pmods.store.ledger import StoreStatistics
 
-    none = {str(kind): FileTraffic() for kind in SourceKind}
-    return status_report(StoreStatistics(0, 0, 0, 0, (), none, FileTraffic(), none, FileTraffic(), None), None, None)
+    return status_report(StoreStatistics(), None, None)
 
 
 def human(report: dict[str, Any], data: Path) -> list[str]:
