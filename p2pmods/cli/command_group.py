@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
@@ -10,18 +10,13 @@ from p2pmods.cli.options import SettingOption, setting_options
 from p2pmods.errors import printable
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+
     from click.shell_completion import CompletionItem
 
 _INSTEAD: Final = {
     **dict.fromkeys(("down", "quit"), "p2pmods stop ends the node"),
     **dict.fromkeys(("start", "serve"), "p2pmods up starts a node"),
-}
-# What is in none of them stands under the last one.
-_GROUPS: Final = {
-    "Build": ("run", "get", "check", "export", "import"),
-    "Share": ("up", "swarm", "publish", "share", "pause", "resume"),
-    "Look": ("status", "open", "peers", "offered", "why", "alarms", "doctor", "config"),
-    "Manage": ("setup", "service", "stop", "rm", "verify", "hash", "uninstall", "demo", "help"),
 }
 
 
@@ -53,14 +48,16 @@ class CommandGroup(click.Group):
     def write_commands(self, formatter: click.HelpFormatter, title: str, names: list[str]) -> None:
         shown = [(name, self.commands[name]) for name in names if not self.commands[name].hidden]
         with formatter.section(title):
-            longest = max(map(len, self.commands))  # all groups have the same columns
+            longest = max(map(len, self.commands))  # all sections have the same columns
             formatter.write_dl([(name.ljust(longest), one.get_short_help_str(limit=1000)) for name, one in shown])
 
 
 class AppGroup(CommandGroup):
-    """`p2pmods` itself: its commands in groups, and what to type instead of one that people expect."""
+    """`p2pmods` itself: its commands in sections, and what to type instead of one that people expect."""
 
-    group_class = CommandGroup
+    def __init__(self, *args: Any, sections: Mapping[str, tuple[str, ...]], **more: Any) -> None:
+        super().__init__(*args, **more)
+        self._sections = sections
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         """In the order in which they are written."""
@@ -72,9 +69,9 @@ class AppGroup(CommandGroup):
         click.Command.format_options(self, ctx, formatter)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        grouped = {name for names in _GROUPS.values() for name in names}
+        grouped = {name for names in self._sections.values() for name in names}
         others = [name for name in self.commands if name not in grouped]
-        for title, names in _GROUPS.items():
+        for title, names in self._sections.items():
             present = [name for name in names if name in self.commands]
             self.write_commands(formatter, title, present + others * (title == "Manage"))
 

@@ -113,7 +113,7 @@ def node_command(data: Path, flags: Mapping[str, object]) -> list[str]:
         if isinstance(value, bool):
             command.append(f"--{name}" if value else f"--no-{name}")
         elif isinstance(value, list):
-            command += [part for item in value for part in ("--peer", str(item))]
+            command += [part for item in value for part in (BY_KEY[key].flag, str(item))]
         elif key != "data" and not holds_secret(key, value):
             command += [f"--{name}", str(value)]
     return command

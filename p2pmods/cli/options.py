@@ -13,6 +13,8 @@ if TYPE_CHECKING:
 
     from click.shell_completion import CompletionItem
 
+Flags = dict[str, Any]
+
 
 def _directory(text: str) -> Path:
     """Refuse "", which Path takes for the current directory: `--data "$DIR"` with an unset DIR."""
