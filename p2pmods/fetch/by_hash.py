@@ -91,7 +91,7 @@ class HeldByHash:
 
     def _noted(self, key: FileKey) -> str | None:
         """What go says that the file in its module cache has."""
-        return None if self._module_cache is None else self._module_cache.hash_of(key)
+        return None if self._module_cache is None else self._module_cache.h1_of(key)
 
     async def find_pinned(self, key: FileKey, h1: str) -> Served | None:
         """What was kept for this hash earlier, unless a proof states another one now. Raises StoreError."""

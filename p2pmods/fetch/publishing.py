@@ -173,7 +173,7 @@ class Publisher:
 
     def _is_cached(self, verified: VerifiedFile) -> bool:
         """The same for a version that was removed, of which only go's module cache may still have something."""
-        h1 = None if self._module_cache is None else self._module_cache.hash_of(verified.key)
+        h1 = None if self._module_cache is None else self._module_cache.h1_of(verified.key)
         if h1 not in (None, verified.file.h1) and not verified.proven:
             raise _taken(verified.key.module, "in go's module cache")
         return h1 == verified.file.h1

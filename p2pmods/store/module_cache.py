@@ -50,7 +50,7 @@ class ModuleCache:
         path = self.download / key.url_path
         return path if fs.is_inside(self.download, path) else None
 
-    def hash_of(self, key: FileKey) -> str | None:
+    def h1_of(self, key: FileKey) -> str | None:
         """The `h1:` of a `.mod`, or what go noted as that of a zip; None when it is not there."""
         path = self.find(key)
         if path is None or key.kind is FileKind.INFO:
