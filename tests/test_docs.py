@@ -85,6 +85,13 @@ def test_every_page_that_the_code_names_is_there() -> None:
     assert [(path, page) for path, page in sorted(named) if not (ROOT / page).is_file()] == []
 
 
+def test_where_to_change_what_names_files_that_are_there() -> None:
+    table = (ROOT / "docs/contributing.md").read_text("utf-8").partition("| to change |")[2].partition("\n\n")[0]
+    named = re.findall(r"`(\w+/[\w./]*)`", table)
+    assert named
+    assert [name for name in named if not any((top / name).exists() for top in (ROOT / "p2pmods", ROOT))] == []
+
+
 def test_the_site_has_every_page_and_no_other() -> None:
     named = set(re.findall(r"(\S+\.md)$", (ROOT / "mkdocs.yml").read_text("utf-8"), re.MULTILINE))
     assert named == {page.relative_to(ROOT / "docs").as_posix() for page in PAGES[1:]}
