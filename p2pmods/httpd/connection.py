@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from p2pmods.httpd.service import Service
 
 _DISCARD = 64 << 10
+_TOO_SLOW = last_words(408, "the request took too long to arrive")
 _TURNED_AWAY = last_words(503, "too many connections")
 
 
@@ -137,8 +138,11 @@ class Connection:
         except trio.ClosedResourceError:
             if self._gives_way and self.is_fresh:
                 await turn_away(self._sock, self._service)
-            self._say_too_slow()
-            raise
+            if not (self._parser.in_head or self._parser.in_body):
+                raise
+            with contextlib.suppress(OSError):
+                self._sock.send(_TOO_SLOW)
+            return b""  # so that it lingers: the client is still sending
         finally:
             self._waiting = False
 
@@ -212,11 +216,6 @@ class Connection:
             await trio.lowlevel.wait_readable(self._sock)
             with contextlib.suppress(BlockingIOError):
                 lingering = bool(self._sock.recv(_DISCARD))
-
-    def _say_too_slow(self) -> None:
-        if self._parser.in_head or self._parser.in_body:
-            with contextlib.suppress(OSError):
-                self._sock.send(last_words(408, "the request took too long to arrive"))
 
 
 def _ends_of(sock: socket.socket) -> Ends | None:

@@ -45,6 +45,14 @@ async def test_headers_must_arrive_in_time_even_when_they_drip() -> None:
             nursery.cancel_scope.cancel()
 
 
+async def test_who_is_too_slow_is_not_reset_before_it_has_read_why() -> None:
+    async with serving(hello, ServerLimits(head_timeout=SHORT, linger_timeout=60)) as world, world.client() as client:
+        await client.send(b"GET / HTTP/1.1\r\nX: ")
+        await trio.lowlevel.wait_readable(client.stream.socket)
+        await client.send(bytes(12_000_000))
+        assert (await client.answer()).status == 408
+
+
 async def test_a_body_must_arrive_in_time() -> None:
     limits = ServerLimits(body_timeout=SHORT)
     async with serving(hello, limits, body_limit=lambda _m, _p, _h: 10) as world, world.client() as client:
@@ -93,7 +101,9 @@ async def test_a_client_that_does_not_read_is_dropped(
         for _ in range(12):
             yield bytes(1_000_000)
 
-    fast = (lambda *_: ready_made(Response(200, [], bytes(12_000_000)))) if kind == "ready" else None
+    def fast(*asked: object) -> bytes | None:
+        return ready_made(Response(200, [], bytes(12_000_000))) if kind == "ready" and b"/" in asked else None
+
     async with serving(large, ServerLimits(stall_timeout=SHORT, linger_timeout=SHORT), fast=fast) as world:
         async with world.client() as client:
             await client.send(b"GET / HTTP/1.1\r\n" + HOST + b"\r\n")
