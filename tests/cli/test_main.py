@@ -7,7 +7,6 @@ import re
 import signal
 import subprocess
 import sys
-import time
 from types import ModuleType, SimpleNamespace
 from typing import TYPE_CHECKING, NoReturn
 
@@ -55,10 +54,9 @@ def test_help_of_what_is_no_command_says_so(names: tuple[str, ...], said: str) -
     assert said in done.err
 
 
-def test_help_names_every_command_and_is_quick() -> None:
-    started = time.perf_counter()
-    done = p2pmods("--help")
-    took = time.perf_counter() - started
+def test_help_names_every_command_and_loads_no_node() -> None:
+    done = p2pmods("--help", env={"PYTHONPROFILEIMPORTTIME": "1"})
+    loaded = {line.rpartition(" ")[2] for line in done.err.splitlines()}
     assert done.status == 0
     for command in (
         "up",
@@ -79,7 +77,8 @@ def test_help_names_every_command_and_is_quick() -> None:
         "resume",
     ):
         assert f"\n  {command} " in done.out
-    assert took < 2, "0.13 s alone; this machine may be busy"
+    assert "click" in loaded
+    assert loaded.isdisjoint({"trio", "httpx", "cryptography", "zeroconf", "p2pmods.node"})
 
 
 @pytest.mark.posix("Windows has no HOME")
