@@ -12,6 +12,7 @@ from p2pmods.protocol.directory.messages import DATABASE, PROXY, UPLOADS, Abilit
 from p2pmods.protocol.identity.key import node_id, public_bytes
 from p2pmods.protocol.identity.records import DIRECTOR, Endpoint, NodeRecord, sign_record
 from simulations.virtual.conditions import LAN
+from simulations.virtual.lines import Line
 from simulations.virtual.network import Network
 from simulations.virtual.roomnode import RoomMember, RoomNode
 
@@ -24,7 +25,7 @@ if TYPE_CHECKING:
 ABLE: Final = Ability(PROXY, DATABASE | UPLOADS, 10)
 UNABLE: Final = Ability(PROXY, UPLOADS, 10)  # its GOSUMDB is off
 MODULE: Final = "example.com/m@v1.0.0"
-PATIENCE: Final = 60.0  # seconds for a claim, unless told otherwise
+PATIENCE: Final = 120.0  # seconds for a claim, unless told otherwise
 
 
 def member(number: int) -> RoomMember:
@@ -48,7 +49,11 @@ class VirtualRoom:
         self.cold = False  # whether a node that starts waits until it knows others
         self.size = 4 << 20  # bytes of every zip
         self.first_byte = 0.3  # seconds until upstream begins to answer
-        self.upstream_takes = 4.0  # seconds for the whole download
+        self.upstream_takes = 4.0  # seconds for the whole download, if no line is slower
+        self.uplink = Line()  # to the upstream, for all
+        self.lan = Line()  # between the nodes, for all, as Wi-Fi is
+        self.silent_until = 0.0  # the upstream sends nothing before that time
+        self.refuses_until = 0.0  # the same, and says so: 429
         self.only_whole = False  # a fetcher gives nothing before it has all, as behind a password
         self.link_breaks_after = 0.3  # seconds until a node notices that its peer was killed
         self.detection = 3.0  # seconds until the membership notices a death
@@ -64,6 +69,10 @@ class VirtualRoom:
         program = self.network.nodes[name].program
         assert isinstance(program, RoomNode)
         return program
+
+    def member(self, name: str) -> RoomMember:
+        """The member with this id."""
+        return next(one for one in self.members if one.id == name)
 
     def key_of(self, module: str) -> bytes:
         """The lookup key of a path@version. Raises MalformedData for anything else."""

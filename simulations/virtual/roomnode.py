@@ -1,13 +1,13 @@
 """A node with the directory's machines on the virtual network, and a minimal model of downloads.
 
-A download from upstream grows at the room's rate. A node that relays it asks the fetcher repeatedly how much there
-is; a node that holds the whole zip sends it at once. A `Lie` makes a node misbehave.
+A download from upstream grows as fast as the upstream and the lines allow. Who receives from a peer asks it at each
+tick how much there is, and gets what the lines carry of that. A `Lie` makes a node misbehave.
 """
 
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
@@ -33,7 +33,9 @@ from p2pmods.protocol.directory.patience import ReceiveRate
 from p2pmods.protocol.directory.providers import ProviderRecords
 from p2pmods.protocol.directory.rendezvous import Rendezvous
 from p2pmods.protocol.directory.strikes import EXCLUDED_FOR, Strikes
+from p2pmods.protocol.pieces.messages import LARGE, PIECE
 from p2pmods.protocol.wire.codec import decode
+from simulations.virtual.lines import TICK, Line, UpstreamFetch, next_tick
 from simulations.virtual.roomlinks import PULL, STALLED, RoomLinks
 
 if TYPE_CHECKING:
@@ -47,7 +49,6 @@ if TYPE_CHECKING:
     from simulations.virtual.network import Network
     from simulations.virtual.program import Action, Address
 
-PULL_EVERY: Final = 0.25  # seconds
 _ROUNDING: Final = 1e-6  # seconds by which a timer may fire too early on a clock with an offset
 
 
@@ -57,7 +58,7 @@ class Lie(Enum):
     ALWAYS_WAIT = auto()  # as a home: always names a random node as the fetcher
     DEAF = auto()  # as a home: does not answer
     SENDS_NOTHING = auto()  # as a fetcher: renews its lease, and sends no byte
-    PROMISES = auto()  # the same, and says that it makes progress
+    PROMISES = auto()  # as a fetcher: says that it makes progress, whatever it has and gives
 
 
 @dataclass(slots=True)
@@ -69,6 +70,8 @@ class RoomMember:
     record: bytes
     ability: Ability
     lie: Lie | None = None
+    download: Line = field(default_factory=Line)  # from upstream
+    upload: Line = field(default_factory=Line)  # to peers
 
 
 class Room(Protocol):
@@ -81,11 +84,16 @@ class Room(Protocol):
     only_whole: bool
     upstream_takes: float
     link_breaks_after: float
+    uplink: Line
+    lan: Line
+    silent_until: float
+    refuses_until: float
 
     def key_of(self, module: str) -> bytes: ...
     def seen_by(self, node: str) -> frozenset[str]: ...
     def random_id(self) -> str: ...
     def is_up(self, name: str) -> bool: ...
+    def member(self, name: str) -> RoomMember: ...
 
 
 @dataclass(slots=True)
@@ -95,16 +103,16 @@ class RoomDownload:
     claimant: Claimant
     began: float
     got: int = 0  # bytes of the zip
-    seen: int = 0  # bytes that the present source has sent
+    carried: float = 0.0  # bytes that the present source has sent
+    seen: int = 0  # those of them that count: of a large zip whole pieces
     received: int = 0  # bytes that all sources have sent
     last: float = -math.inf  # when bytes last came
     source: BeingFetched | list[str] | None = None
     pull_at: float = math.inf
-    upstream_since: float = math.inf
+    fetch: UpstreamFetch | None = None
     copies: int = 0  # downloads from upstream that were begun
     sent: float = 0.0  # what upstream sent for these until they ended, in zips
     ended: float = math.inf
-    told: int = 0  # bytes after which it last said that it makes progress
 
 
 class RoomNode:
@@ -165,10 +173,8 @@ class RoomNode:
 
     def end_upstream(self, download: RoomDownload, now: float) -> None:
         """End the download from upstream, if there is one, and count what was sent."""
-        since = now - download.upstream_since
-        if since >= self._room.first_byte:
-            download.sent += min(since / self._room.upstream_takes, 1.0)
-        download.upstream_since = math.inf
+        download.sent += self._fetched(download.fetch, now) / self._room.size
+        download.fetch = None
 
     # Program.
 
@@ -191,13 +197,11 @@ class RoomNode:
         now += _ROUNDING
         self._manage(self.home.handle_timer(now=now), now)
         for key, download in self.downloads.items():
-            if self._room.only_whole or self.member.lie is Lie.PROMISES:
-                self._say_that_it_comes(download, now)
+            if download.fetch is not None and now >= download.fetch.next_tick:
+                self._fetch_on(key, download.fetch, now)
             self._pursue(key, download.claimant.handle_timer(now=now), now)
             if now >= download.pull_at:
                 self._pull(key, download, now)
-            if now >= download.upstream_since + self._room.upstream_takes:
-                self._arrived(key, download, now)
         self._advertise(now)
 
     def next_timer(self) -> float:
@@ -205,7 +209,7 @@ class RoomNode:
         times = [self.home.next_timer(), self.advertiser.next_timer()]
         for download in self.downloads.values():
             times.append(min(download.pull_at, download.claimant.next_timer(now=now)))
-            times.append(download.upstream_since + self._room.upstream_takes)
+            times.append(download.fetch.next_tick if download.fetch else math.inf)
         return min(times)
 
     def outbox(self, *, now: float) -> list[Action]:
@@ -268,14 +272,16 @@ class RoomNode:
                 case Relay(growing):
                     self.end_upstream(download, now)
                     download.source, download.pull_at = growing, now
-                    download.seen = 0
+                    download.carried = download.seen = 0
                 case FetchFrom(holders):
                     download.source, download.pull_at = [holder.node for holder in holders], now
-                    download.seen = 0
+                    download.carried = download.seen = 0
                 case GoUpstream():
                     self.end_upstream(download, now)
-                    download.source, download.pull_at, download.upstream_since = None, math.inf, now
+                    download.source, download.pull_at = None, math.inf
+                    download.fetch = UpstreamFetch(self._room.size, now, now)
                     download.copies += 1
+                    self._fetch_on(key, download.fetch, now)
 
     def _claimant_callback(self, key: bytes, ask: int) -> Callable[[Any, float], None]:
         def on_answer(answer: Any, now: float) -> None:
@@ -298,7 +304,7 @@ class RoomNode:
             if data is None:
                 self._pursue(key, download.claimant.lost(now=now), now)
                 return
-            has = int.from_bytes(data, "big")
+            has = self._carry(key, peer, int.from_bytes(data, "big"))
             if has > download.seen:  # bytes that were here already count like new ones
                 download.received, download.last = download.received + has - download.seen, now
                 download.claimant.received(has - download.seen, now=now)
@@ -306,30 +312,51 @@ class RoomNode:
             if download.got >= self._room.size:
                 self._arrived(key, download, now)
             else:
-                download.pull_at = now + PULL_EVERY
+                download.pull_at = next_tick(now)
 
         self._links.pull(peer, key, pulled, STALLED if self._room.is_up(peer) else self._room.link_breaks_after)
+
+    def _carry(self, key: bytes, peer: str, offered: int) -> int:
+        """How many of the bytes that `peer` offers are here after one more tick."""
+        room, download = self._room, self.downloads[key]
+        is_in_pieces = offered >= LARGE
+        if offered > download.carried:
+            transfer, now = (key, self.member.id), room.network.now
+            upload = room.member(peer).upload.share(key if is_in_pieces else transfer, now)  # pieces are passed on
+            download.carried = min(download.carried + TICK * min(upload, room.lan.share(transfer, now)), offered)
+        has = int(download.carried)
+        return has - has % PIECE if is_in_pieces and has < room.size else has
 
     def _give(self, key: bytes, now: float) -> bytes | None:
         """How many bytes of `key` this node can send, or None."""
         if (download := self.downloads.get(key)) is None:
             return None
-        has = 0 if self.member.lie in (Lie.SENDS_NOTHING, Lie.PROMISES) else self._has(download, now)
-        if self._room.only_whole and has < self._room.size:
+        has = download.got if download.fetch is None else self._fetched(download.fetch, now)
+        if self.member.lie is Lie.SENDS_NOTHING or (self._room.only_whole and has < self._room.size):
             has = 0
         return has.to_bytes(8, "big")
 
-    def _say_that_it_comes(self, download: RoomDownload, now: float) -> None:
-        """As a node does whose bytes may not be read along; a stalled upstream sends it nothing new."""
-        is_lying = self.member.lie is Lie.PROMISES
-        if is_lying or (has := self._has(download, now)) > download.told:
-            download.told = self._room.size if is_lying else has
-            download.claimant.progress(0, 0, ADVANCING, now=now)
+    def _fetch_on(self, key: bytes, fetch: UpstreamFetch, now: float) -> None:
+        """A tick of the download from upstream. The claim hears of it as from an `IncomingFile`."""
+        room, download, has = self._room, self.downloads[key], self._fetched(fetch, now)
+        if has >= room.size:
+            self._arrived(key, download, now)
+            return
+        time, transfer = room.network.now, (key, self.member.id)
+        if time < max(room.silent_until, room.refuses_until):
+            fetch.tick(0.0, now)
+        else:
+            shares = [line.share(transfer, time) for line in (room.uplink, self.member.download)]
+            fetch.tick(min(room.size / room.upstream_takes, *shares), now)
+        shown = 0 if room.only_whole else has
+        if time < room.refuses_until or self.member.lie is Lie.PROMISES:
+            download.claimant.progress(has, shown, math.inf, now=now)
+        elif has > fetch.reported:
+            download.claimant.progress(has, shown, ADVANCING * room.only_whole, now=now)
+        fetch.reported = has
 
-    def _has(self, download: RoomDownload, now: float) -> int:
-        since = now - download.upstream_since
-        share = 0.0 if since < self._room.first_byte else since / self._room.upstream_takes
-        return max(download.got, int(self._room.size * max(0.0, min(share, 1.0))))
+    def _fetched(self, fetch: UpstreamFetch | None, now: float) -> int:
+        return 0 if fetch is None or now < fetch.since + self._room.first_byte else fetch.has(now)
 
     def _arrived(self, key: bytes, download: RoomDownload, now: float) -> None:
         self.end_upstream(download, now)
