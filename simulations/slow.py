@@ -2,8 +2,8 @@
 
     python -m simulations.slow [SEEDS [PART OF A NAME]]
 
-For each story: what the upstream sent, in copies of each zip, and the seconds until everybody had everything; the mean
-of the seeds and the worst. Who misbehaves or has a bad line of its own is not waited for.
+For each story: what the upstream sent, in copies of each zip, and the seconds until everybody had everything; the
+mean of the seeds and the worst. Who misbehaves or has a bad line of its own is not waited for.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from simulations.virtual.roomnode import Lie
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
+    from p2pmods.protocol.directory.patience import PatienceLimits
     from simulations.virtual.roomnode import RoomMember
 
 SEEDS: Final = 8
@@ -45,6 +46,7 @@ class Story:
     takes: float = 2.0  # seconds that the upstream needs for a zip
     only_whole: bool = False
     is_held: bool = False
+    patience: PatienceLimits | None = None
     odd: Callable[[RoomMember], None] | None = None
     pause: Callable[[VirtualRoom], None] | None = None
 
@@ -124,7 +126,7 @@ def module_of(number: int) -> str:
 
 def play(story: Story, seed: int) -> tuple[float, float]:
     """Copies of each zip, and seconds."""
-    room = VirtualRoom(story.nodes, seed=seed)
+    room = VirtualRoom(story.nodes, seed=seed, patience=story.patience)
     room.size, room.upstream_takes, room.only_whole = story.size, story.takes, story.only_whole
     room.uplink.rate, room.lan.rate = story.uplink, story.lan
     network, first = room.network, room.members[seed % story.nodes]

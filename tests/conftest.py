@@ -26,6 +26,8 @@ TESTS: Final = Path(__file__).parent
 PLAYED: Final = (
     "test_histories.py",
     "test_hostile.py",
+    "test_leases.py",
+    "test_patience.py",
     "test_stories.py",
     "test_takeovers.py",
 )  # on a virtual network

@@ -242,7 +242,7 @@ class Replicator:
         with self._gate_proofs.from_peers(self._mesh, key) as gate:
             buffer = PieceBuffer(Spool(self._store.temp), gate)
             try:
-                givers = await self._mesh.receiving.from_holders(key, holders, buffer, lambda _count: None)
+                givers = await self._mesh.receiving.from_holders(key, holders, buffer, None)
                 content, at = buffer.storage.content(), self._clock()
                 await take_peer_zip(
                     self._intake, self._mesh.blame, key, content, giver=givers[-1], culprit=givers[0], at=at

@@ -6,7 +6,7 @@ import math
 import random
 import secrets
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -49,7 +49,7 @@ from p2pmods.protocol.directory.adverts import Advertiser
 from p2pmods.protocol.directory.home import LeaseHome
 from p2pmods.protocol.directory.home_query import ClaimContext, ColdStart
 from p2pmods.protocol.directory.lookup import Latency
-from p2pmods.protocol.directory.patience import BELIEVED, ReceiveRate
+from p2pmods.protocol.directory.patience import ReceiveRate
 from p2pmods.protocol.directory.providers import ProviderRecords
 from p2pmods.protocol.directory.rendezvous import Rendezvous
 from p2pmods.protocol.identity.key import node_id as id_of_key
@@ -65,8 +65,8 @@ if TYPE_CHECKING:
     from p2pmods.config import Config
     from p2pmods.config.values import Address
     from p2pmods.gomod.module import FileKey
+    from p2pmods.mesh.limits import MeshLimits
     from p2pmods.mesh.policy import SharingPolicy
-    from p2pmods.mesh.transfer.limits import GivingLimits
     from p2pmods.protocol.directory.messages import Ability
     from p2pmods.protocol.identity.swarm import Swarm
     from p2pmods.protocol.wire.proofs import Question, Reply
@@ -100,7 +100,7 @@ class MeshContext:
     on_given: Callable[[str, FileKey, int, int], None]
     rate_cap: UploadRate
     names: MachineNames
-    limits: GivingLimits
+    limits: MeshLimits
 
 
 class Mesh:
@@ -116,7 +116,7 @@ class Mesh:
         start: MeshStart,
         context: MeshContext,
     ) -> None:
-        now, entropy = trio.current_time(), random.SystemRandom()
+        now, entropy, limits = trio.current_time(), random.SystemRandom(), context.limits
         key_of = partial(key_of_name, swarm)
         self.swarm = swarm
         self.node_id = id_of_key(key)
@@ -133,6 +133,7 @@ class Mesh:
             listeners=self.sockets.tcp,
             addresses=lambda node: self.own_record.addresses(node),
             directory=settings.data / "tmp",
+            limits=limits.links,
         )
         self.links.on_linked = self._linked
         self._rendezvous = Rendezvous()
@@ -140,7 +141,9 @@ class Mesh:
         self._provider_records = ProviderRecords(entropy)
         self._cold_start = ColdStart(started=start.started, began=now, may_meet=start.may_meet)
         self._latency = Latency()
-        self.receive_rate = ReceiveRate()
+        self.receive_rate = ReceiveRate(
+            limits.patience if policy.is_public else replace(limits.patience, believed=math.inf)
+        )
         machine = Membership(key, swarm.datagram_key, entropy, now=now, incarnation=0, hearsay_only=policy.is_public)
         self.members = SwimDriver(machine, self.links, self.sockets.udp, lambda event: self.own_record.heard(event))
         self._addresses = AddressCheck(self.members, lambda: self.presence)
@@ -186,7 +189,6 @@ class Mesh:
             self.receive_rate,
             self._cold_start,
             self.links.round_trip,
-            BELIEVED if policy.is_public else math.inf,
         )
         self.peers = LookupClient(swarm, self.links, self.directory, claim_context, self._latency, context.tree)
         self.zip_claims = OpenClaims(
@@ -195,14 +197,20 @@ class Mesh:
         self.incoming_files = IncomingFiles()
         context.rate_cap.rate = upload_rate(settings.upload_limit, self.presence.kinds)
         self.sender = FileSender(
-            self.incoming_files, context.peer_files, policy, context.rate_cap, context.on_given, limits=context.limits
+            self.incoming_files, context.peer_files, policy, context.rate_cap, context.on_given, limits=limits.giving
         )
         self.piece_lists = PieceLists(self.incoming_files, context.peer_files, policy, key)
         piece_server = PieceServer(
-            self.links, self.sender, self.piece_lists, self.own_record, self.blame.strike, limits=context.limits
+            self.links,
+            self.sender,
+            self.piece_lists,
+            self.own_record,
+            self.blame.strike,
+            limits.giving,
+            limits.receiving,
         )
         piece_client = PieceClient(
-            self.links, self.piece_lists.piece_sources, self.own_record, entropy, self.blame.strike
+            self.links, self.piece_lists.piece_sources, self.own_record, entropy, self.blame.strike, limits.receiving
         )
         self._introductions = Introductions(
             self.links,
@@ -212,11 +220,17 @@ class Mesh:
         )
         self.links.introduce = self._introductions.ask
         self.relay = ZipRelay(
-            self.links, self._introductions, policy, context.peer_files, self.sender, limits=context.limits
+            self.links, self._introductions, policy, context.peer_files, self.sender, limits=limits.giving
         )
-        self.receiving = ZipReceiver(self.links, piece_client, self.relay)
+        self.receiving = ZipReceiver(self.links, piece_client, self.relay, self.receive_rate)
         self.by_hash = HashClient(
-            self.links, lambda: self._rendezvous.directors, piece_client.by_peer, policy, self.blame
+            self.links,
+            lambda: self._rendezvous.directors,
+            piece_client.by_peer,
+            policy,
+            self.blame,
+            self.receive_rate,
+            limits.receiving,
         )
         self.offers = StoreAdvertiser(store, policy, advertiser, swarm, self.directory.nudge)
         self.replication = Replication(

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from p2pmods.api.limits import ApiLimits
 from p2pmods.fetch.checksums.limits import ChecksumLimits
 from p2pmods.fetch.limits import CommitLimits, ForPeersLimits, ProofLimits, SearchLimits, UpkeepLimits
-from p2pmods.mesh.transfer.limits import GivingLimits
+from p2pmods.mesh.limits import MeshLimits
 from p2pmods.store.limits import StoreLimits
 from p2pmods.upstream.limits import UpstreamLimits
 
@@ -23,4 +23,9 @@ class NodeLimits:
     upstream: UpstreamLimits = field(default_factory=UpstreamLimits)
     commits: CommitLimits = field(default_factory=CommitLimits)
     upkeep: UpkeepLimits = field(default_factory=UpkeepLimits)
-    giving: GivingLimits = field(default_factory=GivingLimits)
+    mesh: MeshLimits = field(default_factory=MeshLimits)
+
+    @property
+    def giving(self) -> MeshLimits:
+        """The name under which the assembly hands `mesh` on."""
+        return self.mesh

@@ -53,8 +53,8 @@ if TYPE_CHECKING:
     from p2pmods.fetch.peer_fetching import RelayFetching
     from p2pmods.fetch.vouching import Vouching
     from p2pmods.gomod.module import FileKey
+    from p2pmods.mesh.limits import MeshLimits
     from p2pmods.mesh.members.names import MachineNames
-    from p2pmods.mesh.transfer.limits import GivingLimits
     from p2pmods.mesh.upload_policy import UploadRate
     from p2pmods.store.store import Store
     from p2pmods.upstream.route import Upstream
@@ -138,7 +138,7 @@ class MeshParts:
     owns: Callable[[SwarmSetting, str], bool]  # whether the members of this swarm share the private path
     rate_cap: UploadRate
     names: MachineNames
-    limits: GivingLimits
+    limits: MeshLimits
 
 
 class SwarmEntry:

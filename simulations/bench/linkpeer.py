@@ -20,7 +20,6 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from p2pmods.httpd.listening import listen
 from p2pmods.logs import configure_logs
-from p2pmods.mesh.links.limits import HELD_FLOOR
 from p2pmods.mesh.links.pool import Links
 from p2pmods.mesh.links.sockets import contexts
 from p2pmods.protocol.identity.key import node_id
@@ -91,7 +90,7 @@ async def load_node(directory: Path, port: int, size: int, trips: int) -> dict[s
 
 async def _pull_from(links: Links, peer: str, size: int) -> float:
     start = time.perf_counter()
-    answer = await links.request(peer, Pull(size - size % len(PIECE)), deadline=math.inf, floor=HELD_FLOOR)
+    answer = await links.request(peer, Pull(size - size % len(PIECE)), deadline=math.inf)
     async for _ in answer:
         pass
     return time.perf_counter() - start

@@ -9,6 +9,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from p2pmods.errors import MalformedData
 from p2pmods.protocol.directory.messages import DATABASE, PROXY, UPLOADS, Ability
+from p2pmods.protocol.directory.patience import PatienceLimits
 from p2pmods.protocol.identity.key import node_id, public_bytes
 from p2pmods.protocol.identity.records import DIRECTOR, Endpoint, NodeRecord, sign_record
 from simulations.virtual.conditions import LAN
@@ -25,7 +26,6 @@ if TYPE_CHECKING:
 ABLE: Final = Ability(PROXY, DATABASE | UPLOADS, 10)
 UNABLE: Final = Ability(PROXY, UPLOADS, 10)  # its GOSUMDB is off
 MODULE: Final = "example.com/m@v1.0.0"
-PATIENCE: Final = 120.0  # seconds for a claim, unless told otherwise
 
 
 def member(number: int) -> RoomMember:
@@ -40,8 +40,15 @@ class VirtualRoom:
     """`nodes` members. The first `directors` of them (by default at most 64) are directors, known to all."""
 
     def __init__(
-        self, nodes: int, *, seed: int = 1, directors: int | None = None, conditions: Conditions = LAN
+        self,
+        nodes: int,
+        *,
+        seed: int = 1,
+        directors: int | None = None,
+        conditions: Conditions = LAN,
+        patience: PatienceLimits | None = None,
     ) -> None:
+        self.patience = patience or PatienceLimits()
         self.network = Network(seed, conditions)
         self.members = [member(number) for number in range(nodes)]
         self.directors = frozenset(m.id for m in self.members[: min(nodes, 64) if directors is None else directors])
@@ -102,11 +109,15 @@ class VirtualRoom:
 
     # What happens to the nodes.
 
-    def want(self, who: Iterable[int | str], module: str = MODULE, *, patience: float = PATIENCE) -> None:
+    def want(self, who: Iterable[int | str], module: str = MODULE) -> None:
         """All of `who` claim the module now."""
         for number in who:
             name = self.members[number].id if isinstance(number, int) else number
-            self.network.touch(name, lambda _, now, name=name: self._want(name, module, now, patience))  # type: ignore[misc]
+            self._want(name, module)
+
+    def send(self, sender: str, receiver: str, message: object) -> None:
+        """`sender` forges a claim or a notice."""
+        self.network.touch(sender, lambda _, now: self[sender].send(receiver, message, now=now))
 
     def kill(self, name: str) -> None:
         """Kill a node; the others' membership notices it a little later."""
@@ -181,8 +192,8 @@ class VirtualRoom:
     def _break_link(self, name: str, gone: str) -> None:
         self.network.touch(name, lambda _, now: self[name].link_broke(gone, now=now))
 
-    def _want(self, name: str, module: str, now: float, patience: float) -> None:
-        self[name].want(module, now=now, patience=patience)
+    def _want(self, name: str, module: str) -> None:
+        self.network.touch(name, lambda _, now: self[name].want(module, now=now))
 
     def _starter(self, one: RoomMember) -> Callable[..., RoomNode]:
         return lambda now, rng: RoomNode(self, one, now, rng)

@@ -29,7 +29,7 @@ from p2pmods.protocol.directory.messages import (
     Stop,
     Wait,
 )
-from p2pmods.protocol.directory.patience import ReceiveRate
+from p2pmods.protocol.directory.patience import PatienceLimits, ReceiveRate
 from p2pmods.protocol.directory.providers import ProviderRecords
 from p2pmods.protocol.directory.rendezvous import Rendezvous
 from p2pmods.protocol.directory.strikes import EXCLUDED_FOR, Strikes
@@ -70,6 +70,7 @@ class RoomMember:
     record: bytes
     ability: Ability
     lie: Lie | None = None
+    answers: Callable[[], object] | None = None  # as a home, to every claim
     download: Line = field(default_factory=Line)  # from upstream
     upload: Line = field(default_factory=Line)  # to peers
 
@@ -78,6 +79,7 @@ class Room(Protocol):
     """What a node needs to know of its room; see `VirtualRoom`."""
 
     network: Network
+    patience: PatienceLimits
     cold: bool
     size: int
     first_byte: float
@@ -123,7 +125,7 @@ class RoomNode:
         self.downloads: dict[bytes, RoomDownload] = {}
         self.rendezvous = Rendezvous(room.seen_by(member.id))
         self.providers = ProviderRecords(rng)
-        receive_rate = ReceiveRate()
+        receive_rate = ReceiveRate(room.patience)
         self.home = LeaseHome(
             member.id,
             member.key,
@@ -146,13 +148,12 @@ class RoomNode:
 
     # For tests.
 
-    def want(self, module: str, *, now: float, patience: float) -> RoomDownload:
-        """Claim the zip of `module`, with a deadline in `patience` seconds."""
+    def want(self, module: str, *, now: float) -> None:
+        """Claim the zip of `module`."""
         key = self._room.key_of(module)
         wanted = WantedZip(key, module, self.member.ability, self.member.record)
-        download = self.downloads[key] = RoomDownload(Claimant(wanted, self.context, deadline=now + patience), now)
+        download = self.downloads[key] = RoomDownload(Claimant(wanted, self.context, now=now), now)
         self._pursue(key, download.claimant.handle_timer(now=now), now)
-        return download
 
     def see(self, directors: Iterable[str], *, now: float) -> None:
         """The membership reports the directors."""
@@ -166,6 +167,13 @@ class RoomNode:
         """The node shuts down."""
         for key, download in self.downloads.items():
             self._pursue(key, download.claimant.leave(), now)
+
+    def send(self, node: str, message: object, *, now: float) -> None:
+        """Send a claim or a notice that no machine of this node made."""
+        if isinstance(message, Claim):
+            self._links.ask(Ask(0, node, message, 1.0), lambda _answer, _now: None, now)
+        else:
+            self._links.tell(node, message, now)
 
     def link_broke(self, peer: str, *, now: float) -> None:
         """The link to `peer` broke: downloads from it fail."""
@@ -229,6 +237,8 @@ class RoomNode:
             case Claim() if self.member.lie is Lie.ALWAYS_WAIT:
                 growing = BeingFetched(self._room.random_id(), self._rng.randbytes(16), 0)
                 self._links.reply(call, Wait(growing, False, None), now)
+            case Claim() if self.member.answers is not None:
+                self._links.reply(call, self.member.answers(), now)
             case Claim():
                 self._manage(self.home.claim(call, peer, message, now=now), now)
             case Advert():

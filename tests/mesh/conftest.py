@@ -7,8 +7,6 @@ from typing import TYPE_CHECKING
 import pytest
 
 from p2pmods.mesh.routing import lookup_client
-from p2pmods.mesh.transfer import piece_client, receiver
-from p2pmods.protocol.directory import patience
 from tests.mesh.scene import Scene, open_scene
 from tests.world import Room, World, open_room
 
@@ -31,10 +29,5 @@ async def scene(world: World, tmp_path: Path) -> AsyncIterator[Scene]:
 
 @pytest.fixture
 def hasty(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Make time-outs ten times as short."""
-    for name in ("SILENCE", "CONFIRMED", "STILL", "SETTLED"):
-        monkeypatch.setattr(patience, name, getattr(patience, name) / 10)
+    """A home has a tenth of the time for small files. `HASTY` is the same for zips."""
     monkeypatch.setattr(lookup_client, "HOME_DEADLINE", 0.5)
-    monkeypatch.setattr(piece_client, "PAUSE", 0.01)
-    monkeypatch.setattr(piece_client, "STALL_TIME", 0.1)
-    monkeypatch.setattr(receiver, "MAX_ZIP", 1 << 20)

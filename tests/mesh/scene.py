@@ -6,8 +6,12 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+import pytest
 import trio
 
+from p2pmods.mesh.limits import MeshLimits
+from p2pmods.mesh.transfer.limits import ReceivingLimits
+from p2pmods.protocol.directory.patience import PatienceLimits
 from tests.mesh.hostile import Eve, open_eve, versions_at
 from tests.world import Client, World, open_room
 
@@ -17,6 +21,13 @@ if TYPE_CHECKING:
 
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.mesh.mesh import Mesh
+
+HASTY = pytest.mark.limits(  # time-outs are ten times as short
+    mesh=MeshLimits(
+        patience=PatienceLimits(grace=0.3, renewal=0.2, excuse=0.5, still=1.5),
+        receiving=ReceivingLimits(busy_pause=0.01, last_pieces=0.1, size=1 << 20),
+    )
+)
 
 
 @dataclass

@@ -10,7 +10,10 @@ import trio
 from p2pmods.errors import PeerError, PeerRefused
 from p2pmods.gomod.h1 import h1_digest, hash_go_mod
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.mesh.limits import MeshLimits
 from p2pmods.mesh.messages import FindFor
+from p2pmods.mesh.transfer.limits import ReceivingLimits
+from p2pmods.protocol.directory.patience import PatienceLimits
 from p2pmods.protocol.pieces.messages import (
     MAX_NAMED,
     MAX_PATH,
@@ -317,8 +320,23 @@ async def test_in_the_public_swarm_nothing_unproven_is_given(scene: Scene) -> No
         await scene.eve.ask(scene.ann, by_hash(scene, module))
 
 
-async def test_a_silent_neighbour_is_waited_for_once(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("p2pmods.mesh.transfer.by_hash.HEAD_TIME", 0.1)
+@pytest.mark.limits(mesh=MeshLimits(patience=PatienceLimits(still=0.3)))
+async def test_a_neighbour_that_trickles_is_given_up(scene: Scene) -> None:
+    async def drip(call: PeerRequest) -> None:
+        await call.reply_stream(FileHead(None, None))
+        while True:
+            await call.send(b"P")
+            await trio.sleep(0.01)
+
+    scene.world.publish(recorded=False)
+    scene.eve.links.on(GetByHash, drip)
+    wanted = by_hash(scene, WIDGET)
+    with trio.fail_after(20), pytest.raises(PeerError, match="too slow"):
+        await scene.mesh.by_hash.fetch(wanted.key, wanted.h1, BytesSink())
+
+
+@pytest.mark.limits(mesh=MeshLimits(receiving=ReceivingLimits(finding=0.1)))
+async def test_a_silent_neighbour_is_waited_for_once(scene: Scene) -> None:
     scene.world.publish(recorded=False)
     for question in (GetByHash, FindFor):
         scene.eve.links.on(question, scene.eve._recorded(question, silent))

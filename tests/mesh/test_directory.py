@@ -40,7 +40,7 @@ from p2pmods.protocol.directory.messages import (
     Stop,
     Wait,
 )
-from p2pmods.protocol.directory.patience import ReceiveRate
+from p2pmods.protocol.directory.patience import PatienceLimits, ReceiveRate
 from p2pmods.protocol.directory.providers import GRACE, ProviderRecords
 from p2pmods.protocol.directory.rendezvous import Rendezvous
 from p2pmods.protocol.directory.strikes import EXCLUDED_FOR, Strikes
@@ -123,7 +123,7 @@ class Case:
             holdings,
             Random(2),
             lambda name: key_of_name(SWARM, name),
-            ReceiveRate().is_line_slow,
+            ReceiveRate(PatienceLimits()).is_line_slow,
             Strikes(seconds=EXCLUDED_FOR),
         )
         self.advertiser = Advertiser(bytes(8), record_of(0), rendezvous)

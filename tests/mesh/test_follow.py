@@ -8,6 +8,7 @@ import pytest
 import trio
 
 from p2pmods.errors import MalformedData
+from p2pmods.mesh.transfer.limits import ReceivingLimits
 from p2pmods.mesh.transfer.piece_client import follow
 from p2pmods.protocol.pieces.messages import Follow, Followed, Have, ObjectName, pack_news
 
@@ -64,7 +65,7 @@ async def test_flood_of_updates_does_not_block_other_tasks() -> None:
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(do_something_else)
-        await follow(links, "eve", WANTED, heard.append)
+        await follow(links, "eve", WANTED, heard.append, ReceivingLimits())
     assert len(heard) == 1_000
     assert most < 10
 
@@ -76,7 +77,7 @@ async def test_malformed_update_ends_following() -> None:
         raise MalformedData("news", "nonsense")
 
     with pytest.raises(MalformedData):
-        await follow(links, "eve", WANTED, hear)
+        await follow(links, "eve", WANTED, hear, ReceivingLimits())
     assert answer.is_discarded
 
 
@@ -84,7 +85,7 @@ async def test_wrong_answer_type_ends_following() -> None:
     answer, links = saying(1, Have(b""))
     heard: list[object] = []
     with pytest.raises(MalformedData):
-        await follow(links, "eve", WANTED, heard.append)
+        await follow(links, "eve", WANTED, heard.append, ReceivingLimits())
     assert answer.is_discarded
     assert heard == []
 
@@ -92,6 +93,6 @@ async def test_wrong_answer_type_ends_following() -> None:
 async def test_cancelled_follow_discards_the_rest() -> None:
     answer, links = saying(1_000)
     with trio.CancelScope() as scope:
-        await follow(links, "eve", WANTED, lambda _news: scope.cancel())
+        await follow(links, "eve", WANTED, lambda _news: scope.cancel(), ReceivingLimits())
     assert scope.cancelled_caught
     assert answer.is_discarded

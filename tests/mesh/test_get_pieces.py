@@ -9,8 +9,8 @@ import pytest
 import trio
 
 from p2pmods.errors import PeerError
-from p2pmods.mesh.links.limits import HELD_FLOOR
-from p2pmods.mesh.transfer.piece_client import DEADLINE, get_pieces
+from p2pmods.mesh.transfer.limits import ReceivingLimits
+from p2pmods.mesh.transfer.piece_client import get_pieces
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.pieces.download import PieceRequest
 from p2pmods.protocol.pieces.messages import PIECE, Followed, GetPieces, ObjectName, Pieces
@@ -52,7 +52,9 @@ class Links:
 async def get(links: Links, first: int = 4, count: int = 2, length: int | None = None) -> dict[int, bytes]:
     came: dict[int, bytes] = {}
     given: Any = links
-    await get_pieces(given, NAME, PieceRequest(GIVER, first, count), length, came.__setitem__)
+    await get_pieces(
+        given, NAME, PieceRequest(GIVER, first, count), length, came.__setitem__, ReceivingLimits(request=7)
+    )
     return came
 
 
@@ -64,14 +66,13 @@ async def test_body_is_split_at_piece_boundaries() -> None:
         assert links.discarded == 1
 
 
-async def test_request_has_deadline_and_minimum_rate() -> None:
+async def test_request_has_a_deadline() -> None:
     links = Links([ONE, TWO])
     before = trio.current_time()
     await get(links)
     (asked,) = links.asked
     assert (asked["node"], asked["message"]) == (GIVER, GetPieces(NAME, 4, 2))
-    assert asked["floor"] == HELD_FLOOR
-    assert before + DEADLINE <= asked["deadline"] <= trio.current_time() + DEADLINE
+    assert before + 7 <= asked["deadline"] <= trio.current_time() + 7
 
 
 async def test_last_piece_may_be_shorter() -> None:

@@ -9,7 +9,7 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from p2pmods.errors import PeerError, PeerRefused
-from p2pmods.mesh.links.limits import HELD_FLOOR, LinkLimits
+from p2pmods.mesh.links.limits import LinkLimits
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.wire.events import Code
 from tests.mesh.world import Echo, Unheard, Want, ask, listening, place_of, read_all, soon, world
@@ -76,7 +76,7 @@ async def test_cancelled_request_does_not_stop_a_shared_dial(tmp_path: Path) -> 
 async def test_a_body_arrives_whole(tmp_path: Path, size: int) -> None:
     async with world(tmp_path) as w:
         ann, bob = await w.start(), await w.start()
-        answer = await ann.request(bob.node_id, Want(size), deadline=soon(), floor=HELD_FLOOR)
+        answer = await ann.request(bob.node_id, Want(size), deadline=soon())
         assert answer.message == Want(size)
         assert answer.length == size
         assert answer.node_id == bob.node_id

@@ -63,6 +63,7 @@ from p2pmods.protocol.wire.proofs import AskHead, AskRecord, AskTile, HeadBundle
 from p2pmods.testing import upstream_faults as faults
 from tests.fetch.test_look_ahead import Command
 from tests.mesh.hostile import TOKEN, Eve, digest, refusing, replying, sending, silent, versions_at
+from tests.mesh.scene import HASTY
 from tests.mesh.test_by_hash import go_sum
 from tests.world import SWARM, Client, zip_h1
 
@@ -232,6 +233,7 @@ BAD_SMALL: dict[str, Handler] = {
 }
 
 
+@HASTY
 @pytest.mark.usefixtures("hasty")
 @pytest.mark.parametrize("way", list(BAD_SMALL))
 async def test_malformed_small_files_cost_a_strike(scene: Scene, way: str) -> None:
@@ -343,6 +345,7 @@ def invented_keys(count: int) -> list[Ed25519PrivateKey]:
     return [Ed25519PrivateKey.from_private_bytes(bytes([100 + number]) * 32) for number in range(count)]
 
 
+@HASTY
 @pytest.mark.usefixtures("hasty")
 @pytest.mark.parametrize(
     "way",

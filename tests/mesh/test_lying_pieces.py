@@ -11,6 +11,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from p2pmods.errors import PeerRefused
 from p2pmods.gomod.module import FileKey, FileKind
+from p2pmods.mesh.limits import MeshLimits
 from p2pmods.mesh.transfer.incoming_files import IncomingFile
 from p2pmods.mesh.transfer.limits import GivingLimits
 from p2pmods.protocol.directory.messages import BeingFetched, Claim, Providers, Wait
@@ -39,6 +40,7 @@ from p2pmods.protocol.wire.codec import evolve
 from tests.mesh.fake_piece_server import FakePieceServer
 from tests.mesh.fakes import InMemory, open_gate
 from tests.mesh.hostile import TOKEN, digest, open_eve, refusing, replying, sending, silent, versions_at
+from tests.mesh.scene import HASTY
 from tests.world import noise
 
 if TYPE_CHECKING:
@@ -203,7 +205,7 @@ NONSENSE = {
 }
 
 
-@pytest.mark.usefixtures("hasty")
+@HASTY
 @pytest.mark.parametrize("role", ["holder", "fetcher"])
 @pytest.mark.parametrize("way", list(follow_ways(None, None)))  # type: ignore[arg-type]
 async def test_provider_that_cannot_be_followed(scene: Scene, way: str, role: str) -> None:
@@ -252,7 +254,7 @@ def get_ways() -> dict[str, Handler]:
     }
 
 
-@pytest.mark.usefixtures("hasty")
+@HASTY
 @pytest.mark.parametrize("way", list(get_ways()))
 async def test_provider_that_withholds_pieces(scene: Scene, way: str) -> None:
     module = publish_large(scene)
@@ -262,7 +264,7 @@ async def test_provider_that_withholds_pieces(scene: Scene, way: str) -> None:
     assert scene.eve.count(GetPieces) >= 1
 
 
-@pytest.mark.usefixtures("hasty")
+@HASTY
 async def test_stalled_fetcher_is_given_up(scene: Scene) -> None:
     module = publish_large(scene)
     holding(scene, module)
@@ -286,7 +288,7 @@ async def test_fetchers_list_must_be_its_own(scene: Scene, tmp_path: Path) -> No
         assert giver.asked == []
 
 
-@pytest.mark.usefixtures("hasty")
+@HASTY
 async def test_list_of_another_object_is_rejected(scene: Scene) -> None:
     """A valid zip of the module, but not the object that Eve advertised."""
     module = publish_large(scene)
@@ -463,7 +465,7 @@ async def test_follow_needs_the_followers_own_record(scene: Scene, tmp_path: Pat
                 await scene.eve.ask(scene.ann, Follow(name, 0, record))
 
 
-@pytest.mark.limits(giving=GivingLimits(followers=1))
+@pytest.mark.limits(mesh=MeshLimits(giving=GivingLimits(followers=1)))
 async def test_extra_followers_only_learn_of_the_others(scene: Scene, tmp_path: Path) -> None:
     name = await kept_object(scene)
     async with open_eve(tmp_path / "dan", scene.ann, 2) as dan:

@@ -21,6 +21,7 @@ from p2pmods.protocol.pieces.messages import (
 )
 from p2pmods.testing.modzips import Crafted, Ending, craft_zip, deflate, make_module_zip
 from tests.mesh.hostile import digest, open_eve, refusing, replying, sending, silent, versions_at
+from tests.mesh.scene import HASTY
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -163,7 +164,7 @@ def handlers(data: bytes) -> dict[str, Handler]:
     }
 
 
-@pytest.mark.usefixtures("hasty")
+@HASTY
 @pytest.mark.parametrize("way", list(handlers(b"x")))
 async def test_provider_does_not_deliver(scene: Scene, way: str) -> None:
     module = scene.next_version()
@@ -192,7 +193,7 @@ async def pour(call: PeerRequest) -> None:
 SLOW = {"silent": silent, "a head and no more": sending(FileHead(None, None)), "drip": drip, "pour": pour}
 
 
-@pytest.mark.usefixtures("hasty")
+@HASTY
 @pytest.mark.parametrize("way", list(SLOW))
 async def test_fetcher_is_too_slow(scene: Scene, way: str) -> None:
     module, other = scene.next_version(), scene.next_version()

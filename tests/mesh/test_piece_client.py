@@ -15,8 +15,9 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from p2pmods.errors import PeerError, PeerRefused
 from p2pmods.fetch.spool import Spool
+from p2pmods.mesh.transfer.limits import ReceivingLimits
 from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
-from p2pmods.mesh.transfer.piece_client import NEIGHBOURS, STALL_TIME, PieceClient
+from p2pmods.mesh.transfer.piece_client import PieceClient
 from p2pmods.mesh.transfer.piece_sources import PieceSources
 from p2pmods.protocol.identity.key import node_id, public_bytes
 from p2pmods.protocol.identity.records import NodeRecord, sign_record
@@ -82,7 +83,7 @@ class FakeLinks:
     node_id: str = field(default_factory=lambda: node_id(ME))
     asked: list[str] = field(default_factory=list)
 
-    async def request(self, node: str, message: Any, *, deadline: float, floor: int = 0) -> Any:
+    async def request(self, node: str, message: Any, *, deadline: float) -> Any:
         await trio.lowlevel.checkpoint()
         if isinstance(message, Follow):
             key = next(key for key in GIVERS if node_id(key) == node)
@@ -134,7 +135,7 @@ class Room:
         self.asked: list[str] = []
         self.blamed_first = ""
 
-    async def request(self, node: str, message: Any, *, deadline: float, floor: int = 0) -> Any:
+    async def request(self, node: str, message: Any, *, deadline: float) -> Any:
         await trio.lowlevel.checkpoint()
         if isinstance(message, Follow):
             self.followed.append(node)
@@ -203,7 +204,7 @@ async def test_followed_peers_are_limited(tmp_path: Path, autojump_clock: MockCl
     )
     room.news[node_id(keys[0])] = named + room.news[node_id(keys[0])]
     assert await room.gather(tmp_path, keys[0]) == (LARGE, [])
-    assert len(room.followed) == len(set(room.followed)) == NEIGHBOURS
+    assert len(room.followed) == len(set(room.followed)) == ReceivingLimits().neighbours
 
 
 async def test_download_fails_when_fetcher_and_progress_stop(tmp_path: Path, autojump_clock: MockClock) -> None:
@@ -221,7 +222,7 @@ async def test_download_fails_when_fetcher_and_progress_stop(tmp_path: Path, aut
     began = trio.current_time()
     with pytest.raises(PeerError, match="nobody is left"):
         await room.gather(tmp_path, fetcher, signer=fetcher)
-    assert 2.0 + STALL_TIME <= trio.current_time() - began < 2.0 + 2 * STALL_TIME
+    assert 1 <= (trio.current_time() - began - 2.0) / ReceivingLimits().last_pieces < 2
     assert set(room.followed) == {node_id(fetcher), node_id(other)}
 
 

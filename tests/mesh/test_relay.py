@@ -8,20 +8,20 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 import trio
-from trio.testing import wait_all_tasks_blocked
+from trio.testing import MockClock, wait_all_tasks_blocked
 
 from p2pmods.errors import MalformedData, PeerError, PeerNotReached, PeerRefused
 from p2pmods.fetch.spool import Spool
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.mesh.links.limits import GROWING_FLOOR, HELD_FLOOR
 from p2pmods.mesh.messages import FetchFor, FindFor
 from p2pmods.mesh.policy import SharingPolicy
 from p2pmods.mesh.transfer.byte_counts import ByteCounts
-from p2pmods.mesh.transfer.limits import GivingLimits
+from p2pmods.mesh.transfer.limits import GivingLimits, ReceivingLimits
 from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
 from p2pmods.mesh.transfer.receiver import ZipReceiver
 from p2pmods.mesh.transfer.relay import RelayJob, ZipRelay
 from p2pmods.protocol.directory.messages import BeingFetched, Holder
+from p2pmods.protocol.directory.patience import PatienceLimits, ReceiveRate
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.pieces.messages import BUSY, NOT_HELD, ZIP, FileHead, GetFile
 from p2pmods.protocol.wire.codec import decode, encode
@@ -263,10 +263,8 @@ class Ways:
     through: Any = field(default_factory=lambda: FakeAnswer(DAN, FileHead(None, None)))
     is_known: bool = False
     tried: list[str] = field(default_factory=list)
-    floors: list[int] = field(default_factory=list)
 
-    async def request(self, node: str, message: object, *, deadline: float, floor: int = 0) -> Any:
-        self.floors.append(floor)
+    async def request(self, node: str, message: object, *, deadline: float) -> Any:
         return await self._answer("direct", self.direct)
 
     async def ask(self, node: str, wanted: GetFile, *, deadline: float) -> Any:
@@ -284,8 +282,8 @@ class Ways:
 
     @property
     def receiving(self) -> ZipReceiver:
-        piece_client: Any = SimpleNamespace(by_peer=ByteCounts())
-        return ZipReceiver(self, piece_client, self)  # type: ignore[arg-type]
+        piece_client: Any = SimpleNamespace(by_peer=ByteCounts(), limits=ReceivingLimits())
+        return ZipReceiver(self, piece_client, self, ReceiveRate(PatienceLimits()))  # type: ignore[arg-type]
 
     async def receive(self) -> list[str]:
         partial = PieceBuffer(Spool(_no_temp), open_gate())
@@ -315,17 +313,19 @@ async def test_direct_download_uses_no_relay() -> None:
     assert ways.tried == ["direct"]
 
 
-async def test_minimum_rate_is_lower_for_incoming_zips() -> None:
-    ways = Ways(direct=FakeAnswer(BOB, FileHead(None, None)))
-    partial = PieceBuffer(Spool(_no_temp), open_gate())
-    assert await ways.receiving.from_fetcher(KEY, BeingFetched(BOB, TOKEN, 0), partial, lambda _count: None) == [BOB]
-    assert ways.floors == [GROWING_FLOOR]
+class Dripping(FakeAnswer):
+    async def __aiter__(self) -> AsyncIterator[bytes]:
+        while True:
+            await trio.sleep(1)
+            yield b"P"
 
 
-async def test_minimum_rate_is_higher_for_stored_zips() -> None:
-    ways = Ways(direct=FakeAnswer(BOB, FileHead(3, SHA)))
-    assert await ways.receive() == [BOB]
-    assert ways.floors == [HELD_FLOOR]
+async def test_a_provider_that_trickles_holds_up_no_relay_and_no_seed(autojump_clock: MockClock) -> None:
+    receiving, holder = Ways(direct=Dripping(BOB, FileHead(1000, SHA))).receiving, Holder(BOB, SHA, 1000, 0)
+    with trio.fail_after(16), pytest.raises(PeerError, match="too slow"):
+        await receiving.whole(KEY, holder, BytesSink())
+    with trio.fail_after(16), pytest.raises(PeerError, match="too slow"):
+        await receiving.from_holders(KEY, [holder], PieceBuffer(Spool(_no_temp), open_gate()), None)
 
 
 async def test_provider_must_name_the_object() -> None:

@@ -12,6 +12,7 @@ from p2pmods.errors import PeerError, PeerRefused
 from p2pmods.fetch.limits import ForPeersLimits
 from p2pmods.files import unlink
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.mesh.limits import MeshLimits
 from p2pmods.mesh.transfer.limits import GivingLimits
 from p2pmods.protocol.pieces.messages import (
     BUSY,
@@ -261,7 +262,7 @@ async def test_out_of_bounds_message_reaches_no_handler(scene: Scene) -> None:
         link = scene.eve.links._table.find(scene.ann.node.node_id)
         assert link is not None
         with pytest.raises(PeerError):
-            await link.request(msgpack.packb(fields), deadline=trio.current_time() + 10, floor=0)
+            await link.request(msgpack.packb(fields), deadline=trio.current_time() + 10)
     assert scene.mesh.sender.statistics().files == 0
     await scene.check_served_from_upstream(scene.next_version())
 
@@ -269,7 +270,7 @@ async def test_out_of_bounds_message_reaches_no_handler(scene: Scene) -> None:
 # Many at once.
 
 
-@pytest.mark.limits(giving=GivingLimits(files=3))
+@pytest.mark.limits(mesh=MeshLimits(giving=GivingLimits(files=3)))
 async def test_uploads_are_limited(scene: Scene) -> None:
     big = scene.world.publish(ModuleVersion("example.org/acme/big", "v1.0.0"), text=noise(8 << 20))
     await hold(scene, big)
@@ -284,7 +285,7 @@ async def test_uploads_are_limited(scene: Scene) -> None:
     assert (await body(scene.eve, scene.ann, get(big)))[1] == scene.world.zips[big]
 
 
-@pytest.mark.limits(giving=GivingLimits(files_of_peer=2))
+@pytest.mark.limits(mesh=MeshLimits(giving=GivingLimits(files_of_peer=2)))
 async def test_uploads_per_peer_are_limited(scene: Scene, tmp_path: Path) -> None:
     big = scene.world.publish(ModuleVersion("example.org/acme/big", "v1.0.0"), text=noise(8 << 20))
     await hold(scene, big)
@@ -320,7 +321,7 @@ async def test_home_reports_missing_files(scene: Scene) -> None:
     assert await refused(scene.eve, scene.ann, get_small(module, held_only=False)) == NOT_HELD
 
 
-@pytest.mark.limits(giving=GivingLimits(fetching=0.2))
+@pytest.mark.limits(mesh=MeshLimits(giving=GivingLimits(fetching=0.2)))
 async def test_home_reports_a_slow_upstream(scene: Scene) -> None:
     module = scene.next_version()
     scene.world.upstream.fault(".mod", faults.hang())

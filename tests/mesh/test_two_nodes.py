@@ -18,10 +18,13 @@ from p2pmods.gomod.info import Info
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.discovery.interfaces import InterfaceKind, current_presence
 from p2pmods.mesh.discovery.network_watch import MachineWatch
+from p2pmods.mesh.limits import MeshLimits
 from p2pmods.node import swarm_entry
-from p2pmods.protocol.directory import home_query, patience
+from p2pmods.protocol.directory import home_query
+from p2pmods.protocol.directory.patience import PatienceLimits
 from p2pmods.protocol.directory.rendezvous import homes
 from p2pmods.testing import upstream_faults as faults
+from tests.mesh.scene import HASTY
 from tests.world import SWARM, WIDGET, Client, Room, World, noise, wait_met, wait_offered
 
 if TYPE_CHECKING:
@@ -123,16 +126,15 @@ async def test_peers_are_asked_while_the_upstream_is_slow(
     assert (await bob.file(WIDGET, "mod")).headers["P2pmods-Source"] == "peer"
 
 
-async def test_slow_proof_drives_nobody_upstream(
-    world: World, room: Room, hasty: None, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@HASTY
+async def test_slow_proof_drives_nobody_upstream(world: World, room: Room, monkeypatch: pytest.MonkeyPatch) -> None:
     world.publish()
     _ann, bob = await start_pair(room)
     world.upstream.fault("", faults.status(503))
     statements = Proofs.statements
 
     async def slow_statements(self: Proofs, key: FileKey, *, is_needed: bool = False) -> list[Statement]:
-        await trio.sleep(2 * patience.SILENCE)
+        await trio.sleep(2 * world.limits.mesh.patience.grace)
         return await statements(self, key, is_needed=is_needed)
 
     monkeypatch.setattr(Proofs, "statements", slow_statements)
@@ -315,8 +317,8 @@ async def test_stopped_fetcher_costs_one_more_request(world: World, room: Room, 
     check_taken_over(world, sources)
 
 
-async def test_others_respect_the_upstreams_pause(world: World, room: Room, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(patience, "CONFIRMED", 0.3)  # shorter than the pause, or nobody would lose patience
+@pytest.mark.limits(mesh=MeshLimits(patience=PatienceLimits(renewal=0.1, excuse=0.3)))  # shorter than the pause
+async def test_others_respect_the_upstreams_pause(world: World, room: Room) -> None:
     world.publish()
     world.upstream.fault("v1.0.0.zip", faults.status(429, retry_after="5"), times=1)
     nodes = await start_room(room, 3)

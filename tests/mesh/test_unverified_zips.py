@@ -17,10 +17,12 @@ from p2pmods.gomod.goproxy import parse_goproxy
 from p2pmods.gomod.h1 import hash_go_mod
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.patterns import Patterns
+from p2pmods.mesh.limits import MeshLimits
 from p2pmods.mesh.routing.zip_claim import FETCHER
 from p2pmods.mesh.transfer import gate
-from p2pmods.protocol.directory import claimant, patience
+from p2pmods.protocol.directory import claimant
 from p2pmods.protocol.directory.messages import DONE, FAILED, BeingFetched, Claim, Lookup, Release, Renew, Wait
+from p2pmods.protocol.directory.patience import PatienceLimits
 from p2pmods.protocol.pieces.messages import PIECE, ZIP, Follow, GetFile, GetPieces, ObjectName
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.modzips import make_module_zip
@@ -466,13 +468,12 @@ async def test_mirror_with_credentials_is_asked_once(
     assert sum(outcome[FETCHER] for outcome in outcomes) == 2  # they waited for it, and asked nobody again
 
 
+@pytest.mark.limits(mesh=MeshLimits(patience=PatienceLimits(grace=1.0, renewal=0.5, excuse=2.0)))
 async def test_who_waits_for_a_slow_mirror_with_credentials_does_not_ask_it(
     world: World, room: Room, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Another copy on the same line would help nobody. A source without progress would be given up after 3 s here."""
     monkeypatch.setattr(ProxyClient, "is_anonymous", lambda *_: False)
-    monkeypatch.setattr(patience, "SILENCE", 1.0)
-    monkeypatch.setattr(patience, "CONFIRMED", 2.0)
     monkeypatch.setattr(claimant, "RENEWED_EVERY", 0.5)
     world.publish(text=noise(2 * SMALL))
     nodes = await start_room(room, 3)

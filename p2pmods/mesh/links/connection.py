@@ -152,13 +152,13 @@ class Link:
 
     # Requests to the peer
 
-    async def request(self, message: bytes, *, deadline: float, floor: int) -> PeerResponse:
+    async def request(self, message: bytes, *, deadline: float) -> PeerResponse:
         """Returns once the head of the answer has arrived. Raises PeerError, RetryOnNewLink."""
         if not self.mux.is_free:
             await self._wait_free(deadline)
         if not self.is_usable:
             raise RetryOnNewLink
-        request = self.mux.request(message, now=trio.current_time(), deadline=deadline, floor=floor)
+        request = self.mux.request(message, now=trio.current_time(), deadline=deadline)
         answer = self._traffic.expect(request)
         self.flush()
         await answer.wait_head()

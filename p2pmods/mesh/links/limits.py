@@ -3,15 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
-
-from p2pmods.protocol.directory.patience import FLOOR
-
-if TYPE_CHECKING:
-    from p2pmods.protocol.pieces.messages import GetFile
-
-HELD_FLOOR: Final = FLOOR  # bytes a second: the least for a file that the peer holds, and
-GROWING_FLOOR: Final = 4 << 10  # for one that it is still receiving: many may share its slow line to the upstream
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -30,8 +21,3 @@ class LinkLimits:
     idle: float = 300.0  # without a request, unless the link is pinned
     tick: float = 10.0  # between two searches for idle links
     accept_pause: float = 0.1  # when the process is out of file descriptors
-
-
-def floor_of(wanted: GetFile) -> int:
-    """The lowest acceptable rate of the answer, in bytes a second."""
-    return HELD_FLOOR if wanted.token is None else GROWING_FLOOR

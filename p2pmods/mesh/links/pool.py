@@ -113,13 +113,12 @@ class Links:
         self._handlers[message_class] = handler
 
     async def request(
-        self, node_id: str, message: object, *, deadline: float, floor: int = 0, not_at: frozenset[str] = frozenset()
+        self, node_id: str, message: object, *, deadline: float, not_at: frozenset[str] = frozenset()
     ) -> PeerResponse:
         """Send a request, over a new link if there is none. Returns once the head of the answer has arrived.
 
-        `deadline`, in trio's time, covers the whole answer with its body. A body slower than `floor` bytes a second
-        over 15 s fails too. Links whose local address is in `not_at` are not used. Raises PeerError; PeerRefused when
-        the node refuses.
+        `deadline`, in trio's time, covers the whole answer with its body. Links whose local address is in
+        `not_at` are not used. Raises PeerError; PeerRefused when the node refuses.
         """
         data = encode(message)
         for _ in range(_MAX_RETRIES):
@@ -127,7 +126,7 @@ class Links:
             if link.here in not_at:
                 raise PeerError(node_id, "is not to hear of this where the link to it ends")
             try:
-                return await link.request(data, deadline=deadline, floor=floor)
+                return await link.request(data, deadline=deadline)
             except RetryOnNewLink:
                 await trio.lowlevel.checkpoint()
             except PeerRefused as error:

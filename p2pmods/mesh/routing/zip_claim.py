@@ -27,7 +27,6 @@ if TYPE_CHECKING:
 ZipSource = FetchFrom | Relay | GoUpstream
 
 LOOK: Final = 0.1  # seconds between two checks in `settled`
-CLAIM_DEADLINE: Final = 120.0  # seconds until an unsuccessful claim goes upstream by itself
 
 # How a claim ended: with the zip from a peer that holds it or is fetching it, from upstream, or without it.
 HOLDER: Final = "holder"
@@ -205,7 +204,7 @@ class OpenClaims:
         if is_failing:
             ability = Ability(NO_UPSTREAM, ability.flags, ability.success)
         wanted = WantedZip(key, str(module), ability, self._record())
-        machine = Claimant(wanted, self._context, deadline=trio.current_time() + CLAIM_DEADLINE)
+        machine = Claimant(wanted, self._context, now=trio.current_time())
         failure: Exception | None = None
         async with trio.open_nursery() as nursery:
             claim = ClaimDriver(str(module), machine, self._directory, nursery)

@@ -7,16 +7,16 @@ from __future__ import annotations
 
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import trio
 
 from p2pmods.errors import MalformedData, PeerError, PeerRefused
-from p2pmods.mesh.links.limits import HELD_FLOOR
 from p2pmods.mesh.messages import FindFor
 from p2pmods.mesh.routing.neighbours import neighbours
 from p2pmods.mesh.transfer.piece_client import retry_while_busy
-from p2pmods.mesh.transfer.receiver import DEADLINE, ByteSink, read_file
+from p2pmods.mesh.transfer.receiver import ByteSink, read_file
+from p2pmods.mesh.transfer.unclaimed import unclaimed
 from p2pmods.protocol.pieces import bits
 from p2pmods.protocol.pieces.messages import KINDS, MAX_NAMED, FileHead, GetByHash, Have, WhichByHash
 from p2pmods.race import ROUND_TRIP, Attempt, NoOffer, race
@@ -31,10 +31,8 @@ if TYPE_CHECKING:
     from p2pmods.mesh.members.penalties import Penalties
     from p2pmods.mesh.policy import SharingPolicy
     from p2pmods.mesh.transfer.byte_counts import ByteCounts
-
-HEAD_TIME: Final = 60.0  # seconds until the first bytes: a node may read a zip before, or get it for us
-RELAYS: Final = 3  # directors that are asked to get a file from nodes that this one does not reach
-PATIENCE: Final = 5.0  # seconds for a node to say which files it has
+    from p2pmods.mesh.transfer.limits import ReceivingLimits
+    from p2pmods.protocol.directory.patience import ReceiveRate
 
 
 class HashClient:
@@ -47,7 +45,11 @@ class HashClient:
         by_peer: ByteCounts,
         policy: SharingPolicy,
         blame: Penalties,
+        rate: ReceiveRate,
+        limits: ReceivingLimits,
     ) -> None:
+        self._limits = limits
+        self._rate = rate
         self._links = links
         self._directors = directors
         self._by_peer = by_peer
@@ -68,13 +70,14 @@ class HashClient:
         if answer is None and through_others and not self._policy.is_public:
             linked = self._links.linked().intersection(self._directors())
             relays = [node for node in self._candidates(but) if node in linked]
-            answer = await self._ask_all(relays[:RELAYS], FindFor(*named))
+            answer = await self._ask_all(relays[: self._limits.relays], FindFor(*named))
         if answer is None:
             raise PeerError("", "no neighbour has the file that go.sum names")
         if not isinstance(answer.message, FileHead):
             await answer.discard()
             raise PeerError(answer.node_id, "answers something else when asked for a file by its hash")
-        await read_file(answer, sink, self._by_peer, str(key.module))
+        with unclaimed(self._rate, answer.node_id) as received:
+            await read_file(answer, sink, self._by_peer, str(key.module), received, self._limits)
         self._last_giver = answer.node_id
         return answer.node_id
 
@@ -97,7 +100,7 @@ class HashClient:
                 for number in bits.pieces_of(held):
                     found.setdefault(files[number].key, []).append(node)
 
-        deadline = trio.current_time() + PATIENCE
+        deadline = trio.current_time() + self._limits.listing
         async with open_tasks() as nursery:
             for node in self._candidates(()):
                 nursery.start_soon(ask, node)
@@ -120,7 +123,7 @@ class HashClient:
     async def _ask(self, node: str, question: GetByHash) -> PeerResponse:
         with border("asking a neighbour", peer=node):
             try:
-                return await retry_while_busy(node, partial(self._request, node, question))
+                return await retry_while_busy(node, partial(self._request, node, question), self._limits)
             except PeerRefused:
                 pass
             except PeerError:
@@ -128,8 +131,8 @@ class HashClient:
         raise NoOffer
 
     async def _request(self, node: str, question: GetByHash) -> PeerResponse:
-        deadline = trio.current_time() + DEADLINE
-        with trio.move_on_after(HEAD_TIME):
-            return await self._links.request(node, question, deadline=deadline, floor=HELD_FLOOR)
+        deadline = trio.current_time() + self._limits.request
+        with trio.move_on_after(self._limits.finding):
+            return await self._links.request(node, question, deadline=deadline)
         self._blame.mute.strike(node, now=trio.current_time())
         raise PeerError(node, "does not answer")

@@ -1,8 +1,26 @@
-"""How much peers may take of this node at once. Times are in seconds."""
+"""How much peers may take of this node at once, and how it takes from them. Times are in seconds."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
+
+from p2pmods.gomod.zipdirectory import MAX_ZIP
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReceivingLimits:
+    """When a source is too slow is not said here, but in `protocol/directory/patience.py`."""
+
+    request: float = 900.0  # for any request for a file, pieces or news of them: 500 MiB at 5 Mbit/s
+    size: int = MAX_ZIP  # bytes of a file of unknown length: what a liar can make this node write
+    holders: int = 4  # providers asked for a whole file, in turn
+    neighbours: int = 14  # followed for one zip in pieces, a request each
+    last_pieces: float = 1.0  # for neighbours to name what a fetcher gave them before it went: a take-over waits so
+    busy_tries: int = 10  # of a peer that refuses as BUSY, …
+    busy_pause: float = 0.3  # … this far apart: the product is what such a peer costs
+    finding: float = 60.0  # to begin a file that is asked for by hash, which it may hash or get first; paid once
+    relays: int = 3  # directors that are asked to get such a file from nodes that this one does not reach
+    listing: float = 5.0  # to say which files it has: what a silent member costs `check`
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -18,6 +36,6 @@ class GivingLimits:
     relayed: int = 8  # zips on their way through this node, each over its line twice
     relayed_of_peer: int = 2
     followers: int = 24  # of one zip, each told of each piece; any more are only told of the others
-    sending: float = 20.0  # for one request for pieces: enough for the largest at the floor of 64 KiB/s
+    sending: float = 20.0  # for one request for pieces: enough for the largest at 64 KiB/s
     relaying: float = 300.0  # for one zip
     fetching: float = 20.0  # to fetch small files for a peer

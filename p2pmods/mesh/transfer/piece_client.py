@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import hashlib
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import structlog
 import trio
 
 from p2pmods.errors import MalformedData, PeerError, PeerRefused, StoreError
-from p2pmods.mesh.links.limits import HELD_FLOOR
 from p2pmods.mesh.routing.directory import seconds_until
 from p2pmods.mesh.transfer.byte_counts import ByteCounts
+from p2pmods.mesh.transfer.limits import ReceivingLimits
 from p2pmods.mesh.transfer.piece_sources import PieceSource, PieceSources
 from p2pmods.protocol.identity.key import id_of_public
 from p2pmods.protocol.identity.records import SignedRecord, open_record
@@ -45,29 +45,23 @@ if TYPE_CHECKING:
     from p2pmods.protocol.wire.entropy import Entropy
     from p2pmods.supervision import Tasks
 
-DEADLINE: Final = 30.0  # seconds for the answer, time in the sender's queue included
-
-FOLLOW_TIME: Final = 900.0  # seconds
-
-PAUSE: Final = 0.3  # seconds until a busy peer is asked again
-TRIES: Final = 10
-
-NEIGHBOURS: Final = 14  # peers followed for one object
-STALL_TIME: Final = 1.0  # seconds without progress after which a download without its fetcher is given up
-
 log = structlog.get_logger()
 
 
 async def get_pieces(
-    links: Links, name: ObjectName, request: PieceRequest, length: int | None, put: Callable[[int, bytes], None]
+    links: Links,
+    name: ObjectName,
+    request: PieceRequest,
+    length: int | None,
+    put: Callable[[int, bytes], None],
+    limits: ReceivingLimits,
 ) -> None:
     """Request pieces, and call `put(piece, data)` for each, in order. `length` is the object's, if known.
 
     Raises PeerError unless exactly these pieces come, and what `put` raises.
     """
     wanted = GetPieces(name, request.first, request.count)
-    deadline = trio.current_time() + DEADLINE
-    answer = await links.request(request.node, wanted, deadline=deadline, floor=HELD_FLOOR)
+    answer = await links.request(request.node, wanted, deadline=trio.current_time() + limits.request)
     try:
         if not isinstance(answer.message, Pieces):
             raise PeerError(request.node, "answers something else when asked for pieces")
@@ -104,12 +98,13 @@ async def follow(
     node: str,
     wanted: Follow,
     on_news: Callable[[ListGrew | Have | Others], None],
+    limits: ReceivingLimits,
     *,
     on_begun: Callable[[], None] = lambda: None,
 ) -> None:
     """Call `on_news` for all news of `node` until it ends. Raises PeerError, MalformedData, what `on_news` raises."""
-    deadline = trio.current_time() + FOLLOW_TIME
-    answer = await retry_while_busy(node, lambda: links.request(node, wanted, deadline=deadline))
+    deadline = trio.current_time() + limits.request
+    answer = await retry_while_busy(node, lambda: links.request(node, wanted, deadline=deadline), limits)
     try:
         if not isinstance(answer.message, Followed):
             raise MalformedData("answer", "not to what was asked")
@@ -124,15 +119,17 @@ async def follow(
             await answer.discard()  # harmless when nothing is left
 
 
-async def retry_while_busy(node: str, ask: Callable[[], Awaitable[PeerResponse]]) -> PeerResponse:
-    """Call `ask`, again while the node is BUSY. Raises PeerError, also after TRIES times BUSY."""
-    for _ in range(TRIES):
+async def retry_while_busy(
+    node: str, ask: Callable[[], Awaitable[PeerResponse]], limits: ReceivingLimits
+) -> PeerResponse:
+    """Call `ask`, again while the node is BUSY. Raises PeerError, also when it stays so."""
+    for _ in range(limits.busy_tries):
         try:
             return await ask()
         except PeerRefused as error:
             if error.code != BUSY:
                 raise
-        await trio.sleep(PAUSE)
+        await trio.sleep(limits.busy_pause)
     raise PeerError(node, "gives to others all the time")
 
 
@@ -146,7 +143,9 @@ class PieceClient:
         own_record: OwnRecord,
         entropy: Entropy,
         strike: Callable[[str], None],
+        limits: ReceivingLimits | None = None,
     ) -> None:
+        self.limits = limits or ReceivingLimits()
         self.links = links
         self.piece_sources = piece_sources
         self.own_record = own_record
@@ -184,6 +183,7 @@ class _PieceTransfer:
         signer: bytes | None,
     ) -> None:
         self._node = node
+        self._limits = node.limits
         self._name = name
         self._buffer = buffer
         self._received = received
@@ -204,7 +204,7 @@ class _PieceTransfer:
         self._node.piece_sources.add(self._source)
         try:
             async with open_tasks() as self._nursery:
-                for node in sources[:NEIGHBOURS]:
+                for node in sources[: self._limits.neighbours]:
                     self._add_neighbour(node)
                 await self._request_pieces()
                 self._nursery.cancel_scope.cancel()
@@ -243,14 +243,14 @@ class _PieceTransfer:
             if not self._neighbours or self._is_stalled(now):
                 self._failure = PeerError("", "nobody is left who gives pieces")
                 return
-            with trio.move_on_after(min(STALL_TIME, seconds_until(self._download.next_timer(now=now)))):
+            with trio.move_on_after(min(self._limits.last_pieces, seconds_until(self._download.next_timer(now=now)))):
                 await self._changed.park()
 
     def _is_stalled(self, now: float) -> bool:
-        """Whether the fetcher is gone and there was no progress for STALL_TIME."""
+        """Whether the fetcher is gone, and nobody has named another piece in time."""
         if self._fetcher is None or self._fetcher in self._neighbours or not self._download.is_idle:
             self._last_active = now
-        return now >= self._last_active + STALL_TIME
+        return now >= self._last_active + self._limits.last_pieces
 
     def _publish(self) -> None:
         self._source.have = self._download.have & first_bits(self._download.known)
@@ -262,7 +262,8 @@ class _PieceTransfer:
     def _add_neighbour(self, node: str) -> None:
         """Follow the node, unless it was followed before or there are enough neighbours."""
         known = node in self._neighbours or node in self._left or node == self._node.links.node_id
-        if not known and len(self._neighbours) < NEIGHBOURS and not self._nursery.cancel_scope.cancel_called:
+        has_room = len(self._neighbours) < self._limits.neighbours
+        if not known and has_room and not self._nursery.cancel_scope.cancel_called:
             self._neighbours[node] = trio.CancelScope()
             self._nursery.start_soon(self._run_neighbour, node)
 
@@ -292,7 +293,7 @@ class _PieceTransfer:
         """Follow the node until it ends. Raises PeerError, MalformedData, StoreError."""
         wanted = Follow(self._name, len(self._list.hashes), self._node.own_record.record.raw)
         joined = partial(self._download.joined, node)
-        await follow(self._node.links, node, wanted, partial(self._receive_news, node), on_begun=joined)
+        await follow(self._node.links, node, wanted, partial(self._receive_news, node), self._limits, on_begun=joined)
 
     def _receive_news(self, node: str, news: ListGrew | Have | Others) -> None:
         if isinstance(news, ListGrew):
@@ -328,9 +329,8 @@ class _PieceTransfer:
     async def _get(self, request: PieceRequest) -> None:
         try:
             with self._scopes[id(request)]:
-                await get_pieces(
-                    self._node.links, self._name, request, self._list.length, partial(self._receive_piece, request)
-                )
+                put = partial(self._receive_piece, request)
+                await get_pieces(self._node.links, self._name, request, self._list.length, put, self._limits)
         except PeerRefused as error:
             if error.code == BUSY:
                 self._download.busy(request.node, now=trio.current_time())

@@ -12,7 +12,7 @@ import trio
 
 from p2pmods.errors import MalformedData, P2pmodsError, PeerError, StoreError
 from p2pmods.mesh.transfer.incoming_files import FetchStopped
-from p2pmods.mesh.transfer.limits import GivingLimits
+from p2pmods.mesh.transfer.limits import GivingLimits, ReceivingLimits
 from p2pmods.mesh.transfer.piece_client import follow
 from p2pmods.mesh.transfer.piece_sources import PieceLists, PieceSource, PieceSourceStopped
 from p2pmods.protocol.identity.records import open_record
@@ -114,9 +114,11 @@ class PieceServer:
         own_record: OwnRecord,
         strike: Callable[[str], None],
         limits: GivingLimits | None = None,
+        receiving: ReceivingLimits | None = None,
     ) -> None:
         """`strike` is called for peers that send malformed data."""
         self._limits = limits or GivingLimits()
+        self._receiving = receiving or ReceivingLimits()
         self._links = links
         self._sender = sender
         self._piece_lists = piece_lists
@@ -239,7 +241,7 @@ class PieceServer:
 
         wanted = Follow(source.name, len(source.pieces.hashes), self._own_record.record.raw)
         try:
-            await follow(self._links, node, wanted, hear)
+            await follow(self._links, node, wanted, hear, self._receiving)
         except MalformedData as error:
             log.info("a peer's news about pieces make no sense", peer=node, reason=str(error))
             self._strike(node)

@@ -2,30 +2,31 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Protocol
+import math
+from contextlib import nullcontext
+from typing import TYPE_CHECKING, Protocol
 
 import trio
 
 from p2pmods.errors import PeerError, PeerNotReached, PeerRefused
-from p2pmods.gomod.zipdirectory import MAX_ZIP
-from p2pmods.mesh.links.limits import floor_of
 from p2pmods.mesh.transfer.piece_client import PieceClient, retry_while_busy
+from p2pmods.mesh.transfer.unclaimed import unclaimed
 from p2pmods.protocol.directory.messages import BeingFetched, Holder
 from p2pmods.protocol.identity.key import public_of_id
 from p2pmods.protocol.pieces.messages import IN_PIECES, KINDS, LARGE, MAX_SMALL_BODY, FileHead, GetFile, ObjectName
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
+    from contextlib import AbstractContextManager
 
     from p2pmods.gomod.module import FileKey
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.links.response import PeerResponse
     from p2pmods.mesh.transfer.byte_counts import ByteCounts
+    from p2pmods.mesh.transfer.limits import ReceivingLimits
     from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
     from p2pmods.mesh.transfer.relay import ZipRelay
-
-DEADLINE: Final = 900.0  # seconds for one file; the minimum rate applies as well
-MOST_HOLDERS: Final = 4  # providers asked for one object, in turn
+    from p2pmods.protocol.directory.patience import ReceiveRate
 
 
 class ByteSink(Protocol):
@@ -37,16 +38,18 @@ class ByteSink(Protocol):
 
 
 class ZipReceiver:
-    """The callbacks `received(count)` get the number of bytes as they arrive."""
+    """The callbacks `received(count)` tell a claim of the bytes as they arrive; None where there is no claim."""
 
-    def __init__(self, links: Links, piece_client: PieceClient, relay: ZipRelay) -> None:
+    def __init__(self, links: Links, piece_client: PieceClient, relay: ZipRelay, rate: ReceiveRate) -> None:
+        self._limits = piece_client.limits
+        self._rate = rate
         self._links = links
         self._piece_client = piece_client
         self._relay = relay
         self.by_peer = piece_client.by_peer
 
     async def from_holders(
-        self, key: FileKey, holders: Iterable[Holder], buffer: PieceBuffer, received: Callable[[int], None]
+        self, key: FileKey, holders: Iterable[Holder], buffer: PieceBuffer, received: Callable[[int], None] | None
     ) -> list[str]:
         """Download the object that most of the providers hold. Raises PeerError when it is incomplete, StoreError.
 
@@ -56,18 +59,24 @@ class ZipReceiver:
         if chosen and chosen[0].size >= LARGE and not self._need_relay(chosen):
             name = ObjectName(key.module.path, key.module.version, chosen[0].sha256, None)
             try:
-                return await self._piece_client.gather(name, [holder.node for holder in chosen], buffer, received)
+                with self._judged(received, "") as count:
+                    return await self._piece_client.gather(name, [holder.node for holder in chosen], buffer, count)
             except PeerError:
                 if not self._need_relay(chosen):  # only the attempt shows that they are unreachable
                     raise
-        return await self._from_each_holder(key, chosen[:MOST_HOLDERS], buffer, received)
+        return await self._from_each_holder(key, chosen[: self._limits.holders], buffer, received)
+
+    def _judged(
+        self, received: Callable[[int], None] | None, node: str, *, is_growing: bool = False
+    ) -> AbstractContextManager[Callable[[int], None]]:
+        return unclaimed(self._rate, node, is_growing=is_growing) if received is None else nullcontext(received)
 
     def _need_relay(self, holders: list[Holder]) -> bool:
         """Whether none of them can be reached, so that only a director can get the whole file."""
         return all(self._relay.is_needed(holder.node) for holder in holders)
 
     async def _from_each_holder(
-        self, key: FileKey, holders: list[Holder], buffer: PieceBuffer, received: Callable[[int], None]
+        self, key: FileKey, holders: list[Holder], buffer: PieceBuffer, received: Callable[[int], None] | None
     ) -> list[str]:
         """Download from one provider after the other, each continuing where the last broke off."""
         failure = PeerError("", "nobody holds it")
@@ -126,7 +135,7 @@ class ZipReceiver:
             node, wanted = source.node, GetFile(path, version, kind, 0, source.sha256)
         else:
             node, wanted = source.fetcher, GetFile(path, version, kind, 0, token=source.token)
-        await self._receive(node, wanted, sink, lambda _count: None, is_direct=True)
+        await self._receive(node, wanted, sink, None, is_direct=True)
         return node
 
     async def _receive(
@@ -134,9 +143,9 @@ class ZipReceiver:
         asked: str,
         wanted: GetFile,
         sink: ByteSink,
-        received: Callable[[int], None],
+        received: Callable[[int], None] | None,
         *,
-        most: int = MAX_ZIP + 1,
+        most: float = math.inf,
         is_direct: bool = False,
     ) -> str | None:
         """Request a file. Returns the sender, None if it stopped after `most` bytes to continue in pieces."""
@@ -146,27 +155,28 @@ class ZipReceiver:
             await answer.discard()
             raise PeerError(node, "gives another object than was asked for")
         module = f"{wanted.path}@{wanted.version}"
-        most = most if node == asked else MAX_ZIP + 1
-        is_whole = await read_file(answer, sink, self.by_peer, module, received, most)
+        most = most if node == asked else math.inf
+        with self._judged(received, node, is_growing=wanted.token is not None) as count:
+            is_whole = await read_file(answer, sink, self.by_peer, module, count, self._limits, most)
         return node if is_whole else None
 
     async def _ask(self, node: str, wanted: GetFile, *, is_direct: bool) -> PeerResponse:
         """Send the request, again while the node is busy; through a relay if the node cannot be reached."""
-        deadline = trio.current_time() + DEADLINE
+        deadline = trio.current_time() + self._limits.request
         use_relay = not is_direct and self._relay.is_needed(node)
 
         async def ask() -> PeerResponse:
             nonlocal use_relay
             if not use_relay:
                 try:
-                    return await self._links.request(node, wanted, deadline=deadline, floor=floor_of(wanted))
+                    return await self._links.request(node, wanted, deadline=deadline)
                 except PeerNotReached:
                     if is_direct:
                         raise
                     use_relay = True
             return await self._relay.ask(node, wanted, deadline=deadline)
 
-        return await retry_while_busy(node, ask)
+        return await retry_while_busy(node, ask, self._limits)
 
 
 async def read_file(
@@ -174,12 +184,13 @@ async def read_file(
     sink: ByteSink,
     by_peer: ByteCounts,
     module: str,
-    received: Callable[[int], None] = lambda _count: None,
-    most: int = MAX_ZIP + 1,
+    received: Callable[[int], None],
+    limits: ReceivingLimits,
+    most: float = math.inf,
 ) -> bool:
     """Write the body after a FileHead into `sink`; False if it stopped after `most` bytes. Raises PeerError."""
     node, length = answer.node_id, answer.message.length
-    cap = MAX_ZIP if length is None else length
+    cap = limits.size if length is None else length
     async for piece in answer:
         if sink.size + len(piece) > cap:
             await answer.discard()

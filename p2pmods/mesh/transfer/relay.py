@@ -18,7 +18,6 @@ import trio
 
 from p2pmods.errors import P2pmodsError, PeerError, PeerRefused
 from p2pmods.gomod.h1 import h1_text
-from p2pmods.mesh.links.limits import floor_of
 from p2pmods.mesh.messages import FetchFor, FindFor
 from p2pmods.mesh.transfer.limits import GivingLimits
 from p2pmods.protocol.directory.messages import BeingFetched, Holder
@@ -108,7 +107,7 @@ class ZipRelay:
         failure = PeerError(node, "no director gets it from there")
         for director in self._introductions.directors_near(node):
             try:
-                return await self._links.request(director, question, deadline=deadline, floor=floor_of(wanted))
+                return await self._links.request(director, question, deadline=deadline)
             except PeerError as error:
                 if isinstance(error, PeerRefused) and error.code == BUSY:
                     failure = error

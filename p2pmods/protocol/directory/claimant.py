@@ -1,15 +1,13 @@
 """A node's claim to a zip: it leads to bytes from peers, or to a fetch from upstream, for everyone or alone.
 
-A claimant trusts the bytes that it receives, not what homes say. After three seconds without any it asks the next
-home; if that one confirms the source, it waits five more. While a home says that the source makes progress and will
-pass it on later, it waits on, but not for ever. At its deadline it goes upstream.
+A claimant trusts the bytes that it receives, not what homes say: `patience.py` tells when a source is too slow. Of a
+fetcher it then asks a home, and complains if there is no excuse. At its deadline it goes upstream.
 """
 
 from __future__ import annotations
 
 import math
 from dataclasses import dataclass
-from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.protocol.directory.actions import Ask, Tell
@@ -34,7 +32,7 @@ from p2pmods.protocol.directory.messages import (
     Terms,
     Wait,
 )
-from p2pmods.protocol.directory.patience import Deadline, OwnFetch, Patience, TransferVerdict
+from p2pmods.protocol.directory.patience import Deadline, Patience
 
 if TYPE_CHECKING:
     from p2pmods.protocol.directory.rendezvous import Rendezvous
@@ -125,20 +123,20 @@ UNNOTICED: Final = 3.0  # seconds that a node may take to notice a change of net
 class Claimant:
     """One claim. Of the actions FetchFrom, Relay and GoUpstream the latest counts; received bytes are kept."""
 
-    def __init__(self, wanted: WantedZip, context: ClaimContext, *, deadline: float) -> None:
+    def __init__(self, wanted: WantedZip, context: ClaimContext, *, now: float) -> None:
         self.state = ClaimState.SETTLING
         self.held_lease: HeldLease | None = None
         self._wanted = wanted
         self._context = context
-        self._deadline = Deadline(deadline)
+        self._deadline = Deadline(context.receive_rate.limits, now=now)
         self._query = HomeQuery(wanted, context)
-        self._patience = Patience(context.receive_rate, now=0.0)
+        self._patience = Patience(context.receive_rate, now=now)
         self._source: BeingFetched | tuple[str, ...] = ()  # a fetcher, or providers
         self._sources = 0
         self._losses = 0  # how often the present source was lost
         self._insisted = 0  # how often the complaint about it was repeated
-        self._own_fetch = OwnFetch(context.receive_rate)
-        self._has_received = False  # anything, from any source
+        self._fetched = 0  # bytes from upstream
+        self._fetched_since = math.inf
         self._lost: set[bytes] = set()  # tokens of fetchers that were given up
         self._vouchers: list[str] = []  # homes that named the present fetcher
         self._alone_at = math.inf
@@ -184,9 +182,7 @@ class Claimant:
 
     def received(self, count: int, *, now: float) -> None:
         """`count` bytes of the zip came from peers."""
-        self._has_received = True
-        self._deadline.put_off(count, now=now)
-        self._context.receive_rate.received(count, now=now)
+        self._deadline.put_off(math.inf if self._context.receive_rate.is_line_slow(now=now) else count, now=now)
         self._patience.received(count, now=now)
 
     def complete(self, *, now: float) -> None:
@@ -195,9 +191,13 @@ class Claimant:
 
     def progress(self, received: int, shown: int, limited: float = 0.0, *, now: float) -> None:
         """The fetch from upstream has `received` bytes; homes are told `shown` and `limited`, see `HeldLease`."""
-        if self.held_lease is not None:
-            self._own_fetch.progress(received, now=now)
-            self.held_lease.progress(shown, limited, now=now)
+        if self.held_lease is None:
+            return
+        self.held_lease.progress(shown, limited, now=now)
+        count, self._fetched = received - self._fetched, received  # less than 0 if it began again
+        if count > 0:
+            self._fetched_since = min(self._fetched_since, now)
+            self._context.receive_rate.fetched(count, since=self._fetched_since, now=now)
 
     def lost(self, *, now: float) -> list[ClaimAction]:
         """The present source cannot be reached, ended early or sent wrong data."""
@@ -279,7 +279,7 @@ class Claimant:
         if self.state is ClaimState.SETTLING:
             soonest = min(soonest, self._context.cold_start.settled_at())
         elif self.state is ClaimState.RECEIVING and not self.is_asking:
-            soonest = min(soonest, self._patience.next_timer(now=now))
+            soonest = min(soonest, self._patience.due(now=now))
         return min(soonest, self._query.until, self._alone_at)
 
     def handle_timer(self, *, now: float) -> list[ClaimAction]:
@@ -296,8 +296,8 @@ class Claimant:
         if now >= self._query.until:
             self._query.drop()
             return self._no_help(now)
-        if self.state is ClaimState.RECEIVING and not self.is_asking:
-            return self._reconsider(now)
+        if self.state is ClaimState.RECEIVING and not self.is_asking and now >= self._patience.due(now=now):
+            return self._too_slow(now)
         return []
 
     def _change(self, change: Change) -> None:
@@ -314,7 +314,7 @@ class Claimant:
             case (2, True, _) | (0, True, False):  # lost again, or too slow without an excuse
                 return self._insist(answer.growing, now, may_repeat=self._patience.has_begun or answer.limited)
             case (_, False, False):  # only asked about
-                self._patience.confirm(answer.growing.received, now=now)
+                return [] if self._is_excused(answer.growing, now) else self._give_up(now)
         return []
 
     def _fetcher_named(self, answer: Wait, now: float) -> list[ClaimAction]:
@@ -329,10 +329,16 @@ class Claimant:
 
     def _hear(self, answer: Wait, now: float) -> bool:
         """Whether the home says that the fetcher makes progress though it passes nothing on now, and is believed."""
-        is_promised = self._patience.promise(answer.growing.received, limited=answer.limited, now=now)
+        is_promised = answer.limited and self._patience.promise(answer.growing.received, now=now)
         if is_promised:
-            self._deadline.wait_on(now=now)
+            self._deadline.put_off(now=now)
         return is_promised
+
+    def _is_excused(self, growing: BeingFetched, now: float) -> bool:
+        is_excused = now < self._patience.due(now=now) or self._patience.excuse(growing.received, now=now)
+        if is_excused and self._patience.was_promised:
+            self._deadline.put_off(now=now)
+        return is_excused
 
     def _insist(self, growing: BeingFetched, now: float, *, may_repeat: bool) -> list[ClaimAction]:
         """The home still trusts the fetcher: repeat the complaint, as other waiters may complain only now."""
@@ -348,22 +354,24 @@ class Claimant:
             return self._go_alone(now)
         self._change(Change.NAMED)
         self._source, self._losses, self._insisted = source, 0, 0
-        context = self._context
-        self._patience = Patience(context.receive_rate, got=self._patience.got, believes=context.believes, now=now)
+        self._patience = Patience(self._context.receive_rate, before=self._patience, now=now)
         return [action]
 
-    def _reconsider(self, now: float) -> list[ClaimAction]:
-        """Wait on for the present source, or ask a home for another."""
-        verdict = self._patience.verdict(now=now)
-        if verdict is TransferVerdict.WAIT:
-            return []
-        if verdict is TransferVerdict.ASK and not isinstance(self._source, tuple):
-            token = self._source.token
-            # The best home hears first how a fetch ended that was promised. Else another one is to confirm it.
-            ask = partial(self._query.best, urgent=False) if self._patience.was_promised else self._query.next
-            return [*ask(token, now=now)] or [*self._query.same(token, urgent=False, now=now)]
+    def _too_slow(self, now: float) -> list[ClaimAction]:
+        """Ask a home about a fetcher. Nothing excuses providers."""
+        if isinstance(self._source, tuple) or self._patience.is_complete:
+            return self._give_up(now)
+        token, asks = self._source.token, []
+        if self._patience.was_promised:  # the best home hears first how such a fetch ends
+            asks = self._query.best(token, urgent=False, now=now)
+        elif len(self._vouchers) < 2:  # a second home is to confirm it; the third is kept for the complaint
+            asks = self._query.next(token, now=now)
+        return [*(asks or self._query.same(token, urgent=False, now=now))]
+
+    def _give_up(self, now: float) -> list[ClaimAction]:
+        """Complain about the present source, and ask for another."""
         stalled = self._drop_source()
-        if self._has_received or self._patience.was_promised:  # so the homes' answers were right
+        if self._patience.got or self._patience.was_promised:  # so the homes' answers were right
             return [*self._query.best(stalled, now=now)] or self._go_alone(now)
         return [*self._query.next(stalled, urgent=True, now=now)] or self._go_alone(now)
 

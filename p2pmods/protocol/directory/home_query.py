@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.protocol.directory.actions import Ask
 from p2pmods.protocol.directory.messages import MAX_AVOIDED, Ability, Claim
-from p2pmods.protocol.directory.patience import BELIEVED
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -26,10 +25,7 @@ LINK_UP: Final = 1.0  # seconds for opening the link
 
 @dataclass(frozen=True, slots=True)
 class ClaimContext:
-    """What all claims of a node share. `round_trip` gives the seconds to a node, 0 if unknown.
-
-    `believes`: for so many seconds without a byte a fetcher is believed that says that it makes progress.
-    """
+    """What all claims of a node share. `round_trip` gives the seconds to a node, 0 if unknown."""
 
     node: str
     rendezvous: Rendezvous
@@ -38,7 +34,6 @@ class ClaimContext:
     receive_rate: ReceiveRate
     cold_start: ColdStart
     round_trip: Callable[[str], float]
-    believes: float = BELIEVED
 
 
 @dataclass(frozen=True, slots=True)

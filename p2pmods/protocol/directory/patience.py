@@ -1,227 +1,149 @@
-"""How long a claimant waits for a source: this depends on the bytes that it receives, whatever a home says."""
+"""When a peer that sends a file is too slow. Only the receiver judges that, by this one rule.
+
+A source has 3 s in hand. Each 64 KiB that the node receives, of any file, put a second back, and any byte will do
+while the node's own upstream is slower than that; but a source never lasts 15 s on the bytes of others. When its time
+is used up it is too slow, unless a home has an excuse for it: see `Patience.excuse`.
+
+A transfer without a claim has no home to ask, and starts with the 15 s in hand. A claim as a whole has a `Deadline`.
+"""
 
 from __future__ import annotations
 
 import math
-from collections import deque
-from enum import Enum, auto
-from typing import Final
+from dataclasses import dataclass
 
-SILENCE: Final = 3.0  # seconds without a byte from any peer
-CONFIRMED: Final = 5.0  # seconds more, when another home confirms the lease
-STILL: Final = 15.0  # seconds without a byte of this transfer
-BELIEVED: Final = 300.0  # seconds for which a stranger is believed that gives nothing and says that it makes progress
-SETTLED: Final = 5.0  # seconds since the first byte, after which the rate of all transfers counts
-SLOW_GRACE: Final = 15.0  # seconds more, once, for a slow fetcher that passes on all it has
-IN_FLIGHT: Final = 256 << 10  # bytes that may be in flight from such a fetcher
-CONFIRMATION_LIFE: Final = 20.0  # seconds for which a home's confirmation of a slow fetcher counts
-LIVE_RATE: Final = 16 << 10  # received bytes that extend a claim's deadline by a second, for large zips, …
-MAX_AHEAD: Final = 60.0  # … to at most so many seconds from now,
-MAX_EXTENSION: Final = 3600.0  # and at most so many after the original deadline
+from p2pmods.protocol.directory.lease import RENEWED_EVERY
 
 
-class TransferVerdict(Enum):
-    """What to do about a transfer."""
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PatienceLimits:
+    """Times are in seconds, rates in bytes a second. `python -m simulations.slow` shows what a change costs."""
 
-    WAIT = auto()
-    ASK = auto()  # another home
-    GIVE_UP = auto()
-
-
-class Patience:
-    """Judges one source, from when a home names it. `got`: bytes of the zip that came from earlier sources.
-
-    `believes`: see ClaimContext.
-    """
-
-    def __init__(self, receive_rate: ReceiveRate, *, got: int = 0, believes: float = BELIEVED, now: float) -> None:
-        self._believes = believes
-        self._promised = -math.inf  # when a home last said that the fetcher makes progress and passes it on later
-        self.got = got  # bytes of the zip, from this source too
-        self._is_promised = False  # whether that was the last that a home said
-        self._complete = False
-        self._receive_rate = receive_rate
-        self._since = now
-        self._first: float | None = None  # when the first byte came
-        self._last = now  # when the last byte came
-        self._confirmed: float | None = None  # when another home confirmed the lease
-        self._slow_at = -math.inf  # when one did though the transfer was slow
-        self._slow_until = -math.inf  # until when a slow transfer is accepted
-
-    @property
-    def has_begun(self) -> bool:
-        """Whether the source has sent any bytes."""
-        return self._first is not None
-
-    @property
-    def was_promised(self) -> bool:
-        """Whether a home ever said so of this source, and was believed."""
-        return self._promised > -math.inf
-
-    def received(self, count: int, *, now: float) -> None:
-        """`count` bytes of this transfer came."""
-        self._last = now
-        self.got += count
-        if self._first is None:
-            self._first = now
-
-    def complete(self, *, now: float) -> None:
-        """All bytes came and are being verified: silence is expected."""
-        self._complete = True
-        self._last = now
-
-    def promise(self, has: int, *, limited: bool, now: float) -> bool:
-        """A home says whether the fetcher, which shows `has` bytes, makes progress though it gives nothing now.
-
-        Returns whether that is believed: not of a fetcher that passed on nothing of what it shows, nor for ever.
-        """
-        is_believed = limited and (self.has_begun or has <= self.got) and now < self._last + self._believes
-        if is_believed:
-            self._promised = now
-        self._is_promised = is_believed
-        return is_believed
-
-    def confirm(self, has: int, *, now: float) -> None:
-        """Another home says that the fetcher is still working, and has `has` bytes."""
-        self._confirmed = now
-        if self._is_slow(now):
-            self._slow_at = now
-            if self._slow_until == -math.inf and has <= self.got + IN_FLIGHT:
-                self._slow_until = now + SLOW_GRACE  # it passes on all it has, so another source may be no faster
-
-    def verdict(self, *, now: float) -> TransferVerdict:
-        """Whether to wait on, ask another home, or give the source up."""
-        if self._is_promised and now < self._promised + CONFIRMED:
-            return TransferVerdict.WAIT
-        if self._is_promised and (self._last <= self._promised or self._is_slow(now)):
-            return TransferVerdict.ASK
-        if now >= (heard := max(self._last, self._promised)) + STILL:
-            is_asked = self._confirmed is not None and self._confirmed > heard
-            return TransferVerdict.GIVE_UP if is_asked or self._complete else TransferVerdict.ASK
-        if self._is_slow(now) and now >= self._slow_until:
-            return TransferVerdict.GIVE_UP if now < self._slow_at + CONFIRMATION_LIFE else TransferVerdict.ASK
-        if self._complete or now < self._silent_at():
-            return TransferVerdict.WAIT
-        return TransferVerdict.ASK if self._confirmed is None or self._has_resumed() else TransferVerdict.GIVE_UP
-
-    def next_timer(self, *, now: float) -> float:
-        """When the verdict may change."""
-        if self._is_promised and now < self._promised + CONFIRMED:
-            return self._promised + CONFIRMED
-        if self._complete:
-            return self._last + STILL
-        slow = math.inf if self._first is None else max(self._first + SETTLED, now + 1)
-        return min(max(self._last, self._promised) + STILL, self._silent_at(), slow)
-
-    def _silent_at(self) -> float:
-        if self._confirmed is not None and not self._has_resumed():
-            return self._confirmed + CONFIRMED
-        return max(self._since, self._receive_rate.last) + SILENCE
-
-    def _has_resumed(self) -> bool:
-        """Whether any peer sent bytes after the lease was confirmed."""
-        return self._confirmed is not None and self._receive_rate.last > self._confirmed
-
-    def _is_slow(self, now: float) -> bool:
-        settled = self._first is not None and now >= self._first + SETTLED
-        return settled and not self._complete and self._receive_rate.is_slow(now=now)
-
-
-class Deadline:
-    """`at` is when a claim goes upstream in any case."""
-
-    def __init__(self, at: float) -> None:
-        self.at = at
-        self._furthest = at + MAX_EXTENSION
-
-    def put_off(self, count: int, *, now: float) -> None:
-        """`count` more bytes came from peers: extend the deadline."""
-        self.at = max(self.at, min(self.at + count / LIVE_RATE, now + MAX_AHEAD, self._furthest))
-
-    def wait_on(self, *, now: float) -> None:
-        """The source is believed that more will come: extend the deadline."""
-        self.at = max(self.at, min(now + MAX_AHEAD, self._furthest))
-
-
-WINDOW: Final = 5.0  # seconds
-FLOOR: Final = 64 << 10  # bytes a second; less is slow
-KNOWN_FOR: Final = 60.0  # seconds for which this node's line to the upstream counts as slow once it was
+    grace: float = 3.0  # in hand: what a fetcher costs that loses its power. At a rate r: grace / (1 - r / floor)
+    floor: int = 64 << 10  # of all transfers together; below it the upstream is probably faster
+    renewal: float = RENEWED_EVERY  # until a home is asked a second time: by then it knows a dead fetcher
+    excuse: float = 5.0  # until a home is asked again: a fetcher that gives nothing costs grace + excuse
+    still: float = 15.0  # on the bytes of others, or on excuses: a slow fetcher costs grace + still
+    believed: float = 300.0  # without a byte, of a stranger that says *limited*: what that lie costs
+    slow_for: float = 60.0  # that this node's own upstream counts as slow once it was
+    claim: float = 120.0  # that a claim has in hand, however it is served
+    claim_floor: int = 16 << 10  # of one zip: what a source must give to hide behind others for longer
+    longest: float = 3600.0  # by which a claim is put off at most: 500 MiB at 1.2 Mbit/s
 
 
 class ReceiveRate:
-    """The rate over all transfers of this node, which tells whether waiting for a fetcher is worth it.
+    """The bytes of all transfers of a node: from peers, and from upstream under a lease, which may fill the line."""
 
-    Drivers report every byte that came from a peer, or from upstream under a lease.
-    """
-
-    def __init__(self) -> None:
+    def __init__(self, limits: PatienceLimits) -> None:
+        self.limits = limits
+        self.total = 0
         self.last = -math.inf  # when the last byte came from a peer
-        self._all = _Recent()
-        self._upstream = _Recent()
-        self._upstream_slow_at = -math.inf  # when it was last found slow
+        self._upstream_due = -math.inf  # until when the upstream's bytes reach at the floor
+        self._slow_until = -math.inf
 
     def received(self, count: int, *, now: float) -> None:
-        """`count` bytes, at least one, came from peers."""
-        self.last = now
-        self._all.count(count, now)
+        """`count` bytes came from a peer."""
+        self.total, self.last = self.total + count, now
 
     def fetched(self, count: int, *, since: float, now: float) -> None:
-        """`count` bytes came from upstream, for a zip whose first byte came at `since`.
-
-        They count in the total rate, as they may fill the line. Only a zip that takes longer than the window shows
-        how fast the upstream is: small ones do not fill the line.
-        """
-        self._all.count(count, now)
-        self._upstream.count(count, now)
-        if now >= since + WINDOW:
-            self._upstream_slow_at = now if self._upstream.is_slow(now) else -math.inf
-
-    def is_slow(self, *, now: float) -> bool:
-        """Whether less than 64 KiB/s came over the last 5 s, and this node's own line to the upstream is not why.
-
-        If that line is slow, a slow fetcher is not to blame, and fetching here as well would not help.
-        """
-        return self._all.is_slow(now) and not self.is_line_slow(now=now)
+        """`count` bytes came from upstream, of a zip that began at `since`. A short one tells nothing of the line."""
+        limits, due = self.limits, self._upstream_due
+        self.total += count
+        self._upstream_due = min(max(due, now) + count / limits.floor, now + limits.grace)
+        if self._upstream_due >= now + limits.grace:
+            self._slow_until = -math.inf
+        elif due < now and now >= since + limits.grace:
+            self._slow_until = now + limits.slow_for
 
     def is_line_slow(self, *, now: float) -> bool:
-        """Whether this node's own fetches from upstream were as slow within the last minute."""
-        return now < self._upstream_slow_at + KNOWN_FOR
+        """Whether this node's own upstream was lately below the floor: then to fetch here as well would not help."""
+        return now < self._slow_until
 
 
-class OwnFetch:
-    """Reports to `receive_rate` the bytes of one zip that this node fetches under a lease."""
+class Patience:
+    """The time of one source. `before` is that of the source that it replaces."""
 
-    def __init__(self, receive_rate: ReceiveRate) -> None:
-        self._receive_rate = receive_rate
-        self._received = 0
-        self._since = math.inf  # when the first byte came
+    def __init__(
+        self, rate: ReceiveRate, *, before: Patience | None = None, has_claim: bool = True, now: float
+    ) -> None:
+        self.got: int = before.got if before else 0  # bytes of the zip, from all its sources
+        self.has_begun = False
+        self.is_complete = False
+        self.was_promised = False  # a home said *limited*, and was believed
+        self._rate = rate
+        self._limits = limits = rate.limits
+        self._in_hand = limits.grace if has_claim else limits.still
+        self._counted = rate.total
+        self._last = now  # of this source's bytes
+        self._due = now + self._in_hand
+        self._excused_until = -math.inf
+        self._behind_since: float | None = None  # its first excuse since it last had all its time in hand
+        self._passes_on = False  # it was once seen with little more than it gave
+        self._had = 0  # bytes that the fetcher had at its last excuse
+        self._follows_slow: bool = before is not None and before._was_slow
+        self._was_slow: bool = self._follows_slow  # this fetcher or an earlier one got on, but too slowly
 
-    def progress(self, received: int, *, now: float) -> None:
-        """The fetch has `received` bytes; fewer than last time if it started again."""
-        if received:
-            self._since = min(self._since, now)
-        self._receive_rate.fetched(max(0, received - self._received), since=self._since, now=now)
-        self._received = received
+    def received(self, count: int, *, now: float) -> None:
+        """`count` bytes came from this source."""
+        self._rate.received(count, now=now)
+        self.got, self._last, self.has_begun = self.got + count, now, True
+
+    def complete(self, *, now: float) -> None:
+        """All bytes came and are being verified: silence is expected."""
+        self.is_complete, self._excused_until = True, now + self._limits.still
+
+    def due(self, *, now: float) -> float:
+        """When the source is too slow, unless more bytes come."""
+        rate, limits = self._rate, self._limits
+        count, self._counted = rate.total - self._counted, rate.total
+        earned = math.inf if rate.is_line_slow(now=now) else count / limits.floor
+        most = min(rate.last + self._in_hand, self._last + limits.still)
+        if self._due < rate.last + self._in_hand == most <= self._due + earned:
+            self._behind_since = None
+        self._due = max(self._due, min(self._due + earned, most))
+        return max(self._due, self._excused_until)
+
+    def promise(self, has: int, *, now: float) -> bool:
+        """A home says *limited* of the fetcher, which shows `has` bytes. Whether that is believed, as an excuse: not
+        if it gave nothing of what it shows, nor for ever."""
+        if (has > self.got and not self.has_begun) or now >= self._last + self._limits.believed:
+            return False
+        self.was_promised, self._behind_since = True, None
+        return self._wait(now, now + self._limits.excuse)
+
+    def excuse(self, has: int, *, now: float) -> bool:
+        """A home stands by the fetcher, which has `has` bytes. Whether it gets more time.
+
+        At first until its next renewal. Then while it gets on and passes on what it has, as another may be no faster:
+        for `still` seconds, or as if it were *limited* where this node's upstream or an earlier fetcher is as slow.
+        Else only a short silence is excused, which may pass.
+        """
+        limits = self._limits
+        if self._behind_since is None:
+            self._behind_since = now
+            return self._wait(now, now + limits.renewal)
+        has_more, self._had = has > self._had, has
+        self._passes_on |= has <= self.got + limits.floor * limits.excuse
+        if not (has_more and self._passes_on):
+            return now >= self._last + limits.grace and self._wait(now, self._last + limits.grace + limits.excuse)
+        self._was_slow = True
+        if self._follows_slow or self._rate.is_line_slow(now=now):
+            return self.promise(0, now=now)
+        return self._wait(now, min(now + limits.excuse, self._behind_since + limits.still))
+
+    def _wait(self, now: float, until: float) -> bool:
+        self._due, self._excused_until = max(self._due, now), max(self._excused_until, until)
+        return now < until
 
 
-class _Recent:
-    """Bytes in each of the last few seconds."""
+class Deadline:
+    """`at` is when a claim goes upstream, whatever its sources and homes do."""
 
-    def __init__(self) -> None:
-        self._seconds: deque[list[float]] = deque()  # second and bytes
+    def __init__(self, limits: PatienceLimits, *, now: float) -> None:
+        self.at = now + limits.claim
+        self._limits = limits
+        self._furthest = self.at + limits.longest
 
-    def count(self, count: int, now: float) -> None:
-        self._forget(now)
-        second = math.floor(now)
-        if self._seconds and self._seconds[-1][0] == second:
-            self._seconds[-1][1] += count
-        else:
-            self._seconds.append([second, count])
-
-    def is_slow(self, now: float) -> bool:
-        self._forget(now)
-        return sum(count for _, count in self._seconds) < FLOOR * WINDOW
-
-    def _forget(self, now: float) -> None:
-        while self._seconds and self._seconds[0][0] <= now - WINDOW - 1:
-            self._seconds.popleft()
+    def put_off(self, count: float = math.inf, *, now: float) -> None:
+        """`count` bytes of the zip came. Without one: there is a reason why they do not."""
+        self.at = min(self.at + count / self._limits.claim_floor, now + self._limits.claim, self._furthest)

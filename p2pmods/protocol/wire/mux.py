@@ -129,14 +129,13 @@ class Mux:
 
     # Requests of this side.
 
-    def request(self, message: bytes, *, now: float, deadline: float, floor: int = 0) -> int:
+    def request(self, message: bytes, *, now: float, deadline: float) -> int:
         """Make a request, only while `is_free`; returns its id. AnswerArrived or RequestFailed follows.
 
-        It fails when the answer with its whole body is not there by `deadline`, or when the body comes slower than
-        `floor` bytes a second over 15 s.
+        It fails when the answer with its whole body is not there by `deadline`.
         """
         self.last_used = now
-        return self._asking.request(message, deadline=deadline, floor=floor)
+        return self._asking.request(message, deadline=deadline)
 
     def cancel(self, request: int, *, now: float) -> None:
         """Drop the request and what is held of its body; no event follows. Does nothing if it is over."""
@@ -260,7 +259,7 @@ class Mux:
             self.last_used = now
         else:
             self._check_side(frame, is_ours=True)
-            event = self._asking.receive(frame, now)
+            event = self._asking.receive(frame)
             self.last_used = now
         if event is not None:
             events.append(event)

@@ -64,7 +64,6 @@ MAX_REQUESTS: Final = 128  # that one side may have under way; more is a violati
 MAX_ID: Final = (1 << 32) - 1
 FIRST_CREDIT: Final = 64 << 10  # bytes, sent with the request: most bodies need no more
 WINDOW: Final = 512 << 10  # bytes, once a body has begun: a round trip of 4 ms at 1 Gbit/s
-FLOOR_TIME: Final = 15.0  # seconds over which the rate of a body is measured
 CLOSING_TIME: Final = 30.0  # seconds for the other side to acknowledge a cancellation
 
 
@@ -73,7 +72,6 @@ class OutgoingRequest:
     """A request under way. `credit`, `held` and `spent` are taken from the budget."""
 
     deadline: float
-    floor: int  # the minimum rate of the body in bytes a second; 0 for none
     credit: int  # bytes that the other side may send
     held: int = 0  # bytes received and not consumed
     spent: int = 0  # bytes to give new credit for
@@ -81,9 +79,6 @@ class OutgoingRequest:
     is_closing: bool = False  # cancelled; the other side's last frame is still to come
     length: int = UNKNOWN_LENGTH
     received: int = 0
-    judged_at: float = math.inf  # when the rate is checked next
-    judged_from: int = 0  # `received` at the last check
-    was_without_credit: bool = False  # since the last check: then a low rate is not the other side's fault
 
     @property
     def taken(self) -> int:
@@ -93,10 +88,6 @@ class OutgoingRequest:
     def wants(self) -> int:
         """Bytes that would still be taken from the budget."""
         return min(WINDOW, self.length - self.received + self.held) - self.taken
-
-    @property
-    def timer(self) -> float:
-        return self.deadline if self.is_closing else min(self.deadline, self.judged_at)
 
 
 class OutgoingRequests:
@@ -118,7 +109,7 @@ class OutgoingRequests:
 
     # What this side does.
 
-    def request(self, message: bytes, *, deadline: float, floor: int) -> int:
+    def request(self, message: bytes, *, deadline: float) -> int:
         """Make a request; returns its id. Raises ValueError for a message that is too long."""
         credit = self._budget.take(FIRST_CREDIT)
         request = self._next_id
@@ -128,7 +119,7 @@ class OutgoingRequests:
             self._budget.give(credit)
             raise
         self._next_id += 2
-        self.live[request] = OutgoingRequest(deadline, floor, credit)
+        self.live[request] = OutgoingRequest(deadline, credit)
         self.timer = min(self.timer, deadline)
         return request
 
@@ -159,7 +150,7 @@ class OutgoingRequests:
 
     # What the other side does.
 
-    def receive(self, frame: Frame, now: float) -> AnswerArrived | DataArrived | BodyEnded | RequestFailed | None:
+    def receive(self, frame: Frame) -> AnswerArrived | DataArrived | BodyEnded | RequestFailed | None:
         """ANSWER, STREAM, DATA, END and RESET for ids of this side. Raises WireError."""
         asked = self.live.get(frame.id)
         if asked is None:
@@ -167,7 +158,7 @@ class OutgoingRequests:
         if frame.kind is FrameKind.DATA:
             return self._data(frame, asked)
         if frame.kind is FrameKind.STREAM:
-            return self._stream(frame, asked, now)
+            return self._stream(frame, asked)
         if frame.kind is FrameKind.RESET:
             self._finish(frame.id, asked, keep=0)
             return None if asked.is_closing else _refusal(frame)
@@ -181,16 +172,13 @@ class OutgoingRequests:
         self._finish(frame.id, asked, keep=asked.held)
         return None if asked.is_closing else BodyEnded(frame.id)
 
-    def _stream(self, frame: Frame, asked: OutgoingRequest, now: float) -> AnswerArrived | None:
+    def _stream(self, frame: Frame, asked: OutgoingRequest) -> AnswerArrived | None:
         if asked.has_body:
             raise WireError("STREAM out of turn")
         asked.has_body = True
         (asked.length,) = LENGTH.unpack_from(frame.payload)
         if asked.is_closing:
             return None
-        if asked.floor:
-            asked.judged_at = now + FLOOR_TIME
-            self.timer = min(self.timer, asked.judged_at)
         self._grow(frame.id, asked)
         length = None if asked.length == UNKNOWN_LENGTH else asked.length
         return AnswerArrived(frame.id, frame.payload[LENGTH.size :], has_body=True, length=length)
@@ -208,7 +196,6 @@ class OutgoingRequests:
         if asked.is_closing:
             return None
         asked.held += size
-        asked.was_without_credit |= asked.credit == 0
         return DataArrived(frame.id, frame.payload)
 
     def gone_away(self, last: int) -> list[RequestFailed]:
@@ -225,18 +212,14 @@ class OutgoingRequests:
         """End requests that take too long. Raises WireError when a cancellation is not acknowledged."""
         failed: list[RequestFailed] = []
         for request, asked in list(self.live.items()):
-            if asked.timer > now:
+            if asked.deadline > now:
                 continue
             if asked.is_closing:
                 raise WireError("it does not acknowledge that a request was cancelled")
-            if asked.deadline <= now:
-                failed.append(RequestFailed(request, Code.TOO_SLOW, "no answer in time"))
-                self._close(request, asked, Code.CANCELLED, now)
-            elif not self._is_fast_enough(asked, now):
-                failed.append(RequestFailed(request, Code.TOO_SLOW, f"slower than {asked.floor} bytes a second"))
-                self._close(request, asked, Code.CANCELLED, now)
+            failed.append(RequestFailed(request, Code.TOO_SLOW, "no answer in time"))
+            self._close(request, asked, Code.CANCELLED, now)
         failed += self._expire_tails(now)
-        self.timer = min((asked.timer for asked in (*self.live.values(), *self._tails.values())), default=math.inf)
+        self.timer = min((asked.deadline for asked in (*self.live.values(), *self._tails.values())), default=math.inf)
         return failed
 
     def _expire_tails(self, now: float) -> list[RequestFailed]:
@@ -257,13 +240,6 @@ class OutgoingRequests:
         self._tails.clear()
         return [RequestFailed(request, code, reason) for request, asked in lost if not asked.is_closing]
 
-    def _is_fast_enough(self, asked: OutgoingRequest, now: float) -> bool:
-        fast = asked.was_without_credit or asked.received - asked.judged_from >= asked.floor * FLOOR_TIME
-        asked.judged_at = now + FLOOR_TIME
-        asked.judged_from = asked.received
-        asked.was_without_credit = asked.credit == 0
-        return fast
-
     def _close(self, request: int, asked: OutgoingRequest, code: Code, now: float) -> None:
         self._outbox.control(FrameKind.RESET, request, CODE.pack(code) + encode_text(""))
         self._budget.forget((self, request))
@@ -280,7 +256,6 @@ class OutgoingRequests:
             return  # its budget was given back already
         self._budget.give(asked.taken - keep)
         if keep:
-            asked.judged_at = math.inf
             self._tails[request] = asked
 
     def _grow(self, request: int, asked: OutgoingRequest) -> None:
@@ -292,7 +267,6 @@ class OutgoingRequests:
         if asked.spent:
             self._give_credit(request, asked)
         elif not asked.taken:
-            asked.was_without_credit = True
             self._budget.wait((self, request), lambda: self._budget_has_room(request, asked))
 
     def _budget_has_room(self, request: int, asked: OutgoingRequest) -> None:

@@ -1,4 +1,4 @@
-"""One claim: which homes it asks, what it believes, and that it always ends."""
+"""What no story tells of one claim: messages that cross, sleep and new networks, and that it always ends."""
 
 from __future__ import annotations
 
@@ -29,7 +29,6 @@ from p2pmods.protocol.directory.messages import (
     STOPPED,
     Alone,
     BeingFetched,
-    Claim,
     Found,
     Grant,
     Holder,
@@ -39,20 +38,11 @@ from p2pmods.protocol.directory.messages import (
     Stop,
     Wait,
 )
-from p2pmods.protocol.directory.patience import (
-    BELIEVED,
-    FLOOR,
-    IN_FLIGHT,
-    LIVE_RATE,
-    MAX_AHEAD,
-    MAX_EXTENSION,
-    Deadline,
-    ReceiveRate,
-)
+from p2pmods.protocol.directory.patience import PatienceLimits, ReceiveRate
 from p2pmods.protocol.directory.rendezvous import Rendezvous
-from p2pmods.protocol.directory.strikes import SILENT_FOR, Strikes
+from p2pmods.protocol.directory.strikes import Strikes
 from simulations.virtual.room import ABLE, MODULE
-from tests.protocol.directory.parts import ANN, BOB, EVE, FIRST, KEY, SECOND, THIRD, changed, holding_of, key_of, of
+from tests.protocol.directory.parts import ANN, BOB, EVE, FIRST, KEY, SECOND, THIRD, changed, holding_of, of
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -60,8 +50,7 @@ if TYPE_CHECKING:
     from p2pmods.protocol.directory.messages import Terms
     from simulations.virtual.roomnode import RoomMember
 
-DEADLINE = 100.0
-OTHER = "example.com/other@v1.0.0"
+LIMITS = PatienceLimits(claim=90)
 
 
 class Ann:
@@ -73,12 +62,11 @@ class Ann:
         *,
         at: float = 10,
         started: float = 0,
-        believes: float = BELIEVED,
     ) -> None:
         self.view = Rendezvous(one.id for one in directors)
         self.apart: frozenset[str] = frozenset()
         self.homes, self.silent = Strikes(ANN.id, lambda: self.apart), Strikes(ANN.id)
-        self.receive_rate = ReceiveRate()
+        self.receive_rate = ReceiveRate(LIMITS)
         self.cold = ColdStart(started=started)
         self.round_trip = 0.01
         self.context = ClaimContext(
@@ -89,10 +77,9 @@ class Ann:
             self.receive_rate,
             self.cold,
             lambda _: self.round_trip,
-            believes,
         )
         self.now = at
-        self.claim = Claimant(WantedZip(KEY, MODULE, ABLE, ANN.record), self.context, deadline=DEADLINE)
+        self.claim = Claimant(WantedZip(KEY, MODULE, ABLE, ANN.record), self.context, now=at)
         self.did: list[Any] = []
         self._do(self.claim.handle_timer(now=at))
 
@@ -156,26 +143,6 @@ def upstream(actions: list[Any]) -> list[bool]:
     return [action.held_lease is not None for action in of(GoUpstream, actions)]
 
 
-# The four answers.
-
-
-def test_the_best_home_is_asked_first() -> None:
-    ann = Ann()
-    assert ann.asked.node == FIRST.id
-    assert ann.asked.message == Claim(MODULE, ABLE, ANN.record)
-
-
-def test_providers_are_fetched_from() -> None:
-    ann = Ann()
-    answer = held_by(BOB, EVE)
-    assert ann.answer(answer) == [FetchFrom(answer.holders, answer.records)]
-
-
-def test_a_fetcher_is_relayed_from() -> None:
-    ann = Ann()
-    assert ann.answer(waiting_for(BOB)) == [Relay(BeingFetched(BOB.id, bytes(16), 0), BOB.record)]
-
-
 def test_a_granted_lease_is_renewed_at_all_homes_every_two_seconds() -> None:
     ann = Ann()
     actions = ann.answer(Grant(terms()))
@@ -189,35 +156,7 @@ def test_a_granted_lease_is_renewed_at_all_homes_every_two_seconds() -> None:
     assert of(Tell, ann.wait(2))[0].message.received == MAX_SIZE
 
 
-def test_alone_goes_upstream_after_its_delay() -> None:
-    ann = Ann()
-    assert ann.answer(Alone(1500)) == []
-    assert ann.wait(1.4) == []
-    assert upstream(ann.wait(0.1)) == [False]
-
-
-def test_alone_without_delay_goes_upstream_at_once() -> None:
-    assert upstream(Ann().answer(Alone(0))) == [False]
-
-
 # Homes that are no help.
-
-
-def test_a_silent_home_gets_a_strike_and_the_next_is_asked() -> None:
-    ann = Ann()
-    assert ann.asked.timeout == 1
-    ann.silence()
-    assert ann.homes.struck(now=ann.now) == {FIRST.id}
-    assert ann.asked.node == SECOND.id
-    assert ann.asked.message.avoid == (FIRST.id,)
-
-
-def test_a_first_silence_is_a_shorter_strike_than_misleading() -> None:
-    ann, bob = Ann(), Ann()
-    ann.silence()
-    bob.answer(Found((), ()))
-    assert ann.homes.struck(now=ann.now + SILENT_FOR) == frozenset()
-    assert bob.homes.struck(now=bob.now + SILENT_FOR) == {FIRST.id}
 
 
 def test_a_distant_home_gets_four_round_trips() -> None:
@@ -231,41 +170,6 @@ def test_a_driver_that_reports_nothing_does_not_block_the_claim() -> None:
     ann = Ann()
     ann.wait(2)
     assert ann.asked.node == SECOND.id
-
-
-def test_without_an_answer_the_claimant_fetches_alone() -> None:
-    ann = Ann()
-    for _ in range(2):
-        ann.silence()
-    assert upstream(ann.silence()) == [False]
-
-
-@pytest.mark.parametrize(
-    "nonsense",
-    [
-        Found((), ()),
-        Providers((), ()),
-        waiting_for(ANN),
-        Grant(terms(who=BOB)),
-        Grant(changed(terms(), proof=bytes(64))),
-        Grant(grant_terms(FIRST.key, bytes(16), ANN.id, bytes(16))),
-    ],
-    ids=["no answer", "nobody", "wait for yourself", "another's", "forged", "of another key"],
-)
-def test_a_home_that_answers_nonsense_gets_a_strike(nonsense: object) -> None:
-    ann = Ann()
-    ann.answer(nonsense)
-    assert ann.homes.struck(now=ann.now) == {FIRST.id}
-    assert ann.asked.node == SECOND.id
-
-
-def test_a_struck_home_is_neither_asked_nor_believed() -> None:
-    ann = Ann()
-    ann.homes.strike(FIRST.id, now=ann.now)
-    claim = Claimant(WantedZip(KEY, MODULE, ABLE, ANN.record), ann.context, deadline=DEADLINE)
-    (ask,) = of(Ask, claim.handle_timer(now=ann.now))
-    assert ask.node == SECOND.id
-    assert ask.message.avoid == (FIRST.id,)
 
 
 def test_a_late_or_repeated_answer_is_ignored() -> None:
@@ -293,51 +197,7 @@ def test_with_all_homes_unreachable_the_claimant_fetches_alone() -> None:
     assert upstream(ann.silence()) == [False]
 
 
-def test_without_directors_the_claimant_fetches_alone_at_once() -> None:
-    assert upstream(Ann(directors=()).did) == [False]
-
-
 # Waiting.
-
-
-def test_after_three_silent_seconds_the_next_home_is_asked() -> None:
-    ann = Ann()
-    ann.answer(waiting_for(BOB))
-    (ask,) = ann.wait(3)
-    assert ask.node == SECOND.id
-    assert (ask.message.stalled, ask.message.urgent, ask.message.avoid) == (bytes(16), False, (FIRST.id,))
-
-
-def test_a_confirmed_fetcher_gets_five_more_seconds() -> None:
-    ann = Ann()
-    ann.answer(waiting_for(BOB))
-    ann.wait(3)
-    assert ann.answer(waiting_for(BOB)) == []
-    assert ann.wait(4.9) == []
-    (ask,) = ann.wait(0.1)
-    assert (ask.node, ask.message.urgent) == (THIRD.id, True)
-    assert set(ask.message.avoid) == {FIRST.id, SECOND.id, BOB.id}
-
-
-def test_a_silent_fetcher_that_all_homes_name_gets_the_strike() -> None:
-    ann = Ann()
-    ann.answer(waiting_for(BOB))
-    ann.wait(3)
-    ann.answer(waiting_for(BOB))
-    ann.wait(5)
-    assert upstream(ann.answer(waiting_for(BOB))) == [False]
-    assert ann.silent.struck(now=ann.now) == {BOB.id}
-    assert not ann.homes.struck(now=ann.now)
-
-
-def test_homes_that_named_a_useless_fetcher_get_a_strike() -> None:
-    ann = Ann()
-    ann.answer(waiting_for(BOB))
-    ann.wait(3)
-    ann.answer(waiting_for(BOB))
-    ann.wait(5)
-    assert upstream(ann.answer(Grant(terms(THIRD)))) == [True]
-    assert ann.homes.struck(now=ann.now) == {FIRST.id, SECOND.id}
 
 
 def test_homes_that_named_a_fetcher_that_sent_bytes_get_no_strike() -> None:
@@ -349,67 +209,10 @@ def test_homes_that_named_a_fetcher_that_sent_bytes_get_no_strike() -> None:
     assert not ann.homes.struck(now=ann.now)
 
 
-def test_a_struck_fetcher_is_complained_about_at_once() -> None:
-    ann = Ann()
-    ann.silent.strike(BOB.id, now=ann.now)
-    ann.answer(waiting_for(BOB))
-    assert (ann.asked.node, ann.asked.message.urgent, ann.asked.message.stalled) == (SECOND.id, True, bytes(16))
-
-
 def test_a_home_with_a_strike_may_still_be_the_fetcher() -> None:
     ann = Ann()
     ann.silence()
     assert of(Relay, ann.answer(waiting_for(FIRST)))
-
-
-def test_the_only_home_is_asked_again() -> None:
-    ann = Ann([FIRST])
-    ann.answer(waiting_for(BOB))
-    (ask,) = ann.wait(3)
-    assert ask.node == FIRST.id
-    ann.answer(waiting_for(BOB))
-    assert upstream(ann.wait(5)) == [False]
-
-
-def test_no_home_is_asked_while_bytes_arrive() -> None:
-    ann = Ann()
-    ann.answer(waiting_for(BOB))
-    for _ in range(60):
-        ann.receive()
-        assert ann.wait(1) == []
-
-
-def test_a_fetcher_that_withholds_bytes_is_complained_about() -> None:
-    ann = Ann()
-    ann.answer(waiting_for(BOB))
-    trickle(ann, 6)
-    assert (ann.asked.node, ann.asked.message.urgent) == (SECOND.id, False)
-    ann.answer(waiting_for(BOB, has=IN_FLIGHT + 100_000))
-    trickle(ann, 1)
-    assert (ann.asked.node, ann.asked.message.urgent) == (FIRST.id, True)
-
-
-def test_a_slow_fetcher_that_passes_on_all_it_has_gets_more_time() -> None:
-    ann = Ann()
-    ann.answer(waiting_for(BOB))
-    trickle(ann, 6)
-    ann.answer(waiting_for(BOB, has=7000))
-    assert trickle(ann, 14) == []
-    assert of(Ask, trickle(ann, 2))[0].message.urgent
-
-
-def test_bursts_give_a_slow_fetcher_no_more_time() -> None:
-    ann = Ann()
-    ann.answer(waiting_for(BOB))
-    trickle(ann, 6)
-    for _ in range(6):
-        if ann.asked.message.urgent:
-            break
-        if ann.claim.is_asking:
-            ann.answer(waiting_for(BOB, has=7000))
-        ann.receive(1000)
-        ann.wait(3.5)
-    assert ann.asked.message.urgent
 
 
 def test_a_limited_fetcher_that_resends_known_bytes_is_waited_for() -> None:
@@ -424,40 +227,6 @@ def test_a_limited_fetcher_that_resends_known_bytes_is_waited_for() -> None:
     assert assure(ann, EVE, 50, token=b"e" * 16, has=100_000) == []
 
 
-def test_a_fetcher_that_sent_bytes_gets_three_complaints() -> None:
-    """A fetcher that is slow for one is slow for all, and they notice within a second."""
-    ann = Ann()
-    ann.answer(waiting_for(BOB))
-    ann.receive(1000)
-    ann.wait(3)
-    ann.answer(waiting_for(BOB))  # the second home confirms it
-    ann.wait(2)
-    ann.answer(waiting_for(BOB))  # and the third, when it is slow
-    ann.wait(5)
-    for _ in range(2):
-        (ask,) = of(Ask, ann.answer(waiting_for(BOB)))
-        assert (ask.node, ask.message.urgent, ask.message.avoid) == (FIRST.id, True, (BOB.id,))
-    assert upstream(ann.answer(waiting_for(BOB))) == [False]
-    assert ann.silent.struck(now=ann.now) == {BOB.id}
-
-
-def test_a_busy_line_of_our_own_does_not_make_others_slow() -> None:
-    ann = Ann()
-    ann.answer(waiting_for(BOB))
-    fetching = Claimant(WantedZip(key_of(OTHER), OTHER, ABLE, ANN.record), ann.context, deadline=DEADLINE)
-    (ask,) = of(Ask, fetching.handle_timer(now=ann.now))
-    fetching.answered(ask.ask, Grant(grant_terms(FIRST.key, key_of(OTHER), ANN.id, bytes(16))), now=ann.now)
-    for second in range(1, 8):
-        fetching.progress(second * FLOOR, 0, now=ann.now)
-        ann.receive(1000)
-        assert ann.wait(1) == []
-    for _ in range(6):
-        fetching.progress(7 * FLOOR, 0, now=ann.now)  # nothing more comes
-        ann.receive(1000)
-        ann.wait(1)
-    assert ann.asked.message.stalled
-
-
 def trickle(ann: Ann, seconds: int) -> list[Any]:
     """Bytes come, but too slowly."""
     actions = []
@@ -467,55 +236,6 @@ def trickle(ann: Ann, seconds: int) -> list[Any]:
     return actions
 
 
-def test_a_node_with_a_slow_upstream_keeps_waiting_for_the_fetcher() -> None:
-    ann = Ann()
-    for second in range(6):
-        ann.receive_rate.fetched(FLOOR // 2, since=ann.now, now=ann.now + second)
-    ann.now += 6
-    ann.answer(waiting_for(BOB))
-    assert trickle(ann, 30) == []
-    assert of(Ask, ann.wait(3.5))  # silence still counts
-
-
-def test_a_fetcher_that_withholds_bytes_is_not_believed_to_be_limited() -> None:
-    ann = Ann()
-    ann.answer(waiting_for(BOB))
-    ann.wait(3)
-    busy = Wait(BeingFetched(BOB.id, bytes(16), 5000), True, BOB.record)
-    ann.answer(busy)
-    assert of(Ask, ann.wait(6))[0].message.urgent
-
-
-def test_own_fetches_do_not_hide_that_peers_are_silent() -> None:
-    ann = Ann()
-    ann.answer(waiting_for(BOB))
-    ann.receive_rate.fetched(FLOOR, since=ann.now, now=ann.now + 2.9)
-    assert of(Ask, ann.wait(3))
-
-
-def test_waiters_do_not_go_to_an_upstream_that_limits_its_fetcher() -> None:
-    ann = Ann()
-    ann.answer(waiting_for(BOB))
-    for _ in range(6):
-        ann.receive(1000)
-        ann.wait(1)
-    assert ann.answer(waiting_for(BOB, limited=True)) == []
-    assert assure(ann, BOB, 50) == []
-
-
-def test_who_waits_for_a_whole_zip_waits_as_long_as_its_fetcher_makes_progress() -> None:
-    ann = Ann()
-    ann.answer(waiting_for(BOB))
-    assert assure(ann, BOB, BELIEVED - 10) == []
-    assert ann.now > DEADLINE
-
-
-def test_a_colleague_is_believed_as_long_as_there_is_progress() -> None:
-    ann = Ann(believes=math.inf)
-    ann.answer(waiting_for(BOB))
-    assert assure(ann, BOB, 5 * BELIEVED) == []
-
-
 def test_who_waits_asks_on_though_every_home_has_a_strike() -> None:
     ann = Ann()
     ann.answer(waiting_for(BOB, limited=True))
@@ -523,27 +243,6 @@ def test_who_waits_asks_on_though_every_home_has_a_strike() -> None:
         ann.homes.strike(home.id, now=ann.now)
     (asked,) = ann.wait(5.5)
     assert isinstance(asked, Ask)
-
-
-def test_a_fetcher_without_progress_is_given_up_within_seconds() -> None:
-    ann = Ann()
-    ann.answer(waiting_for(BOB))
-    assert assure(ann, BOB, 50) == []
-    assert not ann.wait(5)[0].message.urgent
-    ann.answer(waiting_for(BOB))
-    (asked,) = ann.wait(6)
-    assert asked.message.urgent
-
-
-def test_a_fetcher_that_claims_progress_for_ever_is_not_believed_for_ever() -> None:
-    ann = Ann()
-    ann.answer(waiting_for(BOB))
-    (asked,) = assure(ann, BOB, BELIEVED + 10)
-    assert asked.message.stalled == bytes(16)
-    assert asked.node == FIRST.id  # where all complaints meet
-    for _ in range(INSIST):  # the home counts it the second time
-        assert of(Ask, ann.answer(waiting_for(BOB, limited=True)))
-    assert ann.answer(waiting_for(BOB, limited=True)) == [GoUpstream(None)]
 
 
 def test_homes_that_told_of_progress_are_not_blamed_when_the_zip_is_there() -> None:
@@ -567,16 +266,6 @@ def test_a_lost_limited_fetcher_is_tried_once_more() -> None:
     assert ann.answer(waiting_for(BOB, limited=True)) == [GoUpstream(None)]
 
 
-def test_a_lost_fetcher_is_reported_to_the_home_that_named_it() -> None:
-    ann = Ann()
-    ann.answer(waiting_for(BOB))
-    (ask,) = ann.lose()
-    assert (ask.node, ask.message.stalled, ask.message.urgent) == (FIRST.id, bytes(16), True)
-    assert ann.lose() == []  # it is being asked
-    assert of(Relay, ann.answer(waiting_for(EVE, b"e" * 16)))
-    assert not ann.homes.struck(now=ann.now)
-
-
 def test_a_fetcher_lost_during_a_question_is_reported_at_once() -> None:
     ann = Ann()
     ann.answer(waiting_for(BOB))
@@ -597,33 +286,9 @@ def test_a_fetcher_that_others_reach_is_tried_once_more() -> None:
     assert upstream(ann.answer(waiting_for(BOB))) == [False]
 
 
-def test_providers_that_do_not_deliver_are_avoided() -> None:
-    ann = Ann()
-    ann.answer(held_by(BOB, EVE))
-    (ask,) = ann.lose()
-    assert (ask.node, ask.message.stalled) == (FIRST.id, None)
-    assert set(ask.message.avoid) == {BOB.id, EVE.id}
-
-
-def test_silent_providers_are_given_up_after_three_seconds() -> None:
-    ann = Ann()
-    ann.answer(held_by(BOB))
-    (ask,) = ann.wait(3)
-    assert ask.node == SECOND.id
-    assert BOB.id in ask.message.avoid
-
-
 def test_without_a_source_lost_does_nothing() -> None:
     ann = Ann()
     assert ann.lose() == []
-
-
-def test_a_claim_tries_a_bounded_number_of_sources() -> None:
-    ann = Ann()
-    for number in range(6):
-        assert of(Relay, ann.answer(waiting_for(BOB, bytes([number] * 16))))
-        ann.lose()
-    assert upstream(ann.answer(waiting_for(BOB, b"z" * 16))) == [False]
 
 
 # The fetcher.
@@ -679,15 +344,6 @@ def test_a_fetcher_without_waiters_continues_for_itself() -> None:
     assert ann.claim.finished(holding_of(KEY)) == []
 
 
-def test_only_a_home_stops_a_fetcher_and_only_this_lease() -> None:
-    ann = Ann()
-    ann.answer(Grant(terms()))
-    other = BeingFetched(BOB.id, b"b" * 16, 5)
-    for peer, token in ((EVE.id, terms().token), (FIRST.id, b"x" * 16)):
-        assert ann.claim.stopped(peer, Stop(KEY, token, other, None), now=ann.now) == []
-    assert ann.claim.state is ClaimState.FETCHING
-
-
 def test_a_fetcher_is_not_stopped_for_one_that_sent_nothing() -> None:
     ann = Ann()
     ann.silent.strike(BOB.id, now=ann.now)
@@ -712,26 +368,15 @@ def test_a_fetcher_is_not_stopped_for_one_that_it_gave_up() -> None:
     ann = Ann()
     slow = BeingFetched(BOB.id, b"b" * 16, 5)
     ann.answer(Wait(slow, False, BOB.record))
-    trickle(ann, 6)
-    ann.answer(waiting_for(BOB, b"b" * 16))
-    trickle(ann, 16)
+    for seconds in (4, 3):
+        trickle(ann, seconds)
+        ann.answer(waiting_for(BOB, b"b" * 16))
     ann.answer(Grant(terms()))
     assert ann.claim.stopped(SECOND.id, Stop(KEY, terms().token, slow, BOB.record), now=ann.now) == []
     assert ann.claim.state is ClaimState.FETCHING
 
 
 # The start of a node, its sleep, and the deadline.
-
-
-def test_a_new_node_waits_until_its_view_is_settled() -> None:
-    ann = Ann(directors=(), at=0.1)
-    assert ann.did == []
-    ann.view.update([FIRST.id])
-    ann.cold.newcomer(now=0.3)
-    ann.wait(0.65)
-    assert ann.did == []
-    ann.wait(0.06)
-    assert ann.asked.node == FIRST.id
 
 
 def test_a_node_that_finds_nobody_goes_upstream_after_half_a_second() -> None:
@@ -849,45 +494,13 @@ def test_after_sleep_without_directors_a_waiter_fetches_alone() -> None:
     assert upstream(ann.claim.wake(now=ann.now)) == [False]
 
 
-def test_received_bytes_extend_the_deadline() -> None:
-    ann = Ann()
-    ann.answer(waiting_for(BOB))
-    while ann.now < 3 * DEADLINE:
-        ann.receive(FLOOR)
-        assert upstream(ann.wait(1)) == []
-    assert ann.claim.state is ClaimState.RECEIVING
-
-
-def test_fast_bytes_extend_the_deadline_by_a_minute_at_most() -> None:
-    deadline = Deadline(DEADLINE)
-    deadline.put_off(1 << 30, now=DEADLINE - 10)
-    assert deadline.at == DEADLINE - 10 + MAX_AHEAD
-
-
-def test_a_slow_transfer_is_asked_about_until_no_home_excuses_it() -> None:
-    ann = Ann()
-    ann.answer(waiting_for(BOB, limited=True))
-    assert of(Ask, trickle(ann, 7))
-    ann.answer(waiting_for(BOB, limited=True))
-    assert of(Ask, trickle(ann, 7))
-    ann.answer(waiting_for(BOB, has=IN_FLIGHT + 200_000))
-    assert of(Ask, trickle(ann, 2))[0].message.urgent
-
-
 def test_an_unanswered_question_ends_at_the_best_home() -> None:
     ann = Ann()
     ann.answer(waiting_for(BOB))
-    trickle(ann, 6)
+    trickle(ann, 4)
     ann.silence()  # the second home
     (ask,) = of(Ask, ann.silence())  # and the third
     assert (ask.node, ask.message.urgent) == (FIRST.id, True)
-
-
-def test_no_deadline_is_extended_by_more_than_an_hour() -> None:
-    deadline = Deadline(100.0)
-    for minute in range(200):
-        deadline.put_off(1 << 30, now=60.0 * minute)
-    assert deadline.at == 100 + MAX_EXTENSION
 
 
 @pytest.mark.parametrize("seed", range(300))
@@ -898,7 +511,7 @@ def test_every_claim_is_decided_by_its_deadline(seed: int) -> None:
         waiting_for(BOB), waiting_for(EVE, b"e" * 16), waiting_for(BOB, limited=True), held_by(BOB), Alone(700),
         Found((), ()), Grant(changed(terms(), proof=bytes(64))),
     ]  # fmt: skip
-    deadline = DEADLINE
+    deadline = ann.now + LIMITS.claim
     while ann.now < deadline:
         match rng.randrange(6):
             case 0 | 1:
@@ -909,7 +522,7 @@ def test_every_claim_is_decided_by_its_deadline(seed: int) -> None:
                 ann.lose()
             case 4:
                 ann.receive(count := rng.choice([1, 100_000]))
-                deadline = max(deadline, min(deadline + count / LIVE_RATE, ann.now + MAX_AHEAD))
+                deadline = max(deadline, min(deadline + count / LIMITS.claim_floor, ann.now + LIMITS.claim))
             case 5:
                 ann.wait(rng.uniform(0.01, 6))
     ann.wait(0)

@@ -14,7 +14,7 @@ from p2pmods.protocol.directory.cases import Case, Cases
 from p2pmods.protocol.directory.claim_states import ClaimState
 from p2pmods.protocol.directory.claimant import Claimant
 from p2pmods.protocol.directory.lease import RENEWED_EVERY
-from p2pmods.protocol.directory.patience import LIVE_RATE, MAX_AHEAD
+from p2pmods.protocol.directory.patience import PatienceLimits
 from p2pmods.protocol.directory.renewals import Renewals
 from simulations.virtual.conditions import Conditions
 from simulations.virtual.room import VirtualRoom
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from simulations.virtual.network import Network
 
 MODULES = [f"example.com/m{number}@v1.0.0" for number in range(3)]
-PATIENCE = 25.0  # seconds for a claim
+PATIENCE = PatienceLimits(claim=25.0)
 CHANGE = 10.0  # seconds after a change of home, in which two leases are allowed
 SETTLED = 2 * RENEWED_EVERY  # seconds in which one of two leases ends
 DECIDED = (ClaimState.FETCHING, ClaimState.ALONE, ClaimState.ENDED)
@@ -71,8 +71,9 @@ class Watch:
     def no_claim_without_end(self, awake: list[str], network: Network) -> None:
         for name in awake:
             for download in self.room[name].downloads.values():
-                deadline = download.began + PATIENCE
-                deadline = max(deadline, min(deadline + download.received / LIVE_RATE, download.last + MAX_AHEAD))
+                deadline = download.began + PATIENCE.claim
+                earned = download.received / PATIENCE.claim_floor
+                deadline = max(deadline, min(deadline + earned, download.last + PATIENCE.claim))
                 overdue = network.clock(name) > deadline + 0.001
                 assert not overdue or download.claimant.state in DECIDED
 
@@ -85,7 +86,7 @@ class History:
 
     def __init__(self, seed: int, *, troubles: bool) -> None:
         self.rng = Random(seed)
-        self.room = VirtualRoom(10, seed=seed, directors=8, conditions=Conditions(most_delay=0.03))
+        self.room = VirtualRoom(10, seed=seed, directors=8, conditions=Conditions(most_delay=0.03), patience=PATIENCE)
         self.room.upstream_takes = self.rng.choice([2.0, 8.0, 30.0])
         self.watch = Watch(self.room)
         self.distrust()
@@ -108,7 +109,7 @@ class History:
         module = self.rng.choice(MODULES)
         free = [name for name in self.room.up() if self.room.key_of(module) not in self.room[name].downloads]
         who = self.rng.sample(free, self.rng.randint(0, len(free)))
-        self.room.want(who, module, patience=PATIENCE)
+        self.room.want(who, module)
 
     def trouble(self) -> None:
         room, now = self.room, self.room.network.now

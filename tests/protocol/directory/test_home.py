@@ -1,4 +1,4 @@
-"""One home: which claimant gets the lease, and what it answers to the others."""
+"""What no story tells of one home: messages that cross, and what it keeps in memory."""
 
 from __future__ import annotations
 
@@ -12,23 +12,14 @@ from p2pmods.protocol.directory import cases
 from p2pmods.protocol.directory.actions import Refuse, Tell
 from p2pmods.protocol.directory.lease import grant_terms
 from p2pmods.protocol.directory.messages import (
-    DATABASE,
     DONE,
     FAILED,
-    FAILING,
     LEFT,
-    MAX_DELAY,
-    ORIGIN,
-    PROXY,
     STOPPED,
-    UPLOADS,
-    Ability,
-    Advert,
     Advertised,
     Alone,
     BeingFetched,
     Grant,
-    Holder,
     Providers,
     Release,
     Renew,
@@ -37,7 +28,6 @@ from p2pmods.protocol.directory.messages import (
     Wait,
 )
 from p2pmods.protocol.directory.strikes import EXCLUDED_FOR, Strikes
-from simulations.virtual.room import ABLE, UNABLE
 from tests.protocol.directory.parts import (
     ANN,
     BOB,
@@ -92,67 +82,7 @@ def told(actions: Iterable[object]) -> dict[str, object]:
     return {action.node: action.message for action in of(Tell, actions)}
 
 
-# Granting.
-
-
-def test_of_simultaneous_claimants_one_gets_the_lease_at_once() -> None:
-    home = home_of(FIRST)
-    granted(home)
-    for call, who in enumerate((BOB, EVE, DAN, FAY), 2):
-        answer = replies(home.claim(call, who.id, a_claim(who), now=0))[call]
-        assert (answer.growing.fetcher, answer.record) == (ANN.id, ANN.record)
-
-
-def test_a_later_claimant_waits_for_the_fetcher() -> None:
-    home = home_of(FIRST)
-    terms = running(home, received=77)
-    answer = replies(home.claim(2, BOB.id, a_claim(BOB), now=5))[2]
-    assert isinstance(answer, Wait)
-    assert (answer.growing.token, answer.growing.received, answer.limited) == (terms.token, 77, False)
-
-
-def test_a_repeated_claim_gets_the_same_answer() -> None:
-    home = home_of(FIRST)
-    terms = granted(home)
-    assert replies(home.claim(2, ANN.id, a_claim(ANN), now=1))[2] == Grant(terms)
-
-
 # Who may be granted.
-
-
-def test_after_an_outage_a_node_that_may_recover_gets_the_lease() -> None:
-    home = home_of(FIRST, [FIRST])
-    never, before = (Ability(PROXY, DATABASE | UPLOADS | FAILING, success) for success in (None, 40))
-    assert replies(home.claim(1, BOB.id, a_claim(BOB, never), now=0)) == {1: Alone(0)}
-    assert isinstance(replies(home.claim(2, ANN.id, a_claim(ANN, before), now=0))[2], Grant)
-    assert isinstance(replies(home.claim(3, BOB.id, a_claim(BOB, never), now=0))[3], Wait)
-
-
-@pytest.mark.parametrize("ability", [UNABLE, Ability(0, DATABASE | UPLOADS, None)])
-def test_an_incapable_claimant_fetches_alone(ability: Ability) -> None:
-    home = home_of(FIRST)
-    assert replies(home.claim(1, ANN.id, a_claim(ANN, ability), now=0)) == {1: Alone(0)}
-    running(home, BOB)
-    assert isinstance(replies(home.claim(2, ANN.id, a_claim(ANN, ability), now=1))[2], Wait)
-
-
-def test_known_providers_are_named_and_no_lease_is_granted() -> None:
-    home = home_of(FIRST)
-    home._providers.intake.receive(BOB.id, Advert(bytes(8), 0, True, BOB.record, (holding_of(KEY),), ()), now=0)
-    answer = replies(home.claim(1, ANN.id, a_claim(ANN), now=7))[1]
-    assert answer == Providers((Holder(BOB.id, KEY * 2, 1000, 7),), (BOB.record,))
-    useless = home.claim(2, ANN.id, a_claim(ANN, avoid=(BOB.id,)), now=7)
-    assert isinstance(replies(useless)[2], Grant)
-
-
-def test_a_failed_fetcher_gets_no_lease_for_a_minute() -> None:
-    home = home_of(FIRST, [FIRST])
-    running(home)
-    home.handle_timer(now=10)
-    other = changed(a_claim(ANN), module="example.com/other@v1.0.0")
-    assert replies(home.claim(2, ANN.id, other, now=11)) == {2: Alone(0)}
-    assert isinstance(replies(home.claim(3, BOB.id, a_claim(BOB), now=11))[3], Grant)
-    assert isinstance(replies(home.claim(4, ANN.id, other, now=11 + EXCLUDED_FOR))[4], Grant)
 
 
 def test_a_fetcher_that_renews_at_other_homes_has_not_failed() -> None:
@@ -187,62 +117,7 @@ def test_after_an_outage_failed_fetchers_may_fetch_again() -> None:
     assert isinstance(replies(home.claim(3, ANN.id, a_claim(ANN), now=31))[3], Grant)
 
 
-def test_an_unreachable_upstream_is_no_failure_of_the_fetcher() -> None:
-    home = home_of(FIRST, [FIRST])
-    for at, who in ((0, ANN), (1, BOB), (2, ANN)):
-        terms = running(home, who, now=at)
-        home.release(who.id, Release(KEY, terms.token, STOPPED, None), now=at)
-    assert isinstance(replies(home.claim(9, BOB.id, a_claim(BOB), now=3))[9], Grant)
-
-
-def test_a_claimant_that_vanished_before_it_began_has_not_failed() -> None:
-    home = home_of(FIRST, [FIRST])
-    granted(home)
-    home.handle_timer(now=3)
-    assert isinstance(replies(home.claim(2, ANN.id, a_claim(ANN), now=3))[2], Grant)
-
-
-def test_after_two_failures_claimants_go_alone_after_random_delays() -> None:
-    home = home_of(FIRST, [FIRST])
-    for at, who in ((0, ANN), (20, BOB)):
-        running(home, who, now=at)
-        home.handle_timer(now=at + 10)
-    delays = [replies(home.claim(c, EVE.id, a_claim(EVE), now=31))[c].delay for c in range(10, 60)]
-    assert all(0 <= delay < MAX_DELAY for delay in delays)
-    assert max(delays) - min(delays) > MAX_DELAY / 2
-    assert isinstance(replies(home.claim(1, EVE.id, a_claim(EVE), now=10 + EXCLUDED_FOR))[1], Grant)
-
-
-def test_ten_seconds_after_the_last_failure_a_lease_is_granted() -> None:
-    home = home_of(FIRST, [FIRST])
-    for at, who in ((0, ANN), (20, BOB)):
-        running(home, who, now=at)
-        home.handle_timer(now=at + 10)
-    assert isinstance(replies(home.claim(2, EVE.id, a_claim(EVE), now=39.9))[2], Alone)
-    assert isinstance(replies(home.claim(3, ANN.id, a_claim(ANN), now=40))[3], Alone)  # it failed itself
-    assert isinstance(replies(home.claim(4, EVE.id, a_claim(EVE), now=40))[4], Grant)
-
-
-def test_a_reported_failure_excludes_the_fetcher_from_that_key_only() -> None:
-    home = home_of(FIRST, [FIRST])
-    terms = running(home)
-    assert home.release(ANN.id, Release(KEY, terms.token, FAILED), now=1) == []
-    assert replies(home.claim(2, ANN.id, a_claim(ANN), now=1)) == {2: Alone(0)}
-    other = changed(a_claim(ANN), module="example.com/other@v1.0.0")
-    assert isinstance(replies(home.claim(3, ANN.id, other, now=1))[3], Grant)
-
-
 # The life of a lease.
-
-
-def test_a_lease_lives_ten_seconds_from_its_last_renewal() -> None:
-    home = home_of(FIRST, [FIRST])
-    terms = running(home)
-    home.renew(ANN.id, renew(terms), now=6)
-    home.handle_timer(now=15.9)
-    assert home.lease_of(KEY) is not None
-    home.handle_timer(now=16)
-    assert home.lease_of(KEY) is None
 
 
 def test_a_finished_fetcher_is_a_provider() -> None:
@@ -257,25 +132,6 @@ def test_a_release_adds_no_holding_of_another_key() -> None:
     terms = running(home)
     home.release(ANN.id, Release(KEY, terms.token, DONE, holding_of(bytes(16))), now=1)
     assert not home._providers.table._nodes
-
-
-@pytest.mark.parametrize("how", ["another's token", "by another", "unknown key"])
-def test_only_its_fetcher_releases_a_lease(how: str) -> None:
-    home = home_of(FIRST)
-    terms = running(home)
-    peer = BOB.id if how == "by another" else ANN.id
-    token = b"x" * 16 if how == "another's token" else terms.token
-    key = b"k" * 16 if how == "unknown key" else KEY
-    home.release(peer, Release(key, token, DONE, holding_of(key)), now=1)
-    assert home.lease_of(KEY) is not None
-    assert not home._providers.table._nodes
-
-
-def test_a_fetcher_that_leaves_has_not_failed() -> None:
-    home = home_of(FIRST, [FIRST])
-    terms = running(home)
-    home.release(ANN.id, Release(KEY, terms.token, LEFT), now=1)
-    assert isinstance(replies(home.claim(2, ANN.id, a_claim(ANN), now=2))[2], Grant)
 
 
 def test_a_fetcher_that_names_its_old_lease_gets_a_new_one() -> None:
@@ -321,31 +177,6 @@ def test_only_the_fetcher_gets_a_new_lease_by_naming_its_token() -> None:
 # Renewals.
 
 
-def test_a_home_adopts_a_lease_that_another_granted() -> None:
-    terms = terms_by(FIRST)
-    new = home_of(THIRD)
-    new.renew(ANN.id, renew(terms, received=9), now=50)
-    claim = a_claim(BOB, avoid=(FIRST.id, SECOND.id))
-    waiting = replies(new.claim(1, BOB.id, claim, now=51))[1]
-    assert waiting == Wait(BeingFetched(ANN.id, terms.token, 9), False, ANN.record)
-
-
-@pytest.mark.parametrize("how", ["forged", "of another fetcher", "of another key", "by a stranger"])
-def test_a_forged_lease_is_ignored(how: str) -> None:
-    home = home_of(FIRST)
-    terms, key = terms_by(SECOND), KEY
-    if how == "forged":
-        terms = changed(terms, proof=bytes(64))
-    elif how == "of another key":
-        key = b"k" * 16
-    elif how == "by a stranger":
-        terms = grant_terms(FAY.key, KEY, ANN.id, bytes(16))
-    peer = BOB if how == "of another fetcher" else ANN
-    home.renew(peer.id, Renew(key, terms, 5, False, peer.record), now=0)
-    assert home.lease_of(key) is None
-    assert home._renewals.forged == 1
-
-
 def test_a_notice_about_no_lease_leaves_nothing_behind() -> None:
     home = home_of(FIRST)
     terms = terms_by(SECOND)
@@ -354,14 +185,6 @@ def test_a_notice_about_no_lease_leaves_nothing_behind() -> None:
         home.release(ANN.id, Release(key, terms.token, STOPPED, None), now=0)
         home.renew(ANN.id, Renew(key, terms, 5, False, ANN.record), now=0)
     assert len(home._cases) == 0
-
-
-def test_nobody_renews_another_nodes_lease() -> None:
-    home = home_of(FIRST, [FIRST])
-    terms = running(home)
-    home.renew(BOB.id, renew(terms, BOB), now=9)
-    home.handle_timer(now=10)
-    assert home.lease_of(KEY) is None
 
 
 def test_a_renewal_with_another_nodes_record_is_refused() -> None:
@@ -473,14 +296,6 @@ def test_the_same_fetcher_under_two_tokens_is_one_fetcher() -> None:
     assert home.renew(ANN.id, renew(terms_by(SECOND)), now=1) == []
 
 
-def test_a_renewal_after_the_release_is_ignored() -> None:
-    home = home_of(FIRST, [FIRST])
-    terms = running(home)
-    home.release(ANN.id, Release(KEY, terms.token, LEFT), now=1)
-    assert home.renew(ANN.id, renew(terms), now=1) == []
-    assert home.lease_of(KEY) is None
-
-
 # Passing on.
 
 
@@ -502,52 +317,7 @@ def test_without_help_from_the_better_home_the_asked_one_decides(answer: object)
     assert home.answered(ask.ask, answer, now=0.6) == []
 
 
-def test_only_directors_claim_for_others() -> None:
-    home = home_of(FIRST)
-    forged = changed(a_claim(ANN), claimant=ANN.id)
-    assert of(Refuse, home.claim(1, FAY.id, forged, now=0))
-    assert isinstance(replies(home.claim(2, SECOND.id, forged, now=0))[2], Grant)
-
-
-def test_a_claim_with_a_wrong_record_or_module_is_refused() -> None:
-    home = home_of(FIRST)
-    assert of(Refuse, home.claim(1, BOB.id, a_claim(ANN), now=0))
-    nothing = changed(a_claim(ANN), module="example.com")
-    assert of(Refuse, home.claim(2, ANN.id, nothing, now=0))
-    assert len(home._cases) == 0
-
-
 # Complaints.
-
-
-def test_one_complaint_ends_a_lease_that_missed_a_renewal() -> None:
-    home = home_of(FIRST, [FIRST])
-    terms = running(home)
-    actions = home.claim(2, BOB.id, a_claim(BOB, stalled=terms.token), now=3)
-    assert isinstance(replies(actions)[2], Grant)
-
-
-def test_a_fetcher_that_renews_is_confirmed() -> None:
-    home = home_of(FIRST, [FIRST])
-    terms = running(home)
-    home.renew(ANN.id, renew(terms, limited=True), now=2)
-    answer = replies(home.claim(2, BOB.id, a_claim(BOB, stalled=terms.token), now=3))[2]
-    assert answer.growing.token == terms.token
-    assert answer.limited
-
-
-def test_a_fetcher_that_sends_nothing_is_replaced_by_the_ablest() -> None:
-    home = home_of(FIRST, [FIRST])
-    terms = running(home)
-    for call, who in ((2, BOB), (3, EVE), (4, DAN), (5, FAY)):
-        home.claim(call, who.id, a_claim(who), now=0)
-    home.renew(ANN.id, renew(terms), now=8)
-    old, recent = Ability(ORIGIN, ABLE.flags, 1), Ability(PROXY, ABLE.flags, 1)
-    assert home.claim(6, BOB.id, a_claim(BOB, old, stalled=terms.token, urgent=True), now=8) == []
-    answers = replies(home.claim(7, EVE.id, a_claim(EVE, recent, stalled=terms.token, urgent=True), now=8.1))
-    assert isinstance(answers[7], Grant)
-    assert answers[6].growing.fetcher == EVE.id
-    assert told(home.renew(ANN.id, renew(terms), now=9))  # its lease is over
 
 
 def advancing(home: LeaseHome, *, now: float) -> Terms:
@@ -567,12 +337,6 @@ def complain(home: LeaseHome, terms: Terms, *, now: float) -> dict[int, Any]:
     return replies(actions)
 
 
-def test_a_home_with_a_slow_line_keeps_a_fetcher_that_advances() -> None:
-    home = home_of(FIRST, [FIRST], is_line_slow=lambda *, now: True)
-    answers = complain(home, advancing(home, now=2), now=3)
-    assert [(answer.growing.fetcher, answer.limited) for answer in answers.values()] == [(ANN.id, True)] * 2
-
-
 def test_a_home_with_a_slow_line_replaces_one_that_does_not() -> None:
     home = home_of(FIRST, [FIRST], is_line_slow=lambda *, now: True)
     terms = advancing(home, now=2)
@@ -590,35 +354,6 @@ def test_a_second_fetcher_as_slow_as_the_first_is_kept() -> None:
     home.renew(who.id, renew(terms, who, received=1), now=4)
     again = home.claim(6, other.id, a_claim(other, stalled=terms.token, urgent=True), now=5)
     assert replies(again)[6].limited
-
-
-def test_a_fetcher_that_was_only_slow_may_fetch_other_zips() -> None:
-    home = home_of(FIRST, [FIRST])
-    complain(home, advancing(home, now=2), now=3)
-    other = changed(a_claim(ANN), module="example.com/other@v1.0.0")
-    assert isinstance(replies(home.claim(6, ANN.id, other, now=3))[6], Grant)
-
-
-def test_a_single_complaint_does_not_end_a_lease() -> None:
-    home = home_of(FIRST, [FIRST])
-    terms = running(home, now=7)
-    urgent = a_claim(BOB, stalled=terms.token, urgent=True)
-    assert home.claim(2, BOB.id, urgent, now=8) == []
-    assert home.claim(3, BOB.id, urgent, now=8.1) == []  # saying it twice proves nothing more
-    answers = replies(home.handle_timer(now=8.5))
-    assert answers[2].growing.token == answers[3].growing.token == terms.token
-
-
-def test_few_complaints_do_not_end_a_lease_with_many_waiters() -> None:
-    home = home_of(FIRST, [FIRST])
-    terms = running(home, now=7)
-    lease = home.lease_of(KEY)
-    assert lease is not None
-    lease.waiters |= {f"waiter {n}" for n in range(200)}
-    for call, who in ((2, BOB), (3, EVE), (4, DAN)):
-        assert home.claim(call, who.id, a_claim(who, stalled=terms.token, urgent=True), now=8) == []
-    assert len(replies(home.handle_timer(now=8.5))) == 3
-    assert home.lease_of(KEY) is lease
 
 
 def test_complaints_are_answered_when_the_lease_ends() -> None:

@@ -11,7 +11,7 @@ from p2pmods.protocol.directory.cases import KeyTimers
 from p2pmods.protocol.directory.home_query import LONGEST, QUIET, ColdStart
 from p2pmods.protocol.directory.lease import grant_terms, is_genuine
 from p2pmods.protocol.directory.messages import CAPTIVE, DATABASE, FAILING, METERED, ORIGIN, PROXY, UPLOADS, Ability
-from p2pmods.protocol.directory.patience import FLOOR, KNOWN_FOR, Patience, ReceiveRate, TransferVerdict
+from p2pmods.protocol.directory.patience import Patience, PatienceLimits, ReceiveRate
 from p2pmods.protocol.directory.providers import MAX_NODES, AddressBook
 from p2pmods.protocol.directory.strikes import EXCLUDED_FOR, GRACE, Strikes
 from simulations.virtual.room import member
@@ -164,25 +164,11 @@ def test_the_time_since_the_last_failure() -> None:
     assert failed.since_last(now=80) == math.inf
 
 
-def test_the_rate_is_slow_below_64_kib_a_second_over_five_seconds() -> None:
-    receive_rate = ReceiveRate()
-    for second in range(6):
-        receive_rate.received(FLOOR, now=second)
-    assert not receive_rate.is_slow(now=5.5)
-    assert receive_rate.is_slow(now=9)
-    assert receive_rate.last == 5
-
-
-def test_the_rate_adds_up_the_bytes_of_one_second() -> None:
-    receive_rate = ReceiveRate()
-    for _ in range(5):
-        receive_rate.received(FLOOR, now=1.2)
-    assert not receive_rate.is_slow(now=2)
-    assert receive_rate.is_slow(now=20)
+FLOOR = PatienceLimits().floor
 
 
 def fetch_at(rate: int, *, seconds: int) -> ReceiveRate:
-    receive_rate = ReceiveRate()
+    receive_rate = ReceiveRate(PatienceLimits())
     for second in range(seconds + 1):
         receive_rate.fetched(rate, since=0, now=second)
     return receive_rate
@@ -191,11 +177,11 @@ def fetch_at(rate: int, *, seconds: int) -> ReceiveRate:
 def test_a_slow_line_of_our_own_excuses_others_for_a_minute() -> None:
     receive_rate = fetch_at(FLOOR // 2, seconds=5)
     assert receive_rate.is_line_slow(now=5)
-    assert not receive_rate.is_slow(now=30)
-    assert receive_rate.is_slow(now=5 + KNOWN_FOR)
+    assert receive_rate.is_line_slow(now=64)
+    assert not receive_rate.is_line_slow(now=65)
 
 
-@pytest.mark.parametrize(("rate", "seconds"), [(FLOOR // 2, 4), (2 * FLOOR, 60)], ids=["too short", "fast"])
+@pytest.mark.parametrize(("rate", "seconds"), [(FLOOR // 2, 2), (2 * FLOOR, 60)], ids=["too short", "fast"])
 def test_a_short_or_fast_fetch_does_not_make_the_line_slow(rate: int, seconds: int) -> None:
     assert not fetch_at(rate, seconds=seconds).is_line_slow(now=seconds)
 
@@ -208,7 +194,7 @@ def test_a_line_that_became_fast_no_longer_counts_as_slow() -> None:
 
 
 def test_small_zips_in_a_row_do_not_make_the_line_slow() -> None:
-    receive_rate = ReceiveRate()
+    receive_rate = ReceiveRate(PatienceLimits())
     for second in range(60):
         receive_rate.fetched(30_000, since=second, now=second)
     assert not receive_rate.is_line_slow(now=60)
@@ -266,69 +252,12 @@ def test_no_strike_counts_just_after_a_change_of_network() -> None:
     assert strikes.struck(now=12) == {"liar", "kim", "eve"}
 
 
-def test_three_silent_seconds_ask_and_five_more_give_up() -> None:
-    patience = Patience(ReceiveRate(), now=0)
-    assert patience.next_timer(now=0) == 3
-    assert patience.verdict(now=2.9) is TransferVerdict.WAIT
-    assert patience.verdict(now=3) is TransferVerdict.ASK
-    patience.confirm(0, now=3)
-    assert patience.next_timer(now=3) == 8
-    assert patience.verdict(now=7.9) is TransferVerdict.WAIT
-    assert patience.verdict(now=8) is TransferVerdict.GIVE_UP
-
-
-def test_bytes_of_any_transfer_end_the_silence() -> None:
-    receive_rate = ReceiveRate()
-    patience = Patience(receive_rate, now=0)
-    receive_rate.received(1, now=2.5)
-    assert patience.verdict(now=5.4) is TransferVerdict.WAIT
-    assert patience.verdict(now=5.5) is TransferVerdict.ASK
-
-
-def test_after_new_bytes_a_confirmation_no_longer_counts() -> None:
-    receive_rate = ReceiveRate()
-    patience = Patience(receive_rate, now=0)
-    patience.confirm(0, now=3)
-    receive_rate.received(1, now=6)
-    assert patience.verdict(now=8.9) is TransferVerdict.WAIT
-    assert patience.verdict(now=9) is TransferVerdict.ASK
-
-
-def test_a_transfer_without_bytes_for_15_s_is_given_up() -> None:
-    receive_rate = ReceiveRate()
-    patience = Patience(receive_rate, now=0)
-    for second in range(16):
-        receive_rate.received(10 * FLOOR, now=second)
-    assert patience.verdict(now=14.9) is TransferVerdict.WAIT
-    assert patience.verdict(now=15) is TransferVerdict.ASK
-    patience.confirm(0, now=15.1)
-    assert patience.verdict(now=15.1) is TransferVerdict.GIVE_UP
-
-
 def test_a_complete_download_is_neither_silent_nor_slow() -> None:
-    receive_rate = ReceiveRate()
+    receive_rate = ReceiveRate(PatienceLimits())
     patience = Patience(receive_rate, now=0)
-    receive_rate.received(1, now=1)
     patience.received(1, now=1)
     patience.complete(now=2)
-    assert patience.next_timer(now=2) == 17
-    assert patience.verdict(now=16.9) is TransferVerdict.WAIT
-    assert patience.verdict(now=17) is TransferVerdict.GIVE_UP
-
-
-@pytest.mark.parametrize(
-    ("has", "verdict"), [(10 * FLOOR, TransferVerdict.GIVE_UP), (3 * FLOOR, TransferVerdict.WAIT)]
-)
-def test_a_slow_source_that_has_more_is_given_up_after_five_seconds(has: int, verdict: TransferVerdict) -> None:
-    receive_rate = ReceiveRate()
-    patience = Patience(receive_rate, now=0)
-    for tenth in range(60):
-        receive_rate.received(FLOOR // 20, now=tenth / 10)
-        patience.received(FLOOR // 20, now=tenth / 10)
-    assert patience.verdict(now=4.9) is TransferVerdict.WAIT
-    assert patience.verdict(now=5.9) is TransferVerdict.ASK
-    patience.confirm(has, now=5.9)
-    assert patience.verdict(now=6) is verdict
+    assert patience.due(now=16) == 17
 
 
 def test_an_unreachable_node_is_avoided_without_a_strike() -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from p2pmods.protocol.directory.claim_states import ClaimState
 from p2pmods.protocol.directory.messages import MAX_DELAY
-from p2pmods.protocol.directory.patience import BELIEVED
+from p2pmods.protocol.directory.patience import PatienceLimits
 from simulations.virtual.conditions import Conditions
 from simulations.virtual.room import MODULE, UNABLE, VirtualRoom
 from simulations.virtual.roomnode import Lie
@@ -273,7 +273,7 @@ def test_a_fetcher_that_claims_progress_for_ever_holds_nobody_for_ever(nodes: in
     lies(room, (liar,), Lie.PROMISES)
     room.member(liar).download.rate = 0
     honest = [download for name, download in room.downloads().items() if name != liar]
-    room.network.run(BELIEVED + 30)
+    room.network.run(PatienceLimits().believed + 30)
     assert all(download.got == room.size for download in honest)
     assert sum(download.copies for download in honest) == 1
 

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from p2pmods.protocol.directory.patience import STILL
+from p2pmods.protocol.directory.patience import PatienceLimits
 from p2pmods.protocol.pieces.bits import first_bits, pieces_of
 from p2pmods.protocol.pieces.distribution import BUSY, HAND, LATE, SPREAD, PieceDistribution
 from p2pmods.protocol.pieces.messages import MAX_PIECES
@@ -172,7 +172,7 @@ def test_a_follower_cannot_keep_one_piece_from_the_others(pause: float) -> None:
         now += pause
         one.advance(now=now)
         take(one, "mallory", taken[0], now=now)
-    assert now < 0.9 * STILL
+    assert now < 0.9 * PatienceLimits().still
 
 
 def test_two_followers_cannot_hide_pieces_for_long() -> None:
@@ -187,7 +187,7 @@ def test_two_followers_cannot_hide_pieces_for_long() -> None:
         now += 0.5 * BUSY
         one.advance(now=now)
         take(one, "mallory", min(shown(one, "mallory")), now=now)
-    assert now < 0.9 * STILL
+    assert now < 0.9 * PatienceLimits().still
 
 
 def test_a_late_follower_is_dealt_pieces_again_once_it_takes_one() -> None:

@@ -53,8 +53,8 @@ class Pair:
                 break
         self.now = until
 
-    def ask(self, message: bytes = b"?", *, deadline: float = math.inf, floor: int = 0) -> int:
-        return self.ann.request(message, now=self.now, deadline=deadline, floor=floor)
+    def ask(self, message: bytes = b"?", *, deadline: float = math.inf) -> int:
+        return self.ann.request(message, now=self.now, deadline=deadline)
 
     def taken(self) -> int:
         """The bytes of ann's budget in use."""

@@ -17,8 +17,6 @@ from p2pmods.protocol.wire.frames import CREDIT, LENGTH, MAX_SLICE, UNKNOWN_LENG
 from p2pmods.protocol.wire.outgoing import TOTAL, Budget
 from tests.protocol.wire.pair import Pair, Stranger
 
-SECOND = 64 << 10  # bytes, at the floor that is asked for
-
 
 def opened(budget: Budget | None = None) -> Pair:
     pair = Pair(budget=budget)
@@ -26,8 +24,8 @@ def opened(budget: Budget | None = None) -> Pair:
     return pair
 
 
-def body(pair: Pair, size: int, *, length: int | None = None, floor: int = 0) -> int:
-    request = pair.ask(floor=floor)
+def body(pair: Pair, size: int, *, length: int | None = None) -> int:
+    request = pair.ask()
     pair.move()
     pair.bob.answer_stream(request, b"here", length, now=pair.now)
     pair.bob.send(request, bytes(size))
@@ -180,34 +178,11 @@ def drip(pair: Pair, request: int, seconds: int, size: int) -> None:
         pair.pass_time(1)
 
 
-def test_one_byte_a_second_is_below_the_floor() -> None:
-    pair = opened()
-    request = body(pair, 0, floor=SECOND)
-    drip(pair, request, 16, 1)
-    assert RequestFailed(request, Code.TOO_SLOW, "slower than 65536 bytes a second") in pair.at_ann
-
-
-def test_a_body_at_the_floor_continues() -> None:
-    pair = opened()
-    request = body(pair, 0, floor=SECOND)
-    drip(pair, request, 60, SECOND)
-    assert not any(isinstance(e, RequestFailed) for e in pair.at_ann)
-    drip(pair, request, 31, SECOND - 3000)
-    assert any(isinstance(e, RequestFailed) for e in pair.at_ann)
-
-
-def test_without_a_floor_a_body_may_be_slow() -> None:
+def test_a_link_does_not_judge_how_slow_a_body_is() -> None:
     pair = opened()
     request = body(pair, 0)
     drip(pair, request, 60, 1)
     assert not any(isinstance(e, RequestFailed) for e in pair.at_ann)
-
-
-def test_a_body_that_we_do_not_consume_is_not_too_slow() -> None:
-    pair = opened()
-    body(pair, 1 << 20, floor=SECOND)
-    pair.pass_time(120, move=True)
-    assert not any(isinstance(e, RequestFailed) and "slower" in e.text for e in pair.at_ann)
 
 
 def test_a_body_that_waits_for_credit_is_reset_after_a_minute() -> None:

@@ -26,10 +26,10 @@ NO_CREDIT = CREDIT.pack(0)
 CREDIT_1K = CREDIT.pack(1024)
 
 
-def asked(*, deadline: float = 1000.0, floor: int = 0) -> tuple[Stranger, int]:
+def asked(*, deadline: float = 1000.0) -> tuple[Stranger, int]:
     """A peer that the node has sent a request."""
     stranger = Stranger()
-    request = stranger.node.request(b"?", now=stranger.now, deadline=deadline, floor=floor)
+    request = stranger.node.request(b"?", now=stranger.now, deadline=deadline)
     stranger.hears()
     return stranger, request
 
