@@ -15,13 +15,13 @@ from p2pmods.fetch.singleflight import Singleflight
 from p2pmods.gomod.info import parse_info
 from p2pmods.mesh.discovery.discovery import Discovery
 from p2pmods.mesh.discovery.network_watch import MachineWatch
+from p2pmods.mesh.limits import MeshLimits, SwarmLimits
 from p2pmods.mesh.members.own_record import OwnRecord
 from p2pmods.mesh.members.roles import Roles
 from p2pmods.mesh.members.swim_driver import SwimDriver
 from p2pmods.mesh.routing.replicate import Replication
 from p2pmods.mesh.routing.zip_claim import OpenClaims
 from p2pmods.mesh.upload_policy import UploadPolicy
-from p2pmods.node import swarm_entry
 from p2pmods.protocol.directory.adverts import Advertiser
 from p2pmods.protocol.directory.home import LeaseHome
 from p2pmods.protocol.membership.machine import Membership
@@ -207,10 +207,10 @@ def _failing(work: Callable[..., object], times: int) -> tuple[Callable[..., obj
     return fail, left
 
 
+@pytest.mark.limits(mesh=MeshLimits(swarms=SwarmLimits(again_after=0.0)))
 async def test_a_fault_in_the_mesh_ends_neither_the_node_nor_its_mesh(
     world: World, monkeypatch: pytest.MonkeyPatch, faults: list[str]
 ) -> None:
-    monkeypatch.setattr(swarm_entry, "AGAIN_AFTER", 0.0)
     monkeypatch.setattr("p2pmods.supervision.AGAIN_AFTER", 0.0)
     world.publish()
     async with open_room(world) as room:

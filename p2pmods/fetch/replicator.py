@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from p2pmods.mesh.links.request import PeerRequest
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.protocol.directory.copy_queue import Copy
+    from p2pmods.protocol.directory.limits import SeedLimits
     from p2pmods.protocol.directory.messages import Holder
     from p2pmods.store.seed_file import SeedFile
     from p2pmods.store.store import Store
@@ -80,6 +81,7 @@ class Replicator:
         disk_limiter: DiskLimiter,
         checksums_for_peers: ChecksumsForPeers | None,
         clock: Callable[[], float],
+        limits: SeedLimits,
     ) -> None:
         """`checksums_for_peers` is set in the public swarm, where anybody may request copies."""
         self._store = store
@@ -90,7 +92,7 @@ class Replicator:
         self._disk_limiter = disk_limiter
         self._checksums_for_peers = checksums_for_peers
         self._clock = clock
-        self._queue = CopyQueue()
+        self._queue = CopyQueue(limits)
         self._copied = 0
         self._problem: str | None = None
         self._is_saved = True

@@ -8,7 +8,7 @@ import secrets
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -73,9 +73,6 @@ if TYPE_CHECKING:
     from p2pmods.store.store import Store
 
 
-DIAL_TIME: Final = 8.0  # seconds
-
-
 @dataclass(frozen=True, slots=True)
 class MeshStart:
     """`ports`: see `open_sockets`. `may_meet`: wait for other nodes at the start; False in `CI`. `started`: when the
@@ -138,8 +135,10 @@ class Mesh:
         self.links.on_linked = self._linked
         self._rendezvous = Rendezvous()
         self.blame = Penalties(self.node_id, self.links.linked)
-        self._provider_records = ProviderRecords(entropy)
-        self._cold_start = ColdStart(started=start.started, began=now, may_meet=start.may_meet)
+        self._provider_records = ProviderRecords(entropy, limits.directory)
+        self._cold_start = ColdStart(
+            started=start.started, began=now, may_meet=start.may_meet, limits=limits.directory
+        )
         self._latency = Latency()
         self.receive_rate = ReceiveRate(
             limits.patience if policy.is_public else replace(limits.patience, believed=math.inf)
@@ -148,7 +147,7 @@ class Mesh:
         self.members = SwimDriver(machine, self.links, self.sockets.udp, lambda event: self.own_record.heard(event))
         self._addresses = AddressCheck(self.members, lambda: self.presence)
         self.links.may_dial = self._addresses.may_dial
-        advertiser = Advertiser(secrets.token_bytes(SESSION_SIZE), b"", self._rendezvous)
+        advertiser = Advertiser(secrets.token_bytes(SESSION_SIZE), b"", self._rendezvous, limits.directory)
         self._home = home = LeaseHome(
             self.node_id,
             key,
@@ -158,12 +157,13 @@ class Mesh:
             key_of,
             self.receive_rate.is_line_slow,
             self.blame.fetchers,
+            limits.directory,
         )
         advertiser.on_back = self.blame.pardon
         self.directory = DirectoryClient(
             self.node_id,
             self.links,
-            DirectoryServer(self.node_id, self.links, home, self._provider_records, key_of, policy),
+            DirectoryServer(self.node_id, self.links, home, self._provider_records, key_of, policy, limits.directory),
             self._rendezvous,
             advertiser,
             policy,
@@ -217,6 +217,7 @@ class Mesh:
             self.blame,
             directors=lambda: self._rendezvous.directors,
             record=lambda: self.own_record.record.raw,
+            limits=limits.members,
         )
         self.links.introduce = self._introductions.ask
         self.relay = ZipRelay(
@@ -232,9 +233,9 @@ class Mesh:
             self.receive_rate,
             limits.receiving,
         )
-        self.offers = StoreAdvertiser(store, policy, advertiser, swarm, self.directory.nudge)
+        self.offers = StoreAdvertiser(store, policy, advertiser, swarm, self.directory.nudge, limits.seeds)
         self.replication = Replication(
-            swarm, self.links, self.own_record, self._rendezvous, lambda host: self.presence.is_within(host), policy
+            swarm, self.links, self.own_record, self._rendezvous, self._is_within, policy, limits.seeds
         )
         self.offers.on_fetched = self.replication.fetched
         self.peers.on_fetched = self.offers.fetched_for_us
@@ -257,7 +258,7 @@ class Mesh:
         self.sender.serve(self.links)
         piece_server.serve()
         self.checksums = ChecksumPeers(self.links, self.peers, self.blame.homes, context.reply, policy)
-        self._mdns = Mdns(self.node_id, swarm.discovery_tag) if settings.mdns else None
+        self._mdns = Mdns(self.node_id, swarm.discovery_tag, limits.discovery) if settings.mdns else None
         hints = self._mdns.hints if self._mdns is not None else None
         remembered = KnownPeers(settings.data, swarm.discovery_tag)
         self._discovery = Discovery(
@@ -323,7 +324,7 @@ class Mesh:
         return str(self.presence.best)
 
     async def _dial(self, address: Address, expect: str | None) -> str:
-        node = await self.links.dial(address, expect=expect, deadline=trio.current_time() + DIAL_TIME)
+        node = await self.links.dial(address, expect=expect, deadline=trio.current_time() + self.links.limits.dial)
         self.members.meet(node)
         return node
 

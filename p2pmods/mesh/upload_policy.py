@@ -41,7 +41,9 @@ _METERED: Final = {b"1": True, b"2": False, b"3": True, b"4": False}
 log = structlog.get_logger()
 
 
-async def is_metered(command: Sequence[str] = COMMAND, running: Path = NETWORK_MANAGER) -> bool | None:
+async def is_metered(
+    command: Sequence[str] = COMMAND, running: Path = NETWORK_MANAGER, deadline: float = DEADLINE
+) -> bool | None:
     """Whether the connection to the internet is metered; None when unknown.
 
     NetworkManager is asked over D-Bus with systemd's `busctl`, which prints one number in every locale.
@@ -49,7 +51,7 @@ async def is_metered(command: Sequence[str] = COMMAND, running: Path = NETWORK_M
     if not running.is_dir():
         return None
     try:
-        done = await run_bounded(command, cwd=None, env=os.environ, deadline=DEADLINE, max_output=MAX_ANSWER)
+        done = await run_bounded(command, cwd=None, env=os.environ, deadline=deadline, max_output=MAX_ANSWER)
     except (OSError, Overrun) as error:
         log.debug("nobody tells whether the connection is metered", reason=str(error))
         return None

@@ -60,8 +60,6 @@ if TYPE_CHECKING:
     from p2pmods.upstream.route import Upstream
 
 BEGAN: Final = time.monotonic()  # about when the process started
-FAREWELL: Final = 0.2  # seconds to tell peers that it stops
-AGAIN_AFTER: Final = 5.0  # seconds between two attempts to start a new mesh
 
 log = structlog.get_logger()
 
@@ -204,7 +202,7 @@ class SwarmEntry:
                     if run.fault is not None:
                         status.started()
                         self.mesh.sockets.close()
-                        await trio.sleep(AGAIN_AFTER)
+                        await trio.sleep(self._parts.limits.swarms.again_after)
                     else:
                         self._parts.key.replace(self.mesh.node_id)
                     await self._begin_anew()
@@ -214,7 +212,7 @@ class SwarmEntry:
 
     async def say_farewell(self) -> None:
         """Give back the leases, and tell the peers that are reading from this node."""
-        with trio.move_on_after(FAREWELL):
+        with trio.move_on_after(self._parts.limits.swarms.farewell):
             await self.mesh.zip_claims.leave()
         self.mesh.incoming_files.close()
         self.mesh.piece_lists.piece_sources.close()
@@ -232,7 +230,7 @@ class SwarmEntry:
                     break
                 except (CannotListenForPeers, OSError) as error:
                     log.warning("there is no mesh until that is cured", reason=str(error))
-            await trio.sleep(AGAIN_AFTER)
+            await trio.sleep(self._parts.limits.swarms.again_after)
         self._on_new_mesh(self)
 
 
@@ -247,6 +245,7 @@ def replicator_of(config: Config, parts: MeshParts) -> Replicator:
         disk_limiter=parts.disk_limiter,
         checksums_for_peers=parts.checksums_for_peers if config.swarm.secret is None else None,
         clock=time.time,
+        limits=parts.limits.seeds,
     )
 
 

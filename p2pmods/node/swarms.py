@@ -29,6 +29,7 @@ from p2pmods.fetch.checksums.peer_source import NoPeers, PeerChecksumSource
 from p2pmods.fetch.mesh_commands import MeshCommands
 from p2pmods.mesh.discovery.interfaces import current_presence
 from p2pmods.mesh.discovery.ports import open_sockets
+from p2pmods.mesh.limits import MeshLimits
 from p2pmods.mesh.members.new_secret import addresses_of, hand_over, meet
 from p2pmods.mesh.policy import SharingPolicy
 from p2pmods.mesh.upload_policy import UploadPolicy
@@ -53,12 +54,7 @@ if TYPE_CHECKING:
 
 DIRECTORY: Final = "swarms"  # in the data directory
 PORTS: Final = range(PEER_PORT + 1, PEER_PORT + 1 + MAX_SWARMS)  # for a rule of a firewall
-MEETING_TIME: Final = 5.0  # seconds to meet the members under a new secret, before the old one is given up
-MAX_SECRETS: Final = 4  # of one swarm at a time: each has sockets and tasks of its own
 LOOK: Final = 0.05  # seconds between two looks at who is there
-LAST_UPLOADS: Final = 60.0  # seconds to finish what is under way under the old secret
-HANDOVER: Final = 2.0  # seconds for the uploads under way when the node stops
-PRIVATE_LOOK: Final = 10.0  # seconds between two looks at whether what is offered has become private
 CHANGED: Final = "the swarm goes on under another secret"
 SHOWN: Final = 8  # characters of a node id
 
@@ -113,6 +109,7 @@ class Swarms:
         self.on_new_first: Callable[[], None] = lambda: None
         self._config = config
         self._parts: MeshParts | None = None  # set by `build`
+        self._limits = MeshLimits()  # and these too
         self._nursery = nursery
         self._alone = SharingPolicy("", lambda _: True, is_public=False)
         self._privacy = privacy
@@ -128,7 +125,7 @@ class Swarms:
 
     def build(self, parts: MeshParts) -> None:
         """Before `start`, where no `problem` forbids a mesh. Raises CannotListenForPeers."""
-        self._parts = parts
+        self._parts, self._limits = parts, parts.limits
         if self._config.seed:
             self.neighbours.replicator = replicator_of(self._config, parts)
         self._add(self._config, parts, (PEER_PORT,))
@@ -303,8 +300,8 @@ class Swarms:
         """Be a member under the new secret too, now and at the next start. Under the old one there are no more new
         members from now on, and `out` gets nothing. Raises UserError."""
         earlier = [mesh for mesh in self.meshes() if mesh.swarm.name == old.name]
-        if len(earlier) >= MAX_SECRETS:
-            raise UserError(f"{old.name} has just changed its secret {MAX_SECRETS} times: try again in a minute")
+        if len(earlier) >= (most := self._limits.members.secrets):
+            raise UserError(f"{old.name} has just changed its secret {most} times: try again in a minute")
         await self._begin(new)
         self._followers[old.setting] = new.setting
         try:
@@ -321,13 +318,13 @@ class Swarms:
         are receiving."""
         before, mesh = self._mesh_of(old.setting), self._mesh_of(new.setting)
         if before is not None and mesh is not None:
-            with trio.move_on_after(MEETING_TIME):
+            with trio.move_on_after(self._limits.swarms.meeting):
                 while not before.links.linked() <= mesh.links.linked():  # noqa: ASYNC110 - either may change
                     await trio.sleep(LOOK)
             if old.setting == self._config.swarm and (latest := self._kept.get(old.name)) is not None:
                 self._entries.sort(key=lambda entry: entry.setting != latest.setting)
                 self._config = replace(self._config, swarm=self._entries[0].setting)
-            with trio.move_on_after(LAST_UPLOADS):
+            with trio.move_on_after(self._limits.swarms.last_uploads):
                 await before.links.finish(CHANGED)
         await self._end(old.name, old.secret)
         self._lead()
@@ -389,7 +386,7 @@ class Swarms:
         task_status.started()
         before = self._privacy.state
         while True:
-            await trio.sleep(PRIVATE_LOOK)
+            await trio.sleep(self._limits.swarms.private_look)
             if (now := self._privacy.state) != before and self.first is not None:
                 self.first.offers.reconsider()
                 before = now
@@ -404,7 +401,7 @@ class Swarms:
         try:
             await trio.sleep_forever()
         finally:
-            with trio.CancelScope(shield=True, deadline=trio.current_time() + HANDOVER):
+            with trio.CancelScope(shield=True, deadline=trio.current_time() + self._limits.swarms.handover):
                 for mesh in self.meshes():
                     await mesh.sender.wait_idle()
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from p2pmods.errors import MalformedData
+from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.messages import DATABASE, PROXY, UPLOADS, Ability
 from p2pmods.protocol.directory.patience import PatienceLimits
 from p2pmods.protocol.identity.key import node_id, public_bytes
@@ -47,7 +48,9 @@ class VirtualRoom:
         directors: int | None = None,
         conditions: Conditions = LAN,
         patience: PatienceLimits | None = None,
+        limits: DirectoryLimits | None = None,
     ) -> None:
+        self.limits = limits or DirectoryLimits()
         self.patience = patience or PatienceLimits()
         self.network = Network(seed, conditions)
         self.members = [member(number) for number in range(nodes)]

@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
     from p2pmods.protocol.directory.claimant import ClaimAction
+    from p2pmods.protocol.directory.limits import DirectoryLimits
     from p2pmods.protocol.directory.messages import Ability
     from simulations.virtual.network import Network
     from simulations.virtual.program import Action, Address
@@ -79,6 +80,7 @@ class Room(Protocol):
     """What a node needs to know of its room; see `VirtualRoom`."""
 
     network: Network
+    limits: DirectoryLimits
     patience: PatienceLimits
     cold: bool
     size: int
@@ -124,7 +126,7 @@ class RoomNode:
         self.member = member
         self.downloads: dict[bytes, RoomDownload] = {}
         self.rendezvous = Rendezvous(room.seen_by(member.id))
-        self.providers = ProviderRecords(rng)
+        self.providers = ProviderRecords(rng, room.limits)
         receive_rate = ReceiveRate(room.patience)
         self.home = LeaseHome(
             member.id,
@@ -135,10 +137,11 @@ class RoomNode:
             room.key_of,
             receive_rate.is_line_slow,
             Strikes(seconds=EXCLUDED_FOR),
+            room.limits,
         )
-        self.advertiser = Advertiser(rng.randbytes(8), member.record, self.rendezvous)
+        self.advertiser = Advertiser(rng.randbytes(8), member.record, self.rendezvous, room.limits)
         self.strikes = Strikes(member.id)
-        self.cold_start = ColdStart(started=now, may_meet=room.cold)
+        self.cold_start = ColdStart(started=now, may_meet=room.cold, limits=room.limits)
         self.context = ClaimContext(
             member.id, self.rendezvous, self.strikes, Strikes(member.id), receive_rate, self.cold_start, lambda _: 0.0
         )

@@ -6,10 +6,12 @@ import json
 import os
 from typing import TYPE_CHECKING
 
+import pytest
 import trio
 
 from p2pmods.errors import StoreError
 from p2pmods.mesh.discovery.ports import CannotListenForPeers
+from p2pmods.mesh.limits import MeshLimits, SwarmLimits
 from p2pmods.mesh.mesh import Mesh
 from p2pmods.node import swarm_entry
 from p2pmods.protocol.identity.key import format_key, node_id, parse_key
@@ -19,7 +21,6 @@ from tests.world import Client, Room, World, wait_met, wait_offered
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    import pytest
 
 SEED = (6974).to_bytes(32, "big")  # of a low id: Ann hears both of them from the first moment
 CLONED = node_id(parse_key(format_key(SEED)))
@@ -81,10 +82,10 @@ async def test_new_key_is_used_even_if_it_cannot_be_saved(
     assert node_id(parse_key((bob.node.config.data / "identity.key").read_bytes())) == CLONED
 
 
+@pytest.mark.limits(mesh=MeshLimits(swarms=SwarmLimits(again_after=0.1)))
 async def test_busy_port_is_retried_while_the_api_works(
     world: World, room: Room, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(swarm_entry, "AGAIN_AFTER", 0.1)
     bob = await start_from_image(world, room, "bob")
     before = bob.node.mesh
     assert before is not None

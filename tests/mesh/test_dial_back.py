@@ -10,9 +10,8 @@ import pytest
 import trio
 
 from p2pmods.errors import PeerError, PeerNotReached
+from p2pmods.mesh.limits import MemberLimits
 from p2pmods.mesh.members.dial_back import (
-    ALL_BURST,
-    EACH_BURST,
     MOST_DIALLED,
     REFUSED,
     IntroductionLimits,
@@ -318,10 +317,10 @@ async def test_public_address_must_match_the_link(case: Case) -> None:
 async def test_peer_over_its_rate_limit_is_refused(case: Case) -> None:
     case.links.near, case.links.outcomes = {EVE}, {EVE: UNREACHED}
     record = record_of(KEYS[1], HOME)
-    answers = [await case.receive(Introduce(EVE, record)) for _ in range(int(EACH_BURST) + 3)]
-    assert answers.count(Introduced(UNREACHED)) == EACH_BURST
+    answers = [await case.receive(Introduce(EVE, record)) for _ in range(int(MemberLimits().dials_burst_of_peer) + 3)]
+    assert answers.count(Introduced(UNREACHED)) == MemberLimits().dials_burst_of_peer
     assert answers[-1] == REFUSED
-    assert len(case.links.asked) == EACH_BURST
+    assert len(case.links.asked) == MemberLimits().dials_burst_of_peer
 
 
 @pytest.mark.parametrize(
@@ -346,13 +345,13 @@ def test_only_private_or_observed_addresses_are_dialable(
 
 
 def test_introductions_have_a_common_rate_limit() -> None:
-    keeper = IntroductionLimits()
+    keeper = IntroductionLimits(MemberLimits())
     admitted = sum(keeper.admits(f"peer {number}", now=0.0) for number in range(1000))
-    assert admitted == ALL_BURST
+    assert admitted == MemberLimits().dials_burst
 
 
 def test_rate_limited_peers_are_bounded() -> None:
-    keeper = IntroductionLimits()
+    keeper = IntroductionLimits(MemberLimits())
     for number in range(MAX_PEERS + 10):
         keeper.admits(f"peer {number}", now=0.0)
     assert len(keeper._each) == MAX_PEERS
@@ -396,6 +395,6 @@ async def test_malformed_record_is_not_dialled(case: Case) -> None:
 
 async def test_director_over_its_rate_limit_is_refused(case: Case, mock_clock: MockClock) -> None:
     assert mock_clock.rate == 0  # a busy machine takes long enough to be let in again
-    answers = [await dial_for(case, HOME) for _ in range(int(EACH_BURST) + 3)]
+    answers = [await dial_for(case, HOME) for _ in range(int(MemberLimits().dials_burst_of_peer) + 3)]
     assert answers[-1] == REFUSED
-    assert len(case.links.dialled) == EACH_BURST
+    assert len(case.links.dialled) == MemberLimits().dials_burst_of_peer

@@ -12,13 +12,13 @@ from trio.testing import wait_all_tasks_blocked
 
 from p2pmods.errors import PeerError
 from p2pmods.mesh.policy import SharingPolicy
-from p2pmods.mesh.routing import directory
 from p2pmods.mesh.routing.directory import REFUSED, DirectoryClient, DirectoryServer
 from p2pmods.mesh.routing.keys import key_of_name
 from p2pmods.protocol.directory.actions import Ask, Tell
 from p2pmods.protocol.directory.adverts import Advertiser
 from p2pmods.protocol.directory.home import LeaseHome
 from p2pmods.protocol.directory.lease import grant_terms
+from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.messages import (
     DATABASE,
     FAILED,
@@ -41,7 +41,7 @@ from p2pmods.protocol.directory.messages import (
     Wait,
 )
 from p2pmods.protocol.directory.patience import PatienceLimits, ReceiveRate
-from p2pmods.protocol.directory.providers import GRACE, ProviderRecords
+from p2pmods.protocol.directory.providers import ProviderRecords
 from p2pmods.protocol.directory.rendezvous import Rendezvous
 from p2pmods.protocol.directory.strikes import EXCLUDED_FOR, Strikes
 from p2pmods.protocol.identity.key import node_id, public_bytes
@@ -110,7 +110,7 @@ class FakeCall:
 class Case:
     """Ann's directory. She and Bob are the directors."""
 
-    def __init__(self, directors: tuple[str, ...] = (ANN,)) -> None:
+    def __init__(self, directors: tuple[str, ...] = (ANN,), limits: DirectoryLimits | None = None) -> None:
         self.links = FakeLinks()
         self.stops: list[tuple[str, Stop]] = []
         self.policy = SharingPolicy("sum.example.org", lambda _path: False, is_public=False)
@@ -134,6 +134,7 @@ class Case:
             holdings,
             lambda name: key_of_name(SWARM, name),
             self.policy,
+            limits,
         )
         self.client = DirectoryClient(
             ANN,
@@ -180,11 +181,8 @@ async def test_invalid_claim_is_refused(autojump_clock: MockClock, case: Case) -
     assert not case.server._pending
 
 
-async def test_waiting_claims_are_limited(
-    autojump_clock: MockClock, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(directory, "MAX_CALLS", 2)
-    case = Case((ANN, BOB))
+async def test_waiting_claims_are_limited(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+    case = Case((ANN, BOB), DirectoryLimits(claims=2))
     case.links.says = None  # Bob does not say whether Ann may grant
     await nursery.start(case.client.run)
     modules = [f"example.org/acme/widget@v1.0.{number}" for number in range(3)]
@@ -322,7 +320,7 @@ async def test_dead_provider_is_forgotten_after_a_minute(autojump_clock: MockClo
     case.table.add(BOB, Holding(KEY, bytes(32), 1), now=trio.current_time())
     case.table.died(BOB, now=trio.current_time())
     case.server.nudge()
-    await trio.sleep(GRACE - 1)
+    await trio.sleep(DirectoryLimits().dead_for - 1)
     assert len(case.server._holdings.table) == 1
     await trio.sleep(2)
     assert len(case.server._holdings.table) == 0

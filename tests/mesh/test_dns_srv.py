@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import dns.flags
@@ -17,7 +18,7 @@ import trio
 
 from p2pmods.config import load_config
 from p2pmods.mesh.discovery import dns_srv
-from p2pmods.mesh.discovery.dns_srv import MAX_ADDRESSES, MAX_DOMAINS, MAX_TARGETS, named_nodes
+from p2pmods.mesh.discovery.dns_srv import MAX_ADDRESSES, MAX_DOMAINS, MAX_TARGETS
 from p2pmods.mesh.discovery.interfaces import InterfaceKind, presence
 from tests.mesh.people import at, interface
 
@@ -93,11 +94,7 @@ async def name_server(*records: str, **settings: Any) -> AsyncIterator[NameServe
         nursery.cancel_scope.cancel()
 
 
-@pytest.fixture(autouse=True)
-def _little_patience(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(dns_srv, "LIFETIME", 0.5)
-
-
+named_nodes = partial(dns_srv.named_nodes, lifetime=0.5)
 HOSTS = {"seed.example.org": ["10.0.0.9"], "other.example.org": ["10.0.0.8", "fd00::8"]}
 
 

@@ -9,7 +9,6 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from p2pmods.errors import PeerError
-from p2pmods.mesh.links import table
 from p2pmods.mesh.links.limits import LinkLimits
 from tests.mesh.world import KEYS, Echo, Unheard, Want, ask, place_of, read_all, soon, world
 
@@ -33,11 +32,10 @@ def ways(links: Links) -> list[bool]:
     return [peer.is_dialler for peer in links.statistics().peers]
 
 
-async def test_restarted_node_replaces_its_old_link(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_restarted_node_replaces_its_old_link(tmp_path: Path) -> None:
     """The other side has not noticed the restart, and would keep the old link that it dialled."""
-    monkeypatch.setattr(table, "SAME_MOMENT", 0.0)
     async with world(tmp_path) as w:
-        low, high = await w.start(key=KEYS[0]), await w.start(key=KEYS[1])
+        low, high = await w.start(key=KEYS[0], limits=LinkLimits(same_moment=0)), await w.start(key=KEYS[1])
         assert await low.dial(place_of(high), deadline=soon()) == high.node_id
         again = await w.start(key=KEYS[1], is_known=False)
         assert await again.dial(place_of(low), deadline=soon()) == low.node_id

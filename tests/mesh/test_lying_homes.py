@@ -14,9 +14,10 @@ from p2pmods.fetch.limits import SearchLimits
 from p2pmods.fetch.proofs import Proofs
 from p2pmods.gomod.h1 import hash_go_mod
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.mesh.limits import MeshLimits
 from p2pmods.mesh.messages import DialBack, DialledBack, Directors, WhoDirects
-from p2pmods.protocol.directory import adverts, cases
 from p2pmods.protocol.directory.lease import grant_terms
+from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.messages import (
     DATABASE,
     FAILED,
@@ -42,7 +43,6 @@ from p2pmods.protocol.directory.messages import (
     Stop,
     Wait,
 )
-from p2pmods.protocol.directory.providers import MAX_OF_NODE
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.pieces.messages import (
@@ -499,8 +499,8 @@ async def test_bad_lookup_answers_during_an_outage(scene: Scene, way: str) -> No
     assert (await scene.ann.file(module, "mod")).status_code == 200
 
 
-async def test_malformed_answers_to_adverts(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(adverts, "_FIRST_RETRY", 0.02)
+@pytest.mark.limits(mesh=MeshLimits(directory=DirectoryLimits(first_retry=0.02)))
+async def test_malformed_answers_to_adverts(scene: Scene) -> None:
     answers = iter([replying(NotHeld()), replying(Advertised(bytes(8), 10**9)), replying(Advertised(bytes(8), None))])
     heard = trio.Event()
 
@@ -565,13 +565,15 @@ async def test_lease_is_held_until_a_delayed_proof(scene: Scene, monkeypatch: py
 
 
 async def test_adverts_per_node_are_limited(scene: Scene) -> None:
-    keys = [SWARM.key_of(f"example.org/flood@v1.0.{number}") for number in range(MAX_OF_NODE + 2000)]
+    keys = [
+        SWARM.key_of(f"example.org/flood@v1.0.{number}") for number in range(DirectoryLimits().keys_of_peer + 2000)
+    ]
     for number, start in enumerate(range(0, len(keys), 256)):
         added = tuple([Holding(key, bytes(32), 1) for key in keys[start : start + 256]])
         advert = Advert(b"\1" * 8, number, number == 0, scene.eve.record, added, ())
         answer = (await scene.eve.ask(scene.ann, advert)).message
         assert answer == Advertised(b"\1" * 8, number + 1)
-    assert len(scene.mesh.directory.server._home._providers.table) <= MAX_OF_NODE + 8
+    assert len(scene.mesh.directory.server._home._providers.table) <= DirectoryLimits().keys_of_peer + 8
     await scene.check_served_from_upstream(scene.next_version())
 
 
@@ -595,8 +597,8 @@ async def test_flood_of_record_requests_is_answered(scene: Scene) -> None:
     await scene.check_served_from_upstream(scene.next_version())
 
 
-async def test_claims_for_many_modules_are_limited(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(cases, "MAX_CASES", 20)
+@pytest.mark.limits(mesh=MeshLimits(directory=DirectoryLimits(leases=20)))
+async def test_claims_for_many_modules_are_limited(scene: Scene) -> None:
     ability = Ability(PROXY, DATABASE | UPLOADS, 0)
     next_version = versions_at(scene.ann.node.node_id, scene.eve.node_id)
     kinds: list[type] = []

@@ -16,19 +16,18 @@ import zeroconf.asyncio
 
 from p2pmods.config.values import Address
 from p2pmods.errors import words
-from p2pmods.mesh.discovery import mdns
 from p2pmods.mesh.discovery import mdns as mdns_module
 from p2pmods.mesh.discovery.interfaces import InterfaceKind, Presence, presence, read_interfaces
 from p2pmods.mesh.discovery.mdns import (
     MAX_WAITING,
     SERVICE,
-    TRY_AGAIN,
     Hint,
     Mdns,
     ThreadBridge,
     instance_name,
     text_of,
 )
+from p2pmods.mesh.limits import DiscoveryLimits
 from p2pmods.protocol.identity.key import id_of_public
 from tests.mesh.people import captured_log, interface
 
@@ -54,10 +53,10 @@ def tag() -> str:
 
 
 @asynccontextmanager
-async def announced(tag: str, port: int) -> AsyncIterator[tuple[Mdns, str]]:
+async def announced(tag: str, port: int, **limits: Any) -> AsyncIterator[tuple[Mdns, str]]:
     """A node that announces itself on the loopback interface, and its id."""
     node_id = somebody()
-    mdns = Mdns(node_id, tag)
+    mdns = Mdns(node_id, tag, DiscoveryLimits(**limits))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(mdns.run, here(port))
         yield mdns, node_id
@@ -193,12 +192,10 @@ async def test_real_node_is_found_despite_a_flood(tag: str, liar: Liar) -> None:
         assert ann.statistics().problem == ""
 
 
-async def test_lookups_during_a_flood_are_rate_limited(tag: str, liar: Liar, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_lookups_during_a_flood_are_rate_limited(tag: str, liar: Liar) -> None:
     async with announced(tag, 4001) as (eve, _), announced(tag, 4003):
         await heard(eve)
-        monkeypatch.setattr(mdns, "LOOKS_AT_ONCE", 2.0)
-        monkeypatch.setattr(mdns, "LOOKS_PER_SECOND", 0.0)
-        async with announced(tag, 4002) as (ann, _):
+        async with announced(tag, 4002, looks_burst=2, looks_per_second=0) as (ann, _):
             await heard(ann)
             for _ in range(10):
                 liar.say(somebody(), text_of(tag))
@@ -226,12 +223,11 @@ async def test_address_queries_are_limited(tag: str, liar: Liar, monkeypatch: py
         for _ in range(40):
             liar.say(somebody(), text_of(tag))
         await until(lambda: len(known) >= 80)  # both nodes look
-    assert len(asked) == 2 * mdns.MAX_ASKING
+    assert len(asked) == 2 * DiscoveryLimits().asking
 
 
-async def test_announcements_are_resolved_again_later(tag: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(mdns, "SECOND_LOOK", 0.05)
-    async with announced(tag, 4001) as (ann, _), announced(tag, 4002) as (_, bobs_id):
+async def test_announcements_are_resolved_again_later(tag: str) -> None:
+    async with announced(tag, 4001, second_look=0.05) as (ann, _), announced(tag, 4002) as (_, bobs_id):
         for _ in range(5):
             assert (await heard(ann))[0] == bobs_id
 
@@ -281,9 +277,8 @@ async def test_missing_multicast_is_logged_once_and_retried(
 ) -> None:
     refusing = Refusing(error)
     monkeypatch.setattr(zeroconf.asyncio, "AsyncZeroconf", refusing)
-    monkeypatch.setattr("p2pmods.mesh.discovery.mdns.TRY_AGAIN", 0.001)
     logs = captured_log(monkeypatch, mdns_module)
-    async with announced(tag, 4001) as (ann, _):
+    async with announced(tag, 4001, try_again=0.001) as (ann, _):
         await until(lambda: refusing.calls >= 3)
         assert ann.statistics().problem == words(error)
     assert [entry["log_level"] for entry in logs if entry["log_level"] != "debug"] == ["warning"]
@@ -314,6 +309,6 @@ async def test_interfaces_without_multicast_are_reported(tag: str, monkeypatch: 
 
 async def test_no_session_without_an_interface(autojump_clock: trio.testing.MockClock, tag: str) -> None:
     mdns = Mdns(somebody(), tag)
-    with trio.move_on_after(10 * TRY_AGAIN):
+    with trio.move_on_after(10 * DiscoveryLimits().try_again):
         await mdns.run(NOWHERE)
     assert "no interface" in mdns.statistics().problem

@@ -60,16 +60,14 @@ async def test_no_process_without_network_manager(tmp_path: Path) -> None:
     assert await is_metered(saying(program), tmp_path) is True
 
 
-async def test_endless_output_is_cut_off(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(upload_policy, "DEADLINE", math.inf)
+async def test_endless_output_is_cut_off() -> None:
     with trio.fail_after(20):
-        assert await is_metered(saying("while True: print('u 1' * 1000)"), HERE) is None
+        assert await is_metered(saying("while True: print('u 1' * 1000)"), HERE, math.inf) is None
 
 
-async def test_silent_command_times_out(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    monkeypatch.setattr(upload_policy, "DEADLINE", 0.3)
+async def test_silent_command_times_out(tmp_path: Path) -> None:
     with trio.fail_after(20):
-        assert await is_metered(saying("import time; time.sleep(600)"), HERE) is None
+        assert await is_metered(saying("import time; time.sleep(600)"), HERE, 0.3) is None
 
 
 def test_command_only_reads_one_property() -> None:

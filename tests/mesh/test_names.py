@@ -12,7 +12,6 @@ import trio
 
 from p2pmods import __version__
 from p2pmods.errors import MalformedData
-from p2pmods.mesh.members import names as machine_names
 from p2pmods.mesh.members.names import Identification, MachineNames
 from p2pmods.mesh.messages import Identify
 from p2pmods.protocol.wire.codec import decode, encode
@@ -97,7 +96,6 @@ async def test_a_colleague_keeps_its_name_where_it_tells_none(world: World, room
 
 
 async def test_a_new_host_name_is_told_while_the_node_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(machine_names, "LOOK", 0.01)
     monkeypatch.setattr(socket, "gethostname", lambda: "old.example.org")
     async with links_world(tmp_path) as w, trio.open_nursery() as nursery:
         ann, bob = await w.start(), await w.start()
@@ -106,7 +104,7 @@ async def test_a_new_host_name_is_told_while_the_node_runs(tmp_path: Path, monke
         of_ann = Identification(ann, MachineNames(tmp_path, None), lambda _here, _host: True)
         await ann.dial(w.places[bob.node_id][0], deadline=trio.current_time() + 5)
         of_ann.tell(bob.node_id)
-        nursery.start_soon(of_ann.run)
+        nursery.start_soon(of_ann.run, 0.01)
         for name in ("old", "new"):
             monkeypatch.setattr(socket, "gethostname", lambda name=name: f"{name}.example.org")
             with trio.fail_after(10):

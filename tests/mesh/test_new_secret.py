@@ -12,6 +12,7 @@ import trio
 from p2pmods.config.own_swarms import OwnSwarm, new_secret, read_own_swarms
 from p2pmods.errors import PeerError, PeerRefused
 from p2pmods.gomod.module import ModuleVersion
+from p2pmods.mesh.limits import MemberLimits, MeshLimits
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.membership.messages import NewSecret
 from tests.mesh.test_by_hash import command, fill_module_cache, go_sum
@@ -142,11 +143,9 @@ async def test_who_is_put_out_by_the_second_change_gets_nothing_under_any_secret
     await wait_members(ann, 1)
 
 
-async def test_secrets_that_follow_each_other_too_fast_are_refused(
-    world: World, room: Room, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.mark.limits(mesh=MeshLimits(members=MemberLimits(secrets=1)))
+async def test_secrets_that_follow_each_other_too_fast_are_refused(world: World, room: Room) -> None:
     """A member could open sockets without end."""
-    monkeypatch.setattr("p2pmods.node.swarms.MAX_SECRETS", 1)
     ann, bob, _eve = await start_team(world, room)
     told = NewSecret(new_secret(OFFICE.secret), None, ())
     with pytest.raises(PeerRefused, match="try again in a minute"):

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 COUNT: Final = int(os.environ.get("ODD_MESSAGES", "900"))
 SEED: Final = int(os.environ.get("ODD_SEED", "1"))
-AT_ONCE: Final = 8
+SENDERS: Final = 8
 PATIENCE: Final = 0.3  # seconds for an answer: some questions are answered late, by design
 
 # What a node that asks expects.
@@ -88,7 +88,7 @@ async def send(eve: Eve, node: Client, source: OddMessages, count: int) -> None:
     with trio.socket.socket(trio.socket.AF_INET, trio.socket.SOCK_DGRAM) as udp:
         await udp.bind(("127.0.0.1", 0))
         async with trio.open_nursery() as nursery:
-            for _ in range(AT_ONCE):
+            for _ in range(SENDERS):
                 nursery.start_soon(send_some, udp)
 
 

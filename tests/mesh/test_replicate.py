@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
@@ -15,6 +15,7 @@ from p2pmods.mesh.policy import SharingPolicy
 from p2pmods.mesh.routing import replicate
 from p2pmods.mesh.routing.keys import key_of_file, name_of
 from p2pmods.mesh.routing.replicate import AGAIN, ASK_TIME, SEEDS, Replication
+from p2pmods.protocol.directory.limits import SeedLimits
 from p2pmods.protocol.directory.messages import MAX_ENTRUSTED, Advertised, Entrust, Entrusted
 from p2pmods.protocol.directory.rendezvous import Rendezvous, homes
 from p2pmods.protocol.identity.key import node_id
@@ -46,6 +47,7 @@ class Case:
     slow: dict[str, float] = field(default_factory=dict)  # seconds until each answers
     asked: list[tuple[str, tuple[str, ...]]] = field(default_factory=list)
     answer: Any = None
+    limits: SeedLimits | None = None
 
     def __post_init__(self) -> None:
         self.own_record = SimpleNamespace(seeds=frozenset())
@@ -53,7 +55,9 @@ class Case:
         links: Any = SimpleNamespace(node_id=ANN, host=self.hosts.get, request=self._request)
         own_record: Any = self.own_record
         policy = SharingPolicy("sum.example.org", lambda _path: False, is_public=self.is_public)
-        self.replication = Replication(SWARM, links, own_record, self.rendezvous, lambda host: host == LAN, policy)
+        self.replication = Replication(
+            SWARM, links, own_record, self.rendezvous, lambda host: host == LAN, policy, self.limits
+        )
 
     def begin(self, *seeds: str) -> None:
         self.own_record.seeds = frozenset(seeds)
@@ -128,10 +132,8 @@ async def test_seed_must_be_a_director(autojump_clock: MockClock, case: Case) ->
     assert case.asked == []
 
 
-async def test_only_the_newest_files_are_remembered(
-    autojump_clock: MockClock, case: Case, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(replicate, "MAX_FILES", 100)
+async def test_only_the_newest_files_are_remembered(autojump_clock: MockClock, case: Case) -> None:
+    case = replace(case, limits=SeedLimits(named=100))
     for number in range(250):
         case.replication.fetched(zip_of(number))
     case.begin(BOB)

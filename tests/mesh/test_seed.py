@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
@@ -16,9 +17,9 @@ from p2pmods.fetch.limits import SearchLimits
 from p2pmods.fetch.replicator import NOT_OURS
 from p2pmods.fetch.singleflight import SharedWork
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.mesh.routing import advertise
+from p2pmods.mesh.limits import MeshLimits
 from p2pmods.mesh.routing.keys import key_of_file
-from p2pmods.protocol.directory import copy_queue
+from p2pmods.protocol.directory.limits import SeedLimits
 from p2pmods.protocol.directory.messages import Entrust, Entrusted, Holding
 from p2pmods.protocol.directory.rendezvous import homes
 from p2pmods.protocol.identity.records import SEED
@@ -146,7 +147,7 @@ async def test_only_new_public_proven_files_are_copied(
     await fetch(ann, before)
     await ann.wait_proven()
     await room.stop(ann)
-    monkeypatch.setattr(advertise, "RECENT", 0.0)
+    world.limits = replace(world.limits, mesh=MeshLimits(seeds=SeedLimits(recent=0.0)))
     seed = await room.start("seed", seed=True, upstream="off", private=private.path)
     ann = await room.start("ann", seed)
     bob = await room.start("bob", seed, ann)
@@ -163,16 +164,16 @@ async def test_only_new_public_proven_files_are_copied(
     assert named(ann) == {private, plain}
 
 
-async def test_copy_queue_survives_a_restart(world: World, room: Room, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.limits(mesh=MeshLimits(seeds=SeedLimits(first_try=1000.0)))
+async def test_copy_queue_survives_a_restart(world: World, room: Room) -> None:
     world.publish()
-    monkeypatch.setattr(copy_queue, "SETTLE", 1000.0)
     seed = await room.start("seed", seed=True)
     ann = await room.start("ann", seed)
     await wait_met(seed, ann)
     await fetch(ann, WIDGET)
     await wait_report(seed, lambda report: report["waiting"] == 1)
     await room.stop(seed)
-    monkeypatch.setattr(copy_queue, "SETTLE", 0.0)
+    world.limits = replace(world.limits, mesh=MeshLimits(seeds=SeedLimits(first_try=0.0)))
     seed = await room.start("seed", ann, seed=True)
     await wait_copied(seed, WIDGET)
     await room.stop(seed)
@@ -204,9 +205,9 @@ async def test_restarted_node_names_files_of_the_last_day(world: World, room: Ro
     await wait_copied(seed, WIDGET)
 
 
+@pytest.mark.limits(mesh=MeshLimits(seeds=SeedLimits(first_retry=0.3)))
 async def test_failed_copy_is_retried(world: World, room: Room, monkeypatch: pytest.MonkeyPatch) -> None:
     world.publish()
-    monkeypatch.setattr(copy_queue, "FIRST_RETRY", 0.3)
     seed = await room.start("seed", seed=True)
     ann = await room.start("ann", seed)
     await wait_met(seed, ann)

@@ -20,7 +20,7 @@ from p2pmods.mesh.discovery.interfaces import InterfaceKind, current_presence
 from p2pmods.mesh.discovery.network_watch import MachineWatch
 from p2pmods.mesh.limits import MeshLimits
 from p2pmods.node import swarm_entry
-from p2pmods.protocol.directory import home_query
+from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.patience import PatienceLimits
 from p2pmods.protocol.directory.rendezvous import homes
 from p2pmods.testing import upstream_faults as faults
@@ -242,11 +242,10 @@ async def test_five_nodes_share_one_upstream_request(world: World, room: Room) -
     assert world.asked("v1.0.0.zip") == 1
 
 
+@pytest.mark.limits(mesh=MeshLimits(directory=DirectoryLimits(settling=15.0, quiet=1.5)))
 async def test_starting_nodes_meet_before_going_upstream(
     world: World, room: Room, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(home_query, "LONGEST", 15.0)
-    monkeypatch.setattr(home_query, "QUIET", 1.5)
     monkeypatch.setattr(swarm_entry, "BEGAN", time.monotonic())
     world.publish()
     ann = await room.start("ann")
@@ -260,6 +259,7 @@ def look_elsewhere(listen: Address | None, port: int) -> tuple[Presence, int]:
     return replace(here, kinds=frozenset({InterfaceKind.WIFI}), interfaces=()), flags
 
 
+@pytest.mark.limits(mesh=MeshLimits(directory=DirectoryLimits(settling=15.0, quiet=1.5)))
 async def test_request_survives_a_network_change(world: World, room: Room, monkeypatch: pytest.MonkeyPatch) -> None:
     changes = []
     run = MachineWatch.run
@@ -269,11 +269,8 @@ async def test_request_survives_a_network_change(world: World, room: Room, monke
         await run(self, **status)
 
     monkeypatch.setattr(MachineWatch, "run", run_and_be_seen)
-    monkeypatch.setattr(home_query, "LONGEST", 0.0)
     world.publish()
     _ann, bob = await start_pair(room)
-    monkeypatch.setattr(home_query, "LONGEST", 15.0)
-    monkeypatch.setattr(home_query, "QUIET", 1.5)
     asked = files_asked(world)
     start = trio.current_time()
     monkeypatch.setattr("p2pmods.mesh.mesh.current_presence", look_elsewhere)

@@ -7,6 +7,7 @@ import trio
 
 from p2pmods.errors import Refused
 from p2pmods.gomod.module import ModuleVersion
+from p2pmods.mesh.limits import MeshLimits, SwarmLimits
 from tests.world import WIDGET, open_world
 
 SECRET = ModuleVersion("git.corp.example/team/secret", "v1.0.0")
@@ -96,9 +97,12 @@ async def test_it_is_hidden_from_peers_and_from_whoever_waits_to_have_it_proven(
         assert world.asked("secret") == 0
 
 
-async def test_what_becomes_private_is_offered_to_nobody_any_more(tmp_path, environ, monkeypatch):
-    monkeypatch.setattr("p2pmods.node.swarms.PRIVATE_LOOK", 0.05)
-    async with open_world(tmp_path) as world, world.node(private=None, environ=environ, **world.meshed()) as node:
+async def test_what_becomes_private_is_offered_to_nobody_any_more(tmp_path, environ):
+    limits = MeshLimits(swarms=SwarmLimits(private_look=0.05))
+    async with (
+        open_world(tmp_path, mesh=limits) as world,
+        world.node(private=None, environ=environ, **world.meshed()) as node,
+    ):
         world.publish()
         await node.file(WIDGET, "mod")
         for text, offered in (("", 1), (f"GOPRIVATE={WIDGET.path}\n", 0), ("", 1)):

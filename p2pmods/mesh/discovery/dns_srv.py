@@ -51,9 +51,11 @@ def system_resolver() -> Resolver:
     return Resolver()
 
 
-async def named_nodes(here: Presence, resolver: Callable[[], Resolver] = system_resolver) -> tuple[Address, ...]:
+async def named_nodes(
+    here: Presence, resolver: Callable[[], Resolver] = system_resolver, lifetime: float = LIFETIME
+) -> tuple[Address, ...]:
     """Addresses to dial; none when there are no records or no answer."""
-    ask = partial(_targets, resolver)
+    ask = partial(_targets, resolver, lifetime)
     found = await trio.to_thread.run_sync(ask, abandon_on_cancel=True)
     names = NameResolver()
     addresses: dict[Address, None] = {}
@@ -69,7 +71,7 @@ async def named_nodes(here: Presence, resolver: Callable[[], Resolver] = system_
     return tuple(addresses)
 
 
-def _targets(resolver: Callable[[], Resolver]) -> list[Target]:
+def _targets(resolver: Callable[[], Resolver], lifetime: float) -> list[Target]:
     """Blocks; runs in a thread."""
     from dns.name import from_text, root
 
@@ -79,18 +81,18 @@ def _targets(resolver: Callable[[], Resolver]) -> list[Target]:
         return [
             target
             for domain in domains[:MAX_DOMAINS]
-            for target in _answers(asked, from_text(SERVICE, origin=domain).to_text())
+            for target in _answers(asked, from_text(SERVICE, origin=domain).to_text(), lifetime)
         ]
     except Exception as error:  # the library parses untrusted datagrams: no fault in it may reach the node
         log.debug("no nodes from DNS", reason=str(error))
         return []
 
 
-def _answers(resolver: Resolver, name: str) -> Iterable[Target]:
+def _answers(resolver: Resolver, name: str, lifetime: float) -> Iterable[Target]:
     from dns.exception import DNSException
 
     try:
-        answer = resolver.resolve(name, "SRV", search=False, lifetime=LIFETIME)
+        answer = resolver.resolve(name, "SRV", search=False, lifetime=lifetime)
     except DNSException as error:  # there usually is none
         log.debug("no nodes from DNS", name=name, reason=str(error))
         return []

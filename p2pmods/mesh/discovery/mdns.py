@@ -21,6 +21,7 @@ import trio
 from p2pmods import macos
 from p2pmods.config.values import Address
 from p2pmods.errors import MalformedData, words
+from p2pmods.mesh.limits import DiscoveryLimits
 from p2pmods.protocol.identity.key import public_of_id
 from p2pmods.supervision import border, call_soon
 from p2pmods.token_bucket import TokenBucket
@@ -101,12 +102,7 @@ def _is_believed(host: str, here: Presence) -> bool:
     return here.is_near(host) or (address.is_private and not address.is_reserved)
 
 
-MAX_ASKING: Final = 16  # queries for services' addresses at once
 ASKING_TIME: Final = 2000  # milliseconds
-LOOKS_PER_SECOND: Final = 50.0
-LOOKS_AT_ONCE: Final = 300.0  # a room full of nodes that start together
-SECOND_LOOK: Final = 30.0  # seconds
-SECOND_LOOKS: Final = 32
 
 log = structlog.get_logger()
 
@@ -117,13 +113,16 @@ class MdnsSession:
     `run` blocks a thread until `stop`; the rest is thread-safe.
     """
 
-    def __init__(self, node_id: str, tag: str, presence: Presence, listener: ThreadBridge) -> None:
+    def __init__(
+        self, node_id: str, tag: str, presence: Presence, listener: ThreadBridge, limits: DiscoveryLimits
+    ) -> None:
         """Calls the listener in the thread of `run`. Raises OSError."""
+        self._limits = limits
         self._node_id = node_id
         self._tag = tag
         self._presence = presence
         self._listener = listener
-        self._rate = TokenBucket(LOOKS_PER_SECOND, LOOKS_AT_ONCE)
+        self._rate = TokenBucket(self._limits.looks_per_second, self._limits.looks_burst)
         self._requests: set[asyncio.Task[None]] = set()
         self._woken = asyncio.Event()
         self._stopped = False
@@ -177,7 +176,7 @@ class MdnsSession:
         while not self._stopped:
             self._woken.clear()
             try:
-                await asyncio.wait_for(self._woken.wait(), SECOND_LOOK)
+                await asyncio.wait_for(self._woken.wait(), self._limits.second_look)
             except TimeoutError:
                 self._resolve_again(zeroconf.zeroconf)
                 continue
@@ -227,7 +226,7 @@ class MdnsSession:
         info = AsyncServiceInfo(SERVICE, name)
         if info.load_from_cache(zeroconf):
             self._hand_out(node_id, info)
-        elif len(self._requests) < MAX_ASKING:
+        elif len(self._requests) < self._limits.asking:
             task = self._loop.create_task(self._ask(zeroconf, node_id, info))
             self._requests.add(task)
             task.add_done_callback(self._requests.discard)
@@ -246,7 +245,7 @@ class MdnsSession:
     def _resolve_again(self, zeroconf: Zeroconf) -> None:
         """Repeat some of the hints, at random: the rate limit may have dropped them, or dials failed."""
         heard = [name for name in zeroconf.cache.names() if node_id_of(name)]
-        for name in random.sample(heard, min(len(heard), SECOND_LOOKS)):
+        for name in random.sample(heard, min(len(heard), self._limits.second_looks)):
             self._resolve(zeroconf, name)
 
 
@@ -264,7 +263,6 @@ def _note(_loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
 
 
 MAX_WAITING: Final = 64  # queued hints; more are dropped
-TRY_AGAIN: Final = 60.0  # seconds
 
 
 @dataclass(frozen=True, slots=True)
@@ -279,8 +277,9 @@ class MdnsStatistics:
 class Mdns:
     """Announces this node and finds others of its swarm."""
 
-    def __init__(self, node_id: str, tag: str) -> None:
+    def __init__(self, node_id: str, tag: str, limits: DiscoveryLimits | None = None) -> None:
         """`tag` is the swarm's `discovery_tag`."""
+        self._limits = limits or DiscoveryLimits()
         self._node_id = node_id
         self._tag = tag
         self._send, self.hints = trio.open_memory_channel["Hint"](MAX_WAITING)
@@ -312,7 +311,7 @@ class Mdns:
             if problem and problem != self._problem:
                 log.warning("no mDNS: other nodes are found by other ways", reason=problem)
             self._problem = problem
-            with trio.move_on_after(TRY_AGAIN):
+            with trio.move_on_after(self._limits.try_again):
                 await self._moved.wait()
 
     async def _run_session(self, presence: Presence) -> str:
@@ -321,7 +320,7 @@ class Mdns:
             return "no interface leads to neighbours"
         bridge = ThreadBridge(trio.lowlevel.current_trio_token(), self._began, self._pass_on, self._count_dropped)
         try:
-            session = self._session = MdnsSession(self._node_id, self._tag, presence, bridge)
+            session = self._session = MdnsSession(self._node_id, self._tag, presence, bridge, self._limits)
         except OSError as error:
             return str(error)
         try:

@@ -16,6 +16,7 @@ class LinkLimits:
     handlers: int = 128  # under way for one peer at once, notices among them
     handshake: float = 5.0  # from the connection to the other side's preface
     dial: float = 8.0  # from the first address to a link
+    same_moment: float = 2.0  # within which two nodes may have dialled each other; a later link replaces the older
     stall: float = 60.0  # that the peer may read nothing of what is sent
     linger: float = 2.0  # from our last byte to the peer's
     idle: float = 300.0  # without a request, unless the link is pinned

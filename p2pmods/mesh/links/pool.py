@@ -68,7 +68,7 @@ class Links:
         self._contexts = contexts(swarm, key, directory)
         self._buffer = bytearray(READ_SIZE)
         self._handlers: dict[type, Handler] = {}
-        self._table = LinkTable(self.node_id)
+        self._table = LinkTable(self.node_id, self.limits.same_moment)
         self._admission = Admission(self.limits, self._make_room)
         # Asks a director to make an unreachable node dial us. Raises PeerError.
         self.introduce: Callable[[str], Awaitable[None]] = self._no_introductions

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 from collections import Counter
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -13,13 +13,11 @@ if TYPE_CHECKING:
     from p2pmods.mesh.links.limits import LinkLimits
 
 
-SAME_MOMENT: Final = 2.0  # seconds within which two nodes may have dialled each other unknowingly
-
-
 class LinkTable:
     """Links by peer. When two nodes dial each other at once, both ends choose the same link to keep."""
 
-    def __init__(self, node_id: str) -> None:
+    def __init__(self, node_id: str, same_moment: float) -> None:
+        self._same_moment = same_moment
         self._node_id = node_id
         self._all: dict[Link, None] = {}
         self._current: dict[str, Link] = {}
@@ -66,7 +64,7 @@ class LinkTable:
             self.find(link.peer)
 
     def _survivor(self, older: Link, newer: Link) -> Link:
-        if older.is_dialler is newer.is_dialler or newer.began - older.began > SAME_MOMENT:
+        if older.is_dialler is newer.is_dialler or newer.began - older.began > self._same_moment:
             return newer  # a node dials again only if it has lost the older link, or will
         return min(older, newer, key=self._dialler_of)
 

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.errors import MalformedData, PeerError, PeerNotReached
+from p2pmods.mesh.limits import MemberLimits
 from p2pmods.mesh.members.roles import MOST_TRIED
 from p2pmods.mesh.messages import LINKED, NOT_HERE, UNREACHED, DialFor, Introduce, Introduced
 from p2pmods.protocol.directory.rendezvous import homes
@@ -35,10 +36,6 @@ DIAL_TIME: Final = 2.0  # seconds that a node dials on request
 PASS_ON_TIME: Final = 2.5  # seconds that a director waits for that
 ASK_TIME: Final = 3.0  # seconds that the requester waits for the director
 MOST_DIALLED: Final = 4  # addresses
-EACH_RATE: Final = 2.0  # dials a second on behalf of one peer, and
-EACH_BURST: Final = 64.0  # at once
-ALL_RATE: Final = 16.0  # for all peers together, as node ids cost nothing
-ALL_BURST: Final = 128.0
 
 
 def dialable(record: NodeRecord, host: str) -> tuple[Endpoint, ...]:
@@ -57,22 +54,29 @@ def dialable(record: NodeRecord, host: str) -> tuple[Endpoint, ...]:
 class IntroductionLimits(PeerLimits):
     """Rate limits on introductions."""
 
-    def __init__(self) -> None:
-        super().__init__((EACH_RATE, EACH_BURST), (ALL_RATE, ALL_BURST))
+    def __init__(self, limits: MemberLimits) -> None:
+        of_peer = limits.dials_per_second_of_peer, limits.dials_burst_of_peer
+        super().__init__(of_peer, (limits.dials_per_second, limits.dials_burst))
 
 
 class Introductions:
     """Requests introductions, forwards them as a director, and dials on request. `record` is this node's record."""
 
     def __init__(
-        self, links: Links, blame: Penalties, *, directors: Callable[[], frozenset[str]], record: Callable[[], bytes]
+        self,
+        links: Links,
+        blame: Penalties,
+        *,
+        directors: Callable[[], frozenset[str]],
+        record: Callable[[], bytes],
+        limits: MemberLimits | None = None,
     ) -> None:
         self._links = links
         self._directors = directors
         self._record = record
         self._blame = blame
         self.unreachable = blame.out_of_reach
-        self._limits = IntroductionLimits()
+        self._limits = IntroductionLimits(limits or MemberLimits())
         links.on(Introduce, self._introduce)
         links.on(DialFor, self._dial_for)
 

@@ -88,7 +88,7 @@ class Identification:
         is_close = self._is_close(self._links.here(node), self._links.host(node) or "")
         self._links.notify_nowait(node, Identify(__version__, self._names.own if is_close else None))
 
-    async def run(self) -> None:
+    async def run(self, every: float = LOOK) -> None:
         """Tell all again when this machine's name changes, and save what they told, until cancelled."""
         name = None
         try:
@@ -99,7 +99,7 @@ class Identification:
                     for node in self._links.linked():
                         self.tell(node)
                 await self._names.save()
-                await trio.sleep(LOOK)
+                await trio.sleep(every)
         finally:
             with trio.CancelScope(shield=True):
                 await self._names.save()

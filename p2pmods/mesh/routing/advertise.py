@@ -13,6 +13,7 @@ from p2pmods.bounded_dict import BoundedDict
 from p2pmods.errors import StoreError
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.mesh.routing.keys import key_of_file
+from p2pmods.protocol.directory.limits import SeedLimits
 from p2pmods.protocol.directory.messages import Holding
 from p2pmods.supervision import border, call_soon
 from p2pmods.trust.evidence import SourceKind
@@ -28,7 +29,6 @@ if TYPE_CHECKING:
 
 BATCH_TIME: Final = 0.05  # seconds to collect changes
 _UPSTREAM_KINDS: Final = (SourceKind.UPSTREAM, SourceKind.VCS)
-RECENT: Final = 86400.0  # seconds before the start from which on files are reported to `on_fetched`
 KEYS_PER_TURN: Final = 16  # keys handled between two checkpoints
 MOST_COMING: Final = 4096  # files expected in the store
 
@@ -39,7 +39,13 @@ class StoreAdvertiser:
     """Keeps the `advertiser` machine in step with the store. `nudge` is called when it has something to send."""
 
     def __init__(
-        self, store: Store, policy: SharingPolicy, advertiser: Advertiser, swarm: Swarm, nudge: Callable[[], None]
+        self,
+        store: Store,
+        policy: SharingPolicy,
+        advertiser: Advertiser,
+        swarm: Swarm,
+        nudge: Callable[[], None],
+        limits: SeedLimits | None = None,
     ) -> None:
         self._store = store
         self._policy = policy
@@ -50,7 +56,7 @@ class StoreAdvertiser:
         self._dirty: dict[FileKey, object] = {}
         self._woken = trio.Event()
         self._is_all_due = True
-        self._recent = time.time() - RECENT
+        self._recent = time.time() - (limits or SeedLimits()).recent
         # Called for files that lately came from an upstream or version control.
         self.on_fetched: Callable[[FileKey], None] = lambda _key: None
         self._fetched_for_us: BoundedDict[FileKey, None] = BoundedDict(MOST_COMING)

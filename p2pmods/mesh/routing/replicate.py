@@ -16,6 +16,7 @@ import trio
 
 from p2pmods.errors import PeerError
 from p2pmods.mesh.routing.keys import key_of_file, name_of
+from p2pmods.protocol.directory.limits import SeedLimits
 from p2pmods.protocol.directory.messages import MAX_ENTRUSTED, MAX_NAME, Entrust, Entrusted
 from p2pmods.protocol.directory.rendezvous import Rendezvous, homes
 from p2pmods.supervision import open_tasks
@@ -30,7 +31,6 @@ if TYPE_CHECKING:
     from p2pmods.protocol.identity.swarm import Swarm
 
 SEEDS: Final = 2  # for each file
-MAX_FILES: Final = 8_192  # remembered for seeds that join later
 EVERY: Final = 5.0  # seconds between two checks for new seeds
 BATCH_TIME: Final = 0.1  # seconds to collect files
 AGAIN: Final = 30.0  # seconds until a seed that did not answer, or had no room, is asked again
@@ -50,7 +50,9 @@ class Replication:
         rendezvous: Rendezvous,
         is_within: Callable[[str], bool],
         policy: SharingPolicy,
+        limits: SeedLimits | None = None,
     ) -> None:
+        self._limits = limits or SeedLimits()
         self._swarm = swarm
         self._links = links
         self._own_record = own_record
@@ -70,7 +72,7 @@ class Replication:
         """This node fetched a file and shares it."""
         if key in self._known or len(name_of(key)) > MAX_NAME:
             return
-        if len(self._files) >= MAX_FILES:
+        if len(self._files) >= self._limits.named:
             self._known.discard(self._files.popleft())
         self._files.append(key)
         self._known.add(key)

@@ -7,8 +7,8 @@ import math
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.protocol.directory.actions import Ask
+from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.messages import MAX_DELTAS, Advert, Advertised, Holding
-from p2pmods.protocol.directory.providers import MAX_OF_NODE
 from p2pmods.token_bucket import TokenBucket
 
 if TYPE_CHECKING:
@@ -19,10 +19,8 @@ if TYPE_CHECKING:
 TIMEOUT: Final = 5.0  # seconds; no build waits for an advert
 PER_SECOND: Final = 20.0  # adverts of at most 256 changes: 300 KB/s while a full list is sent
 BURST: Final = 8.0  # adverts
-PLACED_AT_ONCE: Final = 250  # keys whose homes are computed in one call: some 5 ms
+KEYS_PER_TURN: Final = 250  # keys whose homes are computed in one call: some 5 ms
 _PAUSE: Final = 0.1  # seconds between an answer and the next advert, so that changes are batched
-_FIRST_RETRY: Final = 1.0  # seconds; doubles
-_LAST_RETRY: Final = 60.0
 
 
 class Advertiser:
@@ -31,7 +29,10 @@ class Advertiser:
     `on_back` is called with a home that answers again after it did not.
     """
 
-    def __init__(self, session: bytes, record: bytes, rendezvous: Rendezvous) -> None:
+    def __init__(
+        self, session: bytes, record: bytes, rendezvous: Rendezvous, limits: DirectoryLimits | None = None
+    ) -> None:
+        self._limits = limits or DirectoryLimits()
         self.record = record
         self.on_back: Callable[[str], None] = lambda _home: None
         self._session = session
@@ -76,7 +77,7 @@ class Advertiser:
 
     def _place_some(self) -> None:
         joined = self._joined & self._directors
-        for key in list(itertools.islice(self._unplaced, PLACED_AT_ONCE)):
+        for key in list(itertools.islice(self._unplaced, KEYS_PER_TURN)):
             del self._unplaced[key]
             if key in self._holdings:
                 self._place(key, joined)
@@ -131,14 +132,15 @@ class Advertiser:
 
     def _log_of(self, home: str) -> AdvertLog:
         if home not in self._logs:
-            self._logs[home] = AdvertLog(home)
+            self._logs[home] = AdvertLog(home, self._limits)
         return self._logs[home]
 
 
 class AdvertLog:
     """What is advertised to one home, one advert at a time. Changes meanwhile wait, only the latest of each key."""
 
-    def __init__(self, home: str) -> None:
+    def __init__(self, home: str, limits: DirectoryLimits) -> None:
+        self._limits = limits
         self.home = home
         self.is_unanswered = False  # the home did not answer the last advert
         self._waiting: dict[bytes, Holding | None] = {}
@@ -148,13 +150,13 @@ class AdvertLog:
         self._sequence = 0
         self._begun = False
         self._not_before = 0.0
-        self._retry = _FIRST_RETRY
+        self._retry = self._limits.first_retry
 
     def put(self, key: bytes, holding: Holding | None) -> None:
         """Queue that `key` is held, or is not (None). Dropped if the home did not know, or would not keep it."""
         if holding is None and key in self._advertised:
             self._advertised.remove(key)
-        elif holding is None or (key not in self._advertised and len(self._advertised) >= MAX_OF_NODE):
+        elif holding is None or (key not in self._advertised and len(self._advertised) >= self._limits.keys_of_peer):
             return
         else:
             self._advertised.add(key)
@@ -162,7 +164,7 @@ class AdvertLog:
 
     def begin_again(self, holdings: Iterable[Holding]) -> None:
         """The home needs a new log: queue everything."""
-        self._waiting = {holding.key: holding for holding in itertools.islice(holdings, MAX_OF_NODE)}
+        self._waiting = {one.key: one for one in itertools.islice(holdings, self._limits.keys_of_peer)}
         self._advertised = set(self._waiting)
         self._unacknowledged = None
         self._begun = False
@@ -185,7 +187,7 @@ class AdvertLog:
             return False
         self._sequence += 1
         self._begun, self._unacknowledged = True, None
-        self._not_before, self._retry = now + _PAUSE, _FIRST_RETRY
+        self._not_before, self._retry = now + _PAUSE, self._limits.first_retry
         return True
 
     def failed(self, *, now: float) -> None:
@@ -201,4 +203,4 @@ class AdvertLog:
 
     def _delay(self, now: float) -> None:
         self._not_before = now + self._retry
-        self._retry = min(self._retry * 2, _LAST_RETRY)
+        self._retry = min(self._retry * 2, self._limits.last_retry)

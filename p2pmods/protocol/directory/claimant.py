@@ -136,7 +136,6 @@ class Claimant:
         self._losses = 0  # how often the present source was lost
         self._insisted = 0  # how often the complaint about it was repeated
         self._fetched = 0  # bytes from upstream
-        self._fetched_since = math.inf
         self._lost: set[bytes] = set()  # tokens of fetchers that were given up
         self._vouchers: list[str] = []  # homes that named the present fetcher
         self._alone_at = math.inf
@@ -196,8 +195,7 @@ class Claimant:
         self.held_lease.progress(shown, limited, now=now)
         count, self._fetched = received - self._fetched, received  # less than 0 if it began again
         if count > 0:
-            self._fetched_since = min(self._fetched_since, now)
-            self._context.receive_rate.fetched(count, since=self._fetched_since, now=now)
+            self._context.receive_rate.fetched(count, is_first=count == received, now=now)
 
     def lost(self, *, now: float) -> list[ClaimAction]:
         """The present source cannot be reached, ended early or sent wrong data."""

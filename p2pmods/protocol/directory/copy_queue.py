@@ -7,20 +7,13 @@ import itertools
 import math
 from collections import Counter
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.protocol.directory.limits import SeedLimits
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
-
-
-MAX_WAITING: Final = 16_384  # module versions
-MAX_OF_PEER: Final = 4_096  # of them named by one node, so that one node alone cannot fill the queue
-SETTLE: Final = 1.0  # seconds before the first try: running builds go first, and related files arrive together
-FIRST_RETRY: Final = 5.0  # seconds; doubles
-LAST_RETRY: Final = 900.0
-KEPT: Final = 7 * 86400.0  # seconds after which a version that no node provides is dropped: its owner may be on leave
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,13 +35,14 @@ class _Waiting:
     with_zip: bool
     peer: str
     since: float  # Unix time
-    retry: float = FIRST_RETRY
+    retry: float
 
 
 class CopyQueue:
     """`now` is monotonic; `at` is Unix time, which is still valid after a restart."""
 
-    def __init__(self) -> None:
+    def __init__(self, limits: SeedLimits | None = None) -> None:
+        self._limits = limits or SeedLimits()
         self._waiting: dict[ModuleVersion, _Waiting] = {}
         self._due: list[tuple[float, int, ModuleVersion]] = []  # a heap of those that are not being copied
         self._of_peer: Counter[str] = Counter()
@@ -64,11 +58,11 @@ class CopyQueue:
         if known is not None:
             known.with_zip |= with_zip
             return True
-        if len(self._waiting) >= MAX_WAITING or self._of_peer[peer] >= MAX_OF_PEER:
+        if len(self._waiting) >= self._limits.waiting or self._of_peer[peer] >= self._limits.waiting_of_peer:
             return False
-        self._waiting[key.module] = _Waiting(with_zip, peer, at)
+        self._waiting[key.module] = _Waiting(with_zip, peer, at, self._limits.first_retry)
         self._of_peer[peer] += 1
-        self._push(key.module, now + SETTLE)
+        self._push(key.module, now + self._limits.first_try)
         return True
 
     def next(self, *, now: float) -> Copy | None:
@@ -89,13 +83,13 @@ class CopyQueue:
         self._of_peer += Counter()  # drops counters that are zero
 
     def failed(self, copy: Copy, *, now: float, at: float) -> None:
-        """No node provided it: retry later, or drop it after a week."""
+        """No node provided it: retry later, or drop it in the end."""
         waiting = self._waiting[copy.module]
-        if at - waiting.since > KEPT:
+        if at - waiting.since > self._limits.kept:
             self.done(Copy(copy.module, with_zip=True), now=now)
             return
         self._push(copy.module, now + waiting.retry)
-        waiting.retry = min(waiting.retry * 2, LAST_RETRY)
+        waiting.retry = min(waiting.retry * 2, self._limits.last_retry)
 
     def next_timer(self) -> float:
         """When one is due; math.inf when none is."""
@@ -108,10 +102,10 @@ class CopyQueue:
 
     def restore(self, entries: Iterable[tuple[FileKey, float]], *, now: float) -> None:
         """Queue again what waited when the node stopped; it counts for no peer."""
-        for key, since in itertools.islice(entries, MAX_WAITING):
+        for key, since in itertools.islice(entries, self._limits.waiting):
             if key.module not in self._waiting:
-                self._waiting[key.module] = _Waiting(key.kind is FileKind.ZIP, "", since)
-                self._push(key.module, now + SETTLE)
+                self._waiting[key.module] = _Waiting(key.kind is FileKind.ZIP, "", since, self._limits.first_retry)
+                self._push(key.module, now + self._limits.first_try)
 
     def _push(self, module: ModuleVersion, at: float) -> None:
         heapq.heappush(self._due, (at, next(self._numbers), module))

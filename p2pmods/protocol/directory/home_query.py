@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.protocol.directory.actions import Ask
+from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.messages import MAX_AVOIDED, Ability, Claim
 
 if TYPE_CHECKING:
@@ -142,10 +143,6 @@ class HomeQuery:
         return tuple([node for node in avoid if node != self.home][:MAX_AVOIDED])
 
 
-QUIET: Final = 0.5  # seconds without a new member, after which the view counts as settled
-LONGEST: Final = 2.0  # seconds since the start of the process, after which it does in any case
-
-
 class ColdStart:
     """The wait after a start or a change of network, until a node knows the directors and so agrees on homes.
 
@@ -154,10 +151,18 @@ class ColdStart:
     `started` is when the process started, `began` when other nodes could first reach it.
     """
 
-    def __init__(self, *, started: float, began: float | None = None, may_meet: bool = True) -> None:
+    def __init__(
+        self,
+        *,
+        started: float,
+        began: float | None = None,
+        may_meet: bool = True,
+        limits: DirectoryLimits | None = None,
+    ) -> None:
+        self._limits = limits or DirectoryLimits()
         self._quiet_since = started if began is None else began
         self._may_meet = may_meet
-        self._latest = started + LONGEST if may_meet else started
+        self._latest = started + self._limits.settling if may_meet else started
         self._has_lost_all = False  # it had links before its network changed, and has none yet
 
     def newcomer(self, *, now: float) -> None:
@@ -171,9 +176,9 @@ class ColdStart:
     def moved(self, *, now: float, was_alone: bool) -> None:
         """The node's network changed: it has to find everybody again, which may take a second try."""
         self._quiet_since = now
-        self._latest = now + LONGEST if self._may_meet else now
+        self._latest = now + self._limits.settling if self._may_meet else now
         self._has_lost_all = not was_alone
 
     def settled_at(self) -> float:
         """When claims and fetches from upstream may begin."""
-        return self._latest if self._has_lost_all else min(self._quiet_since + QUIET, self._latest)
+        return self._latest if self._has_lost_all else min(self._quiet_since + self._limits.quiet, self._latest)

@@ -45,14 +45,14 @@ class ReceiveRate:
         """`count` bytes came from a peer."""
         self.total, self.last = self.total + count, now
 
-    def fetched(self, count: int, *, since: float, now: float) -> None:
-        """`count` bytes came from upstream, of a zip that began at `since`. A short one tells nothing of the line."""
-        limits, due = self.limits, self._upstream_due
+    def fetched(self, count: int, *, is_first: bool, now: float) -> None:
+        """`count` bytes came from upstream, which is judged as a peer is. `is_first`: a zip begins with them."""
+        limits, due = self.limits, max(self._upstream_due, now) if is_first else self._upstream_due
         self.total += count
-        self._upstream_due = min(max(due, now) + count / limits.floor, now + limits.grace)
+        self._upstream_due = min(max(due, now - limits.grace) + count / limits.floor, now + limits.grace)
         if self._upstream_due >= now + limits.grace:
             self._slow_until = -math.inf
-        elif due < now and now >= since + limits.grace:
+        elif due < now - limits.grace:
             self._slow_until = now + limits.slow_for
 
     def is_line_slow(self, *, now: float) -> bool:

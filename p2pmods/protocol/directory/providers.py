@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.bounded_dict import BoundedDict
 from p2pmods.errors import MalformedData
+from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.messages import MAX_AGE, MAX_HOLDERS, Advert, Advertised, Holder, Holding
 from p2pmods.protocol.identity.records import open_record
 
@@ -19,14 +20,11 @@ if TYPE_CHECKING:
     from p2pmods.protocol.wire.entropy import Entropy
 
 
-MAX_NODES: Final = 2048  # 1.3 MB of records at most; the least recently updated goes first
-
-
 class AddressBook:
     """The latest signed record, with the addresses, that each node gave of itself."""
 
-    def __init__(self) -> None:
-        self._records: BoundedDict[str, bytes] = BoundedDict(MAX_NODES)
+    def __init__(self, limits: DirectoryLimits) -> None:
+        self._records: BoundedDict[str, bytes] = BoundedDict(limits.nodes)
 
     def __len__(self) -> int:
         return len(self._records)
@@ -46,10 +44,6 @@ class AddressBook:
         return tuple([raw for raw in known if raw is not None][:most])
 
 
-MAX_KEYS: Final = 32_768  # the least recently used goes first
-MAX_OF_NODE: Final = 8_192  # keys of one provider: a flood of adverts cannot displace all others
-MAX_LOGS: Final = 2048  # providers; for one more, the one silent for longest is forgotten and has to begin again
-GRACE: Final = 60.0  # seconds for which a dead node's entries are kept, in case it comes back
 _RECENT: Final = 8  # latest providers of a key, which a new one does not displace
 
 
@@ -63,7 +57,8 @@ class _Held:
 class ProviderTable:
     """One object per key and provider. A key has at most 32 providers: the most recent, and a random choice."""
 
-    def __init__(self, entropy: Entropy) -> None:
+    def __init__(self, entropy: Entropy, limits: DirectoryLimits) -> None:
+        self._limits = limits
         self._entropy = entropy
         self._keys: OrderedDict[bytes, dict[str, _Held]] = OrderedDict()
         self._nodes: dict[str, set[bytes]] = {}
@@ -75,7 +70,7 @@ class ProviderTable:
     def add(self, node: str, holding: Holding, *, now: float) -> bool:
         """`node` holds it. False when the node has too many entries already."""
         keys = self._nodes.setdefault(node, set())
-        if holding.key not in keys and len(keys) >= MAX_OF_NODE:
+        if holding.key not in keys and len(keys) >= self._limits.keys_of_peer:
             return False
         held = self._keys.setdefault(holding.key, {})
         held.pop(node, None)  # keeps the dict in order of arrival
@@ -85,7 +80,7 @@ class ProviderTable:
         held[node] = _Held(holding.sha256, holding.size, now)
         keys.add(holding.key)
         self._keys.move_to_end(holding.key)
-        while len(self._keys) > MAX_KEYS:
+        while len(self._keys) > self._limits.keys:
             self._drop(next(iter(self._keys)))
         return True
 
@@ -109,9 +104,9 @@ class ProviderTable:
             self.remove(node, key)
 
     def died(self, node: str, *, now: float) -> None:
-        """Leave `node` out of answers, and remove its entries unless it is back within a minute."""
+        """Leave `node` out of answers, and remove its entries unless it is back in time."""
         if node in self._nodes:
-            self._dead.setdefault(node, now + GRACE)
+            self._dead.setdefault(node, now + self._limits.dead_for)
 
     def is_back(self, node: str) -> None:
         """`node` is alive after all: its entries count again."""
@@ -155,7 +150,8 @@ class ProviderTable:
 class AdvertIntake:
     """The position in each provider's log."""
 
-    def __init__(self, table: ProviderTable, book: AddressBook) -> None:
+    def __init__(self, table: ProviderTable, book: AddressBook, limits: DirectoryLimits) -> None:
+        self._limits = limits
         self._table = table
         self._book = book
         self._logs: dict[str, tuple[bytes, int]] = {}  # session, and the sequence number expected next
@@ -185,7 +181,7 @@ class AdvertIntake:
             self._table.add(peer, holding, now=now)
 
     def _remember(self, peer: str, advert: Advert) -> None:
-        while len(self._logs) >= MAX_LOGS:
+        while len(self._logs) >= self._limits.nodes:
             oldest = next(iter(self._logs))
             del self._logs[oldest]
             self._table.forget(oldest)
@@ -195,10 +191,11 @@ class AdvertIntake:
 class ProviderRecords:
     """The table of providers, the intake of adverts that fills it, and the providers' node records."""
 
-    def __init__(self, entropy: Entropy) -> None:
-        self.book = AddressBook()
-        self.table = ProviderTable(entropy)
-        self.intake = AdvertIntake(self.table, self.book)
+    def __init__(self, entropy: Entropy, limits: DirectoryLimits | None = None) -> None:
+        limits = limits or DirectoryLimits()
+        self.book = AddressBook(limits)
+        self.table = ProviderTable(entropy, limits)
+        self.intake = AdvertIntake(self.table, self.book, limits)
 
     def records(self, holders: Iterable[Holder], most: int = MAX_HOLDERS) -> tuple[bytes, ...]:
         """The known signed records of these holders."""

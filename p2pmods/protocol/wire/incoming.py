@@ -14,7 +14,7 @@ from p2pmods.token_bucket import TokenBucket
 
 MAX_CREDIT: Final = 16 << 20  # bytes outstanding for one request
 STALL_TIME: Final = 60.0  # seconds that a body may wait for credit
-CANCELS_AT_ONCE: Final = 512  # cancellations before the answer, each of which starts work here in vain
+CANCELS_BURST: Final = 512  # cancellations before the answer, each of which starts work here in vain
 CANCELS_PER_SECOND: Final = 64.0  # the same over a longer time
 
 
@@ -37,7 +37,7 @@ class IncomingRequests:
         self.is_barred = False  # the other side sent GOAWAY, and may make no more requests
         self._is_closed = False  # new requests are ignored
         self._outbox = outbox
-        self._cancels = TokenBucket(CANCELS_PER_SECOND, CANCELS_AT_ONCE)
+        self._cancels = TokenBucket(CANCELS_PER_SECOND, CANCELS_BURST)
 
     # What the other side does.
 

@@ -20,6 +20,7 @@ from simulations.virtual.room import ABLE, MODULE, member
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from p2pmods.protocol.directory.limits import DirectoryLimits
     from p2pmods.protocol.directory.messages import Ability
     from simulations.virtual.roomnode import RoomMember
 
@@ -55,6 +56,7 @@ def home_of(
     seed: int = 1,
     is_line_slow: Any = lambda *, now: False,
     excluded: Strikes | None = None,
+    limits: DirectoryLimits | None = None,
 ) -> LeaseHome:
     """The machine of one home, which knows these `directors`."""
     rng = Random(f"{one.id} {seed}")
@@ -67,6 +69,7 @@ def home_of(
         key_of,
         is_line_slow,
         excluded or Strikes(seconds=EXCLUDED_FOR),
+        limits,
     )
 
 

@@ -11,8 +11,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from p2pmods.errors import MalformedData
-from p2pmods.protocol.directory import adverts, providers
 from p2pmods.protocol.directory.adverts import Advertiser
+from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.messages import MAX_DELTAS, Advert
 from p2pmods.protocol.directory.providers import ProviderRecords
 from p2pmods.protocol.directory.rendezvous import Rendezvous
@@ -27,10 +27,10 @@ HOMES = [one.id for one in MEMBERS[:5]]
 class Town:
     """One provider, ann, and the homes that she advertises to; time passes in steps."""
 
-    def __init__(self, directors: list[str]) -> None:
+    def __init__(self, directors: list[str], limits: DirectoryLimits | None = None) -> None:
         self.view = Rendezvous(directors)
-        self.ann = Advertiser(b"session1", ANN.record, self.view)
-        self.homes = {home: ProviderRecords(Random(1)) for home in HOMES}
+        self.ann = Advertiser(b"session1", ANN.record, self.view, limits)
+        self.homes = {home: ProviderRecords(Random(1), limits) for home in HOMES}
         self.now = 0.0
         self.sent: list[Ask] = []
 
@@ -175,10 +175,8 @@ def test_a_long_list_goes_in_batches_at_a_limited_rate() -> None:
     assert [len(ask.message.added) for ask in town.sent] == [MAX_DELTAS] * 3 + [1]
 
 
-def test_a_home_gets_no_more_keys_than_it_keeps_per_node(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (adverts, providers):
-        monkeypatch.setattr(module, "MAX_OF_NODE", 5)
-    town = Town(HOMES[:1])
+def test_a_home_gets_no_more_keys_than_it_keeps_per_node() -> None:
+    town = Town(HOMES[:1], DirectoryLimits(keys_of_peer=5))
     for number in range(9):
         town.ann.hold(holding(number))
     town.settle()
@@ -253,9 +251,8 @@ def test_an_advert_with_another_nodes_record_is_refused() -> None:
     assert not held.table._nodes
 
 
-def test_the_logs_are_bounded_and_the_silent_provider_is_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("p2pmods.protocol.directory.providers.MAX_LOGS", 2)
-    held = ProviderRecords(Random(1))
+def test_the_logs_are_bounded_and_the_silent_provider_is_forgotten() -> None:
+    held = ProviderRecords(Random(1), DirectoryLimits(nodes=2))
     for one in MEMBERS[:3]:
         held.intake.receive(one.id, Advert(bytes(8), 0, True, one.record, (holding(1),), ()), now=0)
     assert {h.node for h in held.table.holders(holding(1).key, 9, now=0)} == {one.id for one in MEMBERS[1:3]}

@@ -8,18 +8,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.protocol.directory import copy_queue
-from p2pmods.protocol.directory.copy_queue import (
-    FIRST_RETRY,
-    KEPT,
-    LAST_RETRY,
-    MAX_OF_PEER,
-    SETTLE,
-    Copy,
-    CopyQueue,
-)
+from p2pmods.protocol.directory.copy_queue import Copy, CopyQueue
+from p2pmods.protocol.directory.limits import SeedLimits
 
 ANN, BOB = "ann", "bob"
+LIMITS = SeedLimits()
 NOON = 1.7e9
 
 
@@ -45,9 +38,9 @@ def filled(*keys: FileKey) -> CopyQueue:
 def test_the_files_of_a_version_are_one_copy_after_running_builds() -> None:
     queue = filled(mod_of(1), zip_of(1), zip_of(1), mod_of(2))
     assert len(queue) == 2
-    assert queue.next(now=SETTLE - 0.01) is None
-    assert queue.next_timer() == SETTLE
-    first, second = queue.next(now=SETTLE), queue.next(now=SETTLE)
+    assert queue.next(now=LIMITS.first_try - 0.01) is None
+    assert queue.next_timer() == LIMITS.first_try
+    first, second = queue.next(now=LIMITS.first_try), queue.next(now=LIMITS.first_try)
     assert (first, second) == (Copy(version(1), True), Copy(version(2), False))
     assert first is not None
     assert first.names == (mod_of(1), zip_of(1))
@@ -62,7 +55,7 @@ def test_the_files_of_a_version_are_one_copy_after_running_builds() -> None:
 
 def test_a_zip_named_while_its_small_files_are_copied_is_kept() -> None:
     queue = filled(mod_of(1))
-    copy = queue.next(now=SETTLE)
+    copy = queue.next(now=LIMITS.first_try)
     assert copy == Copy(version(1), False)
     queue.put(zip_of(1), BOB, now=1.5, at=NOON)
     queue.done(copy, now=2.0)
@@ -75,35 +68,35 @@ def test_a_zip_named_while_its_small_files_are_copied_is_kept() -> None:
 
 def test_copies_that_fail_are_retried_and_dropped_after_a_week() -> None:
     queue = filled(zip_of(1))
-    now, pauses = SETTLE, []
+    now, pauses = LIMITS.first_try, []
     for _ in range(12):
         copy = queue.next(now=now)
         assert copy is not None
-        queue.failed(copy, now=now, at=NOON + KEPT)
+        queue.failed(copy, now=now, at=NOON + LIMITS.kept)
         pauses.append(queue.next_timer() - now)
         now = queue.next_timer()
-    assert pauses[:4] == [FIRST_RETRY, FIRST_RETRY * 2, FIRST_RETRY * 4, FIRST_RETRY * 8]
-    assert pauses[-3:] == [LAST_RETRY] * 3
+    assert pauses[:4] == [LIMITS.first_retry, LIMITS.first_retry * 2, LIMITS.first_retry * 4, LIMITS.first_retry * 8]
+    assert pauses[-3:] == [LIMITS.last_retry] * 3
     copy = queue.next(now=now)
     assert copy is not None
-    queue.failed(copy, now=now, at=NOON + KEPT + 1)
+    queue.failed(copy, now=now, at=NOON + LIMITS.kept + 1)
     assert len(queue) == 0
     assert queue.next_timer() == math.inf
 
 
 def test_the_queue_is_bounded_per_peer_and_in_total() -> None:
     queue = CopyQueue()
-    for number in range(MAX_OF_PEER):
+    for number in range(LIMITS.waiting_of_peer):
         assert queue.put(mod_of(number), ANN, now=0.0, at=NOON)
-    assert not queue.put(mod_of(MAX_OF_PEER), ANN, now=0.0, at=NOON)
+    assert not queue.put(mod_of(LIMITS.waiting_of_peer), ANN, now=0.0, at=NOON)
     assert queue.put(zip_of(1), ANN, now=0.0, at=NOON)  # it is there already
-    for number in range(MAX_OF_PEER, copy_queue.MAX_WAITING):
+    for number in range(LIMITS.waiting_of_peer, LIMITS.waiting):
         assert queue.put(mod_of(number), f"peer {number // 1000}", now=0.0, at=NOON)
-    assert not queue.put(mod_of(copy_queue.MAX_WAITING), BOB, now=0.0, at=NOON)
-    copy = queue.next(now=SETTLE)
+    assert not queue.put(mod_of(LIMITS.waiting), BOB, now=0.0, at=NOON)
+    copy = queue.next(now=LIMITS.first_try)
     assert copy is not None
-    queue.done(copy, now=SETTLE)
-    assert queue.put(mod_of(copy_queue.MAX_WAITING), ANN, now=0.0, at=NOON)
+    queue.done(copy, now=LIMITS.first_try)
+    assert queue.put(mod_of(LIMITS.waiting), ANN, now=0.0, at=NOON)
 
 
 @given(st.lists(st.tuples(st.integers(0, 9), st.booleans()), max_size=30))
@@ -111,13 +104,13 @@ def test_the_queue_survives_a_restart(puts: list[tuple[int, bool]]) -> None:
     queue = CopyQueue()
     for number, with_zip in puts:
         queue.put(zip_of(number) if with_zip else mod_of(number), ANN, now=0.0, at=NOON + number)
-    queue.next(now=SETTLE)  # what is being copied is not done
+    queue.next(now=LIMITS.first_try)  # what is being copied is not done
     other = CopyQueue()
     other.restore(queue.entries(), now=100.0)
     assert other.entries() == queue.entries()
-    assert other.next_timer() == (100.0 + SETTLE if puts else math.inf)
+    assert other.next_timer() == (100.0 + LIMITS.first_try if puts else math.inf)
     copies = []
-    while copy := other.next(now=100.0 + SETTLE):
+    while copy := other.next(now=100.0 + LIMITS.first_try):
         copies.append(copy)
         other.done(copy, now=102.0)
     assert {copy.module for copy in copies} == {version(number) for number, _ in puts}
@@ -126,6 +119,6 @@ def test_the_queue_survives_a_restart(puts: list[tuple[int, bool]]) -> None:
 
 def test_no_more_is_restored_than_the_bound() -> None:
     queue = CopyQueue()
-    entries = [(zip_of(number), NOON) for number in range(copy_queue.MAX_WAITING + 5)]
+    entries = [(zip_of(number), NOON) for number in range(LIMITS.waiting + 5)]
     queue.restore([*entries[:2], *entries], now=0.0)
-    assert len(queue) == copy_queue.MAX_WAITING - 2
+    assert len(queue) == LIMITS.waiting - 2

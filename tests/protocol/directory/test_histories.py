@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from p2pmods.protocol.directory import cases, providers
 from p2pmods.protocol.directory.cases import Case, Cases
 from p2pmods.protocol.directory.claim_states import ClaimState
 from p2pmods.protocol.directory.claimant import Claimant
 from p2pmods.protocol.directory.lease import RENEWED_EVERY
+from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.patience import PatienceLimits
 from p2pmods.protocol.directory.renewals import Renewals
 from simulations.virtual.conditions import Conditions
@@ -86,7 +86,14 @@ class History:
 
     def __init__(self, seed: int, *, troubles: bool) -> None:
         self.rng = Random(seed)
-        self.room = VirtualRoom(10, seed=seed, directors=8, conditions=Conditions(most_delay=0.03), patience=PATIENCE)
+        self.room = VirtualRoom(
+            10,
+            seed=seed,
+            directors=8,
+            conditions=Conditions(most_delay=0.03),
+            patience=PATIENCE,
+            limits=DirectoryLimits(leases=BOUND, keys=BOUND),
+        )
         self.room.upstream_takes = self.rng.choice([2.0, 8.0, 30.0])
         self.watch = Watch(self.room)
         self.distrust()
@@ -142,12 +149,6 @@ class History:
 
     def homes_change(self, now: float) -> None:
         self.watch.changed = max(self.watch.changed, now + self.room.detection)
-
-
-@pytest.fixture(autouse=True)
-def _small_tables(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(cases, "MAX_CASES", BOUND)
-    monkeypatch.setattr(providers, "MAX_KEYS", BOUND)
 
 
 @pytest.mark.parametrize("seed", range(10))

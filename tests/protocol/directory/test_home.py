@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 import pytest
 
 from p2pmods.errors import MalformedData
-from p2pmods.protocol.directory import cases
 from p2pmods.protocol.directory.actions import Refuse, Tell
 from p2pmods.protocol.directory.lease import grant_terms
+from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.messages import (
     DONE,
     FAILED,
@@ -367,9 +367,8 @@ def test_complaints_are_answered_when_the_lease_ends() -> None:
 # Bounds, sleep.
 
 
-def test_with_too_many_keys_claimants_fetch_alone(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(cases, "MAX_CASES", 3)
-    home = home_of(FIRST, [FIRST])
+def test_with_too_many_keys_claimants_fetch_alone() -> None:
+    home = home_of(FIRST, [FIRST], limits=DirectoryLimits(leases=3))
     kinds = []
     for n in range(5):
         claim = changed(a_claim(ANN), module=f"a.com/m{n}@v1")
@@ -382,9 +381,8 @@ def test_with_too_many_keys_claimants_fetch_alone(monkeypatch: pytest.MonkeyPatc
     assert len(home._cases) == 3
 
 
-def test_with_too_many_complaints_the_rest_are_answered_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("p2pmods.protocol.directory.home.MAX_COMPLAINTS", 2)
-    home = home_of(FIRST, [FIRST])
+def test_with_too_many_complaints_the_rest_are_answered_at_once() -> None:
+    home = home_of(FIRST, [FIRST], limits=DirectoryLimits(complaints=2))
     terms = running(home, now=7)
     urgent = a_claim(BOB, stalled=terms.token, urgent=True)
     assert home.claim(2, BOB.id, urgent, now=8) == home.claim(3, BOB.id, urgent, now=8) == []

@@ -31,6 +31,7 @@ PROMISED = {
     "fetcher loses power": (1.6, 8),
     "fetcher gives nothing": (2, 29),
     "fetcher trickles pieces": (2, 28),
+    "fetcher trickles, 10 zips at 5 Mbit/s": (1.01, 66),
     "provider gives nothing": (2, 9),
     "provider trickles": (2, 8),
     "provider trickles pieces": (2, 9),
@@ -80,6 +81,38 @@ def test_own_fetches_do_not_hide_that_a_fetcher_is_silent() -> None:
     room.want([1], module_of(0))
     room.network.run(10)
     assert room.copies() == 3
+
+
+def test_who_has_a_slow_upstream_itself_bears_a_slow_provider() -> None:
+    room = room_of(2, takes=1, size=SMALL)
+    room.member(room.up()[0]).upload.rate = room.member(room.up()[1]).download.rate = 128 * KBIT
+    for number in range(2):
+        room.want([number], module_of(number))
+    room.network.run(10)
+    room.want([1], module_of(0))
+    assert room.run_until_all_have_it(module_of(0)) is not None
+    assert room.copies() == 2
+
+
+def test_who_has_a_slow_upstream_itself_waits_for_rare_pieces() -> None:
+    room = VirtualRoom(5, directors=3)
+    for number in (3, 4):
+        room.want([number], module_of(number))
+    room.network.run(2)
+    room.want([4], module_of(3))
+    room.uplink.rate = 32 * KBIT
+    room.network.run(200)
+    assert room.copies() == 2
+
+
+def test_short_stalls_of_the_upstream_do_not_add_up() -> None:
+    room = room_of(3, takes=60, size=40 << 20)
+    room.want(range(3))
+    for _ in range(3):
+        room.network.run(20)
+        room.silent_until = room.network.now + 7
+    assert room.run_until_all_have_it() is not None
+    assert room.copies() == 1
 
 
 def test_a_fetcher_that_withholds_what_it_shows_is_not_believed_to_be_limited() -> None:

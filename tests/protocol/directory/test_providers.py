@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from p2pmods.protocol.directory import providers
+from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.messages import MAX_HOLDERS, Holding
 from p2pmods.protocol.directory.providers import ProviderTable
 from p2pmods.protocol.identity.key import id_of_public
@@ -18,7 +18,7 @@ ANN, BOB, EVE = (one.id for one in MEMBERS[:3])
 
 @pytest.fixture
 def table() -> ProviderTable:
-    return ProviderTable(Random(1))
+    return ProviderTable(Random(1), DirectoryLimits())
 
 
 def nodes_of(
@@ -96,15 +96,15 @@ def test_a_provider_that_comes_back_in_time_keeps_its_entries(table: ProviderTab
     assert nodes_of(table, holding()) == {ANN}
 
 
-def test_one_provider_cannot_fill_the_table(table: ProviderTable, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(providers, "MAX_OF_NODE", 10)
+def test_one_provider_cannot_fill_the_table() -> None:
+    table = ProviderTable(Random(1), DirectoryLimits(keys_of_peer=10))
     assert [table.add(ANN, holding(n), now=0) for n in range(12)] == [True] * 10 + [False] * 2
     assert table.add(ANN, holding(3), now=0)
     assert sum(map(len, table._nodes.values())) == 10
 
 
-def test_the_least_recently_used_key_goes_first(table: ProviderTable, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(providers, "MAX_KEYS", 3)
+def test_the_least_recently_used_key_goes_first() -> None:
+    table = ProviderTable(Random(1), DirectoryLimits(keys=3))
     for number in range(3):
         table.add(ANN, holding(number), now=0)
     table.holders(holding(0).key, 1, now=0)

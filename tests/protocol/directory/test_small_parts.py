@@ -8,11 +8,12 @@ import pytest
 
 from p2pmods.errors import MalformedData
 from p2pmods.protocol.directory.cases import KeyTimers
-from p2pmods.protocol.directory.home_query import LONGEST, QUIET, ColdStart
+from p2pmods.protocol.directory.home_query import ColdStart
 from p2pmods.protocol.directory.lease import grant_terms, is_genuine
+from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.messages import CAPTIVE, DATABASE, FAILING, METERED, ORIGIN, PROXY, UPLOADS, Ability
 from p2pmods.protocol.directory.patience import Patience, PatienceLimits, ReceiveRate
-from p2pmods.protocol.directory.providers import MAX_NODES, AddressBook
+from p2pmods.protocol.directory.providers import AddressBook
 from p2pmods.protocol.directory.strikes import EXCLUDED_FOR, GRACE, Strikes
 from simulations.virtual.room import member
 from tests.protocol.directory.parts import ANN, BOB, FIRST, KEY, SECOND, changed
@@ -170,33 +171,33 @@ FLOOR = PatienceLimits().floor
 def fetch_at(rate: int, *, seconds: int) -> ReceiveRate:
     receive_rate = ReceiveRate(PatienceLimits())
     for second in range(seconds + 1):
-        receive_rate.fetched(rate, since=0, now=second)
+        receive_rate.fetched(rate, is_first=second == 0, now=second)
     return receive_rate
 
 
 def test_a_slow_line_of_our_own_excuses_others_for_a_minute() -> None:
-    receive_rate = fetch_at(FLOOR // 2, seconds=5)
-    assert receive_rate.is_line_slow(now=5)
-    assert receive_rate.is_line_slow(now=64)
-    assert not receive_rate.is_line_slow(now=65)
+    receive_rate = fetch_at(FLOOR // 2, seconds=8)
+    assert receive_rate.is_line_slow(now=8)
+    assert receive_rate.is_line_slow(now=67)
+    assert not receive_rate.is_line_slow(now=68)
 
 
-@pytest.mark.parametrize(("rate", "seconds"), [(FLOOR // 2, 2), (2 * FLOOR, 60)], ids=["too short", "fast"])
+@pytest.mark.parametrize(("rate", "seconds"), [(FLOOR // 2, 4), (2 * FLOOR, 60)], ids=["too short", "fast"])
 def test_a_short_or_fast_fetch_does_not_make_the_line_slow(rate: int, seconds: int) -> None:
     assert not fetch_at(rate, seconds=seconds).is_line_slow(now=seconds)
 
 
 def test_a_line_that_became_fast_no_longer_counts_as_slow() -> None:
-    receive_rate = fetch_at(FLOOR // 2, seconds=5)
-    for second in range(6, 12):
-        receive_rate.fetched(2 * FLOOR, since=0, now=second)
-    assert not receive_rate.is_line_slow(now=12)
+    receive_rate = fetch_at(FLOOR // 2, seconds=8)
+    for second in range(9, 15):
+        receive_rate.fetched(2 * FLOOR, is_first=False, now=second)
+    assert not receive_rate.is_line_slow(now=15)
 
 
 def test_small_zips_in_a_row_do_not_make_the_line_slow() -> None:
     receive_rate = ReceiveRate(PatienceLimits())
     for second in range(60):
-        receive_rate.fetched(30_000, since=second, now=second)
+        receive_rate.fetched(30_000, is_first=True, now=second)
     assert not receive_rate.is_line_slow(now=60)
 
 
@@ -216,11 +217,11 @@ def test_a_view_settles_after_two_seconds_at_most() -> None:
 def test_after_a_change_of_network_a_node_waits_for_its_first_link() -> None:
     cold = ColdStart(started=10)
     cold.moved(now=100, was_alone=False)
-    assert cold.settled_at() == 100 + LONGEST
+    assert cold.settled_at() == 100 + DirectoryLimits().settling
     cold.linked()
-    assert cold.settled_at() == 100 + QUIET
+    assert cold.settled_at() == 100 + DirectoryLimits().quiet
     cold.newcomer(now=101)
-    assert cold.settled_at() == 101 + QUIET
+    assert cold.settled_at() == 101 + DirectoryLimits().quiet
 
 
 def test_without_a_mesh_there_is_no_wait() -> None:
@@ -307,7 +308,7 @@ def test_terms_are_valid_for_one_key_one_fetcher_one_home() -> None:
 
 
 def test_the_address_book_takes_only_a_nodes_own_record() -> None:
-    book = AddressBook()
+    book = AddressBook(DirectoryLimits())
     book.note(ANN.id, ANN.record)
     with pytest.raises(MalformedData):
         book.note(BOB.id, ANN.record)
@@ -317,14 +318,14 @@ def test_the_address_book_takes_only_a_nodes_own_record() -> None:
 
 
 def test_the_address_book_is_bounded() -> None:
-    book = AddressBook()
+    book = AddressBook(DirectoryLimits())
     members = [member(number) for number in range(3)]
     for one in members:
         book.note(one.id, one.record)
     book.note(members[0].id, members[0].record)
-    for number in range(3, MAX_NODES + 1):
+    for number in range(3, DirectoryLimits().nodes + 1):
         one = member(number)
         book.note(one.id, one.record)
-    assert len(book) == MAX_NODES
+    assert len(book) == DirectoryLimits().nodes
     assert book.record_of(members[0].id) is not None
     assert book.record_of(members[1].id) is None
