@@ -376,7 +376,7 @@ class Claimant:
     def _drop_source(self) -> bytes | None:
         """Give up the present source. Returns the token to complain about if it is a fetcher."""
         if isinstance(self._source, tuple):
-            self._query.useless(list(self._source))
+            self._query.useless(list(self._source), are_providers=True)
             return None
         self._query.useless([self._source.fetcher])
         self._lost.add(self._source.token)

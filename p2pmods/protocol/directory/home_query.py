@@ -56,7 +56,8 @@ class HomeQuery:
         self._wanted = wanted
         self._context = context
         self._tried: list[str] = []
-        self._useless: list[str] = []  # providers that did not deliver
+        self._useless: list[str] = []  # providers and fetchers that did not deliver
+        self._providers: set[str] = set()  # the providers among them
         self._stalled: bytes | None = None
         self._numbers = itertools.count(1)
         self._ask: int | None = None
@@ -88,9 +89,10 @@ class HomeQuery:
         """The token that the last question complained about."""
         return self._stalled
 
-    def useless(self, nodes: list[str]) -> None:
-        """These providers did not deliver."""
+    def useless(self, nodes: list[str], *, are_providers: bool = False) -> None:
+        """These did not deliver. A provider is named even to itself as a home, or it would offer itself again."""
         self._useless += nodes
+        self._providers.update(nodes if are_providers else ())
 
     def not_reached(self) -> None:
         """The question did not reach the home asked last: another home, which may reach it, can pass it on."""
@@ -101,6 +103,7 @@ class HomeQuery:
         """Every home may be asked again."""
         self._tried.clear()
         self._useless.clear()
+        self._providers.clear()
 
     def next(self, stalled: bytes | None = None, *, urgent: bool = False, now: float) -> list[Ask]:
         """Ask the best home not asked yet; empty when there is none. `stalled`, `urgent`: see Claim."""
@@ -140,7 +143,7 @@ class HomeQuery:
         blamed = self._context.strikes.blamed(now=now)
         homes = [home for home in self._context.rendezvous.homes(self._wanted.key) if home in blamed]
         avoid = dict.fromkeys([*self._tried, *homes, *self._useless])
-        return tuple([node for node in avoid if node != self.home][:MAX_AVOIDED])
+        return tuple([node for node in avoid if node != self.home or node in self._providers][:MAX_AVOIDED])
 
 
 class ColdStart:

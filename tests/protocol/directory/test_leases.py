@@ -362,6 +362,13 @@ def test_a_fetcher_that_gave_nothing_is_not_waited_for_again(room: VirtualRoom) 
     assert get(room, ANN, module=other) < TAKES + 2
 
 
+def test_a_home_that_trickles_as_a_provider_is_tried_once(room: VirtualRoom) -> None:
+    room.size, room.member(FIRST.id).upload.rate = 500_000, 1000
+    get(room, FIRST)
+    assert get(room, ANN, BOB) < TAKES + 4
+    assert room.copies() == 2
+
+
 def test_a_provider_that_lost_the_zip_costs_no_time(room: VirtualRoom) -> None:
     get(room, EVE)
     room.network.crash(EVE.id)

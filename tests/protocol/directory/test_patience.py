@@ -30,6 +30,7 @@ PROMISED = {
     "fetcher's own line is dead": (1, 11),
     "fetcher loses power": (1.6, 8),
     "fetcher gives nothing": (2, 29),
+    "fetcher trickles": (2, 40),
     "fetcher trickles pieces": (2, 28),
     "fetcher trickles, 10 zips at 5 Mbit/s": (1.01, 66),
     "provider gives nothing": (2, 9),
