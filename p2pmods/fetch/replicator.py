@@ -20,7 +20,6 @@ from p2pmods.fetch.spool import Spool
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.mesh.routing.directory import seconds_until
 from p2pmods.mesh.routing.keys import file_of_name
-from p2pmods.mesh.routing.lookup_client import MOST_ASKED
 from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
 from p2pmods.protocol.directory.copy_queue import CopyQueue
 from p2pmods.protocol.directory.messages import Entrust, Entrusted
@@ -45,15 +44,6 @@ if TYPE_CHECKING:
     from p2pmods.store.store import Store
 
 NOT_OURS: Final = FIRST_OWN_CODE  # the error code for a request from outside this network
-MAX_COPIES: Final = 2  # module versions copied
-COPY_TIME: Final = 600.0  # seconds for one
-BUSY: Final = 4  # uploads at once during which no copy begins, …
-BUSY_PAUSE: Final = 0.5  # … seconds between two checks of that, …
-BUSY_LOOKS: Final = 40  # … and checks after which a copy begins anyway
-FULL_PAUSE: Final = 60.0  # seconds between two checks whether a seed that may not copy now may
-SAVE_EVERY: Final = 1.0  # seconds; peers do not repeat a request that was acknowledged, so a kill loses this much
-FREE_PART: Final = 10  # 1/10 of the disk stays free, or …
-FREE_BYTES: Final = 10 * 10**9  # … this many bytes of a large one
 
 log = structlog.get_logger()
 
@@ -92,6 +82,7 @@ class Replicator:
         self._disk_limiter = disk_limiter
         self._checksums_for_peers = checksums_for_peers
         self._clock = clock
+        self._limits = limits
         self._queue = CopyQueue(limits)
         self._copied = 0
         self._problem: str | None = None
@@ -115,7 +106,7 @@ class Replicator:
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._save_now_and_then)
-                for _ in range(MAX_COPIES):
+                for _ in range(self._limits.copies):
                     nursery.start_soon(self._work)
         finally:
             self._save()
@@ -160,12 +151,11 @@ class Replicator:
             if problem != self._problem:
                 log.warning("this seed copies nothing for now", reason=problem)
             self._problem = problem
-            await trio.sleep(FULL_PAUSE)
+            await trio.sleep(self._limits.look)
         self._problem = None
-        for _ in range(BUSY_LOOKS):
-            if self._mesh.sender.statistics().now < BUSY:
-                return
-            await trio.sleep(BUSY_PAUSE)
+        with trio.move_on_after(self._limits.busy_for):
+            while self._mesh.sender.statistics().now >= self._limits.busy:  # noqa: ASYNC110 - no event tells of fewer
+                await trio.sleep(self._limits.busy_for / 40)
 
     def _why_not(self) -> str | None:
         policy = self._mesh.policy
@@ -177,7 +167,7 @@ class Replicator:
             return problem
         with suppress(OSError):
             disk = shutil.disk_usage(self._file.path.parent)
-            if disk.free < min(disk.total // FREE_PART, FREE_BYTES):
+            if disk.free < min(disk.total // 10, self._limits.free):
                 return "the disk is nearly full"
         return None
 
@@ -185,7 +175,7 @@ class Replicator:
         """Whether the copy is done, or not wanted after all."""
         with border("a copy", module=str(copy.module)):
             try:
-                with trio.fail_after(COPY_TIME):
+                with trio.fail_after(self._limits.copy):
                     await self._copy(copy)
             except (PeerError, SourceError, SumdbError, StoreError, trio.TooSlowError) as error:
                 log.debug("no copy yet", module=str(copy.module), reason=str(error))
@@ -219,7 +209,9 @@ class Replicator:
         mod, info = FileKey(copy.module, FileKind.MOD), FileKey(copy.module, FileKind.INFO)
         if self._is_held(mod) and self._checksums.held_proof(copy.module) is not None:
             return
-        found = await self._mesh.peers.first_small(mod, list(dict.fromkeys(nodes))[:MOST_ASKED], held_only=True)
+        found = await self._mesh.peers.first_small(
+            mod, list(dict.fromkeys(nodes))[: self._mesh.context.limits.receiving.holders], held_only=True
+        )
         if found is None:
             if copy.with_zip:  # the zip's holders may lack the `.mod`
                 return
@@ -255,7 +247,7 @@ class Replicator:
 
     async def _save_now_and_then(self) -> None:
         while True:
-            await trio.sleep(SAVE_EVERY)
+            await trio.sleep(self._limits.save)
             if not self._is_saved:
                 self._is_saved = True
                 await trio.to_thread.run_sync(self._write, self._copied, self._queue.entries())

@@ -190,7 +190,9 @@ class Mesh:
             self._cold_start,
             self.links.round_trip,
         )
-        self.peers = LookupClient(swarm, self.links, self.directory, claim_context, self._latency, context.tree)
+        self.peers = LookupClient(
+            swarm, self.links, self.directory, claim_context, self._latency, context.tree, context.limits.receiving
+        )
         self.zip_claims = OpenClaims(
             swarm, self.directory, claim_context, context.ability, lambda: self.own_record.record.raw
         )

@@ -360,7 +360,7 @@ class Assembly:
                 self._swarms.owns,
                 UploadRate(None),
                 self._names,
-                self._limits.giving,
+                self._limits.mesh,
             )
             self._swarms.build(parts)
             self._upstream.when_back(self._swarms.pardon_all)  # in the outage they had nothing to give

@@ -24,8 +24,3 @@ class NodeLimits:
     commits: CommitLimits = field(default_factory=CommitLimits)
     upkeep: UpkeepLimits = field(default_factory=UpkeepLimits)
     mesh: MeshLimits = field(default_factory=MeshLimits)
-
-    @property
-    def giving(self) -> MeshLimits:
-        """The name under which the assembly hands `mesh` on."""
-        return self.mesh

@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from p2pmods.mesh.routing import lookup_client
 from tests.mesh.scene import Scene, open_scene
 from tests.world import Room, World, open_room
 
@@ -25,9 +24,3 @@ async def room(world: World) -> AsyncIterator[Room]:
 async def scene(world: World, tmp_path: Path) -> AsyncIterator[Scene]:
     async with open_scene(world, tmp_path) as opened:
         yield opened
-
-
-@pytest.fixture
-def hasty(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A home has a tenth of the time for small files. `HASTY` is the same for zips."""
-    monkeypatch.setattr(lookup_client, "HOME_DEADLINE", 0.5)

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 HASTY = pytest.mark.limits(  # time-outs are ten times as short
     mesh=MeshLimits(
         patience=PatienceLimits(grace=0.3, renewal=0.2, excuse=0.5, still=1.5),
-        receiving=ReceivingLimits(busy_pause=0.01, last_pieces=0.1, size=1 << 20),
+        receiving=ReceivingLimits(busy_pause=0.01, last_pieces=0.1, size=1 << 20, small=0.5),
     )
 )
 

@@ -234,7 +234,6 @@ BAD_SMALL: dict[str, Handler] = {
 
 
 @HASTY
-@pytest.mark.usefixtures("hasty")
 @pytest.mark.parametrize("way", list(BAD_SMALL))
 async def test_malformed_small_files_cost_a_strike(scene: Scene, way: str) -> None:
     module, other = scene.next_version(), scene.next_version()
@@ -346,7 +345,6 @@ def invented_keys(count: int) -> list[Ed25519PrivateKey]:
 
 
 @HASTY
-@pytest.mark.usefixtures("hasty")
 @pytest.mark.parametrize(
     "way",
     [

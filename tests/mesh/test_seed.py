@@ -12,7 +12,6 @@ import trio
 import trio.testing
 
 from p2pmods.errors import PeerRefused, SumdbError
-from p2pmods.fetch import replicator
 from p2pmods.fetch.limits import SearchLimits
 from p2pmods.fetch.replicator import NOT_OURS
 from p2pmods.fetch.singleflight import SharedWork
@@ -221,11 +220,11 @@ async def test_failed_copy_is_retried(world: World, room: Room, monkeypatch: pyt
 
 
 @pytest.mark.parametrize("reason", ["store", "in use", "disk", "paused"])
+@pytest.mark.limits(mesh=MeshLimits(seeds=SeedLimits(look=0.1)))
 async def test_full_or_paused_seed_refuses_for_now(
     world: World, room: Room, monkeypatch: pytest.MonkeyPatch, reason: str
 ) -> None:
     world.publish()
-    monkeypatch.setattr(replicator, "FULL_PAUSE", 0.1)
     seed = await room.start("seed", seed=True)
     assert seed.node.mesh is not None
     work = seed.node.commands.neighbours.replicator

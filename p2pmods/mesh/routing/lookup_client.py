@@ -26,6 +26,7 @@ from p2pmods.protocol.pieces.messages import (
     SmallHead,
     unpack_small,
 )
+from p2pmods.race import ROUND_TRIP
 from p2pmods.supervision import open_tasks
 
 if TYPE_CHECKING:
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
 
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.links.response import PeerResponse
+    from p2pmods.mesh.transfer.limits import ReceivingLimits
     from p2pmods.protocol.directory.actions import Ask
     from p2pmods.protocol.directory.home_query import ClaimContext
     from p2pmods.protocol.identity.swarm import Swarm
@@ -67,11 +69,6 @@ class LastSeen:
 
 
 NEAR: Final = 0.02  # seconds for a round trip to a node that is asked before the upstream
-HOLDER_PATIENCE: Final = 0.25  # seconds for a provider's first response, which may need a new link
-HOME_DEADLINE: Final = 5.0  # seconds for small files that a home fetches
-HELD_DEADLINE: Final = 3.0  # seconds for small files that a peer holds
-HOMES_DEADLINE: Final = 8.0  # seconds for all homes together, when the own upstream fails
-MOST_ASKED: Final = 4
 FILES_PER_ROUND: Final = 512  # files looked up in one round: about 10 ms of work
 _REMEMBERED: Final = 256
 
@@ -88,7 +85,9 @@ class LookupClient:
         claim_context: ClaimContext,
         latency: Latency,
         tree: Callable[[], tuple[int, int]],
+        limits: ReceivingLimits,
     ) -> None:
+        self._limits = limits
         self._swarm = swarm
         self._links = links
         self._directory = directory
@@ -148,23 +147,24 @@ class LookupClient:
             for one in self._directory.server.holders(self._mod_key(key.module))
             if one.node != self._context.node
         ]
-        return await self.first_small(key, holders[:1], held_only=True, patience=HOLDER_PATIENCE)
+        return await self.first_small(key, holders[:1], held_only=True, patience=ROUND_TRIP)
 
     async def small_from_anyone(self, key: FileKey) -> tuple[str, SmallFilesBody] | None:
         """The same when the own upstream fails: from providers of the `.mod`, or from a home whose upstream works."""
         holders = [one.node for one in await self.locate(FileKey(key.module, FileKind.MOD))]
-        found = await self.first_small(key, holders[:MOST_ASKED], held_only=True)
+        found = await self.first_small(key, holders[: self._limits.holders], held_only=True)
         if found is None:
             useless = self._context.strikes.struck(now=trio.current_time()) | {self._context.node}
             homes = self._context.rendezvous.homes(self._mod_key(key.module), useless)
-            with trio.move_on_after(HOMES_DEADLINE):
+            with trio.move_on_after(self._limits.small_of_homes):
                 found = await self.first_small(key, homes, held_only=False)
         return found
 
     async def first_small(
-        self, key: FileKey, nodes: Sequence[str], *, held_only: bool, patience: float = HELD_DEADLINE
+        self, key: FileKey, nodes: Sequence[str], *, held_only: bool, patience: float | None = None
     ) -> tuple[str, SmallFilesBody] | None:
         """From the first of these nodes that has them, or (unless `held_only`) fetches them for us."""
+        patience = patience or self._limits.small_held
         for node in nodes:
             try:
                 small = await self._ask_small(node, key, held_only=held_only, patience=patience)
@@ -190,7 +190,7 @@ class LookupClient:
         tree, levels = self._tree()
         module = key.module
         question = GetSmall(module.path, module.version, KINDS.index(key.kind), held_only, tree, levels)
-        deadline = trio.current_time() + HOME_DEADLINE
+        deadline = trio.current_time() + self._limits.small
         with trio.move_on_after(patience) as waiting:
             answer = await self._links.request(node, question, deadline=deadline)
         if waiting.cancelled_caught:

@@ -32,5 +32,12 @@ class SeedLimits:
     first_retry: float = 5.0  # of a copy that nobody provides; it doubles …
     last_retry: float = 900.0  # … up to how long a provider that is back goes unnoticed
     kept: float = 7 * 86400.0  # until such a copy is dropped: its owner may be on leave
+    copies: int = 2  # module versions under way
+    copy: float = 600.0  # for one
+    busy: int = 4  # uploads under way at which no copy begins, …
+    busy_for: float = 20.0  # … but only for so long
+    look: float = 60.0  # between two looks at whether a seed that may not copy now may
+    save: float = 1.0  # between two writes of the queue: peers do not repeat a request, so a kill loses this much
+    free: int = 10 * 10**9  # bytes that stay free on the disk, or a tenth of it if that is less
     named: int = 8_192  # files that a node remembers for seeds that join later
     recent: float = 86400.0  # before its start: what it fetched since then is named too
