@@ -11,6 +11,7 @@ import pytest
 import trio
 
 from p2pmods.errors import StoreError
+from p2pmods.fetch.limits import ForPeersLimits
 from p2pmods.fetch.outcome import Served
 from p2pmods.fetch.peer_serving import PeerFiles
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
@@ -48,6 +49,7 @@ class Case:
             open_file=lambda stored: os.open(stored.path, os.O_RDONLY),
         )
         checksums: Any = SimpleNamespace(
+            limits=ForPeersLimits(),
             name="sum.example.org",
             held_proof=lambda _module: self.proof,
             reply=lambda _question: NotHeld(),

@@ -8,6 +8,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from p2pmods.mesh.members.own_record import MAX_NAMED, MAX_SEEDS, NAMED_FOR, OwnRecord
+from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.providers import AddressBook
 from p2pmods.protocol.identity.key import node_id, public_bytes
 from p2pmods.protocol.identity.records import DIRECTOR, SEED, Endpoint, NodeRecord, SignedRecord, sign_record
@@ -46,7 +47,7 @@ async def own_record(directors: list[set[str]], alive: list[str]) -> OwnRecord:
     made = OwnRecord(
         node_id(key(1)),
         Machine(),  # type: ignore[arg-type]
-        AddressBook(),
+        AddressBook(DirectoryLimits()),
         publish=lambda endpoints, flags: record(1, flags=flags),
         on_directors=lambda nodes: directors.append(set(nodes)),
         on_joined=lambda *_: None,
