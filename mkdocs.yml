@@ -19,6 +19,7 @@ nav:
       - protocol/directory.md
       - protocol/transfer.md
       - protocol/proofs.md
+      - protocol/compiled.md
   - Contributing: contributing.md
   - Decisions: decisions.md
 validation:

@@ -8,17 +8,20 @@ from __future__ import annotations
 
 import errno
 import os
+import re
 import sys
 import time
 from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from pathlib import Path
 
 PATIENCE: Final = 2.0  # seconds for a virus scanner or an indexer to let go of a file, as in go's robustio
 _HELD: Final = (5, 32)  # ERROR_ACCESS_DENIED, ERROR_SHARING_VIOLATION
+_REMOTE: Final = re.compile(r"nfs\d*|cifs|smb\w*|9p|afs|ceph|lustre|beegfs|fuse\.(sshfs|s3fs|rclone|glusterfs)")
+_OCTAL: Final = re.compile(r"\\([0-7]{3})")
 
 if sys.platform == "win32":
     import ctypes
@@ -246,3 +249,21 @@ def pwrite(descriptor: int, offset: int, data: bytes) -> None:
             raise OSError(errno.EIO, "the disk took no bytes")
         view = view[written:]
         offset += written
+
+
+def remote_kind(directory: Path, mounts: Path = Path("/proc/self/mountinfo")) -> str | None:
+    """The kind of network file system that a directory is on; None for a local one, or where nothing tells it."""
+    path = directory.resolve()
+    if str(path).startswith("\\\\"):
+        return "a Windows share"
+    try:
+        lines = mounts.read_text("utf-8", "surrogateescape").splitlines()
+    except OSError:
+        return None
+    deepest, kind = Path(), ""
+    for line in lines:  # proc(5): ID, parent, device, root, mount point, options, …, -, type, source, options
+        fields, _, rest = line.partition(" - ")
+        point = Path(_OCTAL.sub(lambda match: chr(int(match[1], 8)), fields.split(" ")[4]))
+        if path.is_relative_to(point) and len(point.parts) >= len(deepest.parts):
+            deepest, kind = point, rest.split(" ")[0]
+    return kind if _REMOTE.fullmatch(kind) else None

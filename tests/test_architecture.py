@@ -18,6 +18,7 @@ LAYERS = (
     ("cli",),
     ("node",),
     ("api",),
+    ("compiled",),
     ("fetch",),
     ("mesh",),
     ("testing",),  # only cli's demo, tests and simulations stand on it
@@ -25,7 +26,7 @@ LAYERS = (
     ("store",),
     ("httpd",),
     ("trust",),
-    ("protocol.pieces",),
+    ("protocol.pieces", "protocol.compiled"),
     ("protocol.directory",),
     ("protocol.membership",),
     ("protocol.identity",),

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import trio
 
+from p2pmods.compiled.report import status_of_builds, who_compiled
 from p2pmods.config.own_swarms import OwnSwarm
 from p2pmods.errors import InvalidPath, InvalidVersion, P2pmodsError, UserError
 from p2pmods.fetch.alarm_commands import clear_alarms, one_alarm, open_alarms
@@ -100,7 +101,8 @@ def command(method: str, name: str) -> Callable[[Command], Command]:
 @command("GET", "status")
 async def _status(node: Subject, _asked: Asked) -> object:
     await node.held.count_held()
-    return node.held.status()
+    builds = await trio.to_thread.run_sync(status_of_builds, node.held.store.data)
+    return {**node.held.status(), **builds}
 
 
 @command("GET", "why")
@@ -109,12 +111,14 @@ async def _why(node: Subject, asked: Asked) -> object:
     report = await trio.to_thread.run_sync(why_report, node.held.store, module, await node.held.held_back(module))
     if report is None:
         raise Unknown(f"nothing is known of {module}")
-    return {**report, "private": not node.held.is_public(module.path)}
+    compiled = await trio.to_thread.run_sync(who_compiled, node.held.store.data, str(module))
+    return {**report, "private": not node.held.is_public(module.path), **compiled}
 
 
 @command("GET", "held")
 async def _search(node: Subject, asked: Asked) -> object:
-    return await trio.to_thread.run_sync(held_report, node.held.store, asked.query.get("text", ""))
+    store, text = node.held.store, asked.query.get("text", "")
+    return await trio.to_thread.run_sync(lambda: {**held_report(store, text), **who_compiled(store.data, text)})
 
 
 @command("GET", "refused")

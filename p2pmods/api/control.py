@@ -46,6 +46,7 @@ from p2pmods.upstream.offline import offline_command
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
 
+    from p2pmods.api.go_builds import GoBuilds
     from p2pmods.api.go_sessions import GoSessions
     from p2pmods.api.limits import ApiLimits
     from p2pmods.api.prefetch import Prefetch
@@ -76,6 +77,7 @@ class ControlApi:
         commands: ControlCommands,
         tokens: Tokens,
         go_sessions: GoSessions,
+        go_builds: GoBuilds,
         privacy: Privacy,
         swarms: Swarms,
         importer: Importer,
@@ -95,6 +97,7 @@ class ControlApi:
         self.held = self._commands = commands
         self._tokens = tokens
         self._go_sessions = go_sessions
+        self._go_builds = go_builds
         self._privacy = privacy
         self.swarms = swarms
         self._importer = importer
@@ -166,6 +169,7 @@ class ControlApi:
             ("POST", "take"): self._take,
             ("POST", "fetch"): self._fetch,
             ("POST", "import"): self._import,
+            ("POST", "compiled"): self._compiled,
             ("GET", "peers"): self._peers,
             ("GET", "offered"): self._offered,
             ("POST", "pause"): self._pause,
@@ -248,6 +252,17 @@ class ControlApi:
         with offline_command(body.get("offline") is True):
             found = await self._importer.take(Path(directory), [key for key in keys if key is not None])
         return _json({"files": [[str(one.key), one.outcome.value, one.size, one.reason] for one in found]})
+
+    async def _compiled(self, request: Request, _rest: str) -> Response:
+        body = parse_body(request.body)
+        try:
+            go, directory = (Path(str(body.get(name))) for name in ("go", "directory"))
+            if not (go.is_absolute() and directory.is_absolute()):
+                raise ValueError("go and directory must be absolute paths")
+            environ = parse_environ(body.get("environ"))
+        except ValueError as error:
+            raise BadRequest(str(error)) from error
+        return _json(await self._go_builds.bring(go, directory, environ))
 
     def _note_asked(self, files: list[Any]) -> None:
         """Note the module paths as requested, as a download request does."""

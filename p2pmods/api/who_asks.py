@@ -50,6 +50,36 @@ class GoProcesses:
         return None
 
 
+class NewGoProcesses:
+    """Tells each go command of this user once. For one thread at a time."""
+
+    def __init__(self) -> None:
+        self._young: set[int] = set()  # seen once under another name: a shell may not have become go yet
+        self._done: set[int] = set()
+
+    def look(self) -> list[psutil.Process]:
+        pids, found = set(psutil.pids()), []
+        self._done &= pids
+        new = pids - self._done
+        self._done |= new & self._young
+        self._young = new
+        for pid in new:
+            with suppress(*_UNSEEN):
+                if GO.fullmatch(_name(pid)):
+                    self._done.add(pid)
+                    process = psutil.Process(pid)
+                    found += [process] if _is_ours(process) and not _is_fork(process) else []
+        return found
+
+
+def program_of(process: psutil.Process) -> Path | None:
+    """None when it has ended, or is no go any more."""
+    with suppress(*_UNSEEN):
+        program = Path(psutil.Process(process.pid).exe())  # a Process keeps the first, and go may switch toolchains
+        return program if GO.fullmatch(program.name) and is_alive(process) else None
+    return None
+
+
 def command_of(process: psutil.Process, otherwise: Mapping[str, str]) -> GoCommand | None:
     """None when it has ended. `otherwise` is for an environment that the system does not show, as macOS may not."""
     environment = _environment(process) or otherwise
@@ -94,9 +124,16 @@ def _environment(process: psutil.Process) -> dict[str, str]:
 def _is_ours(process: psutil.Process) -> bool:
     if sys.platform == "win32":
         return process.username() == psutil.Process().username()
-    places = [place for place in ("root", "ns/user") if Path("/proc/self", place).exists()]
+    places = [place for place in ("root", "ns/user", "ns/net") if Path("/proc/self", place).exists()]
     is_here = all(Path(f"/proc/{process.pid}", place).samefile(f"/proc/self/{place}") for place in places)
     return is_here and set(process.uids()) == {os.geteuid()}
+
+
+def _is_fork(process: psutil.Process) -> bool:
+    """Whether it is about to become the compiler, or another program that go starts."""
+    with suppress(*_UNSEEN):
+        return psutil.Process(process.ppid()).cmdline() == process.cmdline()
+    return False
 
 
 def _named_go() -> Iterator[int]:

@@ -14,7 +14,7 @@ from p2pmods.cli.options import Flags, complete_files, data_option, json_option,
 # Of `--help`. A command that is in none of them stands under the last one.
 SECTIONS: Final = {
     "Build": ("run", "get", "check", "export", "import"),
-    "Share": ("up", "swarm", "publish", "share", "pause", "resume"),
+    "Share": ("up", "swarm", "build-cache", "publish", "share", "pause", "resume"),
     "Look": ("status", "open", "peers", "offered", "why", "alarms", "doctor", "config"),
     "Manage": ("setup", "service", "stop", "rm", "verify", "hash", "uninstall", "demo", "help"),
 }
@@ -74,7 +74,7 @@ def up(flags: Flags, with_parent: bool, service_file: Path | None) -> int:
 @click.option("--fresh", is_flag=True, help="With a throw-away module cache: shows a download.")
 @with_settings
 def run(flags: Flags, command: tuple[str, ...], fresh: bool) -> int:
-    """Run a command, such as go build, with its modules from the node."""
+    """Run a command, such as go build, with modules from the node."""
     from p2pmods.cli.commands.run import run
 
     return run(flags, list(command), fresh=fresh)
@@ -93,16 +93,17 @@ def check(directory: Path, data: Path | None, as_json: bool) -> int:
 
 @app.command()
 @click.argument("targets", metavar="[TARGET...]", nargs=-1, shell_complete=complete_files)
+@click.option("--build", is_flag=True, help="Also what colleagues compiled of a project's packages.")
 @json_option
 @with_settings
-def get(flags: Flags, targets: tuple[str, ...], as_json: bool) -> int:
+def get(flags: Flags, targets: tuple[str, ...], build: bool, as_json: bool) -> int:
     """Fetch ahead what a project or a module needs.
 
     TARGET is a directory (without one: this), module@version, a go.mod or a go.sum.
     """
     from p2pmods.cli.commands.get import get
 
-    return get(flags, list(targets), as_json=as_json)
+    return get(flags, list(targets), build=build, as_json=as_json)
 
 
 @app.command()
@@ -225,6 +226,7 @@ def resume(data: Path | None, as_json: bool) -> None:
 
 
 app.add_command(subcommands.swarm)
+app.add_command(subcommands.build_cache)
 
 
 @app.command()
@@ -235,6 +237,7 @@ def why(module: str, data: Path | None, as_json: bool) -> None:
     """Where a module's bytes came from, and what proves them.
 
     Without a version it lists what is held: of MODULE, or of all whose names have it in them.
+    Of a package it tells who compiled it.
     """
     from p2pmods.cli.commands.why import why
 
@@ -261,7 +264,7 @@ def verify(modules: tuple[str, ...], everything: bool, data: Path | None, as_jso
 @data_option
 @json_option
 def rm(modules: tuple[str, ...], data: Path | None, as_json: bool) -> int:
-    """Remove modules, and keep them away until get asks for them again."""
+    """Remove modules, and keep them away until get asks for them."""
     from p2pmods.cli.commands.store import remove
 
     return remove(list(modules), data, as_json=as_json)

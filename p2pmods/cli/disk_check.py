@@ -2,24 +2,23 @@
 
 from __future__ import annotations
 
-import re
 import shutil
 import tempfile
 import time
-from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.finding import Finding, fine, wrong
 from p2pmods.cli.output import size
 from p2pmods.errors import printable
-from p2pmods.files import sync
+from p2pmods.files import remote_kind, sync
 from p2pmods.hints import hint
+
+if TYPE_CHECKING:
+    from pathlib import Path
 
 LITTLE: Final = 1 << 30  # bytes that should be free
 SLOW: Final = 0.5  # seconds until one small file is on the disk; a hard disk takes some hundredths
 ELSEWHERE: Final = "export P2PMODS_DATA=DIR"
-_REMOTE: Final = re.compile(r"nfs\d*|cifs|smb\w*|9p|afs|ceph|lustre|beegfs|fuse\.(sshfs|s3fs|rclone|glusterfs)")
-_OCTAL: Final = re.compile(r"\\([0-7]{3})")
 
 
 def check_disk(data: Path, trouble: str | None) -> Finding:
@@ -54,21 +53,3 @@ def write_time(directory: Path) -> float:
         file.flush()
         sync(file.fileno())
     return time.monotonic() - began
-
-
-def remote_kind(directory: Path, mounts: Path = Path("/proc/self/mountinfo")) -> str | None:
-    """The kind of network file system that a directory is on; None for a local one, or where nothing tells it."""
-    path = directory.resolve()
-    if str(path).startswith("\\\\"):
-        return "a Windows share"
-    try:
-        lines = mounts.read_text("utf-8", "surrogateescape").splitlines()
-    except OSError:
-        return None
-    deepest, kind = Path(), ""
-    for line in lines:  # proc(5): ID, parent, device, root, mount point, options, …, -, type, source, options
-        fields, _, rest = line.partition(" - ")
-        point = Path(_OCTAL.sub(lambda match: chr(int(match[1], 8)), fields.split(" ")[4]))
-        if path.is_relative_to(point) and len(point.parts) >= len(deepest.parts):
-            deepest, kind = point, rest.split(" ")[0]
-    return kind if _REMOTE.fullmatch(kind) else None

@@ -1,4 +1,4 @@
-"""The signatures of `swarm`, `alarms` and `service`, which have commands of their own. See `app.py`."""
+"""The signatures of the commands that have commands of their own, as `swarm` has. See `app.py`."""
 
 from __future__ import annotations
 
@@ -84,6 +84,33 @@ def swarm_leave(name: str, data: Path | None) -> None:
     from p2pmods.cli.commands.swarm import leave
 
     leave(name, data)
+
+
+@click.group(name="build-cache", cls=CommandGroup, invoke_without_command=True)
+@click.pass_context
+def build_cache(ctx: click.Context) -> None:
+    """Take what colleagues compiled, and give what you did."""
+    if ctx.invoked_subcommand is None:
+        click.echo(ctx.get_help())
+
+
+@build_cache.command(name="on")
+@click.option("--trimpath/--no-trimpath", default=None, help="Write -trimpath into GOFLAGS, which modules need.")
+@data_option
+def build_cache_on(trimpath: bool | None, data: Path | None) -> None:
+    """Share compiled packages with the members of your own swarms."""
+    from p2pmods.cli.commands.build_cache import on
+
+    on(data, trimpath=trimpath)
+
+
+@build_cache.command(name="off")
+@data_option
+def build_cache_off(data: Path | None) -> None:
+    """End that, and remove what was taken."""
+    from p2pmods.cli.commands.build_cache import off
+
+    off(data)
 
 
 @click.group(cls=AlarmGroup, invoke_without_command=True)

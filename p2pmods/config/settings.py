@@ -323,14 +323,14 @@ class Config:
         default=(),
         may_be_empty=True,
         unset="all members",
-        meaning="the node ids whose [signatures](trust.md#private-modules) on private modules count",
+        meaning="the node ids whose [signatures](trust.md#private-modules) count, also on compiled packages",
     )
     need: int = setting(
         values.parse_need,
         "a number from 1 on",
         default=1,
         unset="1",
-        meaning="how many of them must have signed a version",
+        meaning="how many of them must have signed a version, or compiled a package alike",
     )
 
     def to_json(self) -> dict[str, dict[str, str]]:

@@ -149,11 +149,30 @@ class TwoContents(AlarmKind):
         return name == str(module)
 
 
+class TwoBuilds(AlarmKind):
+    """`compiled:NODE+NODE`: these two compiled a package to other bytes. See `Alarms.compiled_otherwise`."""
+
+    def facts(self, alarm: Alarm, known: Known) -> Facts | None:
+        try:
+            kept = json.loads(known.store.read_evidence(f"{alarm.evidence}/evidence.json") or b"")
+            results = [{"sha256": str(one["sha256"]), "by": str(one["by"])} for one in kept["results"]]
+            return {"package": str(kept["package"]), "module": str(kept["module"]), "results": results}
+        except (ValueError, KeyError, TypeError, RecursionError):
+            return None
+
+    def what(self, name: str, facts: Facts) -> str | None:
+        return f"two members compiled {printable(facts['package'], 500)} differently" if facts else None
+
+    def advice(self, facts: Facts) -> str:
+        return "build your programs again; nothing is taken of either until you know which one is wrong"
+
+
 KINDS: Final = {
     "hash": WrongBytes(),
     "poisoned": PoisonedVersion(),
     "sumdb": ForkedDatabase(),
     "signed": TwoContents(),
+    "compiled": TwoBuilds(),
 }
 
 
@@ -164,6 +183,15 @@ def kind_of(alarm_id: str) -> AlarmKind:
 def name_in(alarm_id: str) -> str:
     """The file, module version or database that the alarm is about."""
     return alarm_id.partition(":")[2].partition(":h1:")[0]
+
+
+def alarm_of_builds(one: str, other: str) -> str:
+    return f"compiled:{'+'.join(sorted((one, other)))}"
+
+
+def builders_in(alarm_id: str) -> list[str]:
+    """The inverse of `alarm_of_builds`; none for another kind."""
+    return name_in(alarm_id).split("+") if isinstance(kind_of(alarm_id), TwoBuilds) else []
 
 
 def what_happened(alarm: dict[str, Any]) -> str:

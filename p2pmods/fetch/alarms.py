@@ -1,4 +1,4 @@
-"""Raises an alarm, with evidence, when bytes contradict the checksum database, or two signed manifests each other.
+"""Raises an alarm, with evidence, when bytes contradict the checksum database, or what members signed each other.
 
 `alarm_kinds.py` reads that evidence, and says what each kind means.
 """
@@ -12,8 +12,9 @@ from typing import TYPE_CHECKING, Final
 import structlog
 
 from p2pmods.errors import StoreError
-from p2pmods.fetch.alarm_kinds import contents_in
+from p2pmods.fetch.alarm_kinds import alarm_of_builds, contents_in
 from p2pmods.gomod.module import FileKey, FileKind
+from p2pmods.protocol.wire.codec import encode
 from p2pmods.trust.evidence import evidence_to_json, source_to_json
 
 if TYPE_CHECKING:
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.fetch.checksums.interface import DatabaseAlarm as DatabaseAlarm
+    from p2pmods.protocol.compiled import WordsDiffer
     from p2pmods.store.store import Store
     from p2pmods.trust.evidence import Source, SumdbProof
     from p2pmods.trust.manifest import SignedManifest
@@ -138,6 +140,25 @@ class Alarms:
         count = "two" if len(contents) == 2 else "several"
         self._raise(alarm_id, f"there are {count} contents of {module}: {given}", kept)
         return True
+
+    def compiled_otherwise(self, difference: WordsDiffer, files: Mapping[bytes, bytes]) -> None:
+        """Two members signed other results of one action. `files` has those that could be had, by their hashes."""
+        both, about, kept = (difference.first, difference.second), difference.first.compiled, None
+        results = [{"sha256": word.compiled.output.hex(), "by": word.node} for word in both]
+        facts = {"package": about.package, "module": about.module, "action": about.action.hex(), "results": results}
+        blobs = {"words": encode(difference), **{f"{name.hex()}.a": content for name, content in files.items()}}
+        try:
+            kept = self._store.keep_contradiction(about.package, facts, blobs)
+        except StoreError as error:
+            log.warning("the evidence could not be kept", package=about.package, error=str(error))
+        log.error("members compiled a package differently", package=about.package, by=[word.node for word in both])
+        given = " and ".join(f"{one['sha256']} by {one['by']}" for one in results)
+        text = f"{about.package} of {about.module} was compiled to {given}"
+        self._raise(alarm_of_builds(*(word.node for word in both)), text, kept)
+
+    def standing(self) -> set[str]:
+        """The ids of those that nobody has cleared. Raises StoreError."""
+        return {alarm.id for alarm in self._store.alarms() if not alarm.acknowledged}
 
     def _raise(self, alarm_id: str, text: str, evidence: str | None) -> None:
         try:

@@ -74,6 +74,7 @@ EXACT = Inflater(partial(zlib.decompressobj, -zlib.MAX_WBITS), zlib.error)
 FAST: Inflater
 whole: Callable[[Buffer, int, int], Buffer]
 crc32: Callable[[Buffer, int], int]
+shrink: Callable[[bytes], bytes]  # to a raw deflate stream, as quickly as it can be done
 
 try:
     import deflate
@@ -85,6 +86,7 @@ try:
     from isal import isal_zlib
 except ImportError:
     FAST, crc32 = replace(EXACT, whole=whole), zlib.crc32
+    shrink = partial(zlib.compress, level=1, wbits=-zlib.MAX_WBITS)
 else:
     FAST = Inflater(
         partial(isal_zlib.decompressobj, -zlib.MAX_WBITS),
@@ -92,3 +94,4 @@ else:
         whole,
     )
     crc32 = isal_zlib.crc32
+    shrink = partial(isal_zlib.compress, level=1, wbits=-zlib.MAX_WBITS)

@@ -17,13 +17,16 @@ from p2pmods.api.app import App
 from p2pmods.api.checksums import ChecksumApi
 from p2pmods.api.control import ControlApi
 from p2pmods.api.download import DownloadApi
+from p2pmods.api.go_builds import GoBuilds
 from p2pmods.api.go_sessions import GoSessions
 from p2pmods.api.metrics import Metrics
 from p2pmods.api.prefetch import Prefetch
 from p2pmods.api.publishing import PublishApi
 from p2pmods.api.sessions import Tokens
 from p2pmods.api.share import Share
+from p2pmods.compiled.build_cache import BuildCache
 from p2pmods.config.gosettings import GoSettings
+from p2pmods.config.ownself import OwnAddresses
 from p2pmods.config.privacy import Privacy
 from p2pmods.config.setup_record import strict_token
 from p2pmods.errors import UserError
@@ -51,12 +54,9 @@ from p2pmods.fetch.small_files_for_peers import SmallFilesForPeers
 from p2pmods.fetch.upkeep import Upkeep
 from p2pmods.fetch.vouching import Vouching
 from p2pmods.fetch.write_behind import WriteBehind
-from p2pmods.goenv import find_go
 from p2pmods.httpd.guard import allowed_hosts
 from p2pmods.httpd.listening import url_of
 from p2pmods.httpd.server import Server
-from p2pmods.mesh.discovery.interfaces import InterfaceKind, read_interfaces
-from p2pmods.mesh.discovery.network_watch import MachineWatch
 from p2pmods.mesh.members.names import MachineNames
 from p2pmods.mesh.upload_policy import UploadRate
 from p2pmods.node import open_files as openfiles
@@ -64,6 +64,7 @@ from p2pmods.node.checksum_clients import build_checksums
 from p2pmods.node.health import CheckedClock, health_report
 from p2pmods.node.node import Node
 from p2pmods.node.node_file import NodeFile, remove_node_file, write_node_file
+from p2pmods.node.outside import Outside
 from p2pmods.node.swarm_entry import MeshParts, NodeKey
 from p2pmods.node.swarms import Swarms, in_only_swarm
 from p2pmods.protocol.identity.key import SEED_SIZE
@@ -71,12 +72,6 @@ from p2pmods.store.identity_file import load_or_create
 from p2pmods.store.module_cache import ModuleCache
 from p2pmods.supervision import border, log_fault, supervised
 from p2pmods.trust.manifest import Signers
-from p2pmods.upstream.host_probe import HostProbe
-from p2pmods.upstream.offline import OfflineState
-from p2pmods.upstream.proxy import ProxyClient
-from p2pmods.upstream.route import Upstream
-from p2pmods.upstream.vcs import VersionControl
-from p2pmods.upstream.vcs_errors import HostRule
 
 if TYPE_CHECKING:
     import socket
@@ -84,7 +79,6 @@ if TYPE_CHECKING:
 
     from p2pmods.config import Config
     from p2pmods.httpd.message import Request
-    from p2pmods.mesh.discovery.interfaces import Interface
     from p2pmods.node.limits import NodeLimits
     from p2pmods.store.store import Store
     from p2pmods.supervision import Tasks
@@ -112,21 +106,10 @@ class Assembly:
         key = load_or_create(config.data, secrets.token_bytes(SEED_SIZE))
         self._url = ""
         self._background = background
-        offline = OfflineState(forced=config.offline)
         go = GoSettings(environ)
-        self._client = ProxyClient(
-            offline,
-            limits=limits.upstream,
-            environ=environ,
-            goauth=partial(go.get, "GOAUTH"),
-            strangers=config.swarm.secret is None,
-        )
         self._privacy = Privacy(config, go)
-        self._vcs = self._version_control(offline, environ)
-        self._upstream = Upstream(
-            config.upstream, no_proxy=self._privacy.no_proxy, client=self._client, vcs=self._vcs, offline=offline
-        )
-        self._interfaces: list[Interface] | None = None  # which may lead to upstreams, at the last change
+        self._outside = Outside(config, environ, go, self._privacy, lambda: self._url, limits.upstream)
+        self._upstream = self._outside.upstream
         self._clock = CheckedClock(self._upstream.statistics)
         self._failures = Failures(time.time)
         self._receivers = Receivers(time.time)
@@ -186,6 +169,17 @@ class Assembly:
             self._swarms.neighbours.tell_apart,
             limits.api,
         )
+        self._signers = Signers(frozenset(config.signers), config.need, own=self._node_key.node_id)
+        self._build_cache = BuildCache(
+            config.data,
+            self._swarms.meshes,
+            lambda: self._node_key.private,
+            self._signers,
+            self._alarms,
+            background,
+            limits.compiled,
+        )
+        self._environ = environ
         self._commands = ControlCommands(
             store,
             self._holdings,
@@ -200,20 +194,6 @@ class Assembly:
             limit=self._disk_limit,
         )
         self._upstream.when_lost(lambda: log.info(self._commands.outage()))
-
-    def _version_control(self, offline: OfflineState, environ: Mapping[str, str]) -> VersionControl:
-        """Also without a go command here: the shell of a `run` may have one."""
-        config = self._config
-        return VersionControl(
-            find_go(environ),
-            config.data / "tmp" / "vcs",
-            offline=offline,
-            hosts=HostRule(self._privacy.private, environ=environ),
-            vcs_credentials=config.vcs_credentials,
-            environ=environ,
-            reach=self._client.reach,
-            node=lambda: f"{self._url}/{config.api_token}" if config.api_token else self._url,
-        )
 
     def _disk_limit(self) -> int | None:
         return limit_on(self._config.disk_limit, self._config.data)
@@ -232,16 +212,17 @@ class Assembly:
         config = self._config
         self._url = url_of(listeners[0])
         port = listeners[0].getsockname()[1]
-        server = self._build_server(allowed_hosts(port, (*config.allowed_hosts, listeners[0].getsockname()[0])))
+        go_builds = GoBuilds(self._build_cache, self._privacy, OwnAddresses(config.listen, self._url), self._environ)
+        server = self._build_server(
+            allowed_hosts(port, (*config.allowed_hosts, listeners[0].getsockname()[0])), go_builds
+        )
         await self._background.start(self._upkeep.run)
-        await self._background.start(supervised, "version control", self._vcs.run)
-        await self._background.start(supervised, "lookout", HostProbe(self._client).run)
-        watch = MachineWatch(on_wake=self._upstream.network_changed, on_change=self._look_around)
-        await self._background.start(supervised, "network", watch.run)
+        await self._outside.start(self._background)
         await self._background.start(supervised, "checksum database", self._checksums.run)
         await self._swarms.start()
         await self._background.start(supervised, "private paths", self._swarms.withdraw_private)
         await self._background.start(supervised, "commands", self._tokens.run)
+        await self._background.start(supervised, "builds", go_builds.run)
         node = Node(
             config,
             self._url,
@@ -267,16 +248,9 @@ class Assembly:
                     with border("stopping"):
                         await last()
 
-    def _look_around(self) -> None:
-        """The interfaces changed; those of containers, which come and go all day, lead to no upstream."""
-        before = self._interfaces
-        self._interfaces = [one for one in read_interfaces() if one.is_used or one.kind is InterfaceKind.VPN]
-        if self._interfaces != before:
-            self._upstream.network_changed()
-
     def close(self) -> None:
         """Close the sockets to upstreams and peers, after all tasks have ended."""
-        self._client.close()
+        self._outside.close()
         self._swarms.close()
 
     def _write_facts(self) -> None:
@@ -286,15 +260,14 @@ class Assembly:
         except OSError as error:
             log.warning("no command finds this node: node.json cannot be written", reason=error.strerror)
 
-    def _build_server(self, hosts: frozenset[str]) -> Server:
+    def _build_server(self, hosts: frozenset[str], go_builds: GoBuilds) -> Server:
         gate_proofs = GateProofs(
             self._proofs, self._background, wait_calm=self._proofs.wait_calm, limits=self._limits.proofs
         )
         checksums_for_peers = None if self._swarms.problem is not None else self._checksums_for_peers
         peer_fetching = kept_for_peers = colleagues = None
-        signers = Signers(frozenset(self._config.signers), self._config.need, own=self._node_key.node_id)
-        self._store.trust(signers)
-        manifests = Manifests(self._store.manifests, signers, self._alarms, self._background)
+        self._store.trust(self._signers)
+        manifests = Manifests(self._store.manifests, self._signers, self._alarms, self._background)
         intake = Intake(self._store, self._proofs, self._alarms, self._write_behind, manifests)
         if checksums_for_peers is not None:
             peer_fetching = PeerFetching(
@@ -335,19 +308,20 @@ class Assembly:
         )
         vouching = Vouching(self._store, self._module_cache, fetcher, manifests, lambda: self._node_key.private)
         if checksums_for_peers is not None:
+            relay = RelayFetching(
+                self._store,
+                checksums_for_peers,
+                self._alarms,
+                self._disk_limiter,
+                self._write_behind,
+                self._background,
+            )
             parts = MeshParts(
                 self._node_key,
                 self._store,
                 self._is_ci,
                 fetcher,
-                RelayFetching(
-                    self._store,
-                    checksums_for_peers,
-                    self._alarms,
-                    self._disk_limiter,
-                    self._write_behind,
-                    self._background,
-                ),
+                (relay.serve, self._build_cache.serve),
                 intake,
                 self._checksums,
                 checksums_for_peers,
@@ -421,6 +395,7 @@ class Assembly:
             self._commands,
             self._tokens,
             self._go_sessions,
+            go_builds,
             self._privacy,
             self._swarms,
             Importer(self._store, intake, self._proofs, self._checksums, manifests, self._write_behind),

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from p2pmods.api.limits import ApiLimits
+from p2pmods.compiled.limits import CompiledLimits
 from p2pmods.fetch.checksums.limits import ChecksumLimits
 from p2pmods.fetch.limits import CommitLimits, ForPeersLimits, ProofLimits, SearchLimits, UpkeepLimits
 from p2pmods.mesh.limits import MeshLimits
@@ -21,6 +22,7 @@ class NodeLimits:
     checksums: ChecksumLimits = field(default_factory=ChecksumLimits)
     for_peers: ForPeersLimits = field(default_factory=ForPeersLimits)
     upstream: UpstreamLimits = field(default_factory=UpstreamLimits)
+    compiled: CompiledLimits = field(default_factory=CompiledLimits)
     commits: CommitLimits = field(default_factory=CommitLimits)
     upkeep: UpkeepLimits = field(default_factory=UpkeepLimits)
     mesh: MeshLimits = field(default_factory=MeshLimits)

@@ -50,7 +50,6 @@ if TYPE_CHECKING:
     from p2pmods.fetch.gate_proofs import GateProofs
     from p2pmods.fetch.holdings import HeldVersions
     from p2pmods.fetch.intake import Intake
-    from p2pmods.fetch.peer_fetching import RelayFetching
     from p2pmods.fetch.vouching import Vouching
     from p2pmods.gomod.module import FileKey
     from p2pmods.mesh.limits import MeshLimits
@@ -123,7 +122,7 @@ class MeshParts:
     store: Store
     is_ci: bool
     fetcher: Fetcher
-    relay_fetching: RelayFetching
+    services: Sequence[Callable[[Mesh], None]]  # each is called with every new mesh, to answer its peers
     intake: Intake
     checksums: Checksums
     checksums_for_peers: ChecksumsForPeers
@@ -188,7 +187,8 @@ class SwarmEntry:
         started = trio.current_time() - (time.monotonic() - BEGAN)
         start = MeshStart(self._ports, may_meet=not parts.is_ci, started=started)
         mesh = Mesh(swarm_of(config), parts.key.private, parts.store, self.policy, config, start, self._context)
-        parts.relay_fetching.serve(mesh)
+        for serve in parts.services:
+            serve(mesh)
         return mesh
 
     async def run(self, *, task_status: trio.TaskStatus[None]) -> None:

@@ -58,6 +58,10 @@ class GoCommand:
         """`go build ./...`: without flags and the arguments of programs, which may be secrets."""
         return " ".join(["go", self.name, *self.targets])
 
+    def is_set(self, flag: str) -> bool:
+        """Of a flag without a value, which strconv.ParseBool reads if it has one."""
+        return self.flags.get(flag) in ("", "1", "t", "T", "true", "TRUE", "True")
+
     @property
     def loads_project(self) -> bool:
         """False when it is about the modules that it names, and no others."""

@@ -119,11 +119,11 @@ _OWNER: Final = "lock.pid"  # beside the lock: Windows lets nobody read a locked
 _OURS: Final = re.compile(  # docs/reference.md says what each is
     "modules|pinned|sumdb|evidence|quarantine|leases|members|swarms|tmp|lock"
     r"|index\..*|audit(\.old)?\.jsonl|config\.toml|\.?identity\.key(\.[0-9a-f]{16})?|lock\.pid|peer\.port|service\.log"
-    r"|\.?(go-private|names|node|private|projects|publish|seed|service|setup|swarms)\.json(\.[0-9a-f]{16})?"
-    r"|node\.([0-9]+|leaving)|home|\.gitignore"
+    r"|\.?(build-cache|go-private|names|node|private|projects|publish|seed|service|setup|swarms)\.json(\.[0-9a-f]{16})?"
+    r"|node\.([0-9]+|leaving)|compiled\.sqlite(-journal)?|home|\.gitignore"
 )
 _NO_CHANCE: Final = re.compile(  # what no other program's directory has beside nothing but names of _OURS
-    r"leases|identity\.key|index\.sqlite|audit\.jsonl|peer\.port|(go-private|setup|swarms)\.json"
+    r"leases|identity\.key|index\.sqlite|audit\.jsonl|peer\.port|(build-cache|go-private|setup|swarms)\.json"
 )
 MAX_NODE_JSON: Final = 64 << 10
 

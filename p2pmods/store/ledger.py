@@ -91,7 +91,7 @@ class Ledger:
     # Alarms
 
     def keep_contradiction(
-        self, key: FileKey, statement: Mapping[str, Any], blobs: Mapping[str, bytes | Path]
+        self, key: FileKey | str, statement: Mapping[str, Any], blobs: Mapping[str, bytes | Path]
     ) -> str | None:
         """Blocks: keep both sides of a contradiction about `key` for ever; returns a directory name below evidence/.
 

@@ -128,7 +128,7 @@ class Evidence:
         self._held: tuple[int, int] | None = None  # contradictions, and bytes of their files
 
     def keep(
-        self, key: FileKey, statement: Mapping[str, Any], blobs: Mapping[str, bytes | Path], now: float
+        self, key: FileKey | str, statement: Mapping[str, Any], blobs: Mapping[str, bytes | Path], now: float
     ) -> str | None:
         """Keep `blobs` (file name → content) and `statement`; the directory's name.
 

@@ -89,6 +89,10 @@ class Store(Ledger):
             self._lock.release()
 
     @property
+    def data(self) -> Path:
+        return self._core.layout.data
+
+    @property
     def modules(self) -> Path:
         """The directory for `GOPROXY=file://…`."""
         return self._core.layout.modules

@@ -18,13 +18,13 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from p2pmods.goenv import find_go
 from simulations.bench.children import BenchFailed
 from simulations.bench.workshop import ROOT
-from simulations.lab import breakages, canary, quiet, sleeper, team
+from simulations.lab import breakages, canary, compiling, quiet, sleeper, team
 from simulations.lab.breakages import build_after_each
 from simulations.lab.canary import look_for_canaries
 from simulations.lab.disturbing import Disturber, format_verdicts
 from simulations.lab.excerpt import cut_out
 from simulations.lab.faults import FAULTS
-from simulations.lab.machines import Machine, environ_of_machines
+from simulations.lab.machines import Machine, environ_of_machines, running_upstream
 from simulations.lab.madeup import MADE_UP
 from simulations.lab.mirrors import MIRRORS, mirror_named
 from simulations.lab.neighbour import build_from_a_neighbour
@@ -163,7 +163,17 @@ def _quiet(options: argparse.Namespace, base: Path) -> int:
     return 0
 
 
+def _compiled(options: argparse.Namespace, base: Path) -> int:
+    options.machines, options.uplink = 2, math.inf
+    with _open(options, base) as (lab, project, environ), running_upstream(lab, project.modules, environ):
+        rows = compiling.build_each_way(_machines(lab, base / "compiled", environ), project, options.package)
+    print(_aligned(compiling.table(rows)))
+    _write(options, [asdict(row) for row in rows])
+    return 0
+
+
 _SCENARIOS: Final = {
+    "compiled": _compiled,
     "room": _room,
     "neighbour": _neighbour,
     "faults": _faults,
@@ -223,6 +233,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--project", default="caddy", help="caddy, prometheus, bigzip, or MODULE@VERSION with a go.sum"
     )
+    parser.add_argument("--package", default="./cmd/caddy", help="of the project, which `compiled` builds")
     parser.add_argument("--upstream", metavar="LIST", help="where the project comes from; default: `go env GOPROXY`")
     parser.add_argument("--cache", type=Path, default=Path(tempfile.gettempdir()) / "p2pmods-lab-cache")
     parser.add_argument("--only", metavar="NAME,…", help="ways of a room, or faults; default: all")

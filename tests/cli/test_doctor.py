@@ -18,10 +18,11 @@ import trio
 from p2pmods import __version__
 from p2pmods.cli import disk_check
 from p2pmods.cli.commands.doctor import check_goproxy
-from p2pmods.cli.disk_check import check_disk, remote_kind
+from p2pmods.cli.disk_check import check_disk
 from p2pmods.cli.node_findings import node_findings
 from p2pmods.config.load import load_config
 from p2pmods.config.setup_record import SetupRecord, write_setup_record
+from p2pmods.files import remote_kind
 from tests.cli.runner import p2pmods_here
 from tests.cli.world import GREET, World, read_until
 

@@ -29,7 +29,7 @@ def test_help_lists_commands_in_groups_with_a_line_for_each() -> None:
     said = p2pmods_here("--help").out
     groups = re.findall(r"^(\w+):$", said, re.MULTILINE)
     assert groups == ["Build", "Share", "Look", "Manage", "Options"]
-    rows = re.findall(r"^  (\w+) +\S.*$", said.partition("Build:")[2].partition("Options:")[0], re.MULTILINE)
+    rows = re.findall(r"^  ([\w-]+) +\S.*$", said.partition("Build:")[2].partition("Options:")[0], re.MULTILINE)
     assert sorted(rows) == sorted(name for name, command in app.commands.items() if not command.hidden)
     assert max(map(len, said.splitlines())) < 80
 

@@ -111,6 +111,11 @@ def human(alarm: dict[str, Any], data: Path) -> list[str]:
         rows += _contradiction(facts)
     elif "signed" in facts:
         rows += [row for one in facts["signed"] for row in _signed(one)]
+    elif "results" in facts:
+        rows.append(("package", f"{printable(facts['package'], 500)} of {printable(facts['module'], 500)}"))
+        rows += [
+            ("result", printable(text)) for one in facts["results"] for text in (one["sha256"], f"by {one['by']}")
+        ]
     else:
         rows += [("reason", printable(alarm["text"], 2000)), *_trees(facts)]
     rows += [("evidence", place) for place in _evidence(alarm["evidence"], data / "evidence")]

@@ -6,6 +6,7 @@ import contextlib
 import os
 import re
 import sys
+from collections import Counter
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
@@ -17,11 +18,12 @@ from p2pmods.cli.go_prefetch import prefetch_with_go
 from p2pmods.cli.last_line import summary
 from p2pmods.cli.node_lease import leased_node
 from p2pmods.cli.outage_note import outage_noted
-from p2pmods.cli.output import FailureLine, note, plural, say, say_json
+from p2pmods.cli.output import FailureLine, note, plural, say, say_json, size
 from p2pmods.cli.progress import progress, waiting
 from p2pmods.cli.sessions import open_session, reason_of
 from p2pmods.config.load import load_offline, load_private
 from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData, UserError, printable
+from p2pmods.goenv import find_go
 from p2pmods.gomod.info import parse_info
 from p2pmods.gomod.latest_version import chosen_of_list, is_of_list, latest_of_list
 from p2pmods.gomod.modfile import parse_go_mod
@@ -31,7 +33,9 @@ from p2pmods.project.files import find_go_files, load_go_sum
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
+    from pathlib import Path
 
+    from p2pmods.cli.client import RunningNode
     from p2pmods.cli.sessions import ProxySession
     from p2pmods.gomod.h1 import GoSum
 
@@ -154,11 +158,14 @@ class Fetched:
     session: ProxySession
     failed: dict[str, str]
     unproven: int | None
+    node: RunningNode
+    projects: list[Path]
 
 
-def get(flags: Mapping[str, object], targets: list[str], *, as_json: bool) -> int:
+def get(flags: Mapping[str, object], targets: list[str], *, build: bool = False, as_json: bool) -> int:
     """Fetch all of `targets`, and what they need, through the node; 1 when anything failed."""
     with fetched(flags, targets) as found:
+        compiled = {"compiled": _compiled(found)} if build and not found.failed else {}
         with waiting("waiting for the last proofs"):
             report = found.session.end()
         failed, unproven = found.failed, found.unproven
@@ -167,12 +174,26 @@ def get(flags: Mapping[str, object], targets: list[str], *, as_json: bool) -> in
         if as_json:
             failures = [{"name": name, "reason": reason} for name, reason in failed.items()]
             say_json({"modules": report["modules"], "bytes": report["bytes"], "sources": report["sources"],
-                      "unproven": report["unproven"], "failed": failures})  # fmt: skip
+                      "unproven": report["unproven"], "failed": failures, **compiled})  # fmt: skip
         elif report["modules"] or not failed:
             say(summary(report) or "no module is needed from outside")
+        for counts in () if as_json else compiled.values():
+            say(f"{plural(counts['taken'], 'compiled package')} from colleagues, {size(counts['bytes'])}")
         note_failures({} if as_json else failed)
         sys.stdout.flush()  # before the node ends, which takes a while
     return FAILED if failed else 0
+
+
+def _compiled(found: Fetched) -> Counter[str]:
+    """Have the node take what members compiled of the projects' packages, and return its counts."""
+    go, counts = find_go(os.environ), Counter[str]()
+    if go is None or not found.projects:
+        raise UserError("--build needs a go command, and the directory of a project")
+    with waiting("getting compiled packages"):
+        for directory in found.projects:
+            wanted = {"go": str(go.absolute()), "directory": str(directory.absolute()), "environ": dict(os.environ)}
+            counts.update(*found.node.post_for_lines("compiled", wanted))
+    return counts
 
 
 @contextlib.contextmanager
@@ -207,7 +228,7 @@ def fetched(flags: Mapping[str, object], targets: list[str], *, must_prove: bool
         wanted = {"modules": modules, **({"offline": True} if is_offline else {})}
         with waiting("waiting for proofs"):
             unproven = node.post("prove", wanted)["unproven"] if modules else 0
-        yield Fetched(session, failed, unproven)
+        yield Fetched(session, failed, unproven, node, list(plan.projects))
 
 
 def _pins(plan: GetPlan) -> tuple[GoSum | None, str | None]:

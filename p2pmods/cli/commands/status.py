@@ -71,6 +71,9 @@ def human(report: dict[str, Any], data: Path) -> list[str]:
         *_saved(report.get("today")),
         ("given", f"{plural(given['files'], 'file')}, {size(given['bytes'])} to peers"),
     ]
+    if builds := report.get("build_cache"):
+        taken = f"{builds['taken']['packages']:,} by colleagues, {size(builds['taken']['bytes'])}"
+        rows.append(("compiled", f"{plural(builds['own']['packages'], 'package')} here; {taken}"))
     if report["api"]:
         rows += mesh_rows(report)
         rows.append(("upstream", reached(report["upstream"])))

@@ -12,11 +12,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.client import find_node
-from p2pmods.cli.commands import service
+from p2pmods.cli.commands import build_cache, service
 from p2pmods.cli.commands import setup as setupcmd
 from p2pmods.cli.context import data_directory
 from p2pmods.cli.output import FailureLine, confirmed, note, plural, say, size, table
 from p2pmods.cli.systemd_unit import unit_of
+from p2pmods.config.build_cache import is_on
 from p2pmods.config.setup_record import FILE_NAME as SETUP_RECORD
 from p2pmods.config.sources import default_data, user_config_file
 from p2pmods.errors import P2pmodsError, UsageError, UserError, printable, words
@@ -85,6 +86,9 @@ def _settings_of_go(directories: Iterable[Path]) -> Iterator[_Part]:
             undo = partial(setupcmd.undo, {"data": str(directory)})
             by_hand = f"look at go env; {_shown(directory / SETUP_RECORD)} may have the old GOPROXY, and stays too"
             yield _Part("go's settings", "GOPROXY and GOPRIVATE become what they were", undo, by_hand)
+        if is_on(directory):
+            text = "packages of others leave go's cache, and a -trimpath of p2pmods its settings"
+            yield _Part("build-cache", text, partial(build_cache.undo, directory), "try go clean -cache")
 
 
 def _files(data: Mapping[Path, Contents]) -> Iterator[_Part]:

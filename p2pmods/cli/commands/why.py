@@ -46,10 +46,14 @@ def why(module: str, data: Path | None, *, as_json: bool) -> None:
 def _list_versions(name: str, directory: Path, *, as_json: bool) -> None:
     """Print the held versions of the module `name`, or else of those whose names have it in them."""
     own = [one for one in _search(f"{name}@", directory)["modules"] if one["module"] == name]
-    found: dict[str, Any] = {"count": len(own), "modules": own} if own else _search(name, directory)
+    found: dict[str, Any] = _search(name, directory) | ({"count": len(own), "modules": own} if own else {})
     if as_json:
         say_json(found)
         return
+    if found.get("compiled"):
+        say_with_names(_compiled(found["compiled"]), directory)
+        if not own:
+            return
     if not found["modules"]:
         raise UserError(f"nothing is held whose name has {printable(name)!r} in it")
     rows = [
@@ -90,8 +94,23 @@ def human(report: dict[str, Any]) -> list[str]:
         lines += ["", f"  {printable(mark['state']).upper()}  {reason} ({date(mark['at'])})"]
     lines += ["" for _ in report.get("given", [])[:1]]
     lines += [f"  given to {printable(one['to'])}, {date(one['at'])}" for one in report.get("given", [])]
+    lines += ["", *_compiled(report["compiled"], "  ")] if report.get("compiled") else []
     lines += [FailureLine(f"  ALARM  {printable(alarm['text'], 500)}") for alarm in report["alarms"]]
     return lines
+
+
+def _compiled(packages: list[dict[str, Any]], indent: str = "") -> list[str]:
+    """Who compiled what go's cache has of them."""
+    rows = [
+        (
+            one["package"],
+            one["module"],
+            f"compiled by {', '.join(one['by'])}" if one["by"] else "compiled here",
+            date(one["at"]),
+        )
+        for one in packages
+    ]
+    return table([tuple(printable(cell, 500) for cell in row) for row in rows], indent=indent)
 
 
 def _told(held: dict[str, Any]) -> str:

@@ -6,6 +6,7 @@ import os
 from collections import Counter
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Protocol, Self
 
 import structlog
@@ -239,12 +240,16 @@ class FileSender:
         return Have(bits.pack(held, len(files)))
 
     async def _upload(self, call: PeerRequest, send: Callable[[PeerRequest, FileKey], Awaitable[None]]) -> None:
-        """Let `send` answer a request for a file, unless this node gives enough already."""
+        """The same as `upload`, for a request that names a file."""
         try:
             key: FileKey = call.message.key
         except P2pmodsError as error:
             await call.refuse(NOT_HELD, str(error))
             return
+        await self.upload(call, partial(send, call, key))
+
+    async def upload(self, call: PeerRequest, send: Callable[[], Awaitable[None]]) -> None:
+        """Let `send` answer, unless this node gives nothing now, or enough already."""
         if await self.refuse_if_not_giving(call):
             return
         if self._uploads.total() >= self._limits.files or self._uploads[call.peer] >= self._limits.files_of_peer:
@@ -253,7 +258,7 @@ class FileSender:
         self._uploads[call.peer] += 1
         try:
             with self.busy():
-                await send(call, key)
+                await send()
         finally:
             self._uploads[call.peer] -= 1
             self._uploads += Counter()  # drop counters that are zero

@@ -1,0 +1,121 @@
+"""Two members have other results of one action: one of them lies, or its compiler or disk does.
+
+Nobody can tell which but by compiling it. So nothing is taken of either while the alarm stands, and what was taken
+leaves the caches. There is one alarm for each two members, with the first package in which they were seen to differ.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING
+
+import trio
+
+from p2pmods.errors import PeerError
+from p2pmods.fetch.alarm_kinds import alarm_of_builds, builders_in
+from p2pmods.protocol.compiled import STANDARD, WordsDiffer, word_of
+from p2pmods.supervision import open_tasks
+from p2pmods.token_bucket import PeerLimits
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Iterable
+
+    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
+    from p2pmods.compiled.gocache import GoCache
+    from p2pmods.compiled.index import CompiledIndex
+    from p2pmods.compiled.limits import CompiledLimits
+    from p2pmods.compiled.members import Member
+    from p2pmods.fetch.alarms import Alarms
+    from p2pmods.protocol.compiled import Word
+
+
+class Disputes:
+    """`members` gives all that can be asked now, by their ids. `distrusted` is as of the last `look`."""
+
+    def __init__(
+        self,
+        index: CompiledIndex,
+        alarms: Alarms,
+        key: Callable[[], Ed25519PrivateKey],
+        members: Callable[[], Awaitable[dict[str, Member]]],
+        limits: CompiledLimits,
+    ) -> None:
+        self.distrusted: set[str] = set()
+        self._index = index
+        self._alarms = alarms
+        self._key = key
+        self._members = members
+        self._limits = limits
+        self._turn = trio.Lock()
+        self._notices = PeerLimits(limits.notices, limits.all_notices)
+
+    async def look(self) -> None:
+        """See which alarms people have cleared."""
+        async with self._turn:
+            await self._standing()
+
+    async def _standing(self) -> set[str]:
+        standing = await trio.to_thread.run_sync(self._alarms.standing)
+        nodes = {node for alarm in standing for node in builders_in(alarm)}
+        self.distrusted &= nodes
+        self.distrusted |= nodes
+        return standing
+
+    async def compare(self, words: Iterable[Word], cache: GoCache) -> None:
+        """Hold what others say against what was compiled here.
+
+        Only against what the index has: a word about the project's own code must not make this node speak of it.
+        """
+        words = list(words)
+        rows = await trio.to_thread.run_sync(self._index.own, {word.compiled.action for word in words})
+        own = {row.compiled.action: row.compiled for row in rows}
+        for word in words:
+            compiled = own.get(word.compiled.action)
+            if compiled is not None and compiled.output != word.compiled.output and word.node not in self.distrusted:
+                await self.judge(WordsDiffer(word_of(self._key(), [compiled])[0], word), cache)
+
+    async def judge(self, difference: WordsDiffer, cache: GoCache | None = None, *, peer: str | None = None) -> None:
+        """If it is true and new, raise the alarm and tell the members. `peer` told it; `cache` may have a file."""
+        both = difference.first, difference.second
+        async with self._turn:
+            if alarm_of_builds(*(word.node for word in both)) in await self._standing() or not difference.is_true():
+                return
+            if peer is not None and not self._notices.admits(peer, now=trio.current_time()):
+                return
+            self.distrusted |= {word.node for word in both}
+            members, files = await self._members(), dict[bytes, bytes]()
+            with trio.move_on_after(self._limits.evidence):
+                async with open_tasks() as tasks:
+                    for word in both:
+                        tasks.start_soon(self._get, word, members.get(word.node), cache, files)
+            await trio.to_thread.run_sync(self._raise, difference, files)
+        paths = [word.compiled.module.partition("@")[0] for word in both if word.compiled.module != STANDARD]
+        async with open_tasks() as tasks:
+            for member in members.values():
+                if member.node != peer and all(map(member.mesh.policy.may_ask, paths)):
+                    tasks.start_soon(member.mesh.links.notify, member.node, difference)
+
+    def _raise(self, difference: WordsDiffer, files: dict[bytes, bytes]) -> None:
+        self._index.tidy(self._limits.taken, lambda row: any(word.node in self.distrusted for word in row.words))
+        self._alarms.compiled_otherwise(difference, files)
+
+    async def _get(self, word: Word, member: Member | None, cache: GoCache | None, files: dict[bytes, bytes]) -> None:
+        """Put the file of this word into `files`, by its hash, if it is here or its signer gives it."""
+        compiled = word.compiled
+        if compiled.size > self._limits.size:
+            return
+        here = await trio.to_thread.run_sync(self._index.named, compiled.package)
+        caches = {row.cache for row in here}.union([cache] if cache else [])
+        ways: list[Callable[[], Awaitable[bytes]]] = [
+            partial(trio.to_thread.run_sync, one.read, compiled) for one in caches
+        ]
+        if member is not None:
+            ways.append(partial(member.package, compiled))
+        for way in ways:
+            with suppress(OSError, PeerError):
+                if hashlib.sha256(content := await way()).digest() == compiled.output:
+                    files[compiled.output] = content
+                    return

@@ -1,0 +1,155 @@
+"""DATA/compiled.sqlite: which entries of go's caches are which packages, and who compiled them. All of this blocks.
+
+It only points into those caches, which go trims as it likes: a row counts while the cache has its entry. Without the
+file nothing is lost but what the next builds find out again.
+"""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+import threading
+import time
+from contextlib import closing, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from p2pmods.compiled.gocache import GoCache
+from p2pmods.errors import MalformedData, StoreError
+from p2pmods.protocol.compiled import STANDARD, Compiled, Word, join_words, split_words, tag_of
+from p2pmods.store import fs
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Iterable, Sequence
+
+    from p2pmods.compiled.builds import Package
+
+FILE_NAME: Final = "compiled.sqlite"
+# `words` are those on which it was taken, none for what was compiled here. `place` is that in its build's order.
+_SCHEMA: Final = """
+    PRAGMA synchronous = OFF;
+    CREATE TABLE IF NOT EXISTS packages (
+        variant BLOB, module TEXT, package TEXT, action BLOB, output BLOB, size INTEGER,
+        cache BLOB, paths TEXT, words BLOB, tag BLOB, place INTEGER, at REAL, PRIMARY KEY (action, cache)
+    );
+    CREATE INDEX IF NOT EXISTS of_module ON packages (variant, tag);
+"""
+_ROWS: Final = (
+    "SELECT variant, module, package, action, output, size, cache, paths, words, at, place FROM packages WHERE "
+)
+_PUT: Final = "REPLACE INTO packages VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
+_DROP: Final = "DELETE FROM packages WHERE action = ? AND cache = ?"
+_OWN, _TAKEN = "words = x''", "words != x''"
+
+
+@dataclass(frozen=True, slots=True)
+class Row:
+    """`paths` as of Package; `words` are empty for what was compiled here."""
+
+    compiled: Compiled
+    cache: GoCache
+    paths: list[str]
+    words: list[Word]
+    at: float
+
+    def is_there(self) -> bool:
+        return self.cache.has(self.compiled, is_taken=bool(self.words))
+
+
+class CompiledIndex:
+    """Its methods raise StoreError."""
+
+    def __init__(self, data: Path) -> None:
+        self._file = data / FILE_NAME
+        self._lock = threading.Lock()
+
+    def note_own(self, cache: GoCache, packages: Sequence[Package], most: int) -> None:
+        """Those that were compiled here. Of all of them the newest `most` stay."""
+        rows = [
+            _row(one.compiled, cache, one.paths, (), place) for place, one in enumerate(packages) if not one.is_taken
+        ]
+        self._do(_PUT, rows)
+        oldest = f"SELECT rowid FROM packages WHERE {_OWN} ORDER BY at DESC LIMIT -1 OFFSET ?"  # noqa: S608
+        self._do(f"DELETE FROM packages WHERE rowid IN ({oldest})", [(most,)])  # noqa: S608
+
+    def note_taken(self, cache: GoCache, words: Iterable[Sequence[Word]]) -> None:
+        """Before they are written, so that a kill leaves nothing without a row."""
+        self._do(_PUT, [_row(alike[0].compiled, cache, (), alike, 0) for alike in words])
+
+    def own_of(self, variant: bytes, tags: Collection[bytes]) -> list[Row]:
+        """Of these modules, in the order in which a build needs them; the standard library first."""
+        found = self._do(f"{_ROWS}variant = ? AND tag = ? AND {_OWN}", [(variant, tag) for tag in tags])
+        return _there(sorted(found, key=lambda row: (row[1] != STANDARD, row[-1])))
+
+    def own(self, actions: Iterable[bytes]) -> list[Row]:
+        return _there(self._do(f"{_ROWS}action = ? AND {_OWN}", [(action,) for action in actions]))
+
+    def said_of(self, actions: Iterable[bytes]) -> list[Word]:
+        """The words on which these were taken, or were to be, whatever has become of them."""
+        found = self._do(f"{_ROWS}action = ? AND {_TAKEN}", [(action,) for action in actions])
+        return [word for row in _read(found) for word in row.words]
+
+    def named(self, name: str) -> list[Row]:
+        """Of this package, or this PATH@VERSION."""
+        return _there(self._do(f"{_ROWS}package = ?1 OR module = ?1 ORDER BY package, at", [(name,)]))
+
+    def count(self) -> dict[str, dict[str, int]]:
+        """Rows and their bytes, of what is `own` and `taken`."""
+        sums = "SELECT count(*), total(size) FROM packages WHERE "
+        found = {name: self._do(sums + which, [()]) or [(0, 0)] for name, which in (("own", _OWN), ("taken", _TAKEN))}
+        return {name: {"packages": count, "bytes": int(size)} for name, ((count, size),) in found.items()}
+
+    def tidy(self, most: int, is_unwanted: Callable[[Row], bool] = lambda _: False) -> int:
+        """Keep the newest `most` bytes of what was taken and is wanted. Returns how many left their caches."""
+        gone, removed = [], 0
+        for row in _read(self._do(f"{_ROWS}{_TAKEN} ORDER BY at DESC", [()])):
+            if is_there := row.is_there():
+                most -= row.compiled.size
+                if most >= 0 and not is_unwanted(row):
+                    continue
+                row.cache.forget(row.compiled)
+            removed += is_there
+            gone.append((row.compiled.action, _name(row.cache)))
+        self._do(f"{_DROP} AND {_TAKEN}", gone)
+        return removed
+
+    def _do(self, statement: str, arguments: Sequence[tuple[object, ...]]) -> list[Any]:
+        """Once for each of the arguments, in one transaction."""
+        if not arguments or (statement != _PUT and not self._file.exists()):
+            return []
+        with self._lock:
+            try:
+                if not self._file.exists():
+                    os.close(fs.create(self._file))  # for its owner alone
+                with closing(sqlite3.connect(self._file)) as connection, connection:
+                    connection.executescript(_SCHEMA)
+                    return [row for values in arguments for row in connection.execute(statement, values)]
+            except (sqlite3.Error, OSError) as error:
+                if getattr(error, "sqlite_errorname", "") in ("SQLITE_CORRUPT", "SQLITE_NOTADB"):
+                    fs.remove(self._file)
+                raise StoreError(f"cannot use {self._file}: {error}") from error
+
+
+def _name(cache: GoCache) -> bytes:
+    return os.fsencode(cache.directory)
+
+
+def _row(
+    one: Compiled, cache: GoCache, paths: Iterable[str], words: Iterable[Word], place: int
+) -> tuple[object, ...]:
+    fields = one.variant, one.module, one.package, one.action, one.output, one.size
+    return *fields, _name(cache), " ".join(paths), join_words(words), tag_of(one.module), place, time.time()
+
+
+def _read(rows: Iterable[Any]) -> list[Row]:
+    found = []
+    for row in rows:
+        with suppress(ValueError, TypeError, MalformedData):  # damaged
+            cache = GoCache(Path(os.fsdecode(row[6])))
+            found.append(Row(Compiled(*row[:6]), cache, row[7].split(), split_words(row[8]), row[9]))
+    return found
+
+
+def _there(rows: Iterable[Any]) -> list[Row]:
+    return [row for row in _read(rows) if row.is_there()]
