@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import re
-from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import structlog
 import trio
 
 from p2pmods.api.who_asks import NewGoProcesses, command_of, is_alive, program_of
-from p2pmods.compiled.builds import compiles, describe
+from p2pmods.compiled.builds import NoCache, compiles, describe
 from p2pmods.config.private_lists import lists_of_go
 from p2pmods.errors import StoreError, UserError, leaves
 from p2pmods.project.command import GoCommand
@@ -71,15 +70,17 @@ class GoBuilds:
             return
 
         async def wait_ended() -> None:
-            while is_alive(process):
+            while is_alive(process) and self._cache.is_on():
                 self._last_busy = trio.current_time()
                 await trio.sleep(self._limits.look)
 
         self._last_busy, build = trio.current_time(), None
         while build is None and (go := program_of(process)) is not None:
-            with suppress(UserError):
+            try:
                 build = await self._describe(go, command)
-            if build is None:
+            except NoCache:
+                raise
+            except UserError:
                 await trio.sleep(self._limits.asking)  # it may still be downloading its toolchain
         if build is not None:
             await self._cache.follow(build, wait_ended)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -37,14 +36,6 @@ if TYPE_CHECKING:
     from p2pmods.trust.manifest import Signers
 
 log = structlog.get_logger()
-
-
-@dataclass(slots=True)
-class _Round:
-    """What members said for one build, and what came of it."""
-
-    words: list[Word]
-    taking: Taking
 
 
 class BuildCache:
@@ -87,21 +78,21 @@ class BuildCache:
         is_fresh = last is not None and trio.current_time() < at + self.limits.fresh
         if last and is_fresh and await trio.to_thread.run_sync(build.cache.knows, last.action):
             return
-        found = _Round([], Taking(build, {}))
+        found = Taking(build)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._take, build, found)
+            nursery.start_soon(self._take, found)
             await wait_ended()
             nursery.cancel_scope.cancel()
-        await self._learn(build, found.words)
+        await self._learn(found)
 
     async def bring(self, build: Build) -> dict[str, Any]:
         """Take what this build would, without one. For `get --build`."""
         if not self.is_on():
             raise UserError("compiled packages are not shared here: p2pmods build-cache on")
-        found = _Round([], Taking(build, {}))
-        await self._take(build, found)
-        await self._learn(build, found.words)
-        return {"taken": len(found.taking.taken), "bytes": sum(found.taking.taken.values())}
+        found = Taking(build)
+        await self._take(found)
+        await self._learn(found)
+        return {"taken": len(found.taken), "bytes": sum(one.compiled.size for one in found.taken)}
 
     async def compile_again(self) -> None:
         """Have go compile a few of the packages that were taken, and so compare them."""
@@ -118,7 +109,7 @@ class BuildCache:
                     await trio.to_thread.run_sync(partial(build.cache.forget, compiled, keep_content=True))
                 said = await trio.to_thread.run_sync(self._index.said_of, [one.action for one in chosen])
             await build.compile([compiled.package for compiled in chosen])
-            await self._learn(build, said)
+            await self._learn(Taking(build, words=said))
 
     async def _members(self) -> dict[str, Member]:
         found: dict[str, Member] = {}
@@ -129,7 +120,8 @@ class BuildCache:
                     found.setdefault(node, Member(mesh, node, self.limits))
         return found
 
-    async def _take(self, build: Build, found: _Round) -> None:
+    async def _take(self, found: Taking) -> None:
+        build = found.build
         in_thread, need, distrusted = trio.to_thread.run_sync, self._signers.need, self._disputes.distrusted
         async with self._turn:
             await self._disputes.look()
@@ -145,18 +137,26 @@ class BuildCache:
             for difference in differences:
                 self._tasks.start_soon(self._disputes.judge, difference, build.cache)
             await in_thread(self._index.note_taken, build.cache, [one.words for one in wanted])
-            found.taking.members = members
-            await found.taking.run(wanted, distrusted)
+            found.members = members
+            await found.run(wanted, distrusted)
 
-    async def _learn(self, build: Build, words: Sequence[Word]) -> None:
+    async def _learn(self, found: Taking) -> None:
+        """An alarm or `build-cache off` may have tidied up while packages were still being written."""
+        in_thread = trio.to_thread.run_sync
+        await in_thread(self._index.note_taken, found.build.cache, [one.words for one in found.taken])
+        try:
+            await self._compare(found.build, found.words)
+        finally:
+            async with self._turn:
+                await in_thread(self._index.tidy, self.limits.taken if self.is_on() else 0, self._disputes.distrusted)
+
+    async def _compare(self, build: Build, words: Sequence[Word]) -> None:
         """Note what was compiled here, and compare it with these words and those on which it was taken before."""
         in_thread, listing = trio.to_thread.run_sync, await build.listing()
         own = [one.compiled.action for one in listing.packages if not one.is_taken]
         before = await in_thread(self._index.said_of, own)
         await in_thread(self._index.note_own, build.cache, listing.packages, self.limits.own)
         await self._disputes.compare([*before, *words], build.cache)
-        async with self._turn:
-            await in_thread(self._index.tidy, self.limits.taken)
         if len(own) < len(listing.packages):
             self._with_taken = build
         if listing.packages and not listing.missing:

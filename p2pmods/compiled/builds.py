@@ -39,7 +39,12 @@ _KEPT: Final = re.compile(
     r"|PATH|PATHEXT|PWD|HOME|USERPROFILE|(LOCAL)?APPDATA|XDG_(CACHE|CONFIG)_HOME|TMP|TMPDIR|TEMP|SYSTEMROOT",
     re.IGNORECASE,
 )
+_OF_C: Final = {"CgoFiles", "SwigFiles", "SwigCXXFiles"}
 _FIELDS: Final = "ImportPath,Name,Dir,Standard,Module,Imports,CgoFiles,SwigFiles,SwigCXXFiles,Export,BuildID"
+
+
+class NoCache(UserError):
+    """go keeps none in a directory."""
 
 
 def compiles(command: GoCommand) -> bool:
@@ -123,11 +128,7 @@ class Build:
             own = [] if module == STANDARD else [module.partition("@")[0]]
             paths = below[name] = frozenset(own).union(*map(below.__getitem__, imports))
             # The action of a cgo package does not cover C's libraries; a program has the project's settings in it.
-            if (
-                one.keys() & {"CgoFiles", "SwigFiles", "SwigCXXFiles"}
-                or one.get("Name") == "main"
-                or name == "unsafe"
-            ):
+            if one.keys() & _OF_C or one.get("Name") == "main" or name == "unsafe":
                 continue
             entry = self.cache.find(one["BuildID"], one["Export"]) if "Export" in one and "BuildID" in one else None
             if entry is None:
@@ -150,7 +151,7 @@ class Build:
 
 
 async def describe(go: Path, command: GoCommand, limits: CompiledLimits) -> Build:
-    """The build that the program `go` does for `command`. Raises UserError, also where it has no cache of its own."""
+    """The build that the program `go` does for `command`. Raises UserError, and of these NoCache."""
     environ = {name: value for name, value in command.environment.items() if _KEPT.fullmatch(name)}
     environ |= {"GOPROXY": "off", "GONOPROXY": "none", "GOFLAGS": "-buildvcs=false"}  # empty is go's env file's
     flags = {name: f"-{name}" for name in _SWITCHES if command.is_set(name)}
@@ -164,7 +165,7 @@ async def describe(go: Path, command: GoCommand, limits: CompiledLimits) -> Buil
     build = Build(go, command.directory, (*flags.values(), *more), targets, environ, limits)
     said = next(_objects(await build.ask("env", "-json", "GOCACHE", "GOCACHEPROG", *_SETTINGS)), {})
     if said.get("GOCACHEPROG") or not Path(said.get("GOCACHE", "")).is_absolute():
-        raise UserError("go keeps no build cache in a directory: GOCACHE is off, or GOCACHEPROG is set")
+        raise NoCache("go keeps no build cache in a directory: GOCACHE is off, or GOCACHEPROG is set")
     variant = [*(said.get(name, "") for name in _SETTINGS), *(flags.get(name, "") for name in _OF_VARIANT)]
     modules = await trio.to_thread.run_sync(_selected, command, abandon_on_cancel=True) if "trimpath" in flags else []
     cache = GoCache(Path(said["GOCACHE"]))

@@ -16,6 +16,7 @@ import trio
 from p2pmods.errors import PeerError
 from p2pmods.fetch.alarm_kinds import alarm_of_builds, builders_in
 from p2pmods.protocol.compiled import STANDARD, WordsDiffer, word_of
+from p2pmods.protocol.wire.codec import evolve
 from p2pmods.supervision import open_tasks
 from p2pmods.token_bucket import PeerLimits
 
@@ -75,7 +76,10 @@ class Disputes:
         for word in words:
             compiled = own.get(word.compiled.action)
             if compiled is not None and compiled.output != word.compiled.output and word.node not in self.distrusted:
-                await self.judge(WordsDiffer(word_of(self._key(), [compiled])[0], word), cache)
+                [ours] = word_of(
+                    self._key(), [evolve(compiled, variant=word.compiled.variant)]
+                )  # which was asked for
+                await self.judge(WordsDiffer(ours, word), cache)
 
     async def judge(self, difference: WordsDiffer, cache: GoCache | None = None, *, peer: str | None = None) -> None:
         """If it is true and new, raise the alarm and tell the members. `peer` told it; `cache` may have a file."""
@@ -99,7 +103,7 @@ class Disputes:
                     tasks.start_soon(member.mesh.links.notify, member.node, difference)
 
     def _raise(self, difference: WordsDiffer, files: dict[bytes, bytes]) -> None:
-        self._index.tidy(self._limits.taken, lambda row: any(word.node in self.distrusted for word in row.words))
+        self._index.tidy(self._limits.taken, self.distrusted)
         self._alarms.compiled_otherwise(difference, files)
 
     async def _get(self, word: Word, member: Member | None, cache: GoCache | None, files: dict[bytes, bytes]) -> None:

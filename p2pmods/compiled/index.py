@@ -21,7 +21,7 @@ from p2pmods.protocol.compiled import STANDARD, Compiled, Word, join_words, spli
 from p2pmods.store import fs
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Sequence
+    from collections.abc import Collection, Iterable, Sequence
 
     from p2pmods.compiled.builds import Package
 
@@ -31,7 +31,7 @@ _SCHEMA: Final = """
     PRAGMA synchronous = OFF;
     CREATE TABLE IF NOT EXISTS packages (
         variant BLOB, module TEXT, package TEXT, action BLOB, output BLOB, size INTEGER,
-        cache BLOB, paths TEXT, words BLOB, tag BLOB, place INTEGER, at REAL, PRIMARY KEY (action, cache)
+        cache BLOB, paths TEXT, words BLOB, tag BLOB, place INTEGER, at REAL, PRIMARY KEY (action, cache, variant)
     );
     CREATE INDEX IF NOT EXISTS of_module ON packages (variant, tag);
 """
@@ -39,7 +39,7 @@ _ROWS: Final = (
     "SELECT variant, module, package, action, output, size, cache, paths, words, at, place FROM packages WHERE "
 )
 _PUT: Final = "REPLACE INTO packages VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
-_DROP: Final = "DELETE FROM packages WHERE action = ? AND cache = ?"
+_DROP: Final = "DELETE FROM packages WHERE action = ? AND cache = ? AND variant = ?"
 _OWN, _TAKEN = "words = x''", "words != x''"
 
 
@@ -70,6 +70,10 @@ class CompiledIndex:
             _row(one.compiled, cache, one.paths, (), place) for place, one in enumerate(packages) if not one.is_taken
         ]
         self._do(_PUT, rows)
+        names = [(one.compiled.module, one.compiled.package, one.compiled.action) for one in packages if one.is_taken]
+        self._do(
+            "UPDATE packages SET module = ?, package = ? WHERE action = ?", names
+        )  # a liar may have named others
         oldest = f"SELECT rowid FROM packages WHERE {_OWN} ORDER BY at DESC LIMIT -1 OFFSET ?"  # noqa: S608
         self._do(f"DELETE FROM packages WHERE rowid IN ({oldest})", [(most,)])  # noqa: S608
 
@@ -92,25 +96,28 @@ class CompiledIndex:
 
     def named(self, name: str) -> list[Row]:
         """Of this package, or this PATH@VERSION."""
-        return _there(self._do(f"{_ROWS}package = ?1 OR module = ?1 ORDER BY package, at", [(name,)]))
+        rows = _there(self._do(f"{_ROWS}package = ?1 OR module = ?1 ORDER BY package, at", [(name,)]))
+        return list({(row.compiled.action, row.cache): row for row in rows}.values())  # one may be of two variants
 
     def count(self) -> dict[str, dict[str, int]]:
         """Rows and their bytes, of what is `own` and `taken`."""
-        sums = "SELECT count(*), total(size) FROM packages WHERE "
-        found = {name: self._do(sums + which, [()]) or [(0, 0)] for name, which in (("own", _OWN), ("taken", _TAKEN))}
+        sums = "SELECT count(*), total(size) FROM (SELECT DISTINCT action, cache, size FROM packages WHERE "
+        found = {
+            name: self._do(f"{sums}{which})", [()]) or [(0, 0)] for name, which in (("own", _OWN), ("taken", _TAKEN))
+        }
         return {name: {"packages": count, "bytes": int(size)} for name, ((count, size),) in found.items()}
 
-    def tidy(self, most: int, is_unwanted: Callable[[Row], bool] = lambda _: False) -> int:
-        """Keep the newest `most` bytes of what was taken and is wanted. Returns how many left their caches."""
+    def tidy(self, most: int, distrusted: Collection[str] = ()) -> int:
+        """Keep the newest `most` bytes that were taken of others than these. Returns how many left their caches."""
         gone, removed = [], 0
         for row in _read(self._do(f"{_ROWS}{_TAKEN} ORDER BY at DESC", [()])):
             if is_there := row.is_there():
                 most -= row.compiled.size
-                if most >= 0 and not is_unwanted(row):
+                if most >= 0 and not any(word.node in distrusted for word in row.words):
                     continue
                 row.cache.forget(row.compiled)
             removed += is_there
-            gone.append((row.compiled.action, _name(row.cache)))
+            gone.append((row.compiled.action, _name(row.cache), row.compiled.variant))
         self._do(f"{_DROP} AND {_TAKEN}", gone)
         return removed
 

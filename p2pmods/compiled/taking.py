@@ -85,11 +85,12 @@ def choose(said: Iterable[Sequence[Word]], build: Build, need: int) -> tuple[lis
 
 @dataclass(slots=True)
 class Taking:
-    """One who fails or sends what is wrong is not asked again for this build. `taken` counts bytes by package."""
+    """One who fails or sends what is wrong is not asked again for this build. `words` are all that members said."""
 
     build: Build
-    members: Mapping[str, Member]
-    taken: dict[bytes, int] = field(default_factory=dict)
+    members: Mapping[str, Member] = field(default_factory=dict)
+    words: list[Word] = field(default_factory=list)
+    taken: list[Wanted] = field(default_factory=list)
     _failed: set[str] = field(default_factory=set)
     _under_way: Counter[str] = field(default_factory=Counter)
 
@@ -128,7 +129,7 @@ class Taking:
                 log.warning("a member's compiled package was not taken", peer=node, reason=str(error))
                 self._failed.add(node)
             else:
-                self.taken[compiled.action] = compiled.size
+                self.taken.append(wanted)
                 return
             finally:
                 self._under_way[node] -= 1

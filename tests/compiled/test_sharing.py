@@ -133,6 +133,35 @@ async def test_nothing_comes_for_another_system_or_other_flags(office, ann, othe
     assert (await bob.bring(**other))["taken"] == 0
 
 
+async def test_what_two_variants_have_in_common_is_offered_for_both(office):
+    ann, bob = await office.machine("ann"), await office.machine("bob")
+    for cgo in "10":
+        await ann.compile_for_all(CGO_ENABLED=cgo)
+    assert (await bob.bring(CGO_ENABLED="1"))["taken"] == 3
+    assert await ann.by(HIGH.path) == [[]]
+    assert (await ann.client.status())["build_cache"]["own"]["packages"] == 3
+
+
+@pytest.mark.parametrize("what", ["go clean", "off"])
+async def test_the_build_passes_and_nothing_stays_when_the_user_clears_up_in_the_midst(
+    office, ann, monkeypatch, what
+):
+    bob, package, done = await office.machine("bob"), Member.package, trio.Lock()
+
+    async def after_that(member, compiled):
+        async with done:
+            if what == "off":
+                switch_off(bob.client.node.config.data)
+                bob.index.tidy(0)
+            elif (bob.cache.directory / "00").exists():
+                await bob.go("clean", "-cache")
+        return await package(member, compiled)
+
+    monkeypatch.setattr(Member, "package", after_that)
+    await bob.bring()
+    assert await bob.build() == SHARED
+
+
 def replace_by_directory(machine, module):
     (machine.project / "own").mkdir()
     (machine.project / "own" / "go.mod").write_text(f"module {module.path}\ngo 1.21\n")
