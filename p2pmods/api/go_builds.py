@@ -48,7 +48,7 @@ class GoBuilds:
         async with open_tasks() as tasks:
             task_status.started()
             while True:
-                await trio.sleep(self._limits.look)
+                await trio.sleep(self._limits.look if self._cache.is_on() else self._limits.look_off)
                 if not self._cache.is_on():
                     continue
                 for process in await trio.to_thread.run_sync(processes.look):

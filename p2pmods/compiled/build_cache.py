@@ -17,6 +17,7 @@ from p2pmods.compiled.members import Member
 from p2pmods.compiled.taking import Taking, ask_all, choose
 from p2pmods.config.build_cache import is_on
 from p2pmods.errors import UserError
+from p2pmods.hints import hint
 from p2pmods.mesh.routing.neighbours import neighbours
 from p2pmods.protocol.compiled import WordsDiffer
 
@@ -88,7 +89,7 @@ class BuildCache:
     async def bring(self, build: Build) -> dict[str, Any]:
         """Take what this build would, without one. For `get --build`."""
         if not self.is_on():
-            raise UserError("compiled packages are not shared here: p2pmods build-cache on")
+            raise UserError(f"compiled packages are not shared here: {hint('build-cache on')}")
         found = Taking(build)
         await self._take(found)
         await self._learn(found)

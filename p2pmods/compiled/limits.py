@@ -8,6 +8,7 @@ from dataclasses import dataclass
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CompiledLimits:
     look: float = 0.2  # between two looks for go commands: one compiles alone for so long at most
+    look_off: float = 1.0  # the same while build-cache is off, for whether it is on now
     go: float = 120.0  # for `go env` and `go list`, which compile nothing and take a second
     listed: int = 64 << 20  # of their output: 20,000 packages
     fresh: float = 600.0  # for which a build that was listed whole costs nothing; a new import is shared so late
