@@ -304,6 +304,7 @@ async def test_a_second_giver_stands_in_for_one_whose_file_is_damaged(office, an
 async def test_beyond_the_bound_the_oldest_that_was_taken_goes(office, ann):
     bob = await office.machine("bob")
     await bob.bring()
+    bob.index.note_taken(bob.cache, [bob.index.named(module.path)[0].words for module in (LOW, HIGH)])  # the newest
     assert bob.index.tidy(bob.compiled(LOW.path).size + bob.compiled(HIGH.path).size) == 1
     assert await bob.build() == {"unicode/utf8"}
     assert bob.index.tidy(0) == 2
