@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -246,3 +247,17 @@ async def test_bytes_and_stops_reach_the_machine(autojump_clock: MockClock, case
     case.claim.progress(20, 20, 0)
     case.claim.stopped("home", "stop")  # type: ignore[arg-type]
     assert case.machine.heard == ["received", "progress", "stopped"]
+
+
+async def test_a_source_that_fails_just_as_it_is_replaced_does_not_discredit_the_next() -> None:
+    first, second, lost = FetchFrom((), (b"first",)), FetchFrom((), (b"second",)), []
+    machine = SimpleNamespace(lost=lambda now: lost.append(now) or [])
+    claim = ClaimDriver("m", machine, SimpleNamespace(tell_soon=lambda _: None), None)
+    claim._carry_out([first])
+    with claim.trying(await claim.next_source()):
+        claim._carry_out([second])
+        raise PeerError("", "gone")
+    assert lost == []
+    with claim.trying(await claim.next_source()):
+        raise PeerError("", "gone")
+    assert len(lost) == 1

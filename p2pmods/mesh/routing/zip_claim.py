@@ -81,7 +81,8 @@ class ClaimDriver:
                 yield
             except PeerError as error:
                 log.debug("a way to a zip led nowhere", module=self._module, reason=str(error))
-                self._carry_out(self._machine.lost(now=trio.current_time()))
+                if not self._scope.cancel_called:  # else the machine has chosen anew, and would blame that choice
+                    self._carry_out(self._machine.lost(now=trio.current_time()))
             else:
                 self.outcome, self._is_obtained = _outcome(source), True
 
