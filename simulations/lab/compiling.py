@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from simulations.lab.machines import Machine, Project
 
 ROUNDS: Final = 3  # of the build after a colleague
-WARM_ROUNDS: Final = 7
+WARM_ROUNDS: Final = 5
 STALLS_AFTER: Final = 2.0  # seconds of the build
 
 
