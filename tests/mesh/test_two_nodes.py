@@ -237,6 +237,7 @@ async def fetch_all(nodes: list[Client], module: ModuleVersion = WIDGET) -> list
 async def test_five_nodes_share_one_upstream_request(world: World, room: Room) -> None:
     world.publish()
     nodes = await start_room(room, 5)
+    world.upstream.fault("v1.0.0.zip", faults.late(0.5))  # so that all claim it while it is being fetched
     sources = await fetch_all(nodes)
     assert sorted(sources) == ["peer"] * 4 + ["upstream"]
     assert world.asked("v1.0.0.zip") == 1
