@@ -25,7 +25,8 @@ if TYPE_CHECKING:
     from p2pmods.mesh.links.request import PeerRequest
 
 MAX_NODES: Final = 1024  # whose names are kept
-LOOK: Final = 2.0  # seconds between two looks at this machine's host name, and at what is to be saved
+LOOK: Final = 2.0  # seconds between two looks at this machine's host name
+BETWEEN_SAVES: Final = 0.25  # seconds in which the names of a room that arrives together gather
 
 log = structlog.get_logger()
 
@@ -37,7 +38,7 @@ class MachineNames:
         """`name` is the setting: None for the host name, "" for none."""
         self._data = data
         self._setting = name
-        self._is_saved = True
+        self.unsaved = trio.Event()
         self._names: BoundedDict[str, str] = BoundedDict(MAX_NODES)
         self._names.update(read_names(data))
         self._versions: BoundedDict[str, str] = BoundedDict(MAX_NODES)
@@ -52,12 +53,12 @@ class MachineNames:
         self._versions[node] = told.version
         if told.name is not None and told.name != self._names.get(node, ""):
             self._names[node] = told.name
-            self._is_saved = False
+            self.unsaved.set()
 
     async def save(self) -> None:
         """Keep what is new for commands, and for the next start."""
-        if not self._is_saved:
-            self._is_saved = True
+        if self.unsaved.is_set():
+            self.unsaved = trio.Event()
             named = {node: name for node, name in self._names.items() if name}
             try:
                 await trio.to_thread.run_sync(write_own, self._data / FILE_NAME, named)
@@ -99,7 +100,9 @@ class Identification:
                     for node in self._links.linked():
                         self.tell(node)
                 await self._names.save()
-                await trio.sleep(every)
+                with trio.move_on_after(every):
+                    await trio.sleep(BETWEEN_SAVES)
+                    await self._names.unsaved.wait()
         finally:
             with trio.CancelScope(shield=True):
                 await self._names.save()
