@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, cast
 
@@ -52,8 +53,10 @@ async def address(client: Client, name: str) -> str:
 
 
 async def wait_members(client: Client, count: int = 1, name: str = OFFICE.name) -> None:
+    """Until it has none, or at least so many: those whom it was given bring others."""
+    wanted = range(count, sys.maxsize) if count else [0]
     with trio.fail_after(20):
-        while await members(client, name) != count:  # noqa: ASYNC110 - HTTP brings no event
+        while await members(client, name) not in wanted:  # noqa: ASYNC110 - HTTP brings no event
             await trio.sleep(0.02)
 
 
