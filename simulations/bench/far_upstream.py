@@ -79,19 +79,19 @@ def far_upstream(workshop: Workshop, modules: Path, distance: Distance) -> Itera
     with ExitStack() as stack:
         stack.enter_context(network_namespaces((near, far)))
         delay = ("-delay", f"{distance.round_trip / 2}ms", "-mbit", str(distance.mbit))
-        stack.enter_context(_running(workshop, client, "gonetem", *delay, "near", "far"))
+        stack.enter_context(running_tool(workshop, client, "gonetem", *delay, "near", "far"))
         client.run("ip", "link", "set", "far", "netns", far)
         for host, device in ((client, "near"), (server, "far")):
             host.run("ip", "addr", "add", f"{host.address}/24", "dev", device)
             host.run("ip", "link", "set", device, "up")
         serving = ("-dir", str(modules), "-tls", str(certificate), "-listen", f"{UPSTREAM}:443")
-        stack.enter_context(_running(workshop, server, "gomodserver", *serving))
+        stack.enter_context(running_tool(workshop, server, "gomodserver", *serving))
         stack.enter_context(_inside(near))
         yield replace(workshop, authority=authority)
 
 
 @contextmanager
-def _running(workshop: Workshop, host: Host, tool: str, *arguments: str) -> Iterator[None]:
+def running_tool(workshop: Workshop, host: Host, tool: str, *arguments: str) -> Iterator[None]:
     command = host.command(workshop.tool(tool), *arguments)
     with Child(command, directory=ROOT, environ=workshop.environ(), deadline=LIFE) as child:
         child.read_line("ready")

@@ -165,7 +165,11 @@ def _quiet(options: argparse.Namespace, base: Path) -> int:
 
 def _compiled(options: argparse.Namespace, base: Path) -> int:
     options.machines, options.uplink = 2, math.inf
-    with _open(options, base) as (lab, project, environ), running_upstream(lab, project.modules, environ):
+    with (
+        _open(options, base) as (lab, project, environ),
+        running_upstream(lab, project.modules, environ),
+        compiling.apart(lab, options.round_trip),
+    ):
         rows = compiling.build_each_way(_machines(lab, base / "compiled", environ), project, options.package)
     print(_aligned(compiling.table(rows)))
     _write(options, [asdict(row) for row in rows])
@@ -234,6 +238,7 @@ def _parser() -> argparse.ArgumentParser:
         "--project", default="caddy", help="caddy, prometheus, bigzip, or MODULE@VERSION with a go.sum"
     )
     parser.add_argument("--package", default="./cmd/caddy", help="of the project, which `compiled` builds")
+    parser.add_argument("--round-trip", type=float, default=1.0, metavar="MS", help="in `compiled` (default: 1)")
     parser.add_argument("--upstream", metavar="LIST", help="where the project comes from; default: `go env GOPROXY`")
     parser.add_argument("--cache", type=Path, default=Path(tempfile.gettempdir()) / "p2pmods-lab-cache")
     parser.add_argument("--only", metavar="NAME,…", help="ways of a room, or faults; default: all")

@@ -110,6 +110,16 @@ class Lab:
         for host, there in [(a, b) for a in some for b in others] + [(b, a) for a in some for b in others]:
             _run("ip", "-n", host.namespace, "route", verb, "blackhole", there.address)
 
+    def lead_through(self, ends: Sequence[str]) -> None:
+        """The first two hosts reach each other over a wire whose two `ends` are interfaces of the router."""
+        for host, other, end, table in zip(self.hosts, self.hosts[1::-1], ends, ("101", "102"), strict=False):
+            self.router.run("ip", "link", "set", end, "up")
+            self.router.run("sysctl", "-qw", "net.ipv4.conf.all.rp_filter=0", f"net.ipv4.conf.{end}.rp_filter=0")
+            self.router.run("ip", "route", "add", other.address, "dev", end, "table", table)
+            self.router.run("ip", "rule", "add", "from", host.address, "iif", "room", "table", table)
+            host.run("sysctl", "-qw", "net.ipv4.conf.all.accept_redirects=0", "net.ipv4.conf.eth0.accept_redirects=0")
+            host.run("ip", "route", "add", other.address, "via", _ROUTER_INSIDE)
+
     def isolate(self, host: Host) -> None:
         """Pull the plug of one machine."""
         _run(*host.command("ip", "link", "set", "eth0", "down"))
