@@ -28,11 +28,11 @@ class TokenBucket:
         self._seen = now
         return self._left >= 1
 
-    def take(self, *, now: float) -> bool:
-        """The same, and it happens."""
+    def take(self, *, now: float, share: float = 1.0) -> bool:
+        """The same, and it happens; or that `share` of it."""
         if not self.is_left(now=now):
             return False
-        self._left -= 1
+        self._left -= share
         return True
 
     def next_at(self) -> float:

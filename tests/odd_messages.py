@@ -15,9 +15,9 @@ import attrs
 import msgpack
 
 from p2pmods.errors import MalformedData
-from p2pmods.mesh.messages import DialBack
 from p2pmods.protocol.identity.key import NODE_ID_SIZE
 from p2pmods.protocol.identity.records import Endpoint, open_record
+from p2pmods.protocol.roles.messages import DialBack
 from p2pmods.protocol.wire.codec import decode, encode
 from tests.odd_requests import PATHS, TEXTS, VERSIONS
 from tests.test_protocol_docs import EXAMPLES, MESSAGES

@@ -26,7 +26,7 @@ LAYERS = (
     ("store",),
     ("httpd",),
     ("trust",),
-    ("protocol.pieces", "protocol.compiled"),
+    ("protocol.pieces", "protocol.compiled", "protocol.roles"),
     ("protocol.directory",),
     ("protocol.membership",),
     ("protocol.identity",),

@@ -16,8 +16,7 @@ from p2pmods.gomod.info import parse_info
 from p2pmods.mesh.discovery.discovery import Discovery
 from p2pmods.mesh.discovery.network_watch import MachineWatch
 from p2pmods.mesh.limits import MeshLimits, SwarmLimits
-from p2pmods.mesh.members.own_record import OwnRecord
-from p2pmods.mesh.members.roles import Roles
+from p2pmods.mesh.members.roles import RoleDriver
 from p2pmods.mesh.members.swim_driver import SwimDriver
 from p2pmods.mesh.routing.replicate import Replication
 from p2pmods.mesh.routing.zip_claim import OpenClaims
@@ -25,6 +24,8 @@ from p2pmods.mesh.upload_policy import UploadPolicy
 from p2pmods.protocol.directory.adverts import Advertiser
 from p2pmods.protocol.directory.home import LeaseHome
 from p2pmods.protocol.membership.machine import Membership
+from p2pmods.protocol.membership.messages import TableDigests
+from p2pmods.protocol.roles.machine import Roles
 from p2pmods.store.store import Store
 from p2pmods.supervision import AGAIN_AFTER, Tasks, border, call_soon, open_tasks, supervised
 from tests.mesh.test_two_nodes import download
@@ -183,10 +184,10 @@ FAULTY: Final = (
     (Membership, "handle_timer"),
     (Membership, "receive_datagram"),
     (Membership, "receive_request"),
-    (OwnRecord, "heard"),
+    (Roles, "heard"),
     (Proofs, "_round"),
     (Replication, "seeds"),
-    (Roles, "run"),
+    (RoleDriver, "run"),
     (Store, "look_at_disk"),
     (SwimDriver, "_act"),
     (SwimDriver, "_send"),
@@ -224,7 +225,9 @@ async def test_a_fault_in_the_mesh_ends_neither_the_node_nor_its_mesh(
                 faulty.setattr(owner, name, failing)
             bob = await room.start("bob", ann)
             with trio.move_on_after(20):
-                while any(left.values()):  # noqa: ASYNC110 - some begin after a while
+                while any(left.values()):  # some begin after a while
+                    if bob.node.mesh is not None:
+                        bob.node.mesh.links.notify_nowait(ann.node_id, TableDigests(bytes(512), 0))
                     await trio.sleep(0.02)
             assert [name for name, times in left.items() if times] == []
         await wait_met(ann, bob)

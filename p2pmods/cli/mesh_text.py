@@ -120,4 +120,4 @@ def reach(mesh: dict[str, Any]) -> str:
     """Whether other nodes can connect to this node."""
     if mesh["role"] == "director":
         return "another node has reached it there"
-    return "no other node has reached it there yet"
+    return "a leaf in a crowd" if mesh.get("crowded") else "no other node has reached it there yet"

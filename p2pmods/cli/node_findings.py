@@ -124,6 +124,8 @@ def check_firewall(report: dict[str, Any], others: list[dict[str, Any]]) -> Find
     address = printable(report["peer"] or "")
     if report["mesh"]["role"] == "director":
         return fine("firewall", f"others reach this node at {address}")
+    if report["mesh"].get("crowded"):
+        return fine("firewall", "not tried: there are directors enough, and this node is a leaf")
     if not others or report["uptime_s"] < TRIED:
         return fine("firewall", "no other node has tried to reach this one yet")
     port = address.rpartition(":")[2]

@@ -316,6 +316,7 @@ class PeerFetching:
                     self.mesh.know(source.records)
                     self.mesh.peers.last_seen.note(key, source.holders)
                     holders = [holder for holder in source.holders if not self.mesh.blame.is_struck(holder.node)]
+                    holders.sort(key=lambda holder: not self.mesh.is_near(holder.node))  # spares lines between sites
                     givers = await receiving.from_holders(key, holders, buffer, received)
                 else:
                     self.mesh.know([source.record] if source.record is not None else [])

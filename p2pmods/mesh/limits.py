@@ -8,6 +8,7 @@ from p2pmods.mesh.links.limits import LinkLimits
 from p2pmods.mesh.transfer.limits import GivingLimits, ReceivingLimits
 from p2pmods.protocol.directory.limits import DirectoryLimits, SeedLimits
 from p2pmods.protocol.directory.patience import PatienceLimits
+from p2pmods.protocol.membership.seats import Seats
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,6 +52,7 @@ class MeshLimits:
 
     swarms: SwarmLimits = field(default_factory=SwarmLimits)
     discovery: DiscoveryLimits = field(default_factory=DiscoveryLimits)
+    seats: Seats = field(default_factory=Seats)
     members: MemberLimits = field(default_factory=MemberLimits)
     directory: DirectoryLimits = field(default_factory=DirectoryLimits)
     seeds: SeedLimits = field(default_factory=SeedLimits)

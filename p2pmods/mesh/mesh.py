@@ -27,7 +27,7 @@ from p2pmods.mesh.members.dial_back import Introductions
 from p2pmods.mesh.members.names import Identification, MachineNames
 from p2pmods.mesh.members.own_record import OwnRecord
 from p2pmods.mesh.members.penalties import Penalties
-from p2pmods.mesh.members.roles import Roles
+from p2pmods.mesh.members.roles import RoleDriver
 from p2pmods.mesh.members.swim_driver import SwimDriver
 from p2pmods.mesh.routing.advertise import StoreAdvertiser
 from p2pmods.mesh.routing.directory import DirectoryClient, DirectoryServer
@@ -35,6 +35,7 @@ from p2pmods.mesh.routing.keys import key_of_name
 from p2pmods.mesh.routing.lookup_client import LookupClient
 from p2pmods.mesh.routing.neighbours import MemberManifests, NeighbourVersions
 from p2pmods.mesh.routing.replicate import Replication
+from p2pmods.mesh.routing.through import Through
 from p2pmods.mesh.routing.zip_claim import OpenClaims
 from p2pmods.mesh.transfer.by_hash import HashClient
 from p2pmods.mesh.transfer.incoming_files import IncomingFiles
@@ -48,13 +49,17 @@ from p2pmods.mesh.upload_policy import UploadPolicy, UploadRate, upload_rate
 from p2pmods.protocol.directory.adverts import Advertiser
 from p2pmods.protocol.directory.home import LeaseHome
 from p2pmods.protocol.directory.home_query import ClaimContext, ColdStart
+from p2pmods.protocol.directory.leaves import LeafHoldings
 from p2pmods.protocol.directory.lookup import Latency
 from p2pmods.protocol.directory.patience import ReceiveRate
 from p2pmods.protocol.directory.providers import ProviderRecords
 from p2pmods.protocol.directory.rendezvous import Rendezvous
 from p2pmods.protocol.identity.key import node_id as id_of_key
-from p2pmods.protocol.identity.records import SEED, SESSION_SIZE, Endpoint, SignedRecord, open_record
+from p2pmods.protocol.identity.records import SEED, SESSION_SIZE, SignedRecord, open_record
+from p2pmods.protocol.membership.actions import Changed, ClonedIdentity, Event, Joined
 from p2pmods.protocol.membership.machine import Membership
+from p2pmods.protocol.roles.looking import Looking, Neighbourhood
+from p2pmods.protocol.roles.machine import Roles
 from p2pmods.supervision import open_tasks, supervised
 
 if TYPE_CHECKING:
@@ -132,7 +137,7 @@ class Mesh:
             directory=settings.data / "tmp",
             limits=limits.links,
         )
-        self.links.on_linked = self._linked
+        self.links.on_linked, self.links.on_unlinked = self._linked, self._unlinked
         self._rendezvous = Rendezvous()
         self.blame = Penalties(self.node_id, self.links.linked)
         self._provider_records = ProviderRecords(entropy, limits.directory)
@@ -143,8 +148,20 @@ class Mesh:
         self.receive_rate = ReceiveRate(
             limits.patience if policy.is_public else replace(limits.patience, believed=math.inf)
         )
-        machine = Membership(key, swarm.datagram_key, entropy, now=now, incarnation=0, hearsay_only=policy.is_public)
-        self.members = SwimDriver(machine, self.links, self.sockets.udp, lambda event: self.own_record.heard(event))
+        machine = Membership(
+            key,
+            swarm.datagram_key,
+            entropy,
+            now=now,
+            incarnation=0,
+            hearsay_only=policy.is_public,
+            seats=limits.seats,
+        )
+        self.members = SwimDriver(machine, self.links, self.sockets.udp, self._heard)
+        roles = Roles(self.node_id, self.links.port, machine, entropy, self.links.linked, self._named)
+        self.roles = RoleDriver(roles, self.links, self._settle)
+        self.own_record = OwnRecord(roles, self._provider_records.book)
+        self._neighbourhood, self._looking = Neighbourhood(self.node_id), Looking()
         self._addresses = AddressCheck(self.members, lambda: self.presence)
         self.links.may_dial = self._addresses.may_dial
         advertiser = Advertiser(secrets.token_bytes(SESSION_SIZE), b"", self._rendezvous, limits.directory)
@@ -160,25 +177,18 @@ class Mesh:
             limits.directory,
         )
         advertiser.on_back = self.blame.pardon
+        self._leaves = LeafHoldings(advertiser, self._provider_records.book, entropy, limits.directory)
         self.directory = DirectoryClient(
             self.node_id,
             self.links,
-            DirectoryServer(self.node_id, self.links, home, self._provider_records, key_of, policy, limits.directory),
+            DirectoryServer(
+                self.node_id, self.links, home, self._provider_records, key_of, policy, self._leaves, limits.directory
+            ),
             self._rendezvous,
             advertiser,
             policy,
             lambda node, stop: self.zip_claims.stopped(node, stop),
-        )
-        self.own_record = OwnRecord(
-            self.node_id,
-            machine,
-            self._provider_records.book,
-            publish=self._publish,
-            on_directors=self.directory.directors_are,
-            on_joined=self._joined,
-            on_alive=self.blame.pardon,
-            on_gone=self._gone,
-            on_cloned=self.cloned.set,
+            Through(self.links, self._rendezvous, self._lost, limits.receiving),
         )
         self._publish_addresses(self._read_presence())
         claim_context = ClaimContext(
@@ -242,14 +252,6 @@ class Mesh:
         self.offers.on_fetched = self.replication.fetched
         self.peers.on_fetched = self.offers.fetched_for_us
         self._upload_policy = UploadPolicy(settings.upload_limit, settings.metered, policy, self.offers.reconsider)
-        self.roles = Roles(
-            self.links,
-            self.members,
-            self.own_record,
-            directors=lambda: self._rendezvous.directors,
-            on_director=self._promoted,
-            on_records=self._named,
-        )
         self.version_lists = NeighbourVersions(
             self.links, lambda: self._rendezvous.directors, context.peer_files.versions, policy
         )
@@ -267,9 +269,11 @@ class Mesh:
             self.node_id,
             self._dial,
             AddressSources(settings.peers, remembered, hints, named_nodes if settings.mdns else None),
-            is_member=lambda node: node in self.links.linked(),
+            is_member=self._needs_no_dial,
             entropy=entropy,
+            on_hint=self._hinted,
         )
+        self.roles.settle()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Run until cancelled. Started once peers can be asked, though none may be known yet."""
@@ -327,7 +331,8 @@ class Mesh:
 
     async def _dial(self, address: Address, expect: str | None) -> str:
         node = await self.links.dial(address, expect=expect, deadline=trio.current_time() + self.links.limits.dial)
-        self.members.meet(node)
+        self.roles.machine.met(node, now=trio.current_time(), was_sought=True)
+        self.roles.settle()
         return node
 
     def _linked(self, node: str) -> None:
@@ -338,9 +343,20 @@ class Mesh:
         self._note_addresses(node)
         if self.own_record.is_new_peer(node):
             self._cold_start.newcomer(now=trio.current_time())
-            self.members.meet(node)
-            self.roles.met()
+            self.roles.machine.met(node, now=trio.current_time())
             self._services.start_soon(self.checksums.compare_heads, node, self.context.note_head)
+        self.directory.advertiser.linked(node)
+        self.directory.nudge()
+        self.roles.settle()
+
+    def _unlinked(self, node: str) -> None:
+        self._leaves.forget(node, now=trio.current_time())
+        self.directory.nudge()
+        self._lost(node)
+
+    def _lost(self, node: str) -> None:
+        self.roles.machine.lost(node, now=trio.current_time())
+        self.roles.settle()
 
     def _note_addresses(self, node: str) -> None:
         """Remember those addresses of a node's record that the link to it confirms."""
@@ -356,6 +372,10 @@ class Mesh:
         """Update `presence` from this machine's interfaces; returns the flags of the node's record."""
         self.presence, flags = current_presence(self._settings.peer_listen, self.sockets.port)
         return flags
+
+    def is_near(self, node: str) -> bool:
+        """Whether its record has an address in one of this machine's networks."""
+        return any(self.presence.is_near(endpoint.host) for endpoint in self.own_record.addresses(node))
 
     def _is_within(self, host: str) -> bool:
         return self.presence.is_within(host)
@@ -374,33 +394,52 @@ class Mesh:
         """Whether the peer with address `host` may know this machine's name: a host name is often a person's."""
         return not self.policy.is_public or (self.presence.is_near(host) and here not in self.presence.tunnels)
 
-    def _promoted(self, endpoint: Endpoint) -> None:
-        self.own_record.promote(endpoint)
-        for node in self.links.linked():
-            self.members.meet(node)
-
-    def _publish(self, endpoints: tuple[Endpoint, ...], flags: int) -> SignedRecord:
-        record = self.members.set_own_record(endpoints, flags)
-        self.directory.advertiser.record = record.raw
-        return record
-
-    def _joined(self, node: str) -> None:
-        self._cold_start.newcomer(now=trio.current_time())
-        self._provider_records.table.is_back(node)
-        self._discovery.met(node)
-
-    def _gone(self, node: str) -> None:
-        self._provider_records.table.died(node, now=trio.current_time())
+    def _heard(self, events: list[Event]) -> None:
+        """News of the membership."""
+        now = trio.current_time()
+        self._provider_records.follow(events, now=now)
+        for event in events:
+            if isinstance(event, Joined | Changed):  # perhaps it was suspected before
+                self.own_record.know(event.record)
+                self.blame.pardon(event.node_id)
+            if isinstance(event, Joined):
+                self._cold_start.newcomer(now=now)
+                self._discovery.met(event.node_id)
+            elif isinstance(event, ClonedIdentity):
+                self.cloned.set()
         self.directory.server.nudge()
+        self.roles.machine.heard(events, now=now)
+        self.roles.settle()
 
-    def _named(self, records: Iterable[SignedRecord]) -> None:
-        """A peer sent records of directors, or its own."""
-        for record in records:
-            self.own_record.name(record)
-            self._note_addresses(record.record.node_id)
-            if record.record.is_director:
-                self.members.meet(record.record.node_id, record.record.endpoints)
-        self.own_record.changed()
+    def _named(self, record: SignedRecord) -> None:
+        """A peer sent the record of a director, or its own."""
+        self.own_record.know(record)
+        self._note_addresses(record.record.node_id)
+
+    def _settle(self) -> None:
+        """Let all parts follow the role."""
+        roles, before = self.roles.machine, self._rendezvous.view
+        view, self.directory.advertiser.record = roles.view, roles.record.raw
+        if view != before:
+            self.directory.see(view)
+            self.links.be_frugal(is_crowded=view.is_crowded, is_leaf=not roles.is_director)
+            self.receive_rate.set_crowded(is_crowded=view.is_crowded)
+            if view.through is not None and self.node_id in before.directors:
+                self.links.tidy(0.0)  # so that its leaves go to another director at once
+        looking = self._neighbourhood.looking(view, len(self.links.linked()))
+        if looking != self._looking:
+            self._looking = looking
+            self._discovery.pace(looking.pause)
+            if self._mdns is not None:
+                self._mdns.look(looking)
+        self.members.settle()
+
+    def _hinted(self, node: str) -> None:
+        self._neighbourhood.heard(node, self._rendezvous.view)
+        self._settle()
+
+    def _needs_no_dial(self, node: str) -> bool:
+        return self.links.is_linked(node) or self._looking.skips(node, self._rendezvous.view)
 
     def _changed(self) -> None:
         """Interfaces or addresses changed; ignored when the mesh uses none of them."""
@@ -411,13 +450,14 @@ class Mesh:
     def _moved(self, flags: int, stays: Callable[[str], bool]) -> None:
         """The node has other addresses now. Links end unless `stays(local address)` says that theirs is unchanged."""
         self._addresses.forget()
-        self._publish_addresses(flags)
-        self._upload_policy.moved()
         self.sender.rate_cap.rate = upload_rate(self._settings.upload_limit, self.presence.kinds)
         self.pardon_all()
         self.zip_claims.moved(was_alone=self.peers.is_alone)  # before the links end that claims are waiting for
         self.links.reset("the network changed", stays=stays)
-        self.roles.met()
+        self._publish_addresses(flags)
+        self._upload_policy.moved()
+        self._neighbourhood.moved()
+        self.roles.settle()
         self._discovery.move(self.presence)
         if self._mdns is not None:
             self._mdns.move(self.presence)

@@ -64,7 +64,7 @@ def mesh_report(mesh: Mesh) -> dict[str, Any]:
     `mdns`, `unreached` (configured addresses where no node answers: `address`, `reason`), `reluctance` (why nothing
     is shared now, though not paused; None), `upload_limit` (bytes a second, None), `offered` (files), `given_now`
     (uploads under way), and since the start `given`, `received` and `claims`: how many zips came from where
-    (zip_claim.OUTCOMES)."""
+    (zip_claim.OUTCOMES). In a crowd also `crowded`."""
     given = mesh.sender.statistics()
     return {
         "state": "paused" if mesh.policy.paused else "on",
@@ -81,6 +81,7 @@ def mesh_report(mesh: Mesh) -> dict[str, Any]:
         "given_now": given.now,
         "received": _tally(mesh.receiving.by_peer.total + mesh.peers.small_by_peer.total),
         "claims": dict(mesh.zip_claims.outcomes),
+        **({"crowded": True} if mesh.roles.machine.view.is_crowded else {}),
     }
 
 

@@ -1,4 +1,4 @@
-"""Messages that help nodes reach each other: dial-backs, lists of directors, introductions, relayed zips."""
+"""Messages that help nodes reach each other: introductions, relayed zips, names."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from p2pmods.gomod.zipdirectory import MAX_ZIP
 from p2pmods.protocol.identity.key import NODE_ID_SIZE
 from p2pmods.protocol.identity.records import MAX_ENDPOINTS, MAX_RECORD, Endpoint
 from p2pmods.protocol.pieces.messages import MAX_PATH, MAX_VERSION, SHA256_SIZE, TOKEN_SIZE, GetByHash
-from p2pmods.protocol.wire.codec import at_most, between, each, message, size
+from p2pmods.protocol.wire.codec import at_most, between, message, size
 
 _VERSION: Final = re.compile(r"[0-9A-Za-z.+-]{1,32}")
 
@@ -89,34 +89,3 @@ class Identify:
 
     version: str = attrs.field(validator=_check_version)
     name: str | None = attrs.field(validator=_check_name)
-
-
-MOST_NAMED: Final = 64
-
-
-@message(10)
-class DialBack:
-    """Request: dial me at this port of the address you see me at. Answered by DialledBack."""
-
-    port: int = attrs.field(validator=between(1, 65535))
-
-
-@message(11)
-class DialledBack:
-    """Answer: the address where I reached you, None if I could not."""
-
-    endpoint: Endpoint | None
-
-
-@message(12)
-class WhoDirects:
-    """Request: which directors do you know? `record` is the asker's own. Answered by Directors."""
-
-    record: bytes = attrs.field(validator=at_most(MAX_RECORD))
-
-
-@message(13)
-class Directors:
-    """Answer: signed records of directors, the answering node's own first if it is one."""
-
-    records: tuple[bytes, ...] = attrs.field(validator=each(MOST_NAMED, at_most(MAX_RECORD)))

@@ -13,7 +13,6 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from p2pmods.mesh.discovery.ports import open_sockets
 from p2pmods.mesh.links.pool import Links
 from p2pmods.mesh.members.swim_driver import SwimDriver
-from p2pmods.mesh.messages import DialBack, DialledBack, Directors, WhoDirects
 from p2pmods.protocol.directory.messages import (
     Advert,
     Advertised,
@@ -32,6 +31,7 @@ from p2pmods.protocol.directory.messages import (
 from p2pmods.protocol.identity.records import DIRECTOR, Endpoint
 from p2pmods.protocol.membership.machine import Membership
 from p2pmods.protocol.pieces.messages import NOT_HELD, YOURSELF, Follow, GetFile, GetPieces, GetSmall, SmallHead
+from p2pmods.protocol.roles.messages import DialBack, DialledBack, Directors, WhoDirects
 from p2pmods.protocol.wire.codec import encode
 from p2pmods.protocol.wire.proofs import AskHead, AskRecord, AskTile, NotHeld
 
@@ -87,7 +87,15 @@ class Eve:
     async def meet(self, node_id: str, there: Endpoint) -> None:
         """Make herself known to the node at that address. Raises PeerError."""
         await self.links.dial(there, expect=node_id, deadline=trio.current_time() + 5)
-        self.members.meet(node_id, (there,))
+        self.members.machine.met(node_id, now=trio.current_time())
+        self.members.machine.join((there,), now=trio.current_time())
+        self.members.settle()
+
+    def publish(self, endpoints: tuple[Endpoint, ...], flags: int) -> bytes:
+        """Sign and spread a new record of hers."""
+        self.record = self.members.machine.set_own_record(endpoints, flags, now=trio.current_time()).raw
+        self.members.settle()
+        return self.record
 
     async def ask(self, node: Named, message: object) -> PeerResponse:
         """Raises PeerError."""
@@ -198,6 +206,6 @@ async def being_eve(directory: Path, number: int, swarm: Swarm, here: Address) -
     async with trio.open_nursery() as nursery:
         await nursery.start(links.run)
         await nursery.start(eve.members.run)
-        eve.record = eve.members.set_own_record((Endpoint(here.host, sockets.port),), DIRECTOR).raw
+        eve.publish((Endpoint(here.host, sockets.port),), DIRECTOR)
         yield eve
         nursery.cancel_scope.cancel()

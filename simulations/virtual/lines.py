@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections import OrderedDict
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
@@ -19,14 +20,35 @@ class Line:
     """`rate` bytes a second, in equal shares for the transfers that use it."""
 
     rate: float = math.inf
-    _used: dict[Hashable, float] = field(default_factory=dict)  # when each transfer last did
+    _used: OrderedDict[Hashable, float] = field(default_factory=OrderedDict)  # when each last did, the latest last
+    _tick: float = -1.0
+    _spent: float = 0.0  # bytes in that tick
 
     def share(self, transfer: Hashable, now: float) -> float:
         """The bytes a second that `transfer` gets for the next tick."""
         if self.rate == math.inf:
             return math.inf
-        self._used = {one: at for one, at in self._used.items() if at > now - 1.5 * TICK} | {transfer: now}
-        return self.rate / len(self._used)
+        self._used[transfer] = now
+        self._used.move_to_end(transfer)
+        return self.rate / self.users(now)
+
+    def left(self, transfer: Hashable, now: float) -> float:
+        """The bytes that `transfer` may `spend` in this tick: its share, unless those before it have left less."""
+        if self._tick != now // TICK:
+            self._tick, self._spent = now // TICK, 0.0
+        return min(self.share(transfer, now) * TICK, max(self.rate * TICK - self._spent, 0.0))
+
+    def spend(self, size: float) -> None:
+        self._spent += size
+
+    def users(self, now: float) -> int:
+        while self._used and next(iter(self._used.values())) <= now - 1.5 * TICK:
+            self._used.popitem(last=False)
+        return len(self._used)
+
+    def is_used_by(self, transfer: Hashable) -> bool:
+        """As of the last `users`."""
+        return transfer in self._used
 
 
 @dataclass(slots=True)

@@ -9,16 +9,18 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass, field
 from enum import Enum, auto
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from p2pmods.protocol.directory.actions import Ask, Refuse, Reply, Tell
 from p2pmods.protocol.directory.adverts import Advertiser
 from p2pmods.protocol.directory.claim_states import ClaimState
-from p2pmods.protocol.directory.claimant import Claimant, FetchFrom, GoUpstream, Relay
+from p2pmods.protocol.directory.claimant import Claimant, FetchFrom, GoUpstream, Relay, Settle
 from p2pmods.protocol.directory.home import LeaseHome
 from p2pmods.protocol.directory.home_query import ClaimContext, ColdStart, WantedZip
 from p2pmods.protocol.directory.lease import ADVANCING
 from p2pmods.protocol.directory.messages import (
+    LARGE,
     Advert,
     Advertised,
     BeingFetched,
@@ -31,9 +33,9 @@ from p2pmods.protocol.directory.messages import (
 )
 from p2pmods.protocol.directory.patience import PatienceLimits, ReceiveRate
 from p2pmods.protocol.directory.providers import ProviderRecords
-from p2pmods.protocol.directory.rendezvous import Rendezvous
+from p2pmods.protocol.directory.rendezvous import Rendezvous, View
 from p2pmods.protocol.directory.strikes import EXCLUDED_FOR, Strikes
-from p2pmods.protocol.pieces.messages import LARGE, PIECE
+from p2pmods.protocol.pieces.messages import PIECE
 from p2pmods.protocol.wire.codec import decode
 from simulations.virtual.lines import TICK, Line, UpstreamFetch, next_tick
 from simulations.virtual.roomlinks import PULL, STALLED, RoomLinks
@@ -60,6 +62,7 @@ class Lie(Enum):
     DEAF = auto()  # as a home: does not answer
     SENDS_NOTHING = auto()  # as a fetcher: renews its lease, and sends no byte
     PROMISES = auto()  # as a fetcher: says that it makes progress, whatever it has and gives
+    FORGES = auto()  # as a giver: sends other bytes
 
 
 @dataclass(slots=True)
@@ -162,7 +165,7 @@ class RoomNode:
         """The membership reports the directors."""
         for _ in frozenset(directors) - self.rendezvous.directors:
             self.cold_start.newcomer(now=now)
-        self.rendezvous.update(directors)
+        self.rendezvous.see(View(frozenset(directors)))
         self.advertiser.directors_changed()
         self._advertise(now)
 
@@ -172,8 +175,8 @@ class RoomNode:
             self._pursue(key, download.claimant.leave(), now)
 
     def send(self, node: str, message: object, *, now: float) -> None:
-        """Send a claim or a notice that no machine of this node made."""
-        if isinstance(message, Claim):
+        """Send a claim, an advert or a notice that no machine of this node made."""
+        if isinstance(message, Claim | Advert):
             self._links.ask(Ask(0, node, message, 1.0), lambda _answer, _now: None, now)
         else:
             self._links.tell(node, message, now)
@@ -267,7 +270,7 @@ class RoomNode:
                 case Tell(node, message):
                     self._links.tell(node, message, now)
                 case Ask():
-                    self._links.ask(action, self._home_callback(action.ask), now)
+                    self._ask(action, self._home_callback(action.ask), now)
 
     def _home_callback(self, ask: int) -> Callable[[Any, float], None]:
         return lambda answer, now: self._manage(self.home.answered(ask, answer, now=now), now)
@@ -279,7 +282,7 @@ class RoomNode:
         for action in actions:
             match action:
                 case Ask():
-                    self._links.ask(action, self._claimant_callback(key, action.ask), now)
+                    self._ask(action, self._claimant_callback(key, action.ask), now)
                 case Tell(node, message):
                     self._links.tell(node, message, now)
                 case Relay(growing):
@@ -287,8 +290,10 @@ class RoomNode:
                     download.source, download.pull_at = growing, now
                     download.carried = download.seen = 0
                 case FetchFrom(holders):
-                    download.source, download.pull_at = [holder.node for holder in holders], now
+                    download.source, download.pull_at = self._chosen([holder.node for holder in holders], now), now
                     download.carried = download.seen = 0
+                case Settle():
+                    download.source, download.pull_at = None, math.inf
                 case GoUpstream():
                     self.end_upstream(download, now)
                     download.source, download.pull_at = None, math.inf
@@ -311,23 +316,36 @@ class RoomNode:
             return
         peer = source.fetcher if isinstance(source, BeingFetched) else source[0]
 
-        def pulled(data: bytes | None, now: float) -> None:
-            if download.source != source or download.ended < math.inf:
-                return
-            if data is None:
-                self._pursue(key, download.claimant.lost(now=now), now)
-                return
-            has = self._carry(key, peer, int.from_bytes(data, "big"))
-            if has > download.seen:  # bytes that were here already count like new ones
-                download.received, download.last = download.received + has - download.seen, now
-                download.claimant.received(has - download.seen, now=now)
-                download.seen, download.got = has, max(download.got, has)
-            if download.got >= self._room.size:
-                self._arrived(key, download, now)
-            else:
-                download.pull_at = next_tick(now)
+        patience = STALLED if self._room.is_up(peer) else self._room.link_breaks_after
+        self._links.pull(peer, key, partial(self._pulled, key, source, peer), patience)
 
-        self._links.pull(peer, key, pulled, STALLED if self._room.is_up(peer) else self._room.link_breaks_after)
+    def _pulled(self, key: bytes, source: object, peer: str, data: bytes | None, now: float) -> None:
+        download = self.downloads[key]
+        if download.source != source or download.ended < math.inf:
+            return
+        if data is None:
+            self._source_failed(key, now)
+            return
+        has = self._carry(key, peer, int.from_bytes(data, "big"))
+        if has > download.seen:  # bytes that were here already count like new ones
+            download.received, download.last = download.received + has - download.seen, now
+            download.claimant.received(has - download.seen, now=now)
+            download.seen, download.got = has, max(download.got, has)
+        if download.got >= self._room.size:
+            self._arrived(key, download, now)
+        else:
+            download.pull_at = next_tick(now)
+
+    def _chosen(self, holders: list[str], now: float) -> list[str]:
+        """The providers that are asked."""
+        return holders
+
+    def _source_failed(self, key: bytes, now: float) -> None:
+        self._pursue(key, self.downloads[key].claimant.lost(now=now), now)
+
+    def _lines_from(self, peer: str | None) -> Iterable[Line]:
+        """What carries bytes from `peer` to this node, besides the peer's upload; None for the upstream."""
+        return (self._room.uplink, self.member.download) if peer is None else (self._room.lan,)
 
     def _carry(self, key: bytes, peer: str, offered: int) -> int:
         """How many of the bytes that `peer` offers are here after one more tick."""
@@ -336,7 +354,8 @@ class RoomNode:
         if offered > download.carried:
             transfer, now = (key, self.member.id), room.network.now
             upload = room.member(peer).upload.share(key if is_in_pieces else transfer, now)  # pieces are passed on
-            download.carried = min(download.carried + TICK * min(upload, room.lan.share(transfer, now)), offered)
+            rate = min(upload, *(line.share(transfer, now) for line in self._lines_from(peer)))
+            download.carried = min(download.carried + TICK * rate, offered)
         has = int(download.carried)
         return has - has % PIECE if is_in_pieces and has < room.size else has
 
@@ -359,7 +378,7 @@ class RoomNode:
         if time < max(room.silent_until, room.refuses_until):
             fetch.tick(0.0, now)
         else:
-            shares = [line.share(transfer, time) for line in (room.uplink, self.member.download)]
+            shares = [line.share(transfer, time) for line in self._lines_from(None)]
             fetch.tick(min(room.size / room.upstream_takes, *shares), now)
         shown = 0 if room.only_whole else has
         if time < room.refuses_until or self.member.lie is Lie.PROMISES:
@@ -380,9 +399,12 @@ class RoomNode:
 
     # The links.
 
+    def _ask(self, ask: Ask, on_answer: Callable[[Any, float], None], now: float) -> None:
+        self._links.ask(ask, on_answer, now)
+
     def _advertise(self, now: float) -> None:
         for ask in self.advertiser.due(now=now):
-            self._links.ask(ask, self._advertiser_callback(ask.ask), now)
+            self._ask(ask, self._advertiser_callback(ask.ask), now)
 
     def _advertiser_callback(self, ask: int) -> Callable[[Any, float], None]:
         def on_answer(answer: Any, now: float) -> None:

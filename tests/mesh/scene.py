@@ -12,6 +12,7 @@ import trio
 from p2pmods.mesh.limits import MeshLimits
 from p2pmods.mesh.transfer.limits import ReceivingLimits
 from p2pmods.protocol.directory.patience import PatienceLimits
+from p2pmods.protocol.roles.messages import WhoDirects
 from tests.mesh.hostile import Eve, open_eve, versions_at
 from tests.world import Client, World, open_room
 
@@ -58,6 +59,14 @@ class Scene:
         """Ann's mesh."""
         assert self.ann.node.mesh is not None
         return self.ann.node.mesh
+
+    async def ask_for_directors_again(self) -> None:
+        """Ann asks Eve, as she does in a new network."""
+        asked = self.eve.count(WhoDirects)
+        self.mesh._moved(0, lambda _here: True)
+        with trio.fail_after(10):
+            while self.eve.count(WhoDirects) == asked:  # noqa: ASYNC110
+                await trio.sleep(0.01)
 
     async def check_kept(self) -> None:
         data = self.ann.node.config.data

@@ -13,12 +13,13 @@ from p2pmods.mesh.discovery.interfaces import InterfaceKind, presence
 from p2pmods.mesh.discovery.known_peers import KnownPeers
 from p2pmods.mesh.members.address_check import SILENT_BURST, SILENT_RATE, AddressCheck
 from p2pmods.mesh.members.swim_driver import SwimDriver
-from p2pmods.mesh.messages import DialFor, Directors, Introduced, WhoDirects
+from p2pmods.mesh.messages import DialFor, Introduced
 from p2pmods.protocol.directory.messages import BeingFetched, Claim, Holder, Providers, Wait
 from p2pmods.protocol.identity.key import node_id, public_bytes
 from p2pmods.protocol.identity.records import DIRECTOR, Endpoint, NodeRecord, sign_record
 from p2pmods.protocol.membership.machine import Membership
 from p2pmods.protocol.membership.messages import Gossip, News
+from p2pmods.protocol.roles.messages import Directors, WhoDirects
 from p2pmods.protocol.wire.codec import encode
 from p2pmods.protocol.wire.seal import seal
 from tests.mesh.hostile import TOKEN, digest, replying
@@ -67,7 +68,7 @@ async def test_forged_director_lists_redirect_nobody(scene):
     async with bystander() as (there, connected):
         node, record = made_up_node(there)
         scene.eve.answers[WhoDirects] = replying(Directors((scene.eve.record, record)))
-        scene.mesh.roles.met()
+        await scene.ask_for_directors_again()
         with trio.fail_after(10):
             while node not in scene.mesh.members.machine.members():
                 news = encode(Gossip(News((record,))))
@@ -91,8 +92,7 @@ async def test_director_cannot_redirect_nodes_to_a_stranger(scene):
 async def test_only_confirmed_addresses_are_remembered(scene):
     own, victim = scene.eve.links.port, Endpoint("10.66.0.1", 80)
     endpoints = (victim, Endpoint("127.0.0.1", own))
-    scene.eve.record = scene.eve.members.set_own_record(endpoints, DIRECTOR).raw
-    scene.mesh.roles.met()
+    scene.eve.publish(endpoints, DIRECTOR)
     with trio.fail_after(10):
         while victim not in scene.mesh.own_record.addresses(scene.eve.node_id):  # noqa: ASYNC110
             await trio.sleep(0.02)

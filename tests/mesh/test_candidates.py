@@ -16,11 +16,11 @@ from p2pmods.mesh.discovery.candidates import (
     MAX_PER_HOST,
     MAX_PER_NODE,
     MAX_TRIES,
-    STAGGER,
     AddressSource,
     Candidates,
     DialAttempt,
 )
+from p2pmods.protocol.roles.looking import EAGER, SATED
 from tests.mesh.people import ANN, BOB, EVE, at, node
 
 NEAR, FAR, PEER = at("10.0.0.2:4000"), at("172.16.0.2:4000"), at("peer.example.com:4000")
@@ -82,7 +82,7 @@ def test_dials_are_staggered_and_only_a_few_run_at_once() -> None:
         table.hint(f"10.0.1.{n}:1", node(str(n)))
     starts = [now for now, _ in table.starts()]
     assert len(starts) == MAX_DIALING == table.dialing
-    assert all(later - earlier >= STAGGER - 1e-6 for earlier, later in itertools.pairwise(starts))
+    assert all(later - earlier >= EAGER - 1e-6 for earlier, later in itertools.pairwise(starts))
     assert table.next_time() == math.inf
 
 
@@ -158,7 +158,7 @@ def test_configured_peer_also_found_by_mdns_is_dialled_once() -> None:
     table.add(NEAR, AddressSource.CONFIGURED, None, now=0)
     table.add(NEAR, AddressSource.MDNS, BOB, now=0)
     assert table.next_attempt(now=0) == DialAttempt(NEAR, None)
-    assert table.next_attempt(now=STAGGER) is None
+    assert table.next_attempt(now=EAGER) is None
 
 
 def test_own_addresses_are_never_dialled() -> None:
@@ -261,7 +261,7 @@ def test_failing_addresses_make_room_for_new_ones() -> None:
     table.failed(attempt, now=0)  # its dial ends after it was forgotten
     hosts = set()
     for n in range(600):
-        attempt = table.next_attempt(now=n * STAGGER + 0.01 * n)
+        attempt = table.next_attempt(now=n * EAGER + 0.01 * n)
         if attempt:
             hosts.add(attempt.address.host)
             table.succeeded(attempt, attempt.expect or "", now=n)
@@ -295,3 +295,19 @@ def test_a_neighbour_none_of_whose_addresses_answers_is_silent() -> None:
     assert table.silent == 1
     table.members.add(BOB)  # it dialled us
     assert table.silent == 0
+
+
+def test_with_enough_links_few_are_dialled_and_none_that_is_no_longer_announced() -> None:
+    table = Table()
+    table.pause = SATED
+    for number in range(2, 8):
+        table.hint(f"10.0.0.{number}:1", node(str(number)))
+    assert [when for when, _ in table.starts(until=1000)] == [0, SATED, 2 * SATED]
+
+
+def test_a_leaf_in_a_crowd_dials_only_what_is_configured() -> None:
+    table = Table()
+    table.hint("10.0.0.2:1")
+    table.pause = math.inf
+    table.hint("peer.example.com:1", None, AddressSource.CONFIGURED)
+    assert table.starts() == [(0, "peer.example.com")]

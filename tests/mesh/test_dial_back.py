@@ -13,13 +13,13 @@ from p2pmods.errors import PeerError, PeerNotReached
 from p2pmods.mesh.limits import MemberLimits
 from p2pmods.mesh.members.dial_back import (
     MOST_DIALLED,
+    MOST_TRIED,
     REFUSED,
     IntroductionLimits,
     Introductions,
     dialable,
 )
 from p2pmods.mesh.members.penalties import UNKNOWN_FOR, Penalties
-from p2pmods.mesh.members.roles import MOST_TRIED
 from p2pmods.mesh.messages import LINKED, NOT_HERE, UNREACHED, DialFor, Introduce, Introduced
 from p2pmods.protocol.directory.rendezvous import homes
 from p2pmods.protocol.directory.strikes import EXCLUDED_FOR, MOST

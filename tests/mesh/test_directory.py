@@ -14,10 +14,13 @@ from p2pmods.errors import PeerError
 from p2pmods.mesh.policy import SharingPolicy
 from p2pmods.mesh.routing.directory import REFUSED, DirectoryClient, DirectoryServer
 from p2pmods.mesh.routing.keys import key_of_name
+from p2pmods.mesh.routing.through import Through
+from p2pmods.mesh.transfer.limits import ReceivingLimits
 from p2pmods.protocol.directory.actions import Ask, Tell
 from p2pmods.protocol.directory.adverts import Advertiser
 from p2pmods.protocol.directory.home import LeaseHome
 from p2pmods.protocol.directory.lease import grant_terms
+from p2pmods.protocol.directory.leaves import LeafHoldings
 from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.messages import (
     DATABASE,
@@ -42,7 +45,7 @@ from p2pmods.protocol.directory.messages import (
 )
 from p2pmods.protocol.directory.patience import PatienceLimits, ReceiveRate
 from p2pmods.protocol.directory.providers import ProviderRecords
-from p2pmods.protocol.directory.rendezvous import Rendezvous
+from p2pmods.protocol.directory.rendezvous import Rendezvous, View
 from p2pmods.protocol.directory.strikes import EXCLUDED_FOR, Strikes
 from p2pmods.protocol.identity.key import node_id, public_bytes
 from p2pmods.protocol.identity.records import DIRECTOR, Endpoint, NodeRecord, sign_record
@@ -75,10 +78,15 @@ class FakeLinks:
     def on(self, kind: type, handler: object) -> None:
         self.handlers[kind] = handler
 
+    def is_linked(self, node: str) -> bool:
+        return True
+
     def here(self, node: str) -> str:
         return self.ends_at
 
-    async def request(self, node: str, message: object, *, deadline: float, not_at: frozenset[str]) -> Any:
+    async def request(
+        self, node: str, message: object, *, deadline: float, not_at: frozenset[str] = frozenset()
+    ) -> Any:
         await trio.lowlevel.checkpoint()
         self.asked.append((node, message))
         if isinstance(self.says, Exception):
@@ -134,6 +142,7 @@ class Case:
             holdings,
             lambda name: key_of_name(SWARM, name),
             self.policy,
+            LeafHoldings(self.advertiser, holdings.book, Random(3), DirectoryLimits()),
             limits,
         )
         self.client = DirectoryClient(
@@ -144,6 +153,7 @@ class Case:
             self.advertiser,
             self.policy,
             lambda node, stop: self.stops.append((node, stop)),
+            Through(self.links, rendezvous, lambda _node: None, ReceivingLimits()),
         )
 
     async def ask(self, message: object, peer: str = EVE) -> Any:
@@ -286,7 +296,7 @@ async def test_new_home_gets_adverts_when_directors_change(autojump_clock: MockC
     case.client.nudge()
     await wait_all_tasks_blocked()
     assert case.links.asked == []
-    case.client.directors_are([ANN, BOB])
+    case.client.see(View(frozenset([ANN, BOB])))
     await wait_all_tasks_blocked()
     assert [node for node, _ in case.links.asked] == [BOB]
 

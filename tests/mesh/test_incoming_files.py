@@ -14,7 +14,7 @@ from p2pmods.fetch.spool import IN_MEMORY, Spool
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.mesh.transfer.incoming_files import WINDOW, FetchStopped, IncomingFile, IncomingFiles
 from p2pmods.mesh.upload_policy import UploadRate
-from p2pmods.protocol.pieces.messages import LARGE
+from p2pmods.protocol.directory.messages import LARGE
 from p2pmods.store.temp import TempFile
 from tests.mesh.fakes import open_gate
 from tests.world import WIDGET

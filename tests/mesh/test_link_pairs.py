@@ -152,12 +152,12 @@ async def test_idle_links_close_unless_pinned(tmp_path: Path) -> None:
         idle, pinned, used = [await w.start() for _ in range(3)]
         for peer in (idle, pinned, used):
             await ask(ann, peer)
-        ann.pin(pinned.node_id)
+        ann.pin([pinned.node_id])
         body = await ann.request(used.node_id, Want(10_000_000), deadline=soon())
         ann.tidy()
         assert ann.linked() == {pinned.node_id, used.node_id}
         assert await read_all(body) == 10_000_000
-        ann.unpin(pinned.node_id)
+        ann.pin([])
         ann.tidy()
         await wait_links(ann, 0)
         await wait_links(pinned, 0)

@@ -15,7 +15,6 @@ from p2pmods.fetch.proofs import Proofs
 from p2pmods.gomod.h1 import hash_go_mod
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.limits import MeshLimits
-from p2pmods.mesh.messages import DialBack, DialledBack, Directors, WhoDirects
 from p2pmods.protocol.directory.lease import grant_terms
 from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.messages import (
@@ -59,6 +58,7 @@ from p2pmods.protocol.pieces.messages import (
     SmallHead,
     pack_small,
 )
+from p2pmods.protocol.roles.messages import DialBack, DialledBack, Directors, WhoDirects
 from p2pmods.protocol.wire.proofs import AskHead, AskRecord, AskTile, HeadBundle, NotHeld, RecordBundle
 from p2pmods.testing import upstream_faults as faults
 from tests.fetch.test_look_ahead import Command
@@ -618,7 +618,7 @@ async def test_invalid_director_records_are_ignored(scene: Scene) -> None:
     """Lists of directors consist of signed records; anything else is left out."""
     named = (b"", b"\xc1", bytes(600), scene.mesh.directory.advertiser.record, scene.eve.record)
     scene.eve.answers[WhoDirects] = replying(Directors(named))
-    scene.mesh.roles.met()
+    await scene.ask_for_directors_again()
     await scene.check_served_from_upstream(scene.next_version())
 
 

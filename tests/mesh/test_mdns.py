@@ -29,6 +29,7 @@ from p2pmods.mesh.discovery.mdns import (
 )
 from p2pmods.mesh.limits import DiscoveryLimits
 from p2pmods.protocol.identity.key import id_of_public
+from p2pmods.protocol.roles.looking import Looking
 from tests.mesh.people import captured_log, interface
 
 if TYPE_CHECKING:
@@ -312,3 +313,15 @@ async def test_no_session_without_an_interface(autojump_clock: trio.testing.Mock
     with trio.move_on_after(10 * DiscoveryLimits().try_again):
         await mdns.run(NOWHERE)
     assert "no interface" in mdns.statistics().problem
+
+
+async def test_a_node_that_is_not_needed_answers_nobody_until_it_is(tag: str) -> None:
+    async with announced(tag, 4001) as (ann, anns_id):
+        ann.look(Looking(announces=False, listens=False))
+        await until(lambda: ann._session is None)
+        async with announced(tag, 4002) as (bob, bobs_id):
+            ann.look(Looking(announces=False))
+            assert (await heard(ann))[0] == bobs_id
+            assert bob.statistics().hints == 0
+            ann.look(Looking())
+            assert (await heard(bob))[0] == anns_id

@@ -71,5 +71,5 @@ async def test_refuted_suspicion_lifts_strikes(scene: Scene) -> None:
     mesh, eve = scene.mesh, scene.eve
     mesh.blame.givers.strike(eve.node_id, now=trio.current_time(), is_silence=True)
     assert mesh.blame.is_struck(eve.node_id)
-    mesh.own_record.heard(Changed(eve.node_id, open_record(eve.record)))
+    mesh._heard([Changed(eve.node_id, open_record(eve.record))])
     assert not mesh.blame.is_struck(eve.node_id)

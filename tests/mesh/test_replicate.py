@@ -17,7 +17,7 @@ from p2pmods.mesh.routing.keys import key_of_file, name_of
 from p2pmods.mesh.routing.replicate import AGAIN, ASK_TIME, SEEDS, Replication
 from p2pmods.protocol.directory.limits import SeedLimits
 from p2pmods.protocol.directory.messages import MAX_ENTRUSTED, Advertised, Entrust, Entrusted
-from p2pmods.protocol.directory.rendezvous import Rendezvous, homes
+from p2pmods.protocol.directory.rendezvous import Rendezvous, View, homes
 from p2pmods.protocol.identity.key import node_id
 from tests.mesh.world import KEYS, SWARM
 
@@ -125,7 +125,7 @@ async def test_late_seed_learns_of_earlier_files(autojump_clock: MockClock, case
 
 
 async def test_seed_must_be_a_director(autojump_clock: MockClock, case: Case) -> None:
-    case.rendezvous.update([ANN])
+    case.rendezvous.see(View(frozenset([ANN])))
     case.replication.fetched(zip_of(1))
     case.begin(BOB)
     await trio.sleep(60)

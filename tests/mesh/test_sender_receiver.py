@@ -15,9 +15,9 @@ from p2pmods.mesh.transfer.incoming_files import WINDOW, IncomingFile, IncomingF
 from p2pmods.mesh.transfer.receiver import most_held
 from p2pmods.mesh.transfer.sender import FileSender, OpenFile
 from p2pmods.mesh.upload_policy import UploadRate
-from p2pmods.protocol.directory.messages import Holder
+from p2pmods.protocol.directory.messages import LARGE, Holder
 from p2pmods.protocol.identity.key import node_id
-from p2pmods.protocol.pieces.messages import IN_PIECES, LARGE, ZIP, FileHead, GetFile
+from p2pmods.protocol.pieces.messages import IN_PIECES, ZIP, FileHead, GetFile
 from tests.mesh.fakes import InMemory, open_gate
 from tests.mesh.world import KEYS
 from tests.world import WIDGET

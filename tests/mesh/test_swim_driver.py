@@ -106,7 +106,7 @@ class Links:
 class Case:
     def __init__(self, *sockets: socket.socket) -> None:
         self.machine, self.links, self.events = Machine(), Links(), []  # type: ignore[var-annotated]
-        self.members = SwimDriver(self.machine, self.links, sockets, self.events.append)  # type: ignore[arg-type]
+        self.members = SwimDriver(self.machine, self.links, sockets, self.events.extend)  # type: ignore[arg-type]
 
     async def act(self, action: object) -> list[Any]:
         """The driver's calls after the machine returned this action."""
@@ -155,14 +155,6 @@ async def test_events_are_reported(case: Case) -> None:
     case.machine.happened = [Died("bob")]
     case.members.settle()
     assert case.events == [Died("bob")]
-
-
-async def test_unlinked_nodes_are_joined_but_not_met(case: Case) -> None:
-    case.members.meet("eve", (PLACE,))
-    assert case.machine.heard == [("join", (PLACE,))]
-    case.machine.heard.clear()
-    case.members.meet("bob")
-    assert case.machine.heard == [("met", "bob"), ("join", ())]
 
 
 class Call:

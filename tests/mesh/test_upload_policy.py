@@ -14,10 +14,9 @@ from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.mesh import upload_policy
 from p2pmods.mesh.discovery.interfaces import InterfaceKind, presence
 from p2pmods.mesh.upload_policy import WIFI_RATE, battery, upload_rate, why_not_give
-from p2pmods.protocol.directory.messages import UPLOADS, Advert, Found, Location, Lookup, Release
+from p2pmods.protocol.directory.messages import LARGE, UPLOADS, Advert, Found, Location, Lookup, Release
 from p2pmods.protocol.pieces.messages import (
     BUSY,
-    LARGE,
     MOD,
     NOT_HELD,
     READY,

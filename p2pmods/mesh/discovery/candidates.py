@@ -12,6 +12,8 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.protocol.roles.looking import EAGER
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -19,13 +21,13 @@ if TYPE_CHECKING:
     from p2pmods.protocol.wire.entropy import Entropy
 
 MAX_DIALING: Final = 8
-STAGGER: Final = 0.1  # seconds between the starts of two dials
 HEAD_START: Final = 0.25  # seconds until a node's next address is tried in parallel (RFC 8305)
 FIRST_RETRY: Final = 1.0  # seconds; doubles
 LAST_RETRY: Final = 60.0
 SILENT_AFTER: Final = 3  # failed tries in a row
 MAX_TRIES: Final = 8  # until LAST_RETRY is reached; then it is dropped, unless it was configured
 LOOK_AGAIN: Final = 10.0  # seconds until an address is considered again that needs no dial now
+FRESH_FOR: Final = 60.0  # seconds; with enough links only who is still announced is dialled, and heard more often
 MAX_PER_HOST: Final = 32  # ports, so that hints cannot make a port scanner of us
 MAX_PER_NODE: Final = 8
 
@@ -65,6 +67,7 @@ class _Entry:
     is_near: bool
     order: float
     due: float
+    heard: float
     failures: int = 0
     began: float | None = None
 
@@ -89,7 +92,8 @@ class Candidates:
         self._entries: dict[DialAttempt, _Entry] = {}
         self._own: set[Address] = set()
         self._is_near: Callable[[str], bool] = lambda _: False
-        self._next_start = -math.inf
+        self._last_start = -math.inf
+        self.pause = EAGER  # seconds from the start of one dial to that of the next, unless that is configured
         self._count = 0
 
     def __len__(self) -> int:
@@ -108,17 +112,21 @@ class Candidates:
 
     def add(self, address: Address, source: AddressSource, node_id: str | None, *, now: float) -> None:
         """A hint that a node, `node_id` where that is known, listens at `address` (port 1 to 65535)."""
-        if node_id == self._own_id or address in self._own:
+        if (
+            node_id == self._own_id
+            or address in self._own
+            or (source is AddressSource.MDNS and self.pause == math.inf)
+        ):
             return
         # One entry for each node at an address, so that a false hint does not replace a true one.
         key = DialAttempt(address, None if source is AddressSource.CONFIGURED else node_id)
         if key in self._entries:
-            self._entries[key].source = min(self._entries[key].source, source)
+            self._entries[key].source, self._entries[key].heard = min(self._entries[key].source, source), now
         elif self._make_room(address.host, source, node_id):
             self._count += 1
             # Remembered addresses come newest first; the others are shuffled, so that not all nodes dial the same.
             order = float(self._count) if source is AddressSource.REMEMBERED else self._entropy.random()
-            self._entries[key] = _Entry(address, source, node_id, self._is_near(address.host), order, now)
+            self._entries[key] = _Entry(address, source, node_id, self._is_near(address.host), order, now, now)
 
     def _make_room(self, host: str, source: AddressSource, node_id: str | None) -> bool:
         """Whether there is room for one more. May drop a failing address of the same source."""
@@ -151,16 +159,21 @@ class Candidates:
 
     def next_attempt(self, *, now: float) -> DialAttempt | None:
         """What to dial now, None when nothing is due. Report the result with `failed` or `succeeded`."""
-        if now < self._next_start or self.dialing >= MAX_DIALING:
+        if now < self._last_start + EAGER or self.dialing >= MAX_DIALING:
             return None
-        due = [(key, entry) for key, entry in self._entries.items() if entry.began is None and entry.due <= now]
+        due = [
+            (key, entry) for key, entry in self._entries.items() if entry.began is None and self._due(entry) <= now
+        ]
         for key, entry in sorted(due, key=lambda one: one[1].rank):
+            if self.pause > EAGER and entry.source is AddressSource.MDNS and now > entry.heard + FRESH_FOR:
+                del self._entries[key]
+                continue
             later = self._not_before(entry, now)
             if later > now:
                 entry.due = later
                 continue
             entry.began = now
-            self._next_start = now + STAGGER
+            self._last_start = now
             return key
         return None
 
@@ -176,8 +189,11 @@ class Candidates:
         """When to call `next_attempt` again; infinity if only a finished dial or a new hint can bring one."""
         if self.dialing >= MAX_DIALING:
             return math.inf
-        due = min((entry.due for entry in self._entries.values() if entry.began is None), default=math.inf)
-        return max(due, self._next_start)
+        return min((self._due(entry) for entry in self._entries.values() if entry.began is None), default=math.inf)
+
+    def _due(self, entry: _Entry) -> float:
+        pause = EAGER if entry.source is AddressSource.CONFIGURED else self.pause
+        return math.inf if pause == math.inf else max(entry.due, self._last_start + pause)
 
     def failed(self, attempt: DialAttempt, *, now: float) -> None:
         """No node answered, or another one than expected."""

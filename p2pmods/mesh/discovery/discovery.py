@@ -79,8 +79,10 @@ class Discovery:
         *,
         is_member: Callable[[str], bool],
         entropy: Entropy,
+        on_hint: Callable[[str], None] = lambda _node: None,
     ) -> None:
-        """`is_member`: whether a node is known to be alive and needs no dial."""
+        """`is_member`: whether a node needs no dial. `on_hint` is called with each that multicast DNS names."""
+        self._on_hint = on_hint
         self._node_id = node_id
         self._dial = dial
         self._sources = sources
@@ -115,6 +117,11 @@ class Discovery:
         self._wake.set()
         self._presence = presence
         self._moved.set()
+
+    def pace(self, pause: float) -> None:
+        """See `Looking`."""
+        self._candidates.pause = pause
+        self._wake.set()
 
     def _add_permanent(self, now: float) -> None:
         """Add configured and remembered addresses again, which may have been dropped after failures."""
@@ -153,6 +160,7 @@ class Discovery:
             with border("a hint of mDNS"):
                 for address in hint.addresses:
                     self._candidates.add(address, AddressSource.MDNS, hint.node_id, now=trio.current_time())
+                self._on_hint(hint.node_id)
             self._wake.set()
 
     async def _ask_service(self, ask: Callable[[Presence], Awaitable[tuple[Address, ...]]]) -> None:

@@ -23,6 +23,7 @@ from p2pmods.config.values import Address
 from p2pmods.errors import MalformedData, words
 from p2pmods.mesh.limits import DiscoveryLimits
 from p2pmods.protocol.identity.key import public_of_id
+from p2pmods.protocol.roles.looking import Looking
 from p2pmods.supervision import border, call_soon
 from p2pmods.token_bucket import TokenBucket
 
@@ -114,7 +115,14 @@ class MdnsSession:
     """
 
     def __init__(
-        self, node_id: str, tag: str, presence: Presence, listener: ThreadBridge, limits: DiscoveryLimits
+        self,
+        node_id: str,
+        tag: str,
+        presence: Presence,
+        listener: ThreadBridge,
+        limits: DiscoveryLimits,
+        *,
+        announces: bool = True,
     ) -> None:
         """Calls the listener in the thread of `run`. Raises OSError."""
         self._limits = limits
@@ -125,7 +133,8 @@ class MdnsSession:
         self._rate = TokenBucket(self._limits.looks_per_second, self._limits.looks_burst)
         self._requests: set[asyncio.Task[None]] = set()
         self._woken = asyncio.Event()
-        self._stopped = False
+        self._stopped = self._has_moved = False
+        self._announces = announces
         # Windows' usual loop leaves a socket open that is closed while the goodbye is being sent.
         self._runner = asyncio.Runner(loop_factory=asyncio.SelectorEventLoop)
         self._loop = self._runner.get_loop()
@@ -142,20 +151,22 @@ class MdnsSession:
 
     def stop(self) -> None:
         """Withdraw the announcement and let `run` return."""
-        self._call(None)
+        self._stopped = True
+        self._wake()
 
     def move(self, presence: Presence) -> None:
         """The node has other addresses or neighbours: announce and browse again."""
-        self._call(presence)
+        self._presence, self._has_moved = presence, True
+        self._wake()
 
-    def _call(self, presence: Presence | None) -> None:
+    def announce(self, announces: bool) -> None:
+        """Whether to answer those who look for nodes."""
+        self._announces = announces
+        self._wake()
+
+    def _wake(self) -> None:
         with contextlib.suppress(RuntimeError):  # the session has ended and its loop is closed
-            self._loop.call_soon_threadsafe(self._update, presence)
-
-    def _update(self, presence: Presence | None) -> None:
-        self._stopped = self._stopped or presence is None
-        self._presence = presence or self._presence
-        self._woken.set()
+            self._loop.call_soon_threadsafe(self._woken.set)
 
     async def _main(self) -> None:
         from zeroconf.asyncio import AsyncZeroconf
@@ -170,24 +181,36 @@ class MdnsSession:
 
     async def _serve(self, zeroconf: AsyncZeroconf) -> None:
         browser = self._browse(zeroconf.zeroconf)
-        # Names are made of keys and so unique: skip the slow probe for name conflicts.
-        await zeroconf.async_register_service(self._info(), cooperating_responders=True, strict=False)
+        is_announced = await self._register(zeroconf, is_announced=False)
         self._listener.began()
         while not self._stopped:
-            self._woken.clear()
             try:
                 await asyncio.wait_for(self._woken.wait(), self._limits.second_look)
             except TimeoutError:
                 self._resolve_again(zeroconf.zeroconf)
                 continue
-            if not self._stopped:
+            self._woken.clear()
+            if self._has_moved and not self._stopped:
+                self._has_moved = False
                 await browser.async_cancel()
                 await zeroconf.async_update_interfaces(list(self._presence.multicast))
                 _check_senders(zeroconf.zeroconf, self._presence)
-                await zeroconf.async_update_service(self._info())
+                if is_announced:
+                    await zeroconf.async_update_service(self._info())
                 browser = self._browse(zeroconf.zeroconf)
+            is_announced = await self._register(zeroconf, is_announced=is_announced)
         await browser.async_cancel()
         self._say_goodbye(zeroconf.zeroconf)
+
+    async def _register(self, zeroconf: AsyncZeroconf, *, is_announced: bool) -> bool:
+        """Begin or end the announcement as is wanted; returns whether there is one."""
+        announces = self._announces
+        if announces and not is_announced:
+            # Names are made of keys and so unique: skip the slow probe for name conflicts.
+            await zeroconf.async_register_service(self._info(), cooperating_responders=True, strict=False)
+        elif is_announced and not announces:
+            self._say_goodbye(zeroconf.zeroconf)
+        return announces
 
     def _browse(self, zeroconf: Zeroconf) -> AsyncServiceBrowser:
         from zeroconf.asyncio import AsyncServiceBrowser
@@ -289,6 +312,17 @@ class Mdns:
         self._hints = 0
         self._dropped = 0
         self._problem = ""
+        self._looking = Looking()
+
+    def look(self, looking: Looking) -> None:
+        """A node that does not listen has no session at all."""
+        before, self._looking = self._looking, looking
+        if looking.listens and not before.listens:
+            self._moved.set()
+        if self._session is not None and not looking.listens:
+            self._session.stop()
+        elif self._session is not None and looking.announces != before.announces:
+            self._session.announce(looking.announces)
 
     def move(self, presence: Presence) -> None:
         """The node is at `presence` now. Call it after a sleep too, when there may be new neighbours."""
@@ -315,12 +349,16 @@ class Mdns:
                 await self._moved.wait()
 
     async def _run_session(self, presence: Presence) -> str:
-        """Run one session. Returns why it ended, "" after a cancellation."""
+        """Run one session. Returns why it failed, "" if it was ended."""
+        if not self._looking.listens:
+            return ""
         if not presence.multicast:
             return "no interface leads to neighbours"
         bridge = ThreadBridge(trio.lowlevel.current_trio_token(), self._began, self._pass_on, self._count_dropped)
         try:
-            session = self._session = MdnsSession(self._node_id, self._tag, presence, bridge, self._limits)
+            session = self._session = MdnsSession(
+                self._node_id, self._tag, presence, bridge, self._limits, announces=self._looking.announces
+            )
         except OSError as error:
             return str(error)
         try:

@@ -86,6 +86,10 @@ class Link:
         """Whether requests can be made."""
         return self._is_secure and not self.mux.is_going and not self.reason
 
+    @property
+    def idle_since(self) -> float:
+        return self.mux.last_used if self.mux.is_quiet else math.inf
+
     # Lifetime
 
     async def run(self) -> None:

@@ -20,5 +20,7 @@ class LinkLimits:
     stall: float = 60.0  # that the peer may read nothing of what is sent
     linger: float = 2.0  # from our last byte to the peer's
     idle: float = 300.0  # without a request, unless the link is pinned
+    idle_of_leaf: float = 10.0  # the same for a leaf in a crowd, which meets thousands
+    silence_in_crowd: float = 120.0  # after which a ping is sent, where a director has hundreds of links
     tick: float = 10.0  # between two searches for idle links
     accept_pause: float = 0.1  # when the process is out of file descriptors

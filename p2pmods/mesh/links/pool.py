@@ -25,7 +25,7 @@ from p2pmods.supervision import border
 
 if TYPE_CHECKING:
     import socket
-    from collections.abc import Awaitable, Callable, Sequence
+    from collections.abc import Awaitable, Callable, Iterable, Sequence
     from pathlib import Path
 
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -68,8 +68,9 @@ class Links:
         self._contexts = contexts(swarm, key, directory)
         self._buffer = bytearray(READ_SIZE)
         self._handlers: dict[type, Handler] = {}
-        self._table = LinkTable(self.node_id, self.limits.same_moment)
-        self._admission = Admission(self.limits, self._make_room)
+        self._table = LinkTable[Link](self.node_id, self.limits)
+        self.be_frugal = self._table.be_frugal
+        self._admission = Admission(self.limits, self._table)
         # Asks a director to make an unreachable node dial us. Raises PeerError.
         self.introduce: Callable[[str], Awaitable[None]] = self._no_introductions
         self._dialler = Dialler(
@@ -81,12 +82,12 @@ class Links:
         # Whether an address that another node named may be dialled.
         self.may_dial: Callable[[Endpoint], Awaitable[bool]] = self._allow_any
         self.outdated: BoundedDict[str, None] = BoundedDict(MAX_OUTDATED)  # nodes that did not know a question
-        self._pinned: set[str] = set()
         self._only: frozenset[str] | None = None  # see `keep_only`
         self._nursery: trio.Nursery | None = None
         self.on_linked: Callable[[str], None] = lambda _node_id: (
             None
         )  # called for every new link, whichever side dialled
+        self.on_unlinked: Callable[[str], None] = lambda _node_id: None  # its last link has ended
         self._dialled = self._accepted = self._turned_away = self._failed = 0
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -171,6 +172,9 @@ class Links:
         """The nodes with a usable link."""
         return self._table.linked()
 
+    def is_linked(self, node_id: str) -> bool:
+        return self._table.find(node_id) is not None
+
     def host(self, node_id: str) -> str | None:
         """The remote address of the link to this node, None without a link."""
         link = self._table.find(node_id)
@@ -181,12 +185,9 @@ class Links:
         link = self._table.find(node_id)
         return "" if link is None else link.here
 
-    def pin(self, node_id: str) -> None:
-        """Keep links to this node when they are idle."""
-        self._pinned.add(node_id)
-
-    def unpin(self, node_id: str) -> None:
-        self._pinned.discard(node_id)
+    def pin(self, nodes: Iterable[str]) -> None:
+        """Keep links to these nodes when they are idle, and to no others."""
+        self._table.pinned = frozenset(nodes)
 
     def reset(self, reason: str, *, stays: Callable[[str], bool] = lambda _here: False) -> None:
         """Close all links, except where `stays(local address)` is true.
@@ -272,7 +273,7 @@ class Links:
     async def _open(self, endpoint: Endpoint | Address, expect: str | None) -> Link:
         """A link to the node at `endpoint`, which must be `expect` unless that is None. Raises PeerError."""
         nursery = self._running()
-        if len(self._table) >= self.limits.links and not self._make_room():
+        if not self._table.has_room():
             raise PeerError(expect or str(endpoint), "this node has all the links that it may have")
         try:
             sock = await connect(endpoint)
@@ -293,11 +294,11 @@ class Links:
         return link
 
     async def _accept(self, listener: socket.socket) -> None:
-        await accept_from(listener, self._welcome, make_room=self._make_room, pause=self.limits.accept_pause)
+        await accept_from(listener, self._welcome, make_room=self._table.make_room, pause=self.limits.accept_pause)
 
     def _welcome(self, sock: socket.socket, host: str) -> None:
         self._accepted += 1
-        if not self._admission.has_room(host, len(self._table)):
+        if not self._admission.has_room(host):
             self._turned_away += 1
             sock.close()
             return
@@ -317,6 +318,9 @@ class Links:
             if not link.is_dialler:
                 self._admission.left(link)
             log.debug("a link ended", peer=link.peer or link.host, reason=link.reason)
+            if link.mux.is_open and self._nursery is not None and self._table.find(link.peer) is None:
+                with border("the end of a link", peer=link.peer):
+                    self.on_unlinked(link.peer)
 
     def _running(self) -> trio.Nursery:
         if self._nursery is None:
@@ -330,24 +334,8 @@ class Links:
             await trio.sleep(self.limits.tick)
             self.tidy()
 
-    def tidy(self) -> None:
-        """Close links that were idle for `limits.idle` seconds."""
-        for link in self._idle(self.limits.idle):
-            link.retire("idle")
-
-    def _make_room(self) -> bool:
-        """Close the link that has been idle longest; False when none is idle."""
-        idle = self._idle(0.0)
-        if not idle:
-            return False
-        oldest = min(idle, key=lambda link: link.mux.last_used)
-        oldest.end("room was needed")
-        return True
-
-    def _idle(self, seconds: float) -> list[Link]:
-        before = trio.current_time() - seconds
-        return [
-            link
-            for link in self._table
-            if link.is_usable and link.mux.is_quiet and link.mux.last_used <= before and link.peer not in self._pinned
-        ]
+    def tidy(self, seconds: float | None = None) -> None:
+        """See `LinkTable.tidy`."""
+        self._table.tidy(seconds, now=trio.current_time())
+        for link in self._table:
+            link.mux.ping_after(self._table.silence)

@@ -1,6 +1,6 @@
 """Introductions: a director asks a node that cannot be dialled to dial the node that wants it.
 
-A node that others cannot dial keeps links to directors, chosen by its id (see roles.py), and these forward the
+A node that others cannot dial keeps links to directors, chosen by its id (see protocol/roles), and these forward the
 request. A node can be made to dial only the requester itself.
 """
 
@@ -14,7 +14,6 @@ import trio
 
 from p2pmods.errors import MalformedData, PeerError, PeerNotReached
 from p2pmods.mesh.limits import MemberLimits
-from p2pmods.mesh.members.roles import MOST_TRIED
 from p2pmods.mesh.messages import LINKED, NOT_HERE, UNREACHED, DialFor, Introduce, Introduced
 from p2pmods.protocol.directory.rendezvous import homes
 from p2pmods.protocol.identity.records import Endpoint, open_record
@@ -35,6 +34,7 @@ REFUSED: Final = FIRST_OWN_CODE  # not allowed, or too many requests
 DIAL_TIME: Final = 2.0  # seconds that a node dials on request
 PASS_ON_TIME: Final = 2.5  # seconds that a director waits for that
 ASK_TIME: Final = 3.0  # seconds that the requester waits for the director
+MOST_TRIED: Final = 6  # directors that are asked, of which three keep a link to the node if it reaches them
 MOST_DIALLED: Final = 4  # addresses
 
 

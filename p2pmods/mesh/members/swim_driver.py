@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import math
 from typing import TYPE_CHECKING, Any, Final
 
 import structlog
@@ -30,7 +31,7 @@ if TYPE_CHECKING:
 
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.links.request import PeerRequest
-    from p2pmods.protocol.identity.records import Endpoint, SignedRecord
+    from p2pmods.protocol.identity.records import Endpoint
     from p2pmods.protocol.membership.machine import Membership
     from p2pmods.supervision import Tasks
 
@@ -41,20 +42,21 @@ log = structlog.get_logger()
 
 
 class SwimDriver:
-    """`on_event` gets the machine's events: members that join, change, leave or die."""
+    """`on_events` gets the machine's events: members that join, change, leave or die."""
 
     def __init__(
         self,
         machine: Membership,
         links: Links,
         sockets: Sequence[socket.socket],
-        on_event: Callable[[Event], None],
+        on_events: Callable[[list[Event]], None],
     ) -> None:
         self._machine = machine
         self._links = links
         self._sockets = tuple(trio.socket.from_stdlib_socket(sock) for sock in sockets)
-        self._on_event = on_event
+        self._on_events = on_events
         self._changed = trio.Event()
+        self._timer = math.inf  # what `_serve_timers` waits for
         self._heard = trio.lowlevel.ParkingLot()  # tasks that wait for the next datagram
         self._nursery: Tasks | None = None
         links.on(Ping, self._asked)
@@ -89,22 +91,9 @@ class SwimDriver:
         self._changed = trio.Event()
         self._machine.handle_timer(now=trio.current_time())
         self._carry_out()
-        with trio.move_on_after(seconds_until(self._machine.next_timer())):
+        self._timer = self._machine.next_timer()
+        with trio.move_on_after(seconds_until(self._timer)):
             await self._changed.wait()
-
-    def set_own_record(self, endpoints: tuple[Endpoint, ...], flags: int) -> SignedRecord:
-        """Sign and spread a new record of this node."""
-        record = self._machine.set_own_record(endpoints, flags, now=trio.current_time())
-        self.settle()
-        return record
-
-    def meet(self, node_id: str, endpoints: tuple[Endpoint, ...] = ()) -> None:
-        """There is a link to this node, or another node named it as a director."""
-        now = trio.current_time()
-        if node_id in self._links.linked():
-            self._machine.met(node_id, now=now)
-        self._machine.join(endpoints, now=now)
-        self.settle()
 
     async def answers_at(self, endpoint: Endpoint, patience: float) -> bool:
         """Whether a node of the swarm is known to be there, or answers one datagram within `patience` seconds."""
@@ -127,12 +116,13 @@ class SwimDriver:
     def settle(self) -> None:
         """Carry out the machine's actions after a change, and check its timers again."""
         self._carry_out()
-        self._changed.set()
+        if self._machine.next_timer() < self._timer:
+            self._changed.set()
 
     def _carry_out(self) -> None:
-        for event in self._machine.events():
+        if events := self._machine.events():
             with border("news of a member"):
-                self._on_event(event)
+                self._on_events(events)
         if self._nursery is None:
             return
         for action in self._machine.actions():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import time
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
@@ -94,6 +95,7 @@ class LookupClient:
         self._context = claim_context
         self._latency = latency
         self._tree = tree
+        self._turns = itertools.count()
         self._extra: BoundedDict[ModuleVersion, tuple[str, SmallFilesBody]] = BoundedDict(_REMEMBERED)
         self.small_by_peer = ByteCounts()
         self.last_seen = LastSeen(time.time)
@@ -192,7 +194,7 @@ class LookupClient:
         question = GetSmall(module.path, module.version, KINDS.index(key.kind), held_only, tree, levels)
         deadline = trio.current_time() + self._limits.small
         with trio.move_on_after(patience) as waiting:
-            answer = await self._links.request(node, question, deadline=deadline)
+            answer = await self._directory.through.request(node, question, next(self._turns), deadline=deadline)
         if waiting.cancelled_caught:
             return None
         small = await self._read(answer)

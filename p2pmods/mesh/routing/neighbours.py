@@ -10,6 +10,7 @@ import trio
 from p2pmods.errors import InvalidPath, InvalidVersion, PeerError, PeerRefused
 from p2pmods.gomod.listing import in_order
 from p2pmods.gomod.paths import check_path
+from p2pmods.protocol.directory.rendezvous import homes
 from p2pmods.protocol.pieces.messages import (
     MAX_VERSIONS,
     NOT_HELD,
@@ -37,9 +38,10 @@ LIST_TIME: Final = 2.0  # seconds for their answers
 
 
 def neighbours(links: Links, directors: Iterable[str]) -> list[str]:
-    """The nodes to ask for what the directory does not know: those with a link, then other directors."""
+    """The nodes to ask for what the directory does not know: those with a link, then other directors,
+    of whom each node prefers others."""
     linked = links.linked()
-    others = sorted(set(directors) - set(linked))
+    others = homes(links.node_id.encode(), set(directors) - linked, MOST_ASKED + 1)
     return [node for node in (*sorted(linked), *others) if node != links.node_id][:MOST_ASKED]
 
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, Protocol, Self
 import trio
 
 from p2pmods.protocol.directory.lease import ADVANCING
-from p2pmods.protocol.pieces.messages import LARGE
+from p2pmods.protocol.directory.messages import LARGE
 from p2pmods.store import fs
 from p2pmods.upstream.sink import TransferListener
 

@@ -11,9 +11,9 @@ import trio
 from p2pmods.errors import PeerError, PeerNotReached, PeerRefused
 from p2pmods.mesh.transfer.piece_client import PieceClient, retry_while_busy
 from p2pmods.mesh.transfer.unclaimed import unclaimed
-from p2pmods.protocol.directory.messages import BeingFetched, Holder
+from p2pmods.protocol.directory.messages import LARGE, BeingFetched, Holder
 from p2pmods.protocol.identity.key import public_of_id
-from p2pmods.protocol.pieces.messages import IN_PIECES, KINDS, LARGE, MAX_SMALL_BODY, FileHead, GetFile, ObjectName
+from p2pmods.protocol.pieces.messages import IN_PIECES, KINDS, MAX_SMALL_BODY, FileHead, GetFile, ObjectName
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

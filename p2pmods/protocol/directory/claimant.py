@@ -25,6 +25,7 @@ from p2pmods.protocol.directory.messages import (
     Grant,
     Holder,
     Holding,
+    Later,
     Providers,
     Release,
     Renew,
@@ -117,6 +118,7 @@ class HeldLease:
 
 MAX_SOURCES: Final = 6  # fetchers and sets of providers that one claim tries
 INSIST: Final = 2  # times that a complaint is repeated: other waiters may find the fetcher too slow a second later
+BACKING_OFF: Final = 0.25  # of the time for which a claim has been put off, until it asks again at least
 UNNOTICED: Final = 3.0  # seconds that a node may take to notice a change of network
 
 
@@ -139,6 +141,8 @@ class Claimant:
         self._lost: set[bytes] = set()  # tokens of fetchers that were given up
         self._vouchers: list[str] = []  # homes that named the present fetcher
         self._alone_at = math.inf
+        self._turn_at = math.inf  # when to ask again, after a Later
+        self._first_later = self._later_of_home = math.inf  # when the first came, and the first of the present home
         self._upstream_since = -math.inf
         self._has_returned = False  # from upstream, after a change of network
 
@@ -170,9 +174,12 @@ class Claimant:
                     self._wanted.key, terms, self._wanted.record, self._context.rendezvous, now=now
                 )
                 return [GoUpstream(self.held_lease), *self.held_lease.renewals(now=now)]
+            case Later(delay) if self._query.stalled is None:
+                self._later_of_home = min(self._later_of_home, now)
+                return self._queue(now, delay / 1000)
             case Alone(delay):
                 self._strike_vouchers(now)
-                return self._go_alone(now, after=delay / 1000)
+                return self._send_away(now, delay / 1000)
         return self._no_help(now, is_silence=False)
 
     def unanswered(self, ask: int, *, now: float) -> list[ClaimAction]:
@@ -276,6 +283,8 @@ class Claimant:
         soonest = self._deadline.at
         if self.state is ClaimState.SETTLING:
             soonest = min(soonest, self._context.cold_start.settled_at())
+        elif self.state is ClaimState.QUEUED:
+            soonest = min(soonest, self._turn_at)
         elif self.state is ClaimState.RECEIVING and not self.is_asking:
             soonest = min(soonest, self._patience.due(now=now))
         return min(soonest, self._query.until, self._alone_at)
@@ -291,6 +300,8 @@ class Claimant:
         if self.state is ClaimState.SETTLING and now >= self._context.cold_start.settled_at():
             self._change(Change.SETTLED)
             return [*self._query.next(now=now)] or self._go_alone(now)
+        if self.state is ClaimState.QUEUED and now >= self._turn_at:
+            return self._ask_again(now)
         if now >= self._query.until:
             self._query.drop()
             return self._no_help(now)
@@ -300,6 +311,14 @@ class Claimant:
 
     def _change(self, change: Change) -> None:
         self.state = TRANSITIONS[change].get(self.state, self.state)
+
+    def _ask_again(self, now: float) -> list[ClaimAction]:
+        """The same home; after a while the next, which knows the same givers, or else finds that there are none."""
+        self._change(Change.SETTLED)
+        if now < self._later_of_home + self._context.receive_rate.limits.excuse:
+            return [*self._query.same(None, urgent=False, now=now)]
+        self._later_of_home = math.inf
+        return [*(self._query.next(now=now) or self._query.best(None, urgent=False, now=now))] or self._go_alone(now)
 
     def _fetcher_confirmed(self, answer: Wait, now: float) -> list[ClaimAction]:
         """A home stands by the present fetcher."""
@@ -406,12 +425,29 @@ class Claimant:
                 self._context.strikes.strike(home, now=now)
         self._vouchers = []
 
-    def _go_alone(self, now: float, after: float = 0.0) -> list[ClaimAction]:
+    def _send_away(self, now: float, after: float) -> list[ClaimAction]:
         if after <= 0:
             return self._upstream(now)
         self._change(Change.SENT_AWAY)
         self._alone_at = now + after
         return []
+
+    def _go_alone(self, now: float) -> list[ClaimAction]:
+        """Nothing has helped. In a crowd, where thousands would go upstream for the same reason, a zip that is known
+        to be there is asked for again until the deadline."""
+        view = self._context.rendezvous.view
+        if not (view.is_crowded and view.directors and (self._sources or self._first_later < math.inf)):
+            return self._upstream(now)
+        self._query.drop()
+        self._query.reset()
+        self._sources, self._later_of_home = 0, -math.inf
+        return self._queue(now, self._context.receive_rate.limits.excuse)
+
+    def _queue(self, now: float, least: float) -> list[ClaimAction]:
+        self._change(Change.PUT_OFF)
+        self._first_later = min(self._first_later, now)
+        self._turn_at = now + max(least, (now - self._first_later) * BACKING_OFF)
+        return [Settle()]
 
     def _upstream(self, now: float) -> list[ClaimAction]:
         self._query.drop()

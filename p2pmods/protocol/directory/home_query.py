@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.protocol.directory.actions import Ask
 from p2pmods.protocol.directory.limits import DirectoryLimits
-from p2pmods.protocol.directory.messages import MAX_AVOIDED, Ability, Claim
+from p2pmods.protocol.directory.messages import IN_A_CROWD, MAX_AVOIDED, Ability, Claim
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -108,7 +108,11 @@ class HomeQuery:
     def next(self, stalled: bytes | None = None, *, urgent: bool = False, now: float) -> list[Ask]:
         """Ask the best home not asked yet; empty when there is none. `stalled`, `urgent`: see Claim."""
         struck = self._context.strikes.struck(now=now)
-        homes = self._context.rendezvous.homes(self._wanted.key, struck)
+        rendezvous, key = self._context.rendezvous, self._wanted.key
+        if rendezvous.view.is_crowded:  # where no fourth stands in
+            homes = tuple(sorted(rendezvous.homes(key), key=struck.__contains__))
+        else:
+            homes = rendezvous.homes(key, struck)
         fresh = [home for home in homes if home not in self._tried]
         if not fresh:
             return []
@@ -134,8 +138,10 @@ class HomeQuery:
         self._stalled, self.urgent = stalled, urgent
         timeout = max(LEAST_TIMEOUT, ROUND_TRIPS * self._context.round_trip(self.home))
         self._ask, self._until = next(self._numbers), now + LINK_UP + timeout
-        wanted = self._wanted
-        claim = Claim(wanted.module, wanted.ability, wanted.record, self._avoid(now), stalled, urgent)
+        wanted, ability = self._wanted, self._wanted.ability
+        if self._context.rendezvous.view.is_crowded:
+            ability = Ability(ability.upstream, ability.flags | IN_A_CROWD, ability.success)
+        claim = Claim(wanted.module, ability, wanted.record, self._avoid(now), stalled, urgent)
         self._tried.append(self.home)
         return [Ask(self._ask, self.home, claim, timeout)]
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from p2pmods.protocol.directory.messages import MAX_HOLDERS
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DirectoryLimits:
@@ -11,7 +13,11 @@ class DirectoryLimits:
 
     keys: int = 32_768  # with known providers; the least recently used goes first, and costs a copy from upstream
     keys_of_peer: int = 8_192  # it takes keys / keys_of_peer floods to displace all others; a node advertises no more
-    nodes: int = 2048  # whose records (1.3 MB) and adverts are kept; the longest silent has to begin again
+    holders: int = MAX_HOLDERS  # of one key: the most recent quarter, and a random choice
+    nodes: int = 16_384  # whose records (10 MB at worst) and adverts are kept; the longest silent has to begin again
+    keys_of_leaves: int = 65_536  # that a director knows its leaves to hold; with `leaves` 60 MB at worst
+    keys_of_leaf: int = 16_384  # a leaf in a crowd advertises no more
+    leaves: int = 4  # of one key, that a director can name in turn; a key with more has many other directors
     dead_for: float = 60.0  # that a dead provider's keys are kept, in case it comes back
     leases: int = 4096  # keys that have or just had one; who claims one more fetches alone
     claims: int = 4096  # that wait for an answer, a task each; more are refused

@@ -24,6 +24,7 @@ UPLOADS: Final = 2  # serves files to other nodes
 METERED: Final = 4
 CAPTIVE: Final = 8  # behind a captive portal
 FAILING: Final = 16  # its last attempt upstream failed
+IN_A_CROWD: Final = 32  # it may be answered by Later, and its claim is decided only by a home of the key
 
 _NEVER: Final = 0xFFFFFFFF
 
@@ -70,6 +71,9 @@ MAX_FOUND_RECORDS: Final = 24
 MAX_DELTAS: Final = 256  # of one advert
 MAX_ENTRUSTED: Final = 64  # files of one message
 MAX_DELAY: Final = 2000  # milliseconds over which many nodes that go upstream are spread
+MAX_LATER: Final = 20_000  # milliseconds for which a claimant is put off
+MAX_LEAVES: Final = 48  # of one advert: their records and 256 changes must fit one message
+LARGE: Final = 1 << 20  # bytes from which a zip travels in pieces
 
 # How a lease ended, in Release.
 DONE: Final = 0
@@ -283,3 +287,38 @@ class Entrusted:
     """Answer: I have or will copy the first `taken` of them; send the others again later."""
 
     taken: int = attrs.field(validator=between(0, MAX_ENTRUSTED))
+
+
+@message(56)
+class AdvertThrough(Advert):
+    """Request of a leaf to one of its directors: as Advert, of all that I hold. Tell the homes for me."""
+
+
+@part
+class HeldBy:
+    """What the node of this signed record holds."""
+
+    record: bytes = attrs.field(validator=at_most(MAX_RECORD))
+    holdings: tuple[Holding, ...] = attrs.field(validator=at_most(MAX_DELTAS))
+
+
+@message(57)
+class AdvertFor(Advert):
+    """Request of a director: as Advert, but for these keys name a leaf of mine instead of me."""
+
+    leaves: tuple[HeldBy, ...] = attrs.field(validator=at_most(MAX_LEAVES))
+
+
+@message(58)
+class Later:
+    """Answer to a claim from a crowd: all who give it are busy. Claim it again after `delay` milliseconds."""
+
+    delay: int = attrs.field(validator=between(1, MAX_LATER))
+
+
+@message(59)
+class AskHome:
+    """Request of a leaf to one of its directors: ask `home` this Lookup or GetSmall for me. Answered as by `home`."""
+
+    home: str = attrs.field(validator=check_node)
+    question: bytes = attrs.field(validator=at_most(MAX_BATCH * (MAX_NAME + 4)))

@@ -10,7 +10,7 @@ A transfer without a claim has no home to ask, and starts with the 15 s in hand.
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from p2pmods.protocol.directory.lease import RENEWED_EVERY
 
@@ -28,6 +28,7 @@ class PatienceLimits:
     slow_for: float = 60.0  # that this node's own upstream counts as slow once it was
     claim: float = 120.0  # that a claim has in hand, however it is served
     claim_floor: int = 16 << 10  # of one zip: what a source must give to hide behind others for longer
+    crowd: int = 8  # by which both floors are lower in a crowd, where a hundred share the air to the upstream too
     longest: float = 3600.0  # by which a claim is put off at most: 500 MiB at 1.2 Mbit/s
 
 
@@ -35,11 +36,17 @@ class ReceiveRate:
     """The bytes of all transfers of a node: from peers, and from upstream under a lease, which may fill the line."""
 
     def __init__(self, limits: PatienceLimits) -> None:
-        self.limits = limits
+        self.limits = self._usual = limits
         self.total = 0
         self.last = -math.inf  # when the last byte came from a peer
         self._upstream_due = -math.inf  # until when the upstream's bytes reach at the floor
         self._slow_until = -math.inf
+
+    def set_crowded(self, *, is_crowded: bool) -> None:
+        """For transfers that begin from now on."""
+        usual = self._usual
+        slower = replace(usual, floor=usual.floor // usual.crowd, claim_floor=usual.claim_floor // usual.crowd)
+        self.limits = slower if is_crowded else usual
 
     def received(self, count: int, *, now: float) -> None:
         """`count` bytes came from a peer."""

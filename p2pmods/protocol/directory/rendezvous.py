@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import heapq
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.bounded_dict import BoundedDict
@@ -31,12 +32,34 @@ def homes(key: bytes, directors: Iterable[str], count: int = HOMES) -> tuple[str
     return tuple([node for _, node in heapq.nsmallest(count, [score(key, node) for node in directors])])
 
 
+@dataclass(frozen=True, slots=True)
+class View:
+    """The directors that a node knows, itself included if it is one. `older` are those that do not serve leaves.
+
+    `through` are the directors that speak for a leaf in a crowd; None for any other node.
+    """
+
+    directors: frozenset[str] = frozenset()
+    older: frozenset[str] = frozenset()
+    is_crowded: bool = False
+    through: tuple[str, ...] | None = None
+
+
 class Rendezvous:
-    """The directors that this node knows, itself included if it is one, and the homes of keys among them."""
+    """The homes of keys among the directors of a node's `view`."""
 
     def __init__(self, directors: Iterable[str] = ()) -> None:
-        self.directors: frozenset[str] = frozenset(directors)
+        self.view = View(frozenset(directors))
         self._cache: BoundedDict[bytes, tuple[str, ...]] = BoundedDict(_CACHED)
+
+    @property
+    def directors(self) -> frozenset[str]:
+        return self.view.directors
+
+    def via(self, home: str, turn: int) -> str:
+        """Whom to hand a question for `home`. Directors take turns, so that one that fails spoils one question."""
+        through = self.view.through
+        return through[turn % len(through)] if through else home
 
     def homes(self, key: bytes, without: frozenset[str] = frozenset()) -> tuple[str, ...]:
         """At most three node ids, the best first, as if the directors in `without` did not exist."""
@@ -49,11 +72,10 @@ class Rendezvous:
             return homes(key, self.directors)
         return homes(key, joined.union(before))
 
-    def update(self, directors: Iterable[str]) -> None:
-        new = frozenset(directors)
-        if new != self.directors:
-            self.directors = new
+    def see(self, view: View) -> None:
+        if view.directors != self.directors:
             self._cache.clear()
+        self.view = view
 
     def _remember(self, key: bytes) -> tuple[str, ...]:
         best = self._cache[key] = homes(key, self.directors)

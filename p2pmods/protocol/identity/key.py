@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import base64
 import binascii
+from functools import lru_cache
 from typing import Final
 
 from cryptography.exceptions import InvalidSignature
@@ -18,6 +19,7 @@ from p2pmods.errors import MalformedData, printable
 SEED_SIZE: Final = 32  # bytes, RFC 8032
 PUBLIC_SIZE: Final = 32  # bytes
 NODE_ID_SIZE: Final = 52  # characters
+REMEMBERED: Final = 4096  # ids and checked records: the same few come with nearly every message
 _HEADER: Final = "p2pmods-ed25519-seed-v1:"
 
 
@@ -30,6 +32,7 @@ def public_bytes(key: Ed25519PrivateKey) -> bytes:
     return key.public_key().public_bytes(Encoding.Raw, PublicFormat.Raw)
 
 
+@lru_cache(REMEMBERED)
 def id_of_public(public: bytes) -> str:
     """The node id of a public key of 32 bytes."""
     if len(public) != PUBLIC_SIZE:
@@ -37,6 +40,7 @@ def id_of_public(public: bytes) -> str:
     return base64.b32encode(public).decode("ascii").rstrip("=").lower()
 
 
+@lru_cache(REMEMBERED)
 def public_of_id(text: str) -> bytes:
     """The public key of a node id. Raises MalformedData for anything but a valid node id."""
     try:

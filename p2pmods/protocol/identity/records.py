@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
 import attrs
@@ -10,6 +11,7 @@ import attrs
 from p2pmods.errors import MalformedData
 from p2pmods.protocol.identity.key import (
     PUBLIC_SIZE,
+    REMEMBERED,
     SIGNATURE_SIZE,
     check_signature,
     id_of_public,
@@ -29,6 +31,8 @@ DIRECTOR: Final = 1  # others can reach it: a node has dialled its address
 SEED: Final = 2  # `p2pmods up --seed`: always on, with disk space
 WIRED: Final = 4
 MAINS: Final = 8  # not on battery
+LONG_UP: Final = 16  # for an hour in this network
+SERVES_LEAVES: Final = 32  # it knows how a crowd works: as a director it speaks for leaves
 
 _DOMAIN: Final = "node record"
 
@@ -96,6 +100,7 @@ def sign_record(record: NodeRecord, key: Ed25519PrivateKey) -> SignedRecord:
     return SignedRecord(raw, record)
 
 
+@lru_cache(REMEMBERED)
 def open_record(raw: bytes) -> SignedRecord:
     """The record in `raw`. Raises MalformedData when it is malformed, or not signed by its own node."""
     if len(raw) > MAX_RECORD:

@@ -92,10 +92,17 @@ class Left:
 
 
 @dataclass(frozen=True, slots=True)
+class Outranked:
+    """All seats are taken by better directors than this node, which has to step down."""
+
+    node_id: str
+
+
+@dataclass(frozen=True, slots=True)
 class ClonedIdentity:
     """Another live node has our key: this node needs a new one."""
 
     node_id: str
 
 
-Event = Joined | Changed | Suspected | Died | Left | ClonedIdentity
+Event = Joined | Changed | Suspected | Died | Left | Outranked | ClonedIdentity

@@ -60,6 +60,7 @@ class AntiEntropy:
         mine = self._core.table.digest()
         if mine != self._last_digest:
             self._last_digest, self._changed_at = mine, now
+            self._pause, self._not_before = _PAUSE, min(self._not_before, now + _PAUSE)  # it is another difference
         if digest == mine:
             self._differ_since = math.inf
             return
@@ -137,6 +138,7 @@ class AntiEntropy:
                 records += [raw for raw in more_records if raw not in theirs]
                 accusations += [a for a in more_accusations if a not in told]
         records, accusations = _cut(records, accusations)
+        self._updates.doubt(records)
         if records or accusations:
             self._core.actions.append(TellByLink(node_id, Missing(tuple(records), tuple(accusations))))
 

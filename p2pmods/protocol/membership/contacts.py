@@ -14,9 +14,9 @@ from p2pmods.protocol.membership.table import Member
 from p2pmods.protocol.wire.entropy import jitter, sample
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
 
-    from p2pmods.protocol.identity.records import Endpoint
+    from p2pmods.protocol.identity.records import Endpoint, SignedRecord
     from p2pmods.protocol.membership.messages import Ack, Ping
     from p2pmods.protocol.membership.sender import MessageSender
 
@@ -139,21 +139,27 @@ class AddressChecks:
     def __init__(self, core: MembershipCore, message_sender: MessageSender) -> None:
         self._core = core
         self._message_sender = message_sender
-        self._open: BoundedDict[bytes, Address] = BoundedDict(MAX_OPEN)  # by nonce
+        self._open: BoundedDict[bytes, tuple[Address, SignedRecord | None]] = BoundedDict(MAX_OPEN)  # by nonce
 
-    def ask(self, address: Address) -> None:
-        ping = self._message_sender.ping(b"", with_gossip=False)
-        self._open[ping.nonce] = address
+    def ask(self, address: Address, record: SignedRecord | None = None) -> None:
+        """With a `record` only the director that it is of answers."""
+        ping = self._message_sender.ping(record.record.public_key if record else b"", with_gossip=False)
+        self._open[ping.nonce] = address, record
         self._message_sender.send(ping, address)
+
+    def vet(self, record: SignedRecord) -> None:
+        self.ask(Member(record).address(), record)
 
     def answer(self, ping: Ping, sender: Address, size: int) -> None:
         """Answer a check; `size` is that of the ping, which the answer does not exceed."""
         self._message_sender.send(self._message_sender.ack(ping, (), size), sender)
 
-    def acked(self, ack: Ack, now: float) -> bool:
-        """Whether it answers one of these pings. If so the address is proved."""
-        address = self._open.pop(ack.nonce, None)
+    def acked(self, ack: Ack, admit: Callable[[SignedRecord, float], None], now: float) -> bool:
+        """Whether it answers one of these pings. If so the address is proved, and a vetted record admitted."""
+        address, record = self._open.pop(ack.nonce, (None, None))
         if address is None:
             return False
         self._core.sources.prove(address, now)
+        if record is not None and self._core.is_director:
+            admit(record, now)
         return True

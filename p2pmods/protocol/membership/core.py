@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 
     from p2pmods.protocol.identity.records import SignedRecord
     from p2pmods.protocol.membership.actions import Action, Address, Datagram, Event
+    from p2pmods.protocol.membership.seats import Seats
     from p2pmods.protocol.membership.source_limits import SourceLimits
     from p2pmods.protocol.wire.entropy import Entropy
 
@@ -168,6 +169,7 @@ class Timer(Enum):
     REVIVE = auto()
     JOIN = auto()
     REFUTE = auto()
+    SEATS = auto()  # there are more directors than seats
 
 
 @dataclass(slots=True)
@@ -194,6 +196,7 @@ class MembershipCore:
     entropy: Entropy
     hearsay_only: bool
     sources: SourceLimits
+    seats: Seats
     table: MemberTable = field(init=False)
     timers: Timers = field(default_factory=Timers)
     gossip_queue: GossipQueue = field(default_factory=GossipQueue)
@@ -209,6 +212,10 @@ class MembershipCore:
     @property
     def is_director(self) -> bool:
         return self.table.own is not None
+
+    @property
+    def is_answered(self) -> bool:
+        return self.sources.sizes()[1] > 0
 
     def seal(self, plain: bytes) -> bytes:
         self.counters.datagrams_out += 1
@@ -227,6 +234,8 @@ class MembershipCore:
         if now >= self.active_until or not self.timers.is_set(Timer.PROBE):
             self.timers.set_no_later(Timer.PROBE, now + self.entropy.random() * PROBE_INTERVAL)
         self.active_until = now + IDLE_AFTER
+        if len(self.table) > self.seats.most:
+            self.timers.set_no_later(Timer.SEATS, now + self.entropy.random() * PROBE_INTERVAL)
         if len(self.gossip_queue):
             self.timers.set_no_later(Timer.GOSSIP, now + self.entropy.random() * 0.05)
 

@@ -30,11 +30,13 @@ from p2pmods.protocol.membership.messages import (
     TableDigests,
 )
 from p2pmods.protocol.membership.probing import Awareness, ProbeOrder, Prober
+from p2pmods.protocol.membership.seats import Seats
 from p2pmods.protocol.membership.sender import MessageSender
 from p2pmods.protocol.membership.source_limits import SourceLimits
 from p2pmods.protocol.membership.table import MemberState, OwnIncarnations
 from p2pmods.protocol.membership.updates import Updates
 from p2pmods.protocol.wire.codec import encode
+from p2pmods.protocol.wire.entropy import shuffled
 from p2pmods.protocol.wire.seal import MAX_PLAIN, OVERHEAD
 
 if TYPE_CHECKING:
@@ -78,16 +80,18 @@ class Membership:
         now: float,
         incarnation: int = 0,
         hearsay_only: bool,
+        seats: Seats | None = None,
     ) -> None:
+        self.seats = seats or Seats()
         own = OwnIncarnations(key, entropy.randbytes(SESSION_SIZE), incarnation)
-        self._core = MembershipCore(own, datagram_key, entropy, hearsay_only, SourceLimits(now))
+        self._core = MembershipCore(own, datagram_key, entropy, hearsay_only, SourceLimits(now), self.seats)
         order = ProbeOrder(entropy)
         self._awareness = Awareness()
         self._message_sender = MessageSender(self._core)
-        self._updates = Updates(self._core, order, self._awareness, now)
+        self._checks = AddressChecks(self._core, self._message_sender)
+        self._updates = Updates(self._core, order, self._awareness, self._checks.vet)
         self._prober = Prober(self._core, self._message_sender, order, self._awareness)
         self._contacts = Contacts(self._core, self._message_sender)
-        self._checks = AddressChecks(self._core, self._message_sender)
         self._anti_entropy = AntiEntropy(self._core, self._updates, now)
         self._last = now
 
@@ -106,6 +110,15 @@ class Membership:
             self._depart(now)
         return record
 
+    def begin_with(self, records: Iterable[SignedRecord], *, now: float) -> None:
+        """The directors that this node knew as a leaf."""
+        self._tick(now)
+        self._updates.begin_with(records, now)
+
+    def forget_members(self) -> None:
+        """This node is a leaf for long: what it knows of them would be stale when it is next a director."""
+        self._core.table.clear()
+
     def forget_addresses(self) -> None:
         """The network changed: another node may be at an address that was proved in the old one."""
         self._core.sources.forget_proved()
@@ -122,7 +135,7 @@ class Membership:
     @property
     def is_answered(self) -> bool:
         """Whether any node answered a datagram: then this network lets them through."""
-        return self._core.sources.sizes()[1] > 0
+        return self._core.is_answered
 
     def leave(self, *, now: float) -> None:
         """Tell a dozen others that this node leaves, and stop."""
@@ -175,7 +188,11 @@ class Membership:
         """The answer to a request that the node sent over its link; None refuses it."""
         self._tick(now)
         if not self._core.is_director:
-            return None
+            own = self._core.own.record  # who probes this node has missed that it stepped down
+            if own is None or not isinstance(message, Ping) or message.padding:
+                return None
+            is_probed = message.target == own.record.public_key
+            return self._message_sender.ack(message, [own.raw], MAX_PLAIN) if is_probed else None
         if isinstance(message, TableDigests):
             return self._anti_entropy.answer(node_id, message, now)
         if not isinstance(message, Ping) or id_of_public(message.sender) != node_id:
@@ -285,7 +302,7 @@ class Membership:
         core.counters.datagrams_in += 1
         size = len(data) - OVERHEAD
         match core.unseal(data):
-            case Ack() as ack if self._checks.acked(ack, now):
+            case Ack() as ack if self._checks.acked(ack, self._updates.admit, now):
                 pass
             case Ping() as ping if is_check(ping):
                 self._checks.answer(ping, sender, size)
@@ -320,6 +337,13 @@ class Membership:
                 self._contacts.retry(now)
             case Timer.REFUTE:
                 self._updates.refute(now)
+            case Timer.SEATS:
+                self._updates.look_at_seats()
+            case _:
+                self._due_for_one(name, now)
+
+    def _due_for_one(self, name: object, now: float) -> None:
+        match name:
             case ("suspicion", bytes(node)):
                 self._updates.expire(node, now)
             case ("relay", bytes(nonce)):
@@ -331,8 +355,8 @@ class Membership:
 
     def _gossip(self, now: float) -> None:
         core = self._core
-        addresses = [member.address() for member in core.table.members.values()]
-        self._message_sender.gossip([address for address in addresses if core.may_gossip_to(address, now)])
+        addresses = (member.address() for member in shuffled(core.entropy, list(core.table.members.values())))
+        self._message_sender.gossip(address for address in addresses if core.may_gossip_to(address, now))
         if len(core.gossip_queue):
             core.timers.set(Timer.GOSSIP, now + timing.GOSSIP_INTERVAL)
 

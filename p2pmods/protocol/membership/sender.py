@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.protocol.membership.actions import Address, Datagram
@@ -9,7 +10,6 @@ from p2pmods.protocol.membership.core import GossipQueue, Item, MembershipCore, 
 from p2pmods.protocol.membership.messages import MAX_PADDING, NONCE_SIZE, Ack, Gossip, News, Ping
 from p2pmods.protocol.membership.timing import GOSSIP_FANOUT, transmissions
 from p2pmods.protocol.wire.codec import encode
-from p2pmods.protocol.wire.entropy import sample
 from p2pmods.protocol.wire.seal import MAX_PLAIN
 
 if TYPE_CHECKING:
@@ -56,10 +56,10 @@ class MessageSender:
         news = self._news(room, [*first, *self.evidence_against(ping.sender)], with_gossip=True)
         return Ack(ping.nonce, own, digest, news)
 
-    def gossip(self, addresses: list[Address]) -> None:
-        """Send news, if there is any, to a few of the addresses."""
+    def gossip(self, addresses: Iterable[Address]) -> None:
+        """Send news, if there is any, to the first few of the addresses."""
         room = MAX_PLAIN - len(encode(Gossip(_NOTHING))) - _ROOM_FOR_COUNTS
-        for address in sample(self._core.entropy, addresses, GOSSIP_FANOUT):
+        for address in islice(addresses, GOSSIP_FANOUT):
             news = self._news(room, (), with_gossip=True)
             if news != _NOTHING:
                 self.send(Gossip(news), address)

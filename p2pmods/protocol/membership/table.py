@@ -184,6 +184,12 @@ class MemberTable:
         found = self.members.get(node) or self.gone.get(node)
         return found.record if found else None
 
+    def is_newcomer(self, record: SignedRecord) -> bool:
+        """Whether it would make one more member."""
+        node, held = record.record.public_key, self.record_of(record.record.public_key)
+        is_new = node not in self.members and (held is None or supersedes(record, held))
+        return is_new and record.record.is_director and bool(record.record.endpoints)
+
     def state_of(self, node: bytes) -> MemberState | None:
         if (member := self.members.get(node)) is not None:
             return MemberState.ALIVE if member.suspicion is None else MemberState.SUSPECT
@@ -231,6 +237,11 @@ class MemberTable:
             self._drop_gone(next(iter(self.gone)))
         self.gone[node] = gone
         self._raws.add(gone.record.raw)
+
+    def clear(self) -> None:
+        """Forget all members."""
+        while self.members:
+            self._toggle(self.members.popitem()[1].record)
 
     def digest(self) -> bytes:
         """One digest of all live records, suspects included: equal digests mean equal tables."""

@@ -6,15 +6,16 @@ from typing import TYPE_CHECKING
 
 from p2pmods.errors import MalformedData
 from p2pmods.protocol.identity.records import SignedRecord, open_record
-from p2pmods.protocol.membership.actions import Changed, ClonedIdentity, Died, Joined, Left, Suspected
+from p2pmods.protocol.membership.actions import Changed, ClonedIdentity, Died, Joined, Left, Outranked, Suspected
 from p2pmods.protocol.membership.core import MembershipCore, Timer
 from p2pmods.protocol.membership.messages import Accusation, accuse
+from p2pmods.protocol.membership.seats import rank
 from p2pmods.protocol.membership.table import Gone, Member, Offer, Suspicion
 from p2pmods.protocol.membership.timing import ALONE_REVIVE_INTERVAL
 from p2pmods.token_bucket import TokenBucket
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
 
     from p2pmods.protocol.membership.probing import Awareness, ProbeOrder
 
@@ -26,9 +27,13 @@ _REFUTE_LATER = 1.0
 
 
 class Updates:
-    """Checks records and accusations, and keeps the suspicions."""
+    """Checks records and accusations, and keeps the suspicions. `vet` finds out whether a director is at the address
+    of its record, and then calls `admit`."""
 
-    def __init__(self, core: MembershipCore, order: ProbeOrder, awareness: Awareness, now: float) -> None:
+    def __init__(
+        self, core: MembershipCore, order: ProbeOrder, awareness: Awareness, vet: Callable[[SignedRecord], None]
+    ) -> None:
+        self._vet = vet
         self._core = core
         self._order = order
         self._awareness = awareness
@@ -42,6 +47,32 @@ class Updates:
                 self._record(raw, now)
         for accusation in accused:
             self._accusation(accusation, now)
+
+    def begin_with(self, records: Iterable[SignedRecord], now: float) -> None:
+        """Take members that all others know already, so that there is nothing to gossip."""
+        for record in records:
+            self._offer(record)
+        self._core.activate(now)
+
+    def admit(self, record: SignedRecord, now: float) -> None:
+        """Take the record of another node, and pass it on if it is news."""
+        if self._offer(record):
+            self._core.gossip_queue.add_record(record)
+            self._core.activate(now)
+
+    def doubt(self, records: Iterable[bytes]) -> None:
+        """Another member lacks these records of ours: probe them soon, as they may be of directors that have gone."""
+        for raw in records:
+            self._order.urge(open_record(raw).record.public_key)
+
+    def look_at_seats(self) -> None:
+        """Only a director itself decides that it is one too many: nobody is put out by what others say."""
+        core = self._core
+        if core.table.own is not None:
+            own = core.table.own.record
+            place = rank(own)
+            if sum(rank(one.record.record) < place for one in core.table.members.values()) >= core.seats.most:
+                core.events.append(Outranked(own.node_id))
 
     def accuse(self, node: bytes, now: float) -> None:
         """Our own probe of a member failed: suspect it."""
@@ -102,20 +133,30 @@ class Updates:
         except MalformedData:
             core.counters.malformed += 1
             return
-        node = record.record.public_key
-        if node == core.own.public_key:
+        if record.record.public_key == core.own.public_key:
             self._own_record(record, now)
-            return
+        elif self._is_wary() and core.table.is_newcomer(record):
+            self._vet(record)
+        else:
+            self.admit(record, now)
+
+    def _is_wary(self) -> bool:
+        """Strangers can make up any number of directors. Where no datagram gets through there is no telling."""
+        core = self._core
+        return core.hearsay_only and len(core.table) >= core.seats.unchecked and core.is_answered
+
+    def _offer(self, record: SignedRecord) -> bool:
+        """Whether the table took it."""
+        core, node = self._core, record.record.public_key
         offer = core.table.offer(record)
         core.counters.no_room += offer is Offer.REFUSED
         if offer in (Offer.IGNORED, Offer.REFUSED):
-            return
+            return False
         if offer is Offer.JOINED:
             self._order.add(node)
         core.timers.cancel(("suspicion", node))
         core.events.append(_event(offer, record))
-        core.gossip_queue.add_record(record)
-        core.activate(now)
+        return True
 
     def _own_record(self, record: SignedRecord, now: float) -> None:
         core = self._core

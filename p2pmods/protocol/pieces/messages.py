@@ -222,7 +222,6 @@ def unpack_small(data: bytes) -> SmallFilesBody:
 
 PIECE: Final = 64 << 10  # bytes
 MAX_PIECES: Final = -(-MAX_ZIP // PIECE)
-LARGE: Final = 1 << 20  # bytes; smaller zips are transferred whole
 STEP: Final = 512  # hashes in one message, at most; a list is signed at every multiple of it
 MAX_SPAN: Final = 16  # pieces in one request
 MAX_OTHERS: Final = 16

@@ -5,10 +5,11 @@
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import TYPE_CHECKING, Protocol, TypeVar
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterator, Sequence
 
 
 class Entropy(Protocol):
@@ -28,13 +29,16 @@ T = TypeVar("T")
 
 def sample(entropy: Entropy, items: Sequence[T], count: int) -> list[T]:
     """Up to `count` of `items`, each at most once, in random order."""
+    return list(islice(shuffled(entropy, items), count))
+
+
+def shuffled(entropy: Entropy, items: Sequence[T]) -> Iterator[T]:
+    """All `items` in random order; only those that are taken cost anything."""
     pool = list(items)
-    chosen = []
-    for _ in range(min(count, len(pool))):
+    while pool:
         at = int(entropy.random() * len(pool))
         pool[at], pool[-1] = pool[-1], pool[at]
-        chosen.append(pool.pop())
-    return chosen
+        yield pool.pop()
 
 
 def jitter(entropy: Entropy, seconds: float) -> float:

@@ -35,6 +35,7 @@ class KeepAlive:
 
     def __init__(self, now: float) -> None:
         self.round_trip: float | None = None  # seconds, of the last ping
+        self.idle = IDLE
         self._received_at = now
         self._asked: float | None = None  # when the ping under way was sent
         self._count = 0
@@ -44,7 +45,7 @@ class KeepAlive:
         """When to call `due`."""
         if self._asked is not None:
             return max(self._asked, self._received_at) + (EAGER_PATIENCE if is_eager else PATIENCE)
-        idle = EAGER_IDLE if is_eager else IDLE
+        idle = EAGER_IDLE if is_eager else self.idle
         return self._received_at + (idle if self._count else 0.0)
 
     def received(self, now: float) -> None:
@@ -224,6 +225,10 @@ class Mux:
             if 0 in finished:
                 self._keep_alive.answering()
         return data
+
+    def ping_after(self, seconds: float) -> None:
+        """In place of IDLE."""
+        self._keep_alive.idle = seconds
 
     def next_timer(self) -> float:
         """When to call `handle_timer` at the latest."""

@@ -15,7 +15,7 @@ from p2pmods.protocol.directory.adverts import Advertiser
 from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.messages import MAX_DELTAS, Advert
 from p2pmods.protocol.directory.providers import ProviderRecords
-from p2pmods.protocol.directory.rendezvous import Rendezvous
+from p2pmods.protocol.directory.rendezvous import Rendezvous, View
 from tests.protocol.directory.parts import ANN, BOB, MEMBERS, holding
 
 if TYPE_CHECKING:
@@ -143,7 +143,7 @@ def test_a_change_of_directors_sends_only_keys_whose_homes_changed() -> None:
     town.settle()
     before = {n: town.view.homes(holding(n).key) for n in held}
     town.sent.clear()
-    town.view.update(HOMES)
+    town.view.see(View(frozenset(HOMES)))
     town.ann.directors_changed()
     town.settle()
     changed = {holding(n).key for n in held if town.view.homes(holding(n).key) != before[n]}
@@ -158,7 +158,7 @@ def test_a_change_of_directors_sends_only_keys_whose_homes_changed() -> None:
 def test_a_former_director_gets_no_adverts() -> None:
     town = Town(HOMES[:1])
     town.ann.hold(holding(1))
-    town.view.update([])
+    town.view.see(View(frozenset([])))
     town.ann.directors_changed()
     town.settle()
     assert town.sent == []
@@ -278,7 +278,7 @@ def test_homes_converge_on_what_is_held(history: list[tuple[str, int]]) -> None:
             town.ann.withdraw(holding(number).key)
             held.discard(number)
         elif what == "views":
-            town.view.update(HOMES[: number % 5 + 1])
+            town.view.see(View(frozenset(HOMES[: number % 5 + 1])))
             town.ann.directors_changed()
         elif what == "forget":
             town.homes[HOMES[number % 5]].clear()
@@ -312,9 +312,10 @@ def test_a_change_of_directors_is_handled_in_parts():
     for number in range(2000):
         town.ann.hold(holding(number))
     town.settle()
-    town.view.update(HOMES)
+    town.view.see(View(frozenset(HOMES)))
     town.ann.directors_changed()
-    town.ann.due(now=town.now)
+    for ask in town.ann.due(now=town.now):
+        town.ann.unanswered(ask.ask, now=town.now)
     assert town.ann.next_timer() <= town.now  # there is more to do, at once
     town.settle()
     assert town.keys_at(HOMES[4]) == town.keys_for(HOMES[4], list(range(2000)))
@@ -325,7 +326,7 @@ def test_a_home_that_left_and_came_back_gets_everything_again():
     town.ann.hold(holding(1))
     town.settle()
     for directors in (HOMES[1:], HOMES):
-        town.view.update(directors)
+        town.view.see(View(frozenset(directors)))
         town.ann.directors_changed()
     town.homes[HOMES[0]] = ProviderRecords(Random(1))
     town.settle()

@@ -39,7 +39,7 @@ from p2pmods.protocol.directory.messages import (
     Wait,
 )
 from p2pmods.protocol.directory.patience import PatienceLimits, ReceiveRate
-from p2pmods.protocol.directory.rendezvous import Rendezvous
+from p2pmods.protocol.directory.rendezvous import Rendezvous, View
 from p2pmods.protocol.directory.strikes import Strikes
 from simulations.virtual.room import ABLE, MODULE
 from tests.protocol.directory.parts import ANN, BOB, EVE, FIRST, KEY, SECOND, THIRD, changed, holding_of, of
@@ -321,7 +321,7 @@ def test_without_a_lease_there_is_nothing_to_release() -> None:
 def test_the_granting_home_gets_the_release_though_homes_changed() -> None:
     ann = Ann()
     ann.answer(Grant(terms()))
-    ann.view.update([SECOND.id, THIRD.id])
+    ann.view.see(View(frozenset([SECOND.id, THIRD.id])))
     assert {tell.node for tell in of(Tell, ann.wait(2))} == {FIRST.id, SECOND.id, THIRD.id}
 
 
@@ -422,7 +422,7 @@ def test_a_fetch_that_just_began_is_given_up_once_for_a_new_network() -> None:
     ann = Ann(directors=())
     assert upstream(ann.did) == [False]
     ann.now += 3
-    ann.view.update([FIRST.id])
+    ann.view.see(View(frozenset([FIRST.id])))
     assert moved(ann) == [Settle()]
     ann.wait(1)
     ann.answer(Alone(0))
@@ -490,7 +490,7 @@ def test_a_new_network_resets_the_number_of_sources() -> None:
 def test_after_sleep_without_directors_a_waiter_fetches_alone() -> None:
     ann = Ann()
     ann.answer(waiting_for(BOB))
-    ann.view.update([])
+    ann.view.see(View(frozenset([])))
     assert upstream(ann.claim.wake(now=ann.now)) == [False]
 
 

@@ -27,6 +27,7 @@ from p2pmods.protocol.directory.messages import (
     Terms,
     Wait,
 )
+from p2pmods.protocol.directory.rendezvous import View
 from p2pmods.protocol.directory.strikes import EXCLUDED_FOR, Strikes
 from tests.protocol.directory.parts import (
     ANN,
@@ -89,9 +90,9 @@ def test_a_fetcher_that_renews_at_other_homes_has_not_failed() -> None:
     """More directors have joined, and this one is no longer a home of the key."""
     home = home_of(FAY, [FAY, DAN])
     home.renew(ANN.id, renew(terms_by(DAN)), now=0)
-    home._rendezvous.update([FAY.id, FIRST.id, SECOND.id, THIRD.id])
+    home._rendezvous.see(View(frozenset([FAY.id, FIRST.id, SECOND.id, THIRD.id])))
     home.handle_timer(now=20)
-    home._rendezvous.update([FAY.id])
+    home._rendezvous.see(View(frozenset([FAY.id])))
     assert isinstance(replies(home.claim(2, ANN.id, a_claim(ANN), now=21))[2], Grant)
 
 

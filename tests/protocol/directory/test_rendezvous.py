@@ -8,7 +8,7 @@ from collections import Counter
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2pmods.protocol.directory.rendezvous import HOMES, Rendezvous, homes
+from p2pmods.protocol.directory.rendezvous import HOMES, Rendezvous, View, homes
 
 KEYS = [hashlib.sha256(b"%d" % n).digest()[:16] for n in range(600)]
 NODES = [f"node-{n}" for n in range(64)]
@@ -47,7 +47,7 @@ def test_excluded_nodes_count_as_absent() -> None:
 def test_cached_homes_equal_fresh_ones(views: list[set[str]]) -> None:
     view = Rendezvous()
     for directors in views:
-        view.update(directors)
+        view.see(View(frozenset(directors)))
         for key in KEYS[:20]:
             assert view.homes(key) == homes(key, directors)
 

@@ -27,6 +27,7 @@ from p2pmods.protocol.membership.messages import (
     ProbeRequest,
     TableDigests,
 )
+from p2pmods.protocol.membership.seats import Seats
 from p2pmods.protocol.membership.source_limits import BURST, CROWD_BURST, CROWD_RATE
 from p2pmods.protocol.membership.table import (
     MAX_GONE,
@@ -246,16 +247,15 @@ def test_a_flood_from_many_sources_leaves_room_for_members() -> None:
     assert cluster.events(Suspected) == []
 
 
-def test_a_thousand_invented_members_do_not_displace_honest_ones() -> None:
-    cluster, attacker = besieged()
+@pytest.mark.parametrize(("is_public", "most"), [(True, Seats().unchecked), (False, MAX_MEMBERS + 1)])
+def test_a_thousand_invented_members_do_not_displace_honest_ones(is_public: bool, most: int) -> None:
+    cluster, attacker = besieged(hearsay_only=is_public)
     for number in range(1000):
         attacker.tell("ann", record_of(key_number(number), f"198.18.{number >> 8}.{number & 255}").raw)
         if number % 50 == 0:
             cluster.run(0.5)
-            assert cluster["ann"].statistics().members <= MAX_MEMBERS + 1
-    statistics = cluster["ann"].statistics()
-    assert statistics.members == MAX_MEMBERS + 1
-    assert statistics.counters.no_room > 400
+            assert cluster["ann"].statistics().members <= most
+    assert cluster["ann"].statistics().members == most
     assert {cluster.id_of(name) for name in FIVE} <= cluster["ann"].members().keys()
 
 
@@ -415,3 +415,14 @@ def test_a_full_table_is_sent_in_bounded_messages() -> None:
         skip |= answer.covered
         raws |= set(answer.records)
     assert raws == {record.raw for record in ann.members().values()}
+
+
+def test_a_real_director_is_let_in_where_invented_ones_are_kept_out() -> None:
+    cluster, attacker = besieged()
+    for number in range(100):
+        attacker.tell("ann", record_of(key_number(number), f"198.18.0.{number}").raw)
+    attacker.tell("ann", record_of(key_number(100), cluster.endpoint("bob").host).raw)  # Bob is another
+    cluster.add("new")
+    cluster.run(5)
+    assert cluster.id_of("new") in cluster["ann"].members()
+    assert cluster["ann"].statistics().members == Seats().unchecked + 1

@@ -422,3 +422,13 @@ def test_a_stall_during_a_probe_does_not_keep_the_machine_busy(monkeypatch: pyte
         alone.now = alone.ann.next_timer() + stall
         alone.ann.handle_timer(now=alone.now)
         assert alone.ann.next_timer() > alone.now
+
+
+def test_a_former_director_gives_its_record_to_who_still_probes_it() -> None:
+    leaf = Membership(BOB, SECRET, Random(1), now=0, hearsay_only=True)
+    own = leaf.set_own_record((Endpoint("192.0.2.1", 1),), 0, now=0)
+    ack = leaf.receive_request(
+        node_id(EVE), Ping(bytes(8), public_bytes(EVE), public_bytes(BOB), bytes(8), News()), now=1
+    )
+    assert isinstance(ack, Ack)
+    assert ack.news.records == (own.raw,)

@@ -1,0 +1,55 @@
+"""What the leaves of a director hold. It names one of them for each key to the homes, in its own adverts."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from p2pmods.protocol.directory.adverts import OfLeaf
+from p2pmods.protocol.directory.providers import AdvertIntake, ProviderTable
+from p2pmods.protocol.directory.rendezvous import score
+
+if TYPE_CHECKING:
+    from p2pmods.protocol.directory.adverts import Advertiser
+    from p2pmods.protocol.directory.limits import DirectoryLimits
+    from p2pmods.protocol.directory.messages import Advertised, AdvertThrough
+    from p2pmods.protocol.directory.providers import AddressBook
+    from p2pmods.protocol.wire.entropy import Entropy
+
+
+class LeafHoldings:
+    """A leaf's entries last as long as its link."""
+
+    def __init__(self, advertiser: Advertiser, book: AddressBook, entropy: Entropy, limits: DirectoryLimits) -> None:
+        self._advertiser = advertiser
+        self._book = book
+        limits = replace(limits, keys=limits.keys_of_leaves, keys_of_peer=limits.keys_of_leaf, holders=limits.leaves)
+        self._changed: dict[bytes, None] = {}
+        self._table = ProviderTable(entropy, limits, self._changed.setdefault)
+        self._intake = AdvertIntake(self._table, book, limits)
+
+    def __len__(self) -> int:
+        """The number of keys."""
+        return len(self._table)
+
+    def receive(self, leaf: str, advert: AdvertThrough, *, now: float) -> Advertised:
+        """Raises MalformedData for another node's record."""
+        answer = self._intake.receive(leaf, advert, now=now)
+        self._pass_on(now)
+        return answer
+
+    def forget(self, leaf: str, *, now: float) -> None:
+        self._intake.forget(leaf)
+        self._pass_on(now)
+
+    def _pass_on(self, now: float) -> None:
+        """Each key has its own order of leaves: so they share the work, and few newcomers change what homes know."""
+        for key in self._changed:
+            holders = self._table.holders(key, None, now=now)
+            chosen = min(holders, key=lambda holder: score(key, holder.node), default=None)
+            record = None if chosen is None else self._book.record_of(chosen.node)
+            if chosen is None or record is None:
+                self._advertiser.hold_for_leaf(key, None)
+            else:
+                self._advertiser.hold_for_leaf(key, OfLeaf(key, chosen.sha256, chosen.size, record))
+        self._changed.clear()
