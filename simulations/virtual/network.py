@@ -42,11 +42,12 @@ if TYPE_CHECKING:
 
 
 class Network:
-    """The nodes by name, the time in seconds, which nodes reach each other, and the conditions for all."""
+    """The nodes by name, the time in seconds, which nodes reach each other, and the conditions between them."""
 
     def __init__(self, seed: int, conditions: Conditions = LAN) -> None:
         self.now = 0.0
         self.conditions = conditions
+        self.between: Callable[[str, str], Conditions] = lambda _sender, _receiver: self.conditions
         self.nodes: dict[str, VirtualNode] = {}
         self.reach = Reachability()
         self.trace = Trace()
@@ -217,9 +218,10 @@ class Network:
         target = self._by_address.get(to)
         if target is None or not self.reach.by_datagram(node.name, target):
             return
-        for _ in range(self.conditions.copies(self.rng)):
-            arriving = self.conditions.corrupted(data, self.rng)
-            when = self.now + self.conditions.delay(self.rng)
+        conditions = self.between(node.name, target)
+        for _ in range(conditions.copies(self.rng)):
+            arriving = conditions.corrupted(data, self.rng)
+            when = self.now + conditions.delay(self.rng)
             self.at(when, lambda data=arriving: self._arrive(data, to, node.address))  # type: ignore[misc]
 
     def _arrive(self, data: bytes, to: Address, sender: Address) -> None:
@@ -280,7 +282,8 @@ class LinkModel:
 
     def _carry(self, sender: str, receiver: str, data: bytes, arrived: Callable[[], None]) -> None:
         network = self._network
-        delay = network.conditions.link_delay(network.rng)
+        conditions = network.between(sender, receiver)
+        delay = conditions.link_delay(network.rng)
         source, target = network.nodes[sender].traffic, network.nodes.get(receiver)
         source.link_messages_out += 1
         source.link_bytes_out += len(data)
@@ -295,4 +298,4 @@ class LinkModel:
                 target.traffic.link_bytes_in += len(data)
                 arrived()
 
-        network.at(when + network.rng.uniform(0, network.conditions.jumble), deliver)
+        network.at(when + network.rng.uniform(0, conditions.jumble), deliver)

@@ -8,6 +8,7 @@ class Reachability:
 
     def __init__(self) -> None:
         self._group: dict[str, int] = {}
+        self._isolated: set[str] = set()
         self._blocked: set[tuple[str, str]] = set()
         self._without_datagrams: set[str] = set()
         self._without_links: set[str] = set()
@@ -21,6 +22,14 @@ class Reachability:
         self._blocked.clear()
         self._without_datagrams.clear()
         self._without_links.clear()
+
+    def isolate(self, name: str) -> None:
+        """For good: it reaches no other node."""
+        self._isolated.add(name)
+
+    def group_of(self, name: str) -> object:
+        """The same for all that a partition or isolation leaves together."""
+        return name if name in self._isolated else self._group.get(name)
 
     def block(self, sender: str, receiver: str) -> None:
         """Block one direction: what `sender` sends does not reach `receiver`."""
@@ -44,5 +53,7 @@ class Reachability:
         return self._open(sender, receiver) and self._open(receiver, sender)
 
     def _open(self, sender: str, receiver: str) -> bool:
+        if sender in self._isolated or receiver in self._isolated:
+            return False
         ours, theirs = self._group.get(sender), self._group.get(receiver)
         return (ours is None or theirs is None or ours == theirs) and (sender, receiver) not in self._blocked

@@ -1,0 +1,91 @@
+"""Run the product's machines by the thousand, on a virtual network. docs/scale.md explains the table."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import sys
+from dataclasses import asdict
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from simulations.scale.run import Figures, Run
+from simulations.scale.scenarios import SCENARIOS
+from simulations.scale.table import format_table
+from simulations.virtual.promises import Broken
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from simulations.scale.scenarios import Scenario
+
+_COMMAND = "python -m simulations.scale"
+
+
+def main(arguments: Sequence[str]) -> int:
+    """1 when a promise was broken."""
+    options = _parser().parse_args(arguments)
+    results: dict[str, tuple[Scenario, list[Figures]]] = {}
+    for name in SCENARIOS if "all" in options.scenarios else options.scenarios:
+        scenario = SCENARIOS[name]
+        results[name] = scenario, []
+        for seed in range(1, (options.runs or scenario.runs) + 1) if options.seed is None else [options.seed]:
+            try:
+                results[name][1].append(_figures(name, seed, options))
+            except Broken as error:
+                print(f"\n{name}, seed {seed}: {error}", file=sys.stderr)
+                print(
+                    f"again: {_COMMAND} {name} --seed {seed}{' --break-leases' * options.break_leases}",
+                    file=sys.stderr,
+                )
+                return 1
+    print(format_table(results))
+    if options.plot is not None:
+        from simulations.scale.plot import draw
+
+        draw(results, options.plot)
+    return 0
+
+
+def _figures(name: str, seed: int, options: argparse.Namespace) -> Figures:
+    """Raises Broken."""
+    kept = None if options.keep is None or options.break_leases else options.keep / f"{name}-{seed}.json"
+    if kept is not None and kept.exists():
+        return Figures(**json.loads(kept.read_text(encoding="utf-8")))
+    scenario = SCENARIOS[name]
+
+    def progress(seconds: float) -> None:
+        if sys.stderr.isatty():
+            print(
+                f"{name}, seed {seed}: {seconds:.0f} of {scenario.lasts:.0f} s", end="\r", file=sys.stderr, flush=True
+            )
+
+    figures = Run(scenario, seed, breaks_leases=options.break_leases).play(progress)
+    print(f"{name}, seed {seed}: trace {figures.trace}, in {figures.took:.0f} s", file=sys.stderr, flush=True)
+    if kept is not None:
+        kept.parent.mkdir(parents=True, exist_ok=True)
+        kept.write_text(json.dumps(asdict(figures)), encoding="utf-8")
+    return figures
+
+
+def _parser() -> argparse.ArgumentParser:
+    listed = "\n".join(f"  {name:16} {scenario.about}" for name, scenario in SCENARIOS.items())
+    parser = argparse.ArgumentParser(
+        prog=_COMMAND,
+        description=__doc__,
+        epilog=f"scenarios:\n{listed}",
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    parser.add_argument("scenarios", nargs="+", choices=["all", *SCENARIOS], metavar="SCENARIO|all")
+    parser.add_argument("--runs", type=int, metavar="N", help="with the seeds 1 to N (default: 5, or 1)")
+    parser.add_argument("--seed", type=int, help="one run, with this seed")
+    parser.add_argument("--plot", type=Path, metavar="FILE.svg")
+    parser.add_argument(
+        "--keep", type=Path, metavar="DIR", help="the figures of each run; those there are not made again"
+    )
+    parser.add_argument("--break-leases", action="store_true", help="homes forget their leases, which must be caught")
+    return parser
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))

@@ -1,0 +1,55 @@
+"""The figures against the number of nodes, as SVG."""
+
+from __future__ import annotations
+
+from operator import attrgetter
+from typing import TYPE_CHECKING, Final
+
+import matplotlib as mpl
+from matplotlib.figure import Figure
+from matplotlib.ticker import NullFormatter, StrMethodFormatter
+
+from simulations.scale.table import worst
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+    from pathlib import Path
+
+    from simulations.scale.run import Figures
+    from simulations.scale.scenarios import Scenario
+
+# The title, what is to be reached, and the figures with their names.
+_PANELS: Final = (
+    ("Seconds until all know a newcomer's files", 5.0, {"known": "slowest"}),
+    ("Copies of a zip from upstream, in the worst group", 1.05, {"copies": "p2pmods"}),
+    (
+        "Seconds until the last has the zips of a build",
+        None,
+        {"build": "p2pmods", "direct": "direct", "bound": "bound"},
+    ),
+    ("Bytes a second that an idle node sends", 1000.0, {"idle": "mean", "idle_most": "busiest"}),
+)
+
+
+def draw(results: Mapping[str, tuple[Scenario, Sequence[Figures]]], file: Path) -> None:
+    """A row for each scenario, the largest last. Raises OSError."""
+    names = sorted(results, key=lambda name: results[name][0].nodes)
+    figures = [worst(results[name][1]) for name in names]
+    labels = [f"{name} ({results[name][0].nodes:,})" for name in names]
+    picture = Figure(figsize=(11, 2.5 + 0.5 * len(names)), layout="constrained")
+    for axes, (title, reach, shown) in zip(picture.subplots(2, 2, sharey=True).flat, _PANELS, strict=True):
+        for (name, label), marker in zip(shown.items(), "o^|", strict=False):
+            axes.plot(list(map(attrgetter(name), figures)), labels, marker, label=label, markersize=7)
+        if reach is None:
+            axes.set_xscale("log")
+            axes.xaxis.set_major_formatter(StrMethodFormatter("{x:g}"))
+            axes.xaxis.set_minor_formatter(NullFormatter())
+        else:
+            axes.axvline(reach, color="grey", linestyle="--", label="aim")
+            axes.set_xlim(left=0)
+        axes.set_title(title, fontsize=11)
+        axes.grid(axis="y", alpha=0.3)
+        axes.legend(fontsize=8, loc="upper left", bbox_to_anchor=(1, 1), frameon=False)
+    picture.axes[0].invert_yaxis()
+    with mpl.rc_context({"svg.fonttype": "none", "svg.hashsalt": "p2pmods"}):
+        picture.savefig(file, metadata={"Date": None, "Creator": None} if file.suffix == ".svg" else None)

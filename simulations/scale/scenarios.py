@@ -1,0 +1,64 @@
+"""The scenarios: who is where, and what happens. Times are seconds since the first machine was switched on."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+from p2pmods.mesh.limits import MeshLimits
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Scenario:
+    """Rates are in Mbit/s; `uplink` is that of each site. Shares are of all nodes."""
+
+    about: str
+    nodes: int
+    sites: int = 1
+    seeds: int = 0  # of each site, which all of it have in their setting `peers`, as the seeds have each other
+    access_points: int = 0  # without any, all have cables
+    isolating: int = 0  # of the access points
+    air: float = 100.0
+    uplink: float = 100.0
+    is_public: bool = False
+    arriving: float = 60.0  # seconds within which all are switched on
+    newcomers_at: float = 280.0
+    builds_at: tuple[float, ...] = (300.0,)  # when all want the same zips at once, others each time
+    churn: float = 0.0  # the share that sleeps for a while, leaves or loses its power, between 130 s and 400 s
+    split: tuple[float, float] | None = None  # from when to when its two halves do not reach each other
+    liars: float = 0.0  # the share; where there are any, one of them floods too
+    is_host_down: bool = False  # then each zip was on one machine before, and machines sleep at night
+    lasts: float = 600.0
+    runs: int = 5
+    limits: MeshLimits = field(default_factory=MeshLimits)
+
+
+_CONFERENCE: Final = Scenario(
+    about="a conference", nodes=500, access_points=20, uplink=200, is_public=True, arriving=120, churn=0.1
+)
+_HOUR: Final = 3600.0
+
+SCENARIOS: Final = {
+    "office": Scenario(about="an office on Monday at nine", nodes=50),
+    "classroom": Scenario(about="a classroom on one access point", nodes=30, access_points=1, uplink=20, arriving=2),
+    "floor": Scenario(about="an office of 200", nodes=200, runs=1),
+    "conference-500": _CONFERENCE,
+    "campus": Scenario(about="a site of 1,000", nodes=1000, uplink=1000, arriving=120, runs=1),
+    "conference-3000": replace(_CONFERENCE, about="a conference, 4 access points isolating", nodes=3000, isolating=4),
+    "company": Scenario(
+        about="a company behind seeds", nodes=10_000, sites=12, seeds=1, uplink=1000, arriving=240, runs=1
+    ),
+    "outage": Scenario(
+        about="the code host down for a day",
+        nodes=8,
+        seeds=1,
+        is_host_down=True,
+        builds_at=tuple(hour * _HOUR for hour in (1, 3, 5, 7, 23.5)),
+        lasts=24 * _HOUR,
+    ),
+    "partition": Scenario(
+        about="partition and heal", nodes=300, split=(130, 330), newcomers_at=100, builds_at=(300, 450)
+    ),
+    "liars": Scenario(about="liars and floods", nodes=300, is_public=True, liars=0.05),
+    "power": Scenario(about="the power is back", nodes=400, arriving=2, runs=1),
+}

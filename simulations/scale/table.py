@@ -1,0 +1,52 @@
+"""The figures of all runs as one table. Of several runs it has the worst."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import fields
+from typing import TYPE_CHECKING, Final
+
+from simulations.scale.run import Figures
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    from simulations.scale.scenarios import Scenario
+
+HEADS: Final = (
+    *("scenario", "nodes", "runs", "directors", "newcomer known", "zip copies", "failed", "build"),
+    *("direct", "one proxy", "bound", "idle B/s", "of the busiest", "links of a leaf", "most links", "processor"),
+)
+
+
+def worst(runs: Sequence[Figures]) -> Figures:
+    return Figures(*(max(getattr(run, field.name) for run in runs) for field in fields(Figures)))
+
+
+def _seconds(value: float) -> str:
+    return "never" if value == math.inf else f"{value:.{1 if value < 100 else 0}f} s"
+
+
+def format_table(results: Mapping[str, tuple[Scenario, Sequence[Figures]]]) -> str:
+    """In Markdown, with columns that line up."""
+    rows: list[tuple[str, ...]] = [HEADS]
+    for name, (scenario, runs) in results.items():
+        one = worst(runs)
+        counts = f"{scenario.nodes:,}", str(len(runs)), str(one.directors)
+        times = map(_seconds, (one.build, one.direct, one.proxy, one.bound))
+        rest = f"{one.idle:.0f}", f"{one.idle_most:.0f}", str(one.leaf_links or ""), str(one.most_links)
+        rows.append(
+            (
+                name,
+                *counts,
+                _seconds(one.known),
+                f"{one.copies:.2f}",
+                str(one.failed),
+                *times,
+                *rest,
+                _seconds(one.took),
+            )
+        )
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    rows.insert(1, tuple("-" * width for width in widths))
+    return "\n".join(f"| {' | '.join(map(str.ljust, row, widths))} |" for row in rows)

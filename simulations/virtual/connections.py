@@ -1,0 +1,212 @@
+"""Links that have to be dialled, are limited in number and end, by the product's own table of them.
+
+`Connections` stands between a program and the network, whose links are always there.
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Final
+
+from p2pmods.mesh.links.table import LinkTable
+from p2pmods.protocol.wire.mux import PATIENCE
+from simulations.virtual.program import LinkAnswer, LinkRequest, Notice
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from p2pmods.mesh.links.limits import LinkLimits
+    from simulations.virtual.network import Network
+    from simulations.virtual.program import Action
+
+# Like PULL they begin no msgpack value. A handshake is as long as its certificates and keys.
+DIAL: Final = b"\xc1dial".ljust(1400)
+CLOSE: Final = b"\xc1close"
+PING: Final = 17  # bytes of its frame, and of the answer's
+
+
+@dataclass(slots=True, eq=False)
+class VirtualLink:
+    """One end. `busy` counts the requests under way, both ways."""
+
+    peer: str
+    is_dialler: bool
+    began: float
+    on_end: Callable[[VirtualLink], None]
+    used: float = 0.0
+    heard: float = 0.0
+    busy: int = 0
+    is_usable: bool = True
+
+    @property
+    def idle_since(self) -> float:
+        return math.inf if self.busy else self.used
+
+    def end(self, reason: str) -> None:
+        self.on_end(self)
+
+    retire = end
+
+
+@dataclass(slots=True)
+class _Dial:
+    peer: str
+    waiting: list[LinkRequest | Notice] = field(default_factory=list)
+
+
+class Connections:
+    """Of the node `own`. `can_dial` says whether it knows an address of a node.
+
+    `changes` collects the nodes to which a link began (True) or ended, `failed` the calls that will get no answer.
+    """
+
+    def __init__(self, own: str, network: Network, limits: LinkLimits, can_dial: Callable[[str], bool]) -> None:
+        self.table = LinkTable[VirtualLink](own, limits)
+        self.changes: list[tuple[str, bool]] = []
+        self.failed: list[int] = []
+        self.next_tick = network.clock(own) + limits.tick
+        self._own = own
+        self._network = network
+        self._limits = limits
+        self._can_dial = can_dial
+        self._out: list[Action] = []
+        self._numbers = itertools.count(-1, -1)
+        self._dials: dict[str, _Dial] = {}
+        self._dialling: dict[int, _Dial] = {}
+        self._asked: dict[int, tuple[VirtualLink, LinkRequest]] = {}
+        self._answering: dict[int, VirtualLink] = {}
+
+    def send(self, actions: Iterable[Action], now: float) -> None:
+        """Each over its link, once there is one."""
+        for action in actions:
+            if isinstance(action, LinkRequest | Notice):
+                self._send(action, now)
+                continue
+            if isinstance(action, LinkAnswer) and (link := self._answering.pop(action.call, None)) is not None:
+                link.busy, link.used = link.busy - 1, now
+            self._out.append(action)
+
+    def dial(self, peer: str) -> None:
+        """A link follows in `changes`, or its end."""
+        if peer not in self._dials:
+            call = next(self._numbers)
+            self._dials[peer] = self._dialling[call] = _Dial(peer)
+            self._out.append(LinkRequest(peer, DIAL, call, self._limits.dial))
+
+    def outbox(self) -> list[Action]:
+        out, self._out = self._out, []
+        return out
+
+    def is_request(self, peer: str, data: bytes, call: int, now: float) -> bool:
+        """A request arrived. Whether it is one for the program."""
+        link = self.table.find(peer)
+        if data == DIAL:
+            is_welcome = link is not None or self.table.has_room()
+            if is_welcome:
+                self._open(peer, now, is_dialler=False)
+            self._out.append(LinkAnswer(call, DIAL if is_welcome else None))
+        elif link is None:
+            self._out.append(LinkAnswer(call, CLOSE))
+        else:
+            link.busy, link.heard = link.busy + 1, now
+            self._answering[call] = link
+            return True
+        return False
+
+    def is_notice(self, peer: str, data: bytes, now: float) -> bool:
+        """The same for a notice."""
+        if (link := self.table.find(peer)) is not None:
+            link.used = link.heard = now
+            if data == CLOSE:
+                self._close(link)
+        return data != CLOSE
+
+    def is_answer(self, call: int, data: bytes | None, now: float) -> bool:
+        """The same for an answer, or for its absence."""
+        if (dial := self._dialling.pop(call, None)) is not None:
+            self._dialled(dial, now, is_open=data is not None)
+        if call not in self._asked:
+            return False
+        link, request = self._asked.pop(call)
+        link.busy, link.used, link.heard = link.busy - 1, now, now
+        if data == CLOSE or (data is None and not self.reaches(link.peer)):
+            self._close(link)
+        if data == CLOSE:
+            self._send(request, now)
+        return data != CLOSE
+
+    def reaches(self, peer: str) -> bool:
+        """What a ping would show."""
+        node = self._network.nodes.get(peer)
+        is_awake = node is not None and node.is_up and node.frozen_until < math.inf
+        return is_awake and self._network.reach.by_link(self._own, peer)
+
+    def tick(self, now: float) -> None:
+        """End idle links, and ping silent ones: the one who dialled, as its ping is the other's sign of life."""
+        self.next_tick = now + self._limits.tick
+        self.table.tidy(now=now)
+        for link in self.table:
+            if link.heard + self.table.silence > now:
+                continue
+            if not self.reaches(link.peer):
+                if link.heard + self.table.silence + PATIENCE <= now:
+                    self._close(link)
+                continue
+            link.heard += self.table.silence
+            for node in (self._own, link.peer) if link.is_dialler else ():
+                traffic = self._network.nodes[node].traffic
+                traffic.link_messages_out += 1
+                traffic.link_bytes_out += PING
+
+    def _send(self, action: LinkRequest | Notice, now: float) -> None:
+        link = self.table.find(action.to)
+        if link is not None:
+            link.used = now
+            if isinstance(action, LinkRequest):
+                link.busy += 1
+                self._asked[action.call] = link, action
+            self._out.append(action)
+        elif action.to in self._dials or self._can_dial(action.to):
+            self.dial(action.to)
+            self._dials[action.to].waiting.append(action)
+            if isinstance(action, LinkRequest) and action.deadline < self._limits.dial:
+                self._network.at(self._network.now + action.deadline, lambda: self._give_up(action))
+        elif isinstance(action, LinkRequest):
+            self.failed.append(action.call)
+
+    def _give_up(self, request: LinkRequest) -> None:
+        """It does not wait for a link beyond its deadline."""
+        dial = self._dials.get(request.to)
+        if dial is not None and request in dial.waiting:
+            dial.waiting.remove(request)
+            self.failed.append(request.call)
+            self._network.touch(self._own, lambda _program, _now: None)
+
+    def _dialled(self, dial: _Dial, now: float, *, is_open: bool) -> None:
+        del self._dials[dial.peer]
+        if is_open and (self.table.find(dial.peer) is not None or self.table.has_room()):
+            self._open(dial.peer, now, is_dialler=True)
+            self.send(dial.waiting, now)
+        else:
+            self.changes.append((dial.peer, False))
+            self.failed += [one.call for one in dial.waiting if isinstance(one, LinkRequest)]
+
+    def _open(self, peer: str, now: float, *, is_dialler: bool) -> None:
+        """A second link takes the place of the first."""
+        if self.table.find(peer) is None:
+            link = VirtualLink(peer, is_dialler, now, self._end, now, now)
+            self.table.add(link)
+            self.table.admit(link)
+        self.changes.append((peer, True))
+
+    def _end(self, link: VirtualLink) -> None:
+        self._out.append(Notice(link.peer, CLOSE))
+        self._close(link)
+
+    def _close(self, link: VirtualLink) -> None:
+        if link.is_usable:
+            link.is_usable = False
+            self.table.remove(link)
+            self.changes.append((link.peer, False))

@@ -1,0 +1,54 @@
+"""The zips of a simulation. Each is a real one of a few hundred bytes, which stands for one of the room's size."""
+
+from __future__ import annotations
+
+import hashlib
+from typing import Final
+
+from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.protocol.directory.messages import Holding
+from p2pmods.testing.modzips import make_module_zip
+from p2pmods.trust.evidence import Source, SourceKind, SumdbProof
+from p2pmods.trust.files import CheckedFile, Statement, admit, check_zip
+
+_PROOF: Final = SumdbProof("sum.example", 1, 2)
+
+
+class Zips:
+    def __init__(self, size: int) -> None:
+        self._size = size
+        self._names: dict[bytes, str] = {}
+        self._contents: dict[tuple[bytes, bool], bytes] = {}
+        self._checked: dict[bytes, CheckedFile] = {}
+
+    def key_of(self, module: str) -> bytes:
+        key = hashlib.sha256(module.encode()).digest()[:16]
+        self._names[key] = module
+        return key
+
+    def holding(self, key: bytes) -> Holding:
+        return Holding(key, key * 2, self._size)
+
+    def content(self, key: bytes, *, is_forged: bool = False) -> bytes:
+        if (key, is_forged) not in self._contents:
+            source = b"package forged\n" if is_forged else b"package true\n"
+            self._contents[key, is_forged] = make_module_zip(self._module(key), {"x.go": source})
+        return self._contents[key, is_forged]
+
+    def admitted(self, key: bytes, content: bytes, giver: str | None) -> bytes:
+        """`content`, from that peer or else from the upstream. Raises HashMismatch."""
+        source = Source(SourceKind.UPSTREAM if giver is None else SourceKind.PEER, giver or "", 0.0)
+        stated = self._check(key, self.content(key)).h1
+        admit(self._check(key, content), source, [Statement(stated or "", _PROOF)])
+        return content
+
+    def _check(self, key: bytes, content: bytes) -> CheckedFile:
+        if content not in self._checked:
+            file = FileKey(self._module(key), FileKind.ZIP)
+            self._checked[content] = check_zip(
+                file, len(content), lambda at, size: content[at : at + size], from_stranger=True
+            )
+        return self._checked[content]
+
+    def _module(self, key: bytes) -> ModuleVersion:
+        return ModuleVersion(*self._names[key].split("@"))
