@@ -8,7 +8,6 @@ over a real distance.
 
 from __future__ import annotations
 
-import ctypes
 import os
 import shutil
 import tempfile
@@ -21,7 +20,7 @@ import trustme
 
 from simulations.bench.children import Child
 from simulations.bench.workshop import ROOT
-from simulations.lab.netns import UPSTREAM, Host, network_namespaces
+from simulations.lab.netns import UPSTREAM, Host, inside, network_namespaces
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -34,7 +33,6 @@ URL: Final = f"https://{UPSTREAM}"
 TOOLS: Final = ("gonetem", "gomodserver")
 LIFE: Final = 3600.0  # seconds that a distance may be open
 _CLIENT: Final = "192.31.196.10"
-_CLONE_NEWNET: Final = 0x40000000
 
 
 def copy_upstream(workshop: Workshop, graph: Graph, proxy: Proxy, *, has_all_zips: bool) -> Path:
@@ -86,7 +84,7 @@ def far_upstream(workshop: Workshop, modules: Path, distance: Distance) -> Itera
             host.run("ip", "link", "set", device, "up")
         serving = ("-dir", str(modules), "-tls", str(certificate), "-listen", f"{UPSTREAM}:443")
         stack.enter_context(running_tool(workshop, server, "gomodserver", *serving))
-        stack.enter_context(_inside(near))
+        stack.enter_context(inside(near))
         yield replace(workshop, authority=authority)
 
 
@@ -96,20 +94,3 @@ def running_tool(workshop: Workshop, host: Host, tool: str, *arguments: str) -> 
     with Child(command, directory=ROOT, environ=workshop.environ(), deadline=LIFE) as child:
         child.read_line("ready")
         yield
-
-
-@contextmanager
-def _inside(namespace: str) -> Iterator[None]:
-    """This thread, and what it starts, are in that network namespace."""
-    with Path("/proc/thread-self/ns/net").open() as home, Path("/run/netns", namespace).open() as there:
-        _enter(there.fileno())
-        try:
-            yield
-        finally:
-            _enter(home.fileno())
-
-
-def _enter(namespace: int) -> None:
-    """`os.setns`, which Python has since 3.12."""
-    if ctypes.CDLL(None, use_errno=True).setns(namespace, _CLONE_NEWNET) != 0:
-        raise OSError(ctypes.get_errno(), "setns")

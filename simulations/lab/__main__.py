@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from p2pmods.goenv import find_go
 from simulations.bench.children import BenchFailed
 from simulations.bench.workshop import ROOT
-from simulations.lab import breakages, canary, compiling, quiet, sleeper, team
+from simulations.lab import arrival, breakages, canary, compiling, quiet, sleeper, team
 from simulations.lab.breakages import build_after_each
 from simulations.lab.canary import look_for_canaries
 from simulations.lab.disturbing import Disturber, format_verdicts
@@ -176,7 +176,18 @@ def _compiled(options: argparse.Namespace, base: Path) -> int:
     return 0
 
 
+def _arrival(options: argparse.Namespace, base: Path) -> int:
+    options.project, options.uplink = "bigzip", math.inf
+    with _open(options, base) as (lab, project, environ):
+        alone, together = (_machines(lab, base / name, environ, options.older) for name in ("alone", "together"))
+        found = arrival.compare(lab, alone, together, project)
+    print(_aligned(arrival.table(*found)))
+    _write(options, [asdict(one) for one in found])
+    return 0
+
+
 _SCENARIOS: Final = {
+    "arrival": _arrival,
     "compiled": _compiled,
     "room": _room,
     "neighbour": _neighbour,

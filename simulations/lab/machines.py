@@ -10,10 +10,11 @@ import time
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
+from urllib.request import ProxyHandler, Request, build_opener
 
 from simulations.bench.children import BenchFailed, Child
 from simulations.bench.workshop import ROOT, go_settings, python
-from simulations.lab.netns import UPSTREAM
+from simulations.lab.netns import UPSTREAM, inside
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -223,18 +224,12 @@ def capturing(host: Host, file: Path, environ: Mapping[str, str]) -> Iterator[No
 def control(machine: Machine, name: str) -> Any:
     """What the machine's node says to `GET /-/api/v1/NAME`."""
     facts = json.loads((machine.data / "node.json").read_text())
-    command = machine.host.command(*python("-c", _CONTROL, facts["api"], facts["token"], name))
-    done = subprocess.run(command, check=False, capture_output=True, text=True, timeout=60)
-    if done.returncode:
-        raise BenchFailed(f"{machine.host.namespace}: {done.stderr.strip()[-200:]}")
-    return json.loads(done.stdout)
-
-
-_CONTROL: Final = (
-    "import sys,urllib.request as u;a,t,n=sys.argv[1:];"
-    "r=u.Request(f'{a}/-/api/v1/{n}',headers={'Authorization':f'Bearer {t}'});"
-    "sys.stdout.write(u.urlopen(r,timeout=30).read().decode())"
-)
+    request = Request(f"{facts['api']}/-/api/v1/{name}", headers={"Authorization": f"Bearer {facts['token']}"})
+    try:
+        with inside(machine.host.namespace), build_opener(ProxyHandler({})).open(request, timeout=60) as answer:
+            return json.load(answer)
+    except OSError as error:
+        raise BenchFailed(f"{machine.host.namespace}: {error}") from error
 
 
 def wait_until(is_so: Callable[[], bool], seconds: float, look: float = 0.1) -> float:

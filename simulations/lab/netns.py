@@ -7,11 +7,13 @@ Everything made here carries a prefix of its own, and goes when the block ends; 
 
 from __future__ import annotations
 
+import ctypes
 import math
 import os
 import subprocess
 from contextlib import contextmanager
 from dataclasses import dataclass
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from simulations.bench.children import BenchFailed
@@ -26,6 +28,7 @@ _ROUTER_OUTSIDE: Final = "192.31.196.10"
 INSIDE: Final = "10.78.0.9"
 _ROUTER_TO_INSIDE: Final = "10.78.0.10"
 _ROUTER_INSIDE: Final = "10.77.0.1"
+_CLONE_NEWNET: Final = 0x40000000
 COMMAND_DEADLINE: Final = 20.0  # seconds for one `ip` or `tc`
 
 
@@ -120,6 +123,11 @@ class Lab:
             host.run("sysctl", "-qw", "net.ipv4.conf.all.accept_redirects=0", "net.ipv4.conf.eth0.accept_redirects=0")
             host.run("ip", "route", "add", other.address, "via", _ROUTER_INSIDE)
 
+    def keep_apart(self, *, are_apart: bool) -> None:
+        """Whether the bridge passes nothing from host to host, as an access point that isolates its clients."""
+        for number in range(1, len(self.hosts) + 1):
+            self.router.run("bridge", "link", "set", "dev", f"port{number}", "isolated", "on" if are_apart else "off")
+
     def isolate(self, host: Host) -> None:
         """Pull the plug of one machine."""
         _run(*host.command("ip", "link", "set", "eth0", "down"))
@@ -173,6 +181,23 @@ def network_namespaces(names: Sequence[str]) -> Iterator[None]:
     finally:
         for name in names:
             subprocess.run(["ip", "netns", "del", name], check=False, capture_output=True, timeout=COMMAND_DEADLINE)
+
+
+@contextmanager
+def inside(namespace: str) -> Iterator[None]:
+    """This thread, and what it starts, are in that network namespace."""
+    with Path("/proc/thread-self/ns/net").open() as home, Path("/run/netns", namespace).open() as there:
+        _enter(there.fileno())
+        try:
+            yield
+        finally:
+            _enter(home.fileno())
+
+
+def _enter(namespace: int) -> None:
+    """`os.setns`, which Python has since 3.12."""
+    if ctypes.CDLL(None, use_errno=True).setns(namespace, _CLONE_NEWNET) != 0:
+        raise OSError(ctypes.get_errno(), "setns")
 
 
 def _outside(upstream: str, router: str) -> None:

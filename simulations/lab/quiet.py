@@ -62,10 +62,10 @@ def rest(machines: Sequence[Machine], project: Project, base: Path, environ: Map
                 _wait_known(machines[0], machine)
                 joins.append(time.monotonic() - start)
         time.sleep(CALM)
-        before = [_counters(machine) for machine in machines]
+        before = [counters(machine) for machine in machines]
         with processors() as cpu, capturing(machines[0].host, base / "frames", environ):
             time.sleep(MEASURED)
-        after = [_counters(machine) for machine in machines]
+        after = [counters(machine) for machine in machines]
         usages = [node.usage() for node in nodes]
     rates = [
         [(b - a) / MEASURED for a, b in zip(old, new, strict=True)] for old, new in zip(before, after, strict=True)
@@ -86,16 +86,12 @@ def _wait_known(by: Machine, machine: Machine) -> None:
     wait_until(known, JOIN, 0.02)
 
 
-def _counters(machine: Machine) -> tuple[int, int]:
+def counters(machine: Machine) -> tuple[int, int]:
     """Bytes that its interface has sent and received."""
     names = [f"/sys/class/net/eth0/statistics/{name}_bytes" for name in ("tx", "rx")]
     with Child(machine.host.command("cat", *names), directory=ROOT, environ={}, deadline=20.0) as child:
         sent, received = map(int, child.finish().split())
     return sent, received
-
-
-def _difference(before: tuple[int, int], after: tuple[int, int]) -> tuple[int, int]:
-    return after[0] - before[0], after[1] - before[1]
 
 
 def _count(file: Path) -> Counter[str]:
