@@ -12,6 +12,7 @@ nav:
   - Reference: reference.md
   - Trust: trust.md
   - Design: design.md
+  - Large rooms: scale.md
   - What go expects: go-protocol.md
   - Between nodes:
       - protocol/links.md
