@@ -67,6 +67,12 @@ def _logs_of_this_test_alone(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 
 @pytest.fixture(autouse=True)
+def _as_on_a_laptop(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Where `CI` is set, the nodes that a test starts would not look for each other."""
+    monkeypatch.delenv("CI", raising=False)
+
+
+@pytest.fixture(autouse=True)
 def _hints_of_no_node() -> None:
     """A command that an earlier test called as a function chose a node for all hints after it."""
     hints.select("", "")
