@@ -17,6 +17,7 @@ from p2pmods.protocol.directory.lease import RENEWED_EVERY, is_genuine
 from p2pmods.protocol.directory.messages import (
     DONE,
     FAILED,
+    LARGE,
     LEFT,
     MAX_SIZE,
     STOPPED,
@@ -151,15 +152,18 @@ class Claimant:
         """Whether a home has yet to answer."""
         return self._query.ask is not None
 
+    @property
+    def deadline(self) -> float:
+        """When it goes upstream unless more bytes come, or a good reason why they do not."""
+        return self._deadline.at
+
     def answered(self, ask: int, answer: object, *, now: float) -> list[ClaimAction]:
         """A home answered. A useless answer counts against it."""
         if not self._query.is_current(ask):
             return []
         match answer:
-            case Providers(holders, records) if holders:
-                self._strike_vouchers(now)
-                nodes = tuple([holder.node for holder in holders])
-                return self._receive(nodes, FetchFrom(holders, records), now)
+            case Providers(holders) if holders:
+                return self._providers_named(answer, now)
             case Wait(growing) if growing.fetcher != self._context.node:
                 is_same = not isinstance(self._source, tuple) and self._source.token == growing.token
                 is_present = is_same and self.state is ClaimState.RECEIVING
@@ -209,7 +213,7 @@ class Claimant:
         if self.state is not ClaimState.RECEIVING or (self.is_asking and self._query.urgent):
             return []  # a home has been told; if the open question is not a complaint, the one below replaces it
         self._losses += 1
-        return [*self._query.best(self._drop_source(), now=now)] or self._go_alone(now)
+        return [*self._query.best(self._drop_source(now), now=now)] or self._go_alone(now)
 
     def stopped(self, peer: str, stop: Stop, *, now: float) -> list[ClaimAction]:
         """The home `peer` ended this node's lease: another fetcher goes on, or no other node waits."""
@@ -320,6 +324,17 @@ class Claimant:
         self._later_of_home = math.inf
         return [*(self._query.next(now=now) or self._query.best(None, urgent=False, now=now))] or self._go_alone(now)
 
+    def _providers_named(self, answer: Providers, now: float) -> list[ClaimAction]:
+        fetcher = None if isinstance(self._source, tuple) else self._source.fetcher
+        if finished := next((holder for holder in answer.holders if holder.node == fetcher), None):
+            self._vouchers = []  # they were right
+            is_in_pieces = finished.size >= LARGE and self.state is ClaimState.RECEIVING and not self._query.urgent
+            if is_in_pieces and self._patience.bear(now=now):
+                return []  # all who wait give pieces of the fetcher's object; the provider would be one for all
+        self._strike_vouchers(now)
+        nodes = tuple([holder.node for holder in answer.holders])
+        return self._receive(nodes, FetchFrom(answer.holders, answer.records), now)
+
     def _fetcher_confirmed(self, answer: Wait, now: float) -> list[ClaimAction]:
         """A home stands by the present fetcher."""
         self._vouchers.append(self._query.home)
@@ -382,20 +397,21 @@ class Claimant:
         if self._patience.was_promised:  # the best home hears first how such a fetch ends
             asks = self._query.best(token, urgent=False, now=now)
         elif len(self._vouchers) < 2:  # a second home is to confirm it; the third is kept for the complaint
-            asks = self._query.next(token, now=now)
+            asks = self._query.confirm(token, now=now)
         return [*(asks or self._query.same(token, urgent=False, now=now))]
 
     def _give_up(self, now: float) -> list[ClaimAction]:
         """Complain about the present source, and ask for another."""
-        stalled = self._drop_source()
+        stalled = self._drop_source(now)
         if self._patience.got or self._patience.was_promised:  # so the homes' answers were right
             return [*self._query.best(stalled, now=now)] or self._go_alone(now)
         return [*self._query.next(stalled, urgent=True, now=now)] or self._go_alone(now)
 
-    def _drop_source(self) -> bytes | None:
+    def _drop_source(self, now: float) -> bytes | None:
         """Give up the present source. Returns the token to complain about if it is a fetcher."""
         if isinstance(self._source, tuple):
-            self._query.useless(list(self._source), are_providers=True)
+            liars = [node for node in self._source if self._context.givers.has(node, now=now)]
+            self._query.useless(liars or list(self._source), are_providers=True)  # the others may not have been tried
             return None
         self._query.useless([self._source.fetcher])
         self._lost.add(self._source.token)
@@ -415,7 +431,7 @@ class Claimant:
             self._context.strikes.strike(self._query.home, now=now, is_silence=is_silence)
         actions: list[ClaimAction] = [*self._query.repeat(now=now)]
         if not actions and self.state is ClaimState.RECEIVING and self._patience.has_begun and not self._query.urgent:
-            actions = [*self._query.best(self._drop_source(), now=now)]  # bytes came, so homes can help
+            actions = [*self._query.best(self._drop_source(now), now=now)]  # bytes came, so homes can help
         return actions or self._go_alone(now)
 
     def _strike_vouchers(self, now: float) -> None:

@@ -119,6 +119,13 @@ class HomeQuery:
         self.home = fresh[0]
         return self._question(stalled, urgent, now)
 
+    def confirm(self, token: bytes, *, now: float) -> list[Ask]:
+        """Ask another home about a fetcher, but no fourth that stands in: it hears no renewals, and would grant."""
+        struck = self._context.strikes.struck(now=now)
+        homes = self._context.rendezvous.homes(self._wanted.key)
+        has_other = any(home not in struck and home not in self._tried for home in homes)
+        return self.next(token, now=now) if has_other else []
+
     def best(self, stalled: bytes | None, *, urgent: bool = True, now: float) -> list[Ask]:
         """Ask the best home, even if it was asked before: all who gave up on the same source meet there."""
         self._tried.clear()

@@ -138,6 +138,10 @@ class Patience:
             return self.promise(0, now=now)
         return self._wait(now, min(now + limits.excuse, self._behind_since + limits.still))
 
+    def bear(self, *, now: float) -> bool:
+        """No other source would be faster. Whether this one gets more time: while bytes of any file come."""
+        return self.has_begun and self._wait(now, self._rate.last + self._limits.grace + self._limits.excuse)
+
     def _wait(self, now: float, until: float) -> bool:
         self._due, self._excused_until = max(self._due, now), max(self._excused_until, until)
         return now < until

@@ -24,6 +24,7 @@ from p2pmods.protocol.directory.lease import grant_terms
 from p2pmods.protocol.directory.messages import (
     DONE,
     FAILED,
+    LARGE,
     LEFT,
     MAX_SIZE,
     STOPPED,
@@ -529,3 +530,46 @@ def test_every_claim_is_decided_by_its_deadline(seed: int) -> None:
     assert ann.claim.state is ClaimState.ALONE
     assert upstream(ann.did) == [False]
     assert ann.claim.next_timer(now=ann.now) == math.inf
+
+
+# A busy room is no reason for a second copy.
+
+
+def providers(*members: RoomMember, size: int = 1000) -> Providers:
+    return Providers(tuple(Holder(one.id, bytes(32), size, 0) for one in members), ())
+
+
+@pytest.mark.parametrize(("provider", "struck"), [(BOB, set()), (EVE, {FIRST.id})])
+def test_a_home_whose_fetcher_has_finished_since_was_right(provider: RoomMember, struck: set[str]) -> None:
+    ann = Ann()
+    ann.answer(waiting_for(BOB))
+    ann.wait(LIMITS.grace)
+    assert of(FetchFrom, ann.answer(providers(provider)))
+    assert ann.homes.blamed(now=ann.now) == struck
+
+
+def test_a_forger_among_the_providers_does_not_discredit_the_others() -> None:
+    ann = Ann()
+    ann.answer(providers(EVE, BOB))
+    ann.silent.strike(EVE.id, now=ann.now, is_a_lie=True)
+    ann.lose()
+    assert ann.asked.message.avoid == (EVE.id,)
+
+
+def test_no_fourth_director_is_asked_about_a_fetcher() -> None:
+    ann = Ann((FIRST, SECOND, THIRD, EVE))
+    for home in (SECOND, THIRD):
+        ann.homes.strike(home.id, now=ann.now)
+    ann.answer(waiting_for(BOB))
+    ann.wait(LIMITS.grace)
+    assert (ann.asked.node, ann.asked.message.stalled) == (FIRST.id, bytes(16))
+
+
+def test_who_gets_pieces_stays_with_them_when_the_fetcher_has_finished_as_long_as_any_come() -> None:
+    ann = Ann()
+    ann.answer(waiting_for(BOB))
+    ann.receive()
+    ann.wait(LIMITS.grace)
+    assert ann.answer(providers(BOB, size=LARGE)) == []
+    ann.wait(LIMITS.excuse)
+    assert of(FetchFrom, ann.answer(providers(BOB, size=LARGE)))

@@ -11,6 +11,7 @@ from p2pmods.errors import MalformedData
 from p2pmods.protocol.directory.actions import Ask, Refuse
 from p2pmods.protocol.directory.adverts import Advertiser
 from p2pmods.protocol.directory.claimant import GoUpstream
+from p2pmods.protocol.directory.lease import RENEWED_EVERY
 from p2pmods.protocol.directory.leaves import LeafHoldings
 from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.messages import (
@@ -270,3 +271,18 @@ def test_busy_providers_send_nobody_of_a_crowd_upstream_before_the_deadline(is_c
         ann.wait(0.5)
     assert ann.now - 10 <= gives_up_after + 0.5
     assert (ann.now - 10 >= LIMITS.claim) is is_crowded
+
+
+@pytest.mark.parametrize(("before", "answer"), [(RANKED[1:], Later), (RANKED[:2], Grant)])
+def test_a_new_home_grants_nothing_before_it_can_have_heard_of_providers(before, answer):
+    home = home_of(FIRST)
+    home.directors_changed(frozenset(one.id for one in before), now=0)
+    assert kinds(answers(home, [ANN], 1)) == [answer]
+    assert kinds(answers(home, [ANN], RENEWED_EVERY)) == [Grant]
+
+
+def test_the_more_wait_for_a_large_zip_the_more_are_sent():
+    home = home_of(FIRST)
+    grant = answers(home, LEAVES, 0)[0]
+    home.renew(LEAVES[0].id, Renew(KEY, grant.terms, LARGE, False, LEAVES[0].record), now=2)
+    assert kinds(answers(home, LEAVES[1 + OF_GIVER :], 3)).count(Wait) >= OF_GIVER**2

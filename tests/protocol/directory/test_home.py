@@ -412,3 +412,30 @@ def test_after_sleep_a_claim_that_was_passed_on_is_refused() -> None:
     home = home_of(SECOND)
     home.claim(1, ANN.id, a_claim(ANN), now=0)
     assert [refuse.call for refuse in of(Refuse, home.wake())] == [1]
+
+
+# What a claimant's list of nodes to avoid does not mean.
+
+
+def test_who_asks_about_a_fetcher_that_was_its_first_home_hears_that_it_has_finished() -> None:
+    home = home_of(SECOND)
+    home._providers.table.add(FIRST.id, holding_of(KEY), now=0)
+    question = a_claim(ANN, avoid=(FIRST.id,), stalled=bytes(16))
+    assert isinstance(replies(home.claim(1, ANN.id, question, now=0))[1], Providers)
+    assert isinstance(replies(home.claim(2, ANN.id, changed(question, urgent=True), now=0))[2], Grant)
+
+
+def test_a_home_that_was_a_poor_provider_names_the_others_itself() -> None:
+    home = home_of(THIRD, [FIRST, SECOND, THIRD, FAY])
+    for provider in (THIRD, BOB):
+        home._providers.table.add(provider.id, holding_of(KEY), now=0)
+    claim = a_claim(ANN, avoid=(FIRST.id, SECOND.id, THIRD.id), urgent=True)
+    assert [one.node for one in replies(home.claim(1, ANN.id, claim, now=0))[1].holders] == [BOB.id]
+
+
+def test_who_asks_about_the_second_of_two_fetchers_is_not_sent_back_to_the_first() -> None:
+    home, second = home_of(THIRD), terms_by(SECOND, BOB)
+    home.renew(ANN.id, renew(terms_by(FIRST)), now=0)
+    home.renew(BOB.id, renew(second, BOB), now=1)
+    question = a_claim(EVE, avoid=(FIRST.id, SECOND.id), stalled=second.token)
+    assert replies(home.claim(1, EVE.id, question, now=2))[1].growing.fetcher == BOB.id
