@@ -46,6 +46,7 @@ from p2pmods.mesh.transfer.receiver import ZipReceiver
 from p2pmods.mesh.transfer.relay import ZipRelay
 from p2pmods.mesh.transfer.sender import FileSender, FilesForPeers
 from p2pmods.mesh.upload_policy import UploadPolicy, UploadRate, upload_rate
+from p2pmods.mesh.wiring import Wiring
 from p2pmods.protocol.directory.adverts import Advertiser
 from p2pmods.protocol.directory.home import LeaseHome
 from p2pmods.protocol.directory.home_query import ClaimContext, ColdStart
@@ -58,7 +59,6 @@ from p2pmods.protocol.identity.key import node_id as id_of_key
 from p2pmods.protocol.identity.records import SEED, SESSION_SIZE, SignedRecord, open_record
 from p2pmods.protocol.membership.actions import Changed, ClonedIdentity, Event, Joined
 from p2pmods.protocol.membership.machine import Membership
-from p2pmods.protocol.roles.looking import Looking, Neighbourhood
 from p2pmods.protocol.roles.machine import Roles
 from p2pmods.supervision import open_tasks, supervised
 
@@ -161,7 +161,6 @@ class Mesh:
         roles = Roles(self.node_id, self.links.port, machine, entropy, self.links.linked, self._named)
         self.roles = RoleDriver(roles, self.links, self._settle)
         self.own_record = OwnRecord(roles, self._provider_records.book)
-        self._neighbourhood, self._looking = Neighbourhood(self.node_id), Looking()
         self._addresses = AddressCheck(self.members, lambda: self.presence)
         self.links.may_dial = self._addresses.may_dial
         advertiser = Advertiser(secrets.token_bytes(SESSION_SIZE), b"", self._rendezvous, limits.directory)
@@ -177,12 +176,12 @@ class Mesh:
             limits.directory,
         )
         advertiser.on_back = self.blame.pardon
-        self._leaves = LeafHoldings(advertiser, self._provider_records.book, entropy, limits.directory)
+        leaves = LeafHoldings(advertiser, self._provider_records.book, entropy, limits.directory)
         self.directory = DirectoryClient(
             self.node_id,
             self.links,
             DirectoryServer(
-                self.node_id, self.links, home, self._provider_records, key_of, policy, self._leaves, limits.directory
+                self.node_id, self.links, home, self._provider_records, key_of, policy, leaves, limits.directory
             ),
             self._rendezvous,
             advertiser,
@@ -190,7 +189,6 @@ class Mesh:
             lambda node, stop: self.zip_claims.stopped(node, stop),
             Through(self.links, self._rendezvous, self._lost, limits.receiving),
         )
-        self._publish_addresses(self._read_presence())
         claim_context = ClaimContext(
             self.node_id,
             self._rendezvous,
@@ -200,6 +198,10 @@ class Mesh:
             self._cold_start,
             self.links.round_trip,
         )
+        self._wiring = Wiring(
+            roles, self.links.table, claim_context, home, self._provider_records, advertiser, leaves
+        )
+        self._publish_addresses(self._read_presence())
         self.peers = LookupClient(
             swarm, self.links, self.directory, claim_context, self._latency, context.tree, context.limits.receiving
         )
@@ -269,7 +271,7 @@ class Mesh:
             self.node_id,
             self._dial,
             AddressSources(settings.peers, remembered, hints, named_nodes if settings.mdns else None),
-            is_member=self._needs_no_dial,
+            is_member=self._wiring.needs_no_dial,
             entropy=entropy,
             on_hint=self._hinted,
         )
@@ -338,21 +340,18 @@ class Mesh:
     def _linked(self, node: str) -> None:
         """There is a new link to `node`, whichever side dialled."""
         self.blame.pardon(node)
-        self.zip_claims.linked()
         self._identification.tell(node)
         self._note_addresses(node)
-        if self.own_record.is_new_peer(node):
-            self._cold_start.newcomer(now=trio.current_time())
-            self.roles.machine.met(node, now=trio.current_time())
+        if self._wiring.linked(node, now=trio.current_time()):
             self._services.start_soon(self.checksums.compare_heads, node, self.context.note_head)
-        self.directory.advertiser.linked(node)
+        self.zip_claims.linked()
         self.directory.nudge()
         self.roles.settle()
 
     def _unlinked(self, node: str) -> None:
-        self._leaves.forget(node, now=trio.current_time())
+        self._wiring.unlinked(node, now=trio.current_time())
         self.directory.nudge()
-        self._lost(node)
+        self.roles.settle()
 
     def _lost(self, node: str) -> None:
         self.roles.machine.lost(node, now=trio.current_time())
@@ -366,7 +365,7 @@ class Mesh:
 
     def _publish_addresses(self, flags: int) -> None:
         self.policy.tunnels = self.presence.tunnels if self._settings.upload_limit.is_automatic else frozenset()
-        self.own_record.set_addresses(self.presence.endpoints, flags | SEED * self._settings.seed)
+        self._wiring.moved(self.presence.endpoints, flags | SEED * self._settings.seed, now=trio.current_time())
 
     def _read_presence(self) -> int:
         """Update `presence` from this machine's interfaces; returns the flags of the node's record."""
@@ -396,19 +395,16 @@ class Mesh:
 
     def _heard(self, events: list[Event]) -> None:
         """News of the membership."""
-        now = trio.current_time()
-        self._provider_records.follow(events, now=now)
         for event in events:
             if isinstance(event, Joined | Changed):  # perhaps it was suspected before
                 self.own_record.know(event.record)
                 self.blame.pardon(event.node_id)
             if isinstance(event, Joined):
-                self._cold_start.newcomer(now=now)
                 self._discovery.met(event.node_id)
             elif isinstance(event, ClonedIdentity):
                 self.cloned.set()
         self.directory.server.nudge()
-        self.roles.machine.heard(events, now=now)
+        self._wiring.heard(events, now=trio.current_time())
         self.roles.settle()
 
     def _named(self, record: SignedRecord) -> None:
@@ -417,29 +413,20 @@ class Mesh:
         self._note_addresses(record.record.node_id)
 
     def _settle(self) -> None:
-        """Let all parts follow the role."""
-        roles, before = self.roles.machine, self._rendezvous.view
-        view, self.directory.advertiser.record = roles.view, roles.record.raw
-        if view != before:
-            self.directory.see(view)
-            self.links.be_frugal(is_crowded=view.is_crowded, is_leaf=not roles.is_director)
-            self.receive_rate.set_crowded(is_crowded=view.is_crowded)
-            if view.through is not None and self.node_id in before.directors:
-                self.links.tidy(0.0)  # so that its leaves go to another director at once
-        looking = self._neighbourhood.looking(view, len(self.links.linked()))
-        if looking != self._looking:
-            self._looking = looking
+        """Wake the drivers of what has followed the role."""
+        before = self._wiring.looking
+        if self._wiring.settle(now=trio.current_time()):
+            self.directory.nudge()
+            self.directory.server.nudge()
+        if (looking := self._wiring.looking) != before:
             self._discovery.pace(looking.pause)
             if self._mdns is not None:
                 self._mdns.look(looking)
         self.members.settle()
 
     def _hinted(self, node: str) -> None:
-        self._neighbourhood.heard(node, self._rendezvous.view)
+        self._wiring.hinted(node)
         self._settle()
-
-    def _needs_no_dial(self, node: str) -> bool:
-        return self.links.is_linked(node) or self._looking.skips(node, self._rendezvous.view)
 
     def _changed(self) -> None:
         """Interfaces or addresses changed; ignored when the mesh uses none of them."""
@@ -456,7 +443,6 @@ class Mesh:
         self.links.reset("the network changed", stays=stays)
         self._publish_addresses(flags)
         self._upload_policy.moved()
-        self._neighbourhood.moved()
         self.roles.settle()
         self._discovery.move(self.presence)
         if self._mdns is not None:

@@ -22,9 +22,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from simulations.scale.scenarios import Scenario
-    from simulations.virtual.meshnode import Machine
+    from simulations.virtual.zipnode import Machine
 
-ZIPS: Final = 4  # of one build
 NEWCOMERS: Final = 3
 NEWCOMERS_FILES: Final = 300
 IDLE_FOR: Final = 90.0  # the last seconds of a run
@@ -74,7 +73,7 @@ class Run:
 
     def __init__(self, scenario: Scenario, seed: int, *, breaks_leases: bool = False) -> None:
         self.scenario = scenario
-        self.crowd = crowd = Crowd(seed, is_public=scenario.is_public, limits=scenario.limits)
+        self.crowd = crowd = Crowd(seed, size=scenario.size, is_public=scenario.is_public, limits=scenario.limits)
         self._network, self._rng = crowd.network, crowd.network.rng
         if breaks_leases:
             crowd.program = ForgetfulNode
@@ -128,7 +127,7 @@ class Run:
             network.at(rng.uniform(0, scenario.arriving), partial(network.restart, machine.id))
         network.at(scenario.newcomers_at, self._newcomers)
         for number, at in enumerate(scenario.builds_at):
-            modules = [f"example.com/build{number}/lib{lib}@v1.0.0" for lib in range(ZIPS)]
+            modules = [f"example.com/build{number}/lib{lib}@v1.0.0" for lib in range(scenario.zips)]
             network.at(at, partial(self._build, modules))
             for module in modules if scenario.is_host_down else ():
                 rng.choice(self._others).store[self.crowd.key_of(module)] = b""
@@ -205,7 +204,8 @@ class Run:
         seconds = [one.download.ended - one.began for one in self._wanted if crowd.is_up(one.name)]
         copies = defaultdict[object, float](float)
         for one in self._wanted:
-            copies[one.group] += one.download.sent / ZIPS
+            if crowd.member(one.name).lie is None:
+                copies[one.group] += one.download.sent / self.scenario.zips
         rates = [
             (sent - self._sent[name]) / IDLE_FOR for name, sent in self._all_sent().items() if name in self._sent
         ]
@@ -228,7 +228,10 @@ class Run:
 
     def _at_best(self) -> tuple[float, float, float]:
         """The seconds of one build's zips for all: from the upstream, from one proxy with a cable, from anybody."""
-        size, places = ZIPS * self.crowd.size, [self.crowd.member(name).place for name in self._builders]
+        size, places = (
+            self.scenario.zips * self.crowd.size,
+            [self.crowd.member(name).place for name in self._builders],
+        )
         stations = Counter(id(place.access) for place in places)
         access = max(size * stations[id(place.access)] / place.access.rate for place in places)
         uplink, isolated = size / self._sites[0].uplink.rate, sum(place.is_isolated for place in places)

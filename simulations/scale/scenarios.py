@@ -24,6 +24,8 @@ class Scenario:
     arriving: float = 60.0  # seconds within which all are switched on
     newcomers_at: float = 280.0
     builds_at: tuple[float, ...] = (300.0,)  # when all want the same zips at once, others each time
+    zips: int = 4  # of one build, …
+    size: int = 512 << 10  # … of so many bytes each: from 1 MiB on they move in pieces
     churn: float = 0.0  # the share that sleeps for a while, leaves or loses its power, between 130 s and 400 s
     split: tuple[float, float] | None = None  # from when to when its two halves do not reach each other
     liars: float = 0.0  # the share; where there are any, one of them floods too
@@ -33,6 +35,9 @@ class Scenario:
     limits: MeshLimits = field(default_factory=MeshLimits)
 
 
+_CLASSROOM: Final = Scenario(
+    about="a classroom on one access point", nodes=30, access_points=1, uplink=20, arriving=2
+)
 _CONFERENCE: Final = Scenario(
     about="a conference", nodes=500, access_points=20, uplink=200, is_public=True, arriving=120, churn=0.1
 )
@@ -40,10 +45,14 @@ _HOUR: Final = 3600.0
 
 SCENARIOS: Final = {
     "office": Scenario(about="an office on Monday at nine", nodes=50),
-    "classroom": Scenario(about="a classroom on one access point", nodes=30, access_points=1, uplink=20, arriving=2),
-    "floor": Scenario(about="an office of 200", nodes=200, runs=1),
+    "classroom": _CLASSROOM,
+    "classroom-large": replace(
+        _CLASSROOM, about="the same with large zips and a poor uplink", size=2 << 20, uplink=2
+    ),
+    "floor": Scenario(about="an office of 200", nodes=200),
     "conference-500": _CONFERENCE,
-    "campus": Scenario(about="a site of 1,000", nodes=1000, uplink=1000, arriving=120, runs=1),
+    "conference-large": replace(_CONFERENCE, about="a conference with one large zip", zips=1, size=2 << 20),
+    "campus": Scenario(about="a site of 1,000", nodes=1000, uplink=1000, arriving=120),
     "conference-3000": replace(_CONFERENCE, about="a conference, 4 access points isolating", nodes=3000, isolating=4),
     "company": Scenario(
         about="a company behind seeds", nodes=10_000, sites=12, seeds=1, uplink=1000, arriving=240, runs=1
@@ -60,5 +69,5 @@ SCENARIOS: Final = {
         about="partition and heal", nodes=300, split=(130, 330), newcomers_at=100, builds_at=(300, 450)
     ),
     "liars": Scenario(about="liars and floods", nodes=300, is_public=True, liars=0.05),
-    "power": Scenario(about="the power is back", nodes=400, arriving=2, runs=1),
+    "power": Scenario(about="the power is back", nodes=400, arriving=2),
 }

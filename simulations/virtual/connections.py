@@ -104,9 +104,9 @@ class Connections:
         link = self.table.find(peer)
         if data == DIAL:
             is_welcome = link is not None or self.table.has_room()
+            self._out.append(LinkAnswer(call, DIAL if is_welcome else None))
             if is_welcome:
                 self._open(peer, now, is_dialler=False)
-            self._out.append(LinkAnswer(call, DIAL if is_welcome else None))
         elif link is None:
             self._out.append(LinkAnswer(call, CLOSE))
         else:
@@ -200,6 +200,9 @@ class Connections:
             self.table.add(link)
             self.table.admit(link)
         self.changes.append((peer, True))
+        if (dial := self._dials.get(peer)) is not None:  # both have dialled
+            waiting, dial.waiting = dial.waiting, []
+            self.send(waiting, now)
 
     def _end(self, link: VirtualLink) -> None:
         self._out.append(Notice(link.peer, CLOSE))

@@ -15,11 +15,12 @@ from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.identity.records import MAINS, SEED, WIRED, Endpoint
 from p2pmods.protocol.roles.looking import Looking
 from simulations.virtual.lines import Line
-from simulations.virtual.meshnode import Machine, MeshNode
+from simulations.virtual.meshnode import MeshNode
 from simulations.virtual.network import Network
 from simulations.virtual.places import CABLE
 from simulations.virtual.promises import Promises
 from simulations.virtual.room import ABLE
+from simulations.virtual.zipnode import Machine
 from simulations.virtual.zips import Zips
 
 if TYPE_CHECKING:

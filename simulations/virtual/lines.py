@@ -23,6 +23,7 @@ class Line:
     _used: OrderedDict[Hashable, float] = field(default_factory=OrderedDict)  # when each last did, the latest last
     _tick: float = -1.0
     _spent: float = 0.0  # bytes in that tick
+    _free_at: float = 0.0  # when all pieces that wait have passed
 
     def share(self, transfer: Hashable, now: float) -> float:
         """The bytes a second that `transfer` gets for the next tick."""
@@ -40,6 +41,12 @@ class Line:
 
     def spend(self, size: float) -> None:
         self._spent += size
+
+    def queue(self, transfer: Hashable, size: int, now: float) -> float:
+        """When a piece of `size` bytes has passed, after those that came before it."""
+        self.share(transfer, now)
+        self._free_at = max(self._free_at, now) + size / self.rate
+        return self._free_at
 
     def users(self, now: float) -> int:
         while self._used and next(iter(self._used.values())) <= now - 1.5 * TICK:

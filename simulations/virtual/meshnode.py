@@ -1,100 +1,68 @@
-"""A whole node on the virtual network: it finds others, takes its role, keeps its links, and gets zips.
+"""A whole node on the virtual network: it finds others, takes its role and keeps its links.
 
-The machines are the product's, connected as `mesh/mesh.py` connects them. Zips move as in `roomnode.py`.
+The machines and their wiring are the product's. How it gets zips is in `zipnode.py`.
 """
 
 from __future__ import annotations
 
-import math
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.config.values import Address
-from p2pmods.errors import HashMismatch
 from p2pmods.mesh.discovery.candidates import AddressSource, Candidates
+from p2pmods.mesh.wiring import Wiring
 from p2pmods.protocol.directory.actions import Ask
 from p2pmods.protocol.directory.home_query import LINK_UP
 from p2pmods.protocol.directory.leaves import LeafHoldings
-from p2pmods.protocol.directory.messages import AdvertThrough, Claim, Grant, Providers, Release, Wait
+from p2pmods.protocol.directory.messages import (
+    AdvertThrough,
+    Claim,
+    Grant,
+    Providers,
+    Release,
+    Wait,
+)
 from p2pmods.protocol.identity.records import open_record
 from p2pmods.protocol.membership.actions import AskByLink, MeetByLink, ProbeByLink, TellByLink
 from p2pmods.protocol.membership.machine import Membership
 from p2pmods.protocol.membership.messages import Ack, BucketContents, Missing, Ping, TableDigests
-from p2pmods.protocol.roles.looking import Looking, Neighbourhood
+from p2pmods.protocol.roles.looking import Looking
 from p2pmods.protocol.roles.machine import Roles
 from p2pmods.protocol.roles.messages import DialBack, DialledBack, ListDirectors
 from p2pmods.protocol.wire.codec import decode
-from simulations.virtual.connections import Connections
 from simulations.virtual.program import SendDatagram
 from simulations.virtual.roomlinks import PULL
-from simulations.virtual.roomnode import Lie, Room, RoomDownload, RoomMember, RoomNode
+from simulations.virtual.zipnode import Machine, World, ZipNode
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable
     from random import Random
 
     from p2pmods.mesh.discovery.candidates import DialAttempt
-    from p2pmods.mesh.limits import MeshLimits
-    from p2pmods.protocol.identity.records import Endpoint
     from p2pmods.protocol.membership import actions
     from simulations.virtual import program
-    from simulations.virtual.lines import Line
-    from simulations.virtual.places import Place
-    from simulations.virtual.promises import Promises
-    from simulations.virtual.zips import Zips
 
 DATAGRAM_KEY: Final = bytes(32)
 SWIM_TIME: Final = 1.0  # seconds, as the product's driver gives a request of the membership
 
 
-@dataclass(slots=True, kw_only=True)
-class Machine(RoomMember):
-    """`peers` is its setting. `store` has the zips that it keeps, by their keys."""
-
-    endpoint: Endpoint
-    flags: int
-    place: Place
-    peers: tuple[Endpoint, ...]
-    store: dict[bytes, bytes]
-
-
-class World(Room, Protocol):
-    """What a node needs to know of all; see `Crowd`."""
-
-    mesh_limits: MeshLimits
-    is_public: bool
-    zips: Zips
-    promises: Promises
-    at_endpoint: dict[tuple[str, int], str]
-
-    def member(self, name: str) -> Machine: ...
-    def multicast(self, machine: Machine, before: Looking, looking: Looking) -> None: ...
-    def node(self, name: str) -> MeshNode: ...
-
-
-class MeshNode(RoomNode):
+class MeshNode(ZipNode):
     """The program of one machine, started at `now`."""
-
-    member: Machine
 
     def __init__(self, world: World, machine: Machine, now: float, rng: Random) -> None:
         super().__init__(world, machine, now, rng)
-        self._world = world
-        self._limits = limits = world.mesh_limits
-        self.connections = Connections(machine.id, world.network, limits.links, self._knows_address)
-        self.links = self.connections.table
+        limits = world.mesh_limits
         self.membership = Membership(
             machine.key, DATAGRAM_KEY, rng, now=now, hearsay_only=world.is_public, seats=limits.seats
         )
         book = self.providers.book
         self.roles = Roles(machine.id, machine.endpoint.port, self.membership, rng, self.links.linked, book.hear)
         self.leaves = LeafHoldings(self.advertiser, book, rng, limits.directory)
-        self.looking = Looking(announces=False, listens=False)
-        self.candidates = Candidates(machine.id, is_member=self._needs_no_dial, entropy=rng)
-        self._neighbourhood = Neighbourhood(machine.id)
+        self._wiring = Wiring(
+            self.roles, self.links, self.context, self.home, self.providers, self.advertiser, self.leaves
+        )
+        self.candidates = Candidates(machine.id, is_member=self._wiring.needs_no_dial, entropy=rng)
         self._attempts: dict[str, list[DialAttempt]] = {}
         self._dial_at = now
-        self._met: set[str] = set()
         self._dial_backs: dict[str, int] = {}  # their calls
         self._is_stirred = True  # the role or the links may have changed
         for key in machine.store:
@@ -105,7 +73,7 @@ class MeshNode(RoomNode):
         """Multicast DNS names it."""
         endpoint = self._world.member(node).endpoint
         self.candidates.add(Address(endpoint.host, endpoint.port), AddressSource.MDNS, node, now=now)
-        self._neighbourhood.heard(node, self.roles.view)
+        self._wiring.hinted(node)
         self._dial_at, self._is_stirred = now, True
 
     def leave(self, *, now: float) -> None:
@@ -122,6 +90,8 @@ class MeshNode(RoomNode):
     def receive_request(self, peer: str, data: bytes, call: int, *, now: float) -> None:
         if not self.connections.is_request(peer, data, call, now):
             return
+        if self.pieces.streams.take_request(peer, data, call, now):
+            return
         if data.startswith(PULL):
             self._links.give(call, self._give_to(peer, data[1:], now))
         else:
@@ -132,7 +102,7 @@ class MeshNode(RoomNode):
             super().receive_answer(call, data, now=now)
 
     def receive_notice(self, peer: str, data: bytes, *, now: float) -> None:
-        if self.connections.is_notice(peer, data, now):
+        if self.connections.is_notice(peer, data, now) and not self.pieces.streams.take_notice(peer, data, now):
             super().receive_notice(peer, data, now=now)
 
     def handle_timer(self, *, now: float) -> None:
@@ -148,7 +118,7 @@ class MeshNode(RoomNode):
             self._dial(now)
 
     def next_timer(self) -> float:
-        machines = self.membership, self.roles, self.providers.table
+        machines = self.membership, self.roles, self.providers.table, self.pieces
         return min(
             super().next_timer(), self.connections.next_tick, self._dial_at, *(m.next_timer() for m in machines)
         )
@@ -161,21 +131,24 @@ class MeshNode(RoomNode):
         return [*self.connections.outbox(), *(SendDatagram(one.data, one.to) for one in datagrams)]
 
     def wake(self, *, now: float) -> None:
-        super().wake(now=now)
+        """Its claims ask nobody before they have begun anew: the product's driver sends a question only later."""
+        self._manage(self.home.wake(), now)
         self.membership.wake(now=now)
+        self.cold_start.moved(now=now, was_alone=False)
+        for key, download in self.downloads.items():
+            actions = [*download.claimant.wake(now=now), *download.claimant.moved(now=now)]
+            self._pursue(key, [action for action in actions if not isinstance(action, Ask)], now)
         for link in self.links:
             link.end("the network changed")
-        self.cold_start.moved(now=now, was_alone=False)
-        self.strikes.pardon_all(now=now)
+        for strikes in (self.strikes, self.context.givers):
+            strikes.pardon_all(now=now)
         self._move(now)
 
     # As the product's drivers.
 
     def _move(self, now: float) -> None:
         machine = self.member
-        self._met.clear()
-        self._neighbourhood.moved()
-        self.roles.moved((machine.endpoint,), machine.flags, now=now)
+        self._wiring.moved((machine.endpoint,), machine.flags, now=now)
         self.candidates.move(frozenset(), lambda _host: True, now=now)
         for peer in machine.peers:
             self.candidates.add(Address(peer.host, peer.port), AddressSource.CONFIGURED, None, now=now)
@@ -183,7 +156,7 @@ class MeshNode(RoomNode):
 
     def _settle(self, now: float) -> bool:
         """Let each machine hear what the others did. Whether there may be more."""
-        connections = self.connections
+        connections, has_pieces = self.connections, self.pieces.settle(now)
         connections.send(self._links.outbox(), now)
         changes, failed = connections.changes, connections.failed
         connections.changes, connections.failed = [], []
@@ -192,28 +165,17 @@ class MeshNode(RoomNode):
         for call in failed:
             self._links.arrived(call, None, now)
         if events := self.membership.events():
-            self.providers.follow(events, now=now)
-            self.roles.heard(events, now=now)
+            self._wiring.heard(events, now=now)
         for action in (actions := self.membership.actions()):
             self._act(action, now)
         if is_stirred := bool(self._is_stirred or changes or events):
             self._follow_role(now)
-        return bool(is_stirred or failed or actions)
+        return bool(is_stirred or failed or actions or has_pieces)
 
     def _follow_role(self, now: float) -> None:
-        roles, before, self._is_stirred = self.roles, self.rendezvous.view, False
-        self.member.record = self.advertiser.record = roles.record.raw
-        self.links.pinned = frozenset(roles.held)
-        if roles.view != before:
-            if roles.view.directors - before.directors:
-                self.cold_start.newcomer(now=now)
-            self.rendezvous.see(roles.view)
-            self.advertiser.directors_changed()
-            self.links.be_frugal(is_crowded=roles.view.is_crowded, is_leaf=not roles.is_director)
-            self.context.receive_rate.set_crowded(is_crowded=roles.view.is_crowded)
-            if roles.view.through is not None and self.member.id in before.directors:
-                self.links.tidy(0.0, now=now)
-        looking = self._neighbourhood.looking(roles.view, len(self.links))
+        self._wiring.settle(now=now)
+        roles, looking, self._is_stirred = self.roles, self._wiring.looking, False
+        self.member.record = roles.record.raw
         if looking != self.looking:
             self._world.multicast(self.member, self.looking, looking)
             self.looking, self.candidates.pause, self._dial_at = looking, looking.pause, now
@@ -246,10 +208,7 @@ class MeshNode(RoomNode):
                 self.connections.dial(self._world.at_endpoint[endpoint.host, endpoint.port])
 
     def _knows_address(self, node: str) -> bool:
-        return node in self.roles.directors or self.providers.book.record_of(node) is not None
-
-    def _needs_no_dial(self, node: str) -> bool:
-        return self.links.find(node) is not None or self.looking.skips(node, self.roles.view)
+        return node in self.roles.directors or super()._knows_address(node)
 
     def _dial(self, now: float) -> None:
         while (attempt := self.candidates.next_attempt(now=now)) is not None:
@@ -267,12 +226,7 @@ class MeshNode(RoomNode):
             self._links.reply(self._dial_backs.pop(peer), DialledBack(self._world.member(peer).endpoint), now)
         for strikes in (self.strikes, self.context.givers):
             strikes.pardon(peer, now=now)
-        self.cold_start.linked()
-        self.advertiser.linked(peer)
-        if peer not in self._met:
-            self._met.add(peer)
-            self.cold_start.newcomer(now=now)
-            self.roles.met(peer, now=now)
+        self._wiring.linked(peer, now=now)
 
     def _unlinked(self, peer: str, now: float) -> None:
         for attempt in self._attempts.pop(peer, ()):
@@ -280,8 +234,8 @@ class MeshNode(RoomNode):
             self._dial_at = now
         if peer in self._dial_backs:
             self._links.reply(self._dial_backs.pop(peer), DialledBack(None), now)
-        self.leaves.forget(peer, now=now)
-        self.roles.lost(peer, now=now)
+        self.pieces.streams.unlinked(peer, now)
+        self._wiring.unlinked(peer, now=now)
 
     def _handle_request(self, peer: str, message: object, call: int, now: float) -> None:
         match message:
@@ -323,73 +277,3 @@ class MeshNode(RoomNode):
             on_answer(answer, now)
 
         super()._ask(Ask(ask.ask, via, ask.message, ask.timeout + LINK_UP), answered, now)
-
-    # Zips.
-
-    def _lines_from(self, peer: str | None) -> Iterable[Line]:
-        return self.member.place.lines_from(None if peer is None else self._world.member(peer).place)
-
-    def _pull(self, key: bytes, download: RoomDownload, now: float) -> None:
-        """Once bytes flow no message asks for more, as on a real link."""
-        source = download.source
-        peer = "" if source is None else source[0] if isinstance(source, list) else source.fetcher
-        link = self.links.find(peer)
-        if link is None or not download.carried or not self.connections.reaches(peer):
-            super()._pull(key, download, now)
-            return
-        giver, there = self._world.node(peer), self._world.network.clock(peer)
-        link.used = link.heard = now
-        if (other := giver.links.find(self.member.id)) is not None:
-            other.used = other.heard = there
-        download.pull_at = math.inf
-        self._pulled(key, source, peer, giver._give_to(self.member.id, key, there), now)
-
-    def _carry(self, key: bytes, peer: str, offered: int) -> int:
-        """Zips go whole. Between two stations of one access point each byte is in its air twice."""
-        download, now = self.downloads[key], self._world.network.now
-        if offered > download.carried:
-            lines = [self._world.member(peer).upload, *self._lines_from(peer)]
-            size = min(offered - download.carried, *(line.left((key, self.member.id), now) for line in lines))
-            for line in lines:
-                line.spend(size)
-            download.carried += size
-        return round(download.carried)
-
-    def _give_to(self, peer: str, key: bytes, now: float) -> bytes | None:
-        """Nothing while it gives enough already, which a node answers by BUSY."""
-        upload, store = self.member.upload, self.member.store
-        if upload.users(self._world.network.now) >= self._limits.giving.files and not upload.is_used_by((key, peer)):
-            return bytes(8)
-        if key in store and self.member.lie is not Lie.SENDS_NOTHING:
-            return self._room.size.to_bytes(8, "big")
-        return self._give(key, now)
-
-    def _source_failed(self, key: bytes, now: float) -> None:
-        """The next of the first few providers, as `mesh/transfer/receiver.py` asks them."""
-        download = self.downloads[key]
-        if isinstance(download.source, list) and len(download.source) > 1:
-            download.source, download.pull_at = download.source[1:], now
-        else:
-            super()._source_failed(key, now)
-
-    def _chosen(self, holders: list[str], now: float) -> list[str]:
-        trusted = [node for node in holders if not self.context.givers.has(node, now=now)]
-        trusted.sort(key=lambda node: self._world.member(node).place.site is not self.member.place.site)
-        return (trusted or holders)[: self._limits.receiving.holders]
-
-    def _arrived(self, key: bytes, download: RoomDownload, now: float) -> None:
-        """What the giver has stands for the bytes, and is checked as the product checks them."""
-        zips, source = self._world.zips, download.source
-        giver = None if source is None else source[0] if isinstance(source, list) else source.fetcher
-        is_forged = giver is not None and self._world.member(giver).lie is Lie.FORGES
-        try:
-            self.member.store[key] = zips.admitted(key, zips.content(key, is_forged=is_forged), giver)
-        except HashMismatch:
-            assert giver is not None
-            for strikes in (self.strikes, self.context.givers):
-                strikes.strike(giver, now=now, is_a_lie=True)
-            download.got = 0
-            self._pursue(key, download.claimant.lost(now=now), now)
-        else:
-            self._world.promises.served(self.member.id, key, self.member.store[key])
-            super()._arrived(key, download, now)

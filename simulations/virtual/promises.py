@@ -66,8 +66,9 @@ class Promises:
             if size > cap:
                 self.fail(node.member.id, f"has {size} {table}, more than {cap}")
         for download in node.downloads.values():
-            waited = now - max(download.began, download.last)
-            if waited > limits.patience.claim + 1 and download.claimant.state in UNDECIDED:
+            waited, patience = now - max(download.began, download.last), limits.patience
+            is_overdue = now > download.claimant.deadline + 1 or waited > patience.claim + patience.believed
+            if is_overdue and download.claimant.state in UNDECIDED:
                 self.fail(node.member.id, f"has waited {waited:.0f} s for a byte, and does not go upstream")
 
     def served(self, node: str, key: bytes, content: bytes) -> None:

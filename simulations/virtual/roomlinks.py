@@ -37,27 +37,38 @@ class RoomLinks:
 
     def ask(self, ask: Ask, on_answer: OnAnswer, now: float) -> None:
         """Send a request; `on_answer` gets the answer, or None."""
-        call = next(self._numbers)
         if ask.node == self._own:
-            self._local[-call] = on_answer
-            self._on_request(self._own, ask.message, -call, now)
+            call = -next(self._numbers)
+            self._local[call] = on_answer
+            self._on_request(self._own, ask.message, call, now)
             return
-        self._calls[call] = lambda data, now: on_answer(decode(data) if data else None, now)
-        self._out.append(LinkRequest(ask.node, encode(ask.message), call, ask.timeout))
+
+        def answered(data: bytes | None, now: float) -> None:
+            on_answer(decode(data) if data else None, now)
+
+        self.request(ask.node, encode(ask.message), answered, ask.timeout)
 
     def pull(self, peer: str, key: bytes, on_answer: OnAnswer, patience: float) -> None:
         """Ask `peer` how many bytes of `key` it can send."""
+        self._pulling[self.request(peer, PULL + key, on_answer, patience)] = peer
+
+    def request(self, peer: str, data: bytes, on_answer: OnAnswer, timeout: float) -> int:
+        """As `ask`, with bytes both ways. Returns its number."""
         call = next(self._numbers)
         self._calls[call] = on_answer
-        self._pulling[call] = peer
-        self._out.append(LinkRequest(peer, PULL + key, call, patience))
+        self._out.append(LinkRequest(peer, data, call, timeout))
+        return call
+
+    def notice(self, peer: str, data: bytes) -> None:
+        """As `tell`, with bytes."""
+        self._out.append(Notice(peer, data))
 
     def tell(self, node: str, message: object, now: float) -> None:
         """Send a message without an answer."""
         if node == self._own:
             self._on_notice(node, message, now)
         else:
-            self._out.append(Notice(node, encode(message)))
+            self.notice(node, encode(message))
 
     def reply(self, call: int, message: object, now: float) -> None:
         """Answer a request; None refuses it."""
@@ -67,7 +78,7 @@ class RoomLinks:
             self._out.append(LinkAnswer(call, None if message is None else encode(message)))
 
     def give(self, call: int, data: bytes | None) -> None:
-        """The answer to a pull."""
+        """As `reply`, with bytes."""
         self._out.append(LinkAnswer(call, data))
 
     def arrived(self, call: int, data: bytes | None, now: float) -> None:

@@ -32,7 +32,7 @@ class Zips:
     def content(self, key: bytes, *, is_forged: bool = False) -> bytes:
         if (key, is_forged) not in self._contents:
             source = b"package forged\n" if is_forged else b"package true\n"
-            self._contents[key, is_forged] = make_module_zip(self._module(key), {"x.go": source})
+            self._contents[key, is_forged] = make_module_zip(self.module(key), {"x.go": source})
         return self._contents[key, is_forged]
 
     def admitted(self, key: bytes, content: bytes, giver: str | None) -> bytes:
@@ -44,11 +44,11 @@ class Zips:
 
     def _check(self, key: bytes, content: bytes) -> CheckedFile:
         if content not in self._checked:
-            file = FileKey(self._module(key), FileKind.ZIP)
+            file = FileKey(self.module(key), FileKind.ZIP)
             self._checked[content] = check_zip(
                 file, len(content), lambda at, size: content[at : at + size], from_stranger=True
             )
         return self._checked[content]
 
-    def _module(self, key: bytes) -> ModuleVersion:
+    def module(self, key: bytes) -> ModuleVersion:
         return ModuleVersion(*self._names[key].split("@"))

@@ -10,8 +10,8 @@ import pytest
 import trio
 
 from p2pmods.mesh.limits import MeshLimits
-from p2pmods.mesh.transfer.limits import ReceivingLimits
 from p2pmods.protocol.directory.patience import PatienceLimits
+from p2pmods.protocol.pieces.limits import ReceivingLimits
 from p2pmods.protocol.roles.messages import WhoDirects
 from tests.mesh.hostile import Eve, open_eve, versions_at
 from tests.world import Client, World, open_room

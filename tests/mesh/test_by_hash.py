@@ -12,8 +12,8 @@ from p2pmods.gomod.h1 import h1_digest, hash_go_mod
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.limits import MeshLimits
 from p2pmods.mesh.messages import FindFor
-from p2pmods.mesh.transfer.limits import ReceivingLimits
 from p2pmods.protocol.directory.patience import PatienceLimits
+from p2pmods.protocol.pieces.limits import ReceivingLimits
 from p2pmods.protocol.pieces.messages import (
     MAX_NAMED,
     MAX_PATH,

@@ -15,7 +15,6 @@ from p2pmods.mesh.policy import SharingPolicy
 from p2pmods.mesh.routing.directory import REFUSED, DirectoryClient, DirectoryServer
 from p2pmods.mesh.routing.keys import key_of_name
 from p2pmods.mesh.routing.through import Through
-from p2pmods.mesh.transfer.limits import ReceivingLimits
 from p2pmods.protocol.directory.actions import Ask, Tell
 from p2pmods.protocol.directory.adverts import Advertiser
 from p2pmods.protocol.directory.home import LeaseHome
@@ -49,6 +48,7 @@ from p2pmods.protocol.directory.rendezvous import Rendezvous, View
 from p2pmods.protocol.directory.strikes import EXCLUDED_FOR, Strikes
 from p2pmods.protocol.identity.key import node_id, public_bytes
 from p2pmods.protocol.identity.records import DIRECTOR, Endpoint, NodeRecord, sign_record
+from p2pmods.protocol.pieces.limits import ReceivingLimits
 from tests.mesh.world import KEYS, SWARM
 
 if TYPE_CHECKING:
@@ -123,7 +123,7 @@ class Case:
         self.stops: list[tuple[str, Stop]] = []
         self.policy = SharingPolicy("sum.example.org", lambda _path: False, is_public=False)
         rendezvous, holdings = Rendezvous(directors), ProviderRecords(Random(1))
-        self.table = holdings.table
+        self.table, self.rendezvous = holdings.table, rendezvous
         home = LeaseHome(
             ANN,
             KEYS[0],
@@ -296,7 +296,9 @@ async def test_new_home_gets_adverts_when_directors_change(autojump_clock: MockC
     case.client.nudge()
     await wait_all_tasks_blocked()
     assert case.links.asked == []
-    case.client.see(View(frozenset([ANN, BOB])))
+    case.rendezvous.see(View(frozenset([ANN, BOB])))
+    case.advertiser.directors_changed()
+    case.client.nudge()
     await wait_all_tasks_blocked()
     assert [node for node, _ in case.links.asked] == [BOB]
 

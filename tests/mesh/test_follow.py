@@ -8,8 +8,8 @@ import pytest
 import trio
 
 from p2pmods.errors import MalformedData
-from p2pmods.mesh.transfer.limits import ReceivingLimits
 from p2pmods.mesh.transfer.piece_client import follow
+from p2pmods.protocol.pieces.limits import ReceivingLimits
 from p2pmods.protocol.pieces.messages import Follow, Followed, Have, ObjectName, pack_news
 
 if TYPE_CHECKING:

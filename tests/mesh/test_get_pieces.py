@@ -9,10 +9,10 @@ import pytest
 import trio
 
 from p2pmods.errors import PeerError
-from p2pmods.mesh.transfer.limits import ReceivingLimits
 from p2pmods.mesh.transfer.piece_client import get_pieces
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.pieces.download import PieceRequest
+from p2pmods.protocol.pieces.limits import ReceivingLimits
 from p2pmods.protocol.pieces.messages import PIECE, Followed, GetPieces, ObjectName, Pieces
 from tests.mesh.world import KEYS
 

@@ -143,7 +143,7 @@ async def test_peer_that_stops_reading_loses_the_link(tmp_path: Path) -> None:
         want = CREDIT.pack(16 << 20) + encode(Want(16 << 20))
         await secure.send_all(PREFACE + encode_frame(FrameKind.REQUEST, 1, want))
         await wait_all_tasks_blocked()
-        (link,) = ann._table
+        (link,) = ann.table
         await link.ended.wait()
         assert link.reason == "it takes nothing of what it is sent"
         assert ann.linked() == frozenset()
@@ -182,6 +182,6 @@ async def test_malformed_notice_is_ignored(tmp_path: Path, data: bytes) -> None:
     async with world(tmp_path) as w:
         ann, bob = await w.start(), await w.start()
         await ask(ann, bob)
-        (link,) = ann._table
+        (link,) = ann.table
         link.notify(data)
         assert await ask(ann, bob) == Echo("hello")

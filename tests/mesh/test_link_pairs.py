@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 async def wait_links(links: Links, count: int) -> None:
     """Wait until only `count` links are left."""
-    while len(every := list(links._table)) != count or links.statistics().links != count:
+    while len(every := list(links.table)) != count or links.statistics().links != count:
         going = [link for link in every if not link.is_usable]
         if going:
             await going[0].ended.wait()
@@ -125,7 +125,7 @@ async def test_retired_link_finishes_open_requests(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann, bob = await w.start(), await w.start()
         body = await ann.request(bob.node_id, Want(10_000_000), deadline=soon())
-        for link in bob._table:
+        for link in bob.table:
             link.retire("to make room")
         assert await read_all(body) == 10_000_000
         await wait_links(bob, 0)
@@ -152,12 +152,12 @@ async def test_idle_links_close_unless_pinned(tmp_path: Path) -> None:
         idle, pinned, used = [await w.start() for _ in range(3)]
         for peer in (idle, pinned, used):
             await ask(ann, peer)
-        ann.pin([pinned.node_id])
+        ann.table.pinned = frozenset([pinned.node_id])
         body = await ann.request(used.node_id, Want(10_000_000), deadline=soon())
         ann.tidy()
         assert ann.linked() == {pinned.node_id, used.node_id}
         assert await read_all(body) == 10_000_000
-        ann.pin([])
+        ann.table.pinned = frozenset()
         ann.tidy()
         await wait_links(ann, 0)
         await wait_links(pinned, 0)

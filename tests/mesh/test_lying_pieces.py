@@ -13,10 +13,10 @@ from p2pmods.errors import PeerRefused
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.mesh.limits import MeshLimits
 from p2pmods.mesh.transfer.incoming_files import IncomingFile
-from p2pmods.mesh.transfer.limits import GivingLimits
 from p2pmods.protocol.directory.messages import BeingFetched, Claim, Providers, Wait
 from p2pmods.protocol.pieces.bits import first_bits, pack, pieces_of, unpack
 from p2pmods.protocol.pieces.distribution import HAND
+from p2pmods.protocol.pieces.limits import GivingLimits
 from p2pmods.protocol.pieces.messages import (
     BUSY,
     MAX_PIECES,

@@ -31,9 +31,8 @@ def record(
 async def own_record() -> OwnRecord:
     membership = Membership(key(1), bytes(32), Random(1), now=0, hearsay_only=False)
     roles = Roles(node_id(key(1)), 4000, membership, Random(1), frozenset, lambda _record: None)
-    made = OwnRecord(roles, AddressBook(DirectoryLimits()))
-    made.set_addresses((), 0)
-    return made
+    roles.moved((), 0, now=0)
+    return OwnRecord(roles, AddressBook(DirectoryLimits()))
 
 
 def ports(own_record: OwnRecord, number: int) -> list[int]:
@@ -61,11 +60,3 @@ async def test_a_restarted_node_is_found_though_it_counts_from_the_start(own_rec
     own_record.know(record(2, incarnation=5, port=5005))
     own_record.know(record(2, incarnation=1, port=4004, session=b"87654321"))
     assert ports(own_record, 2) == [4004]
-
-
-async def test_after_a_move_every_peer_counts_as_new(own_record: OwnRecord) -> None:
-    ann = node_id(key(2))
-    assert own_record.is_new_peer(ann)
-    assert not own_record.is_new_peer(ann)
-    own_record.set_addresses((Endpoint("192.0.2.7", 4000),), 0)
-    assert own_record.is_new_peer(ann)

@@ -15,7 +15,6 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from p2pmods.errors import PeerError, PeerRefused
 from p2pmods.fetch.spool import Spool
-from p2pmods.mesh.transfer.limits import ReceivingLimits
 from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
 from p2pmods.mesh.transfer.piece_client import PieceClient
 from p2pmods.mesh.transfer.piece_sources import PieceSources
@@ -23,6 +22,7 @@ from p2pmods.protocol.identity.key import node_id, public_bytes
 from p2pmods.protocol.identity.records import NodeRecord, sign_record
 from p2pmods.protocol.pieces.bits import first_bits, pack
 from p2pmods.protocol.pieces.download import LATE_AT_THE_END
+from p2pmods.protocol.pieces.limits import ReceivingLimits
 from p2pmods.protocol.pieces.messages import (
     BUSY,
     MAX_OTHERS,
@@ -97,7 +97,7 @@ async def test_piece_arrives_while_another_request_starts(
     _round: int, tmp_path: Path, autojump_clock: MockClock
 ) -> None:
     links: Any = FakeLinks()
-    own_record: Any = SimpleNamespace(record=SimpleNamespace(raw=b"record"))
+    own_record: Any = SimpleNamespace(know=None, record=SimpleNamespace(raw=b"record"))
     struck: list[str] = []
     piece_client = PieceClient(links, PieceSources(), own_record, Random(_round), struck.append)
     room = Spool(lambda: TempFile(tmp_path))
@@ -157,7 +157,10 @@ class Room:
         self, directory: Path, *sources: Ed25519PrivateKey, signer: Ed25519PrivateKey | None = None
     ) -> tuple[bytes, list[str]]:
         """Returns the downloaded bytes, and the peers with strikes."""
-        links, own_record = self, SimpleNamespace(record=SimpleNamespace(raw=b"record"), know=lambda _record: None)
+        links, own_record = (
+            self,
+            SimpleNamespace(record=SimpleNamespace(raw=b"record"), know=lambda _record: None),
+        )
         struck: list[str] = []
         piece_client = PieceClient(links, PieceSources(), own_record, Random(1), struck.append)  # type: ignore[arg-type]
         room = Spool(lambda: TempFile(directory))
@@ -224,6 +227,16 @@ async def test_download_fails_when_fetcher_and_progress_stop(tmp_path: Path, aut
         await room.gather(tmp_path, fetcher, signer=fetcher)
     assert 1 <= (trio.current_time() - began - 2.0) / ReceivingLimits().last_pieces < 2
     assert set(room.followed) == {node_id(fetcher), node_id(other)}
+
+
+async def test_a_full_fetcher_is_not_taken_for_gone(tmp_path: Path, autojump_clock: MockClock) -> None:
+    """It only names a follower, and its upstream is slow."""
+    fetcher, other = GIVERS[:2]
+    room = Room(LARGE, token=TOKEN)
+    record = sign_record(NodeRecord(public_bytes(other), bytes(8), 1, (), 0), other).raw
+    room.news = {node_id(fetcher): pack_news(Others((record,))), node_id(other): room.honest.news(room.name, fetcher)}
+    room.gone, room.late = {node_id(fetcher): 0.0}, {node_id(other): 5.0}
+    assert await room.gather(tmp_path, fetcher, signer=fetcher) == (LARGE, [])
 
 
 async def test_wrong_list_end_is_blamed_on_its_sender(tmp_path: Path, autojump_clock: MockClock) -> None:

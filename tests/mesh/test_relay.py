@@ -16,13 +16,13 @@ from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.messages import FetchFor, FindFor
 from p2pmods.mesh.policy import SharingPolicy
 from p2pmods.mesh.transfer.byte_counts import ByteCounts
-from p2pmods.mesh.transfer.limits import GivingLimits, ReceivingLimits
 from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
 from p2pmods.mesh.transfer.receiver import ZipReceiver
 from p2pmods.mesh.transfer.relay import RelayJob, ZipRelay
 from p2pmods.protocol.directory.messages import BeingFetched, Holder
 from p2pmods.protocol.directory.patience import PatienceLimits, ReceiveRate
 from p2pmods.protocol.identity.key import node_id
+from p2pmods.protocol.pieces.limits import GivingLimits, ReceivingLimits
 from p2pmods.protocol.pieces.messages import BUSY, NOT_HELD, ZIP, FileHead, GetFile
 from p2pmods.protocol.wire.codec import decode, encode
 from p2pmods.testing.modzips import make_module_zip

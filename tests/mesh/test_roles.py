@@ -42,8 +42,6 @@ from tests.mesh.fakes import FakeCall
 from tests.mesh.world import KEYS
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
     from trio.testing import MockClock
 
@@ -64,7 +62,6 @@ class FakeLinks:
     hosts: dict[str, str] = field(default_factory=dict)
     answers: dict[tuple[str, type], object] = field(default_factory=dict)
     handlers: dict[type, Any] = field(default_factory=dict)
-    pinned: set[str] = field(default_factory=set)
     dialled: list[tuple[Endpoint, str | None]] = field(default_factory=list)
     asked: list[tuple[str, object]] = field(default_factory=list)
 
@@ -73,9 +70,6 @@ class FakeLinks:
 
     def linked(self) -> frozenset[str]:
         return frozenset(self.hosts)
-
-    def pin(self, nodes: Iterable[str]) -> None:
-        self.pinned = set(nodes)
 
     async def dial(self, endpoint: Endpoint, *, expect: str | None, deadline: float) -> str:
         await trio.lowlevel.checkpoint()
@@ -272,7 +266,7 @@ async def test_slow_dial_back_does_not_delay_the_list(autojump_clock: MockClock,
     async with trio.open_nursery() as nursery:
         nursery.start_soon(case.roles.run)
         await wait_all_tasks_blocked()
-        assert case.links.pinned == {BOB, EVE}
+        assert set(case.machine.held) == {BOB, EVE}
         await trio.sleep(FIRST_REFRESH + 0.2)
         assert rounds(case) == 4
         assert sum(isinstance(message, DialBack) for _, message in case.links.asked) == 1
@@ -290,12 +284,12 @@ async def test_leaf_pins_links_by_rendezvous(autojump_clock: MockClock, case: Ca
         case.links.answers[node, WhoDirects] = Directors(tuple(one.raw for one in records.values()))
     case.link(likely[3])
     await run(case)
-    assert case.links.pinned == set(likely[1:])
+    assert set(case.machine.held) == set(likely[1:])
 
 
 async def test_director_pins_no_links_and_is_a_leaf_after_a_move(autojump_clock: MockClock, case: Case) -> None:
     await case.direct(record_of(KEYS[1]))
-    assert case.links.pinned == set()
+    assert set(case.machine.held) == set()
     case.machine.moved((), 0, now=trio.current_time())
     assert not case.machine.is_director
     assert case.machine.view.directors == set()
@@ -348,4 +342,4 @@ async def test_a_leaf_that_meets_very_many_at_once_can_still_lose_its_director(a
     case.link(*(member(number).id for number in range(2 * MOST_CONTACTS)))
     case.machine.lost(BOB, now=trio.current_time())
     await run(case)
-    assert case.links.pinned <= {BOB}
+    assert set(case.machine.held) <= {BOB}

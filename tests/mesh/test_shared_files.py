@@ -13,7 +13,7 @@ from p2pmods.fetch.limits import ForPeersLimits
 from p2pmods.files import unlink
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.limits import MeshLimits
-from p2pmods.mesh.transfer.limits import GivingLimits
+from p2pmods.protocol.pieces.limits import GivingLimits
 from p2pmods.protocol.pieces.messages import (
     BUSY,
     INFO,
@@ -259,7 +259,7 @@ OUT_OF_BOUNDS: list[list[object]] = [
 async def test_out_of_bounds_message_reaches_no_handler(scene: Scene) -> None:
     for fields in OUT_OF_BOUNDS:
         await scene.eve.ask(scene.ann, AskRecord(scene.world.log.name, "example.org/a", "v1.0.0", 0, 8))
-        link = scene.eve.links._table.find(scene.ann.node.node_id)
+        link = scene.eve.links.table.find(scene.ann.node.node_id)
         assert link is not None
         with pytest.raises(PeerError):
             await link.request(msgpack.packb(fields), deadline=trio.current_time() + 10)

@@ -14,7 +14,10 @@ import pytest
 from p2pmods.mesh.limits import MeshLimits
 from p2pmods.mesh.links.limits import LinkLimits
 from p2pmods.protocol.directory.claimant import Claimant
+from p2pmods.protocol.directory.messages import LARGE
+from p2pmods.protocol.directory.rendezvous import homes
 from p2pmods.protocol.membership.seats import Seats
+from p2pmods.protocol.pieces.limits import GivingLimits, ReceivingLimits
 from p2pmods.protocol.roles.looking import ANSWERING
 from p2pmods.protocol.roles.machine import FILLING
 from simulations.bench.workshop import ROOT
@@ -62,6 +65,34 @@ def test_a_crowd_fetches_each_zip_once_and_its_leaves_keep_three_links(changes):
     assert (figures.failed, figures.leaf_links) == (0, 3)
     assert figures.copies <= 1.05
     assert figures.known <= 5
+
+
+def test_more_than_a_fetcher_takes_as_followers_share_one_copy_of_a_large_zip_on_a_slow_line():
+    limits = MeshLimits(giving=GivingLimits(followers=6), receiving=ReceivingLimits(neighbours=4))
+    room = replace(SMALL, nodes=10, limits=limits, uplink=1.2, zips=2, size=LARGE, lasts=100)
+    figures = Run(room, 1).play()
+    assert (figures.failed, figures.copies) == (0, 1)
+    assert figures.build < 1.5 * figures.bound
+
+
+def test_a_crowd_with_liars_gets_a_large_zip_in_pieces():
+    figures = Run(replace(SMALL, is_public=True, liars=0.1, zips=1, size=LARGE), 1).play()
+    assert (figures.failed, figures.copies, figures.leaf_links) == (0, 1, 3)
+
+
+def test_who_wakes_during_a_build_fetches_no_second_copy():
+    hall = Hall()
+    hall.arrive(20, 5)
+    hall.network.run(20)
+    module, directors = "example.com/lib@v1.0.0", hall.directors()
+    [sleeper] = homes(hall.key_of(module), directors, 1)
+    hall.want(fetcher := min(directors - {sleeper}), module)
+    hall.network.run(5)
+    hall.want(sleeper, module)
+    hall.sleep(sleeper, 30)
+    hall.network.run(40)
+    [mine], [theirs] = (hall.node(name).downloads.values() for name in (sleeper, fetcher))
+    assert (theirs.copies, mine.copies, mine.got) == (1, 0, hall.size)
 
 
 def test_two_halves_get_on_alone_and_find_each_other_again():

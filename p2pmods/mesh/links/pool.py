@@ -25,7 +25,7 @@ from p2pmods.supervision import border
 
 if TYPE_CHECKING:
     import socket
-    from collections.abc import Awaitable, Callable, Iterable, Sequence
+    from collections.abc import Awaitable, Callable, Sequence
     from pathlib import Path
 
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -68,9 +68,8 @@ class Links:
         self._contexts = contexts(swarm, key, directory)
         self._buffer = bytearray(READ_SIZE)
         self._handlers: dict[type, Handler] = {}
-        self._table = LinkTable[Link](self.node_id, self.limits)
-        self.be_frugal = self._table.be_frugal
-        self._admission = Admission(self.limits, self._table)
+        self.table = LinkTable[Link](self.node_id, self.limits)
+        self._admission = Admission(self.limits, self.table)
         # Asks a director to make an unreachable node dial us. Raises PeerError.
         self.introduce: Callable[[str], Awaitable[None]] = self._no_introductions
         self._dialler = Dialler(
@@ -123,7 +122,7 @@ class Links:
         """
         data = encode(message)
         for _ in range(_MAX_RETRIES):
-            link = self._table.find(node_id) or await self._reach(node_id, deadline)
+            link = self.table.find(node_id) or await self._reach(node_id, deadline)
             if link.here in not_at:
                 raise PeerError(node_id, "is not to hear of this where the link to it ends")
             try:
@@ -140,7 +139,7 @@ class Links:
         """Send a notice, which has no answer. It is dropped when the node cannot be reached."""
         data = encode(message)
         try:
-            link = self._table.find(node_id) or await self._reach(node_id, trio.current_time() + self.limits.dial)
+            link = self.table.find(node_id) or await self._reach(node_id, trio.current_time() + self.limits.dial)
         except PeerError:
             return
         link.notify(data)
@@ -148,7 +147,7 @@ class Links:
 
     def notify_nowait(self, node_id: str, message: object) -> None:
         """Send a notice over the present link to this node; it is dropped without one."""
-        link = self._table.find(node_id)
+        link = self.table.find(node_id)
         if link is not None:
             link.notify(encode(message))
 
@@ -170,24 +169,20 @@ class Links:
 
     def linked(self) -> frozenset[str]:
         """The nodes with a usable link."""
-        return self._table.linked()
+        return self.table.linked()
 
     def is_linked(self, node_id: str) -> bool:
-        return self._table.find(node_id) is not None
+        return self.table.find(node_id) is not None
 
     def host(self, node_id: str) -> str | None:
         """The remote address of the link to this node, None without a link."""
-        link = self._table.find(node_id)
+        link = self.table.find(node_id)
         return None if link is None else link.host.removeprefix("::ffff:")
 
     def here(self, node_id: str) -> str:
         """The local address of the link to this node, empty without a link."""
-        link = self._table.find(node_id)
+        link = self.table.find(node_id)
         return "" if link is None else link.here
-
-    def pin(self, nodes: Iterable[str]) -> None:
-        """Keep links to these nodes when they are idle, and to no others."""
-        self._table.pinned = frozenset(nodes)
 
     def reset(self, reason: str, *, stays: Callable[[str], bool] = lambda _here: False) -> None:
         """Close all links, except where `stays(local address)` is true.
@@ -195,28 +190,28 @@ class Links:
         For after a sleep or a change of network, when links may be dead without notice.
         """
         log.info("links to other nodes end", reason=reason)
-        for link in self._table:
+        for link in self.table:
             if not stays(link.here):
                 link.end(reason)
 
     def keep_only(self, nodes: frozenset[str], reason: str) -> None:
         """From now on have links to these nodes at most, and close all others."""
         self._only = nodes if self._only is None else self._only & nodes
-        for link in self._table:
+        for link in self.table:
             if link.peer not in nodes:
                 link.end(reason)
 
     async def finish(self, reason: str) -> None:
         """Make no new link, take no new request, and return when all that are under way are answered."""
         self._only = frozenset()
-        links = list(self._table)
+        links = list(self.table)
         for link in links:
             link.retire(reason)
         for link in links:
             await link.ended.wait()
 
     def statistics(self) -> LinksStatistics:
-        links = list(self._table)
+        links = list(self.table)
         return LinksStatistics(
             links=sum(link.is_usable for link in links),
             half_open=self._admission.half_open,
@@ -230,7 +225,7 @@ class Links:
 
     def round_trip(self, node_id: str) -> float:
         """The last measured round trip to this node in seconds, 0 if unknown."""
-        link = self._table.find(node_id)
+        link = self.table.find(node_id)
         return 0.0 if link is None else link.mux.round_trip or 0.0
 
     # For links (LinkOwner)
@@ -238,7 +233,7 @@ class Links:
     def admit(self, link: Link) -> None:
         if self._only is not None and link.peer not in self._only:
             raise PeerError(link.peer, "the swarm goes on under another secret")
-        loser = self._table.admit(link)
+        loser = self.table.admit(link)
         if loser is not None:
             loser.retire("another link to the same node")
 
@@ -273,7 +268,7 @@ class Links:
     async def _open(self, endpoint: Endpoint | Address, expect: str | None) -> Link:
         """A link to the node at `endpoint`, which must be `expect` unless that is None. Raises PeerError."""
         nursery = self._running()
-        if not self._table.has_room():
+        if not self.table.has_room():
             raise PeerError(expect or str(endpoint), "this node has all the links that it may have")
         try:
             sock = await connect(endpoint)
@@ -282,7 +277,7 @@ class Links:
         self._dialled += 1
         secure = SecureSocket(sock, self._contexts.client, server_side=False, buffer=self._buffer)
         link = Link(self, secure, endpoint.host, is_dialler=True, expect=expect)
-        self._table.add(link)
+        self.table.add(link)
         nursery.start_soon(self._run_link, link)
         try:
             await link.opened.wait()
@@ -294,7 +289,7 @@ class Links:
         return link
 
     async def _accept(self, listener: socket.socket) -> None:
-        await accept_from(listener, self._welcome, make_room=self._table.make_room, pause=self.limits.accept_pause)
+        await accept_from(listener, self._welcome, make_room=self.table.make_room, pause=self.limits.accept_pause)
 
     def _welcome(self, sock: socket.socket, host: str) -> None:
         self._accepted += 1
@@ -304,7 +299,7 @@ class Links:
             return
         secure = SecureSocket(sock, self._contexts.server, server_side=True, buffer=self._buffer)
         link = Link(self, secure, host, is_dialler=False, expect=None)
-        self._table.add(link)
+        self.table.add(link)
         self._admission.enter(link)
         self._running().start_soon(self._run_link, link)
 
@@ -314,11 +309,11 @@ class Links:
                 await link.run()
         finally:
             self._failed += not link.mux.is_open
-            self._table.remove(link)
+            self.table.remove(link)
             if not link.is_dialler:
                 self._admission.left(link)
             log.debug("a link ended", peer=link.peer or link.host, reason=link.reason)
-            if link.mux.is_open and self._nursery is not None and self._table.find(link.peer) is None:
+            if link.mux.is_open and self._nursery is not None and self.table.find(link.peer) is None:
                 with border("the end of a link", peer=link.peer):
                     self.on_unlinked(link.peer)
 
@@ -336,6 +331,6 @@ class Links:
 
     def tidy(self, seconds: float | None = None) -> None:
         """See `LinkTable.tidy`."""
-        self._table.tidy(seconds, now=trio.current_time())
-        for link in self._table:
-            link.mux.ping_after(self._table.silence)
+        self.table.tidy(seconds, now=trio.current_time())
+        for link in self.table:
+            link.mux.ping_after(self.table.silence)

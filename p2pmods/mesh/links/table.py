@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from p2pmods.mesh.links.limits import LinkLimits
 
 
-class Listed(Protocol):
+class InTable(Protocol):
     """What the table needs of a link."""
 
     peer: str
@@ -33,7 +33,7 @@ class Listed(Protocol):
     def retire(self, reason: str) -> None: ...
 
 
-L = TypeVar("L", bound=Listed)
+L = TypeVar("L", bound=InTable)
 
 
 class LinkTable(Generic[L]):
@@ -53,6 +53,11 @@ class LinkTable(Generic[L]):
 
     def __len__(self) -> int:
         return len(self._all)
+
+    @property
+    def peers(self) -> int:
+        """How many nodes have a link."""
+        return len(self._current)
 
     def find(self, peer: str) -> L | None:
         link = self._current.get(peer)

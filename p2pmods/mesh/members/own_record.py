@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import math
 from typing import TYPE_CHECKING, Final
-
-import trio
 
 from p2pmods.bounded_dict import BoundedDict
 from p2pmods.protocol.identity.records import SEED, Endpoint, SignedRecord, open_record
@@ -14,8 +11,6 @@ if TYPE_CHECKING:
     from p2pmods.protocol.directory.providers import AddressBook
     from p2pmods.protocol.roles.machine import Roles
 
-MEET_AGAIN: Final = 600.0  # seconds after which a new link to a known node counts as a new meeting
-MAX_MET: Final = 1024
 MAX_SEEDS: Final = 64
 
 
@@ -25,7 +20,6 @@ class OwnRecord:
     def __init__(self, roles: Roles, book: AddressBook) -> None:
         self._roles = roles
         self._book = book
-        self._met: BoundedDict[str, float] = BoundedDict(MAX_MET)  # times of the last new links
         self._seeds: BoundedDict[str, None] = BoundedDict(MAX_SEEDS)  # the latest last
 
     @property
@@ -36,22 +30,10 @@ class OwnRecord:
     def is_director(self) -> bool:
         return self._roles.is_director
 
-    def set_addresses(self, endpoints: tuple[Endpoint, ...], flags: int) -> None:
-        """See `Roles.moved`."""
-        self._met.clear()
-        self._roles.moved(endpoints, flags, now=trio.current_time())
-
     @property
     def seeds(self) -> frozenset[str]:
         """Nodes whose records say that they are seeds, the latest MAX_SEEDS."""
         return frozenset(self._seeds)
-
-    def is_new_peer(self, node: str) -> bool:
-        """Whether a new link to `node` counts as meeting a new node."""
-        now = trio.current_time()
-        last = self._met.get(node, -math.inf)
-        self._met[node] = now
-        return now - last >= MEET_AGAIN
 
     def know(self, record: SignedRecord) -> None:
         """Store a node's record, unless a newer one is known."""

@@ -36,7 +36,6 @@ class RoleDriver:
             links.on(question, self._list_directors)
 
     def settle(self) -> None:
-        self._links.pin(self.machine.held)
         self._changed.set()
         self._on_change()
 

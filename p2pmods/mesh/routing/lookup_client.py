@@ -35,10 +35,10 @@ if TYPE_CHECKING:
 
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.links.response import PeerResponse
-    from p2pmods.mesh.transfer.limits import ReceivingLimits
     from p2pmods.protocol.directory.actions import Ask
     from p2pmods.protocol.directory.home_query import ClaimContext
     from p2pmods.protocol.identity.swarm import Swarm
+    from p2pmods.protocol.pieces.limits import ReceivingLimits
 
 
 MAX_FILES: Final = 8192  # the latest are kept

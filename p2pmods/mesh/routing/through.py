@@ -18,8 +18,8 @@ if TYPE_CHECKING:
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.links.request import PeerRequest
     from p2pmods.mesh.links.response import PeerResponse
-    from p2pmods.mesh.transfer.limits import ReceivingLimits
     from p2pmods.protocol.directory.rendezvous import Rendezvous
+    from p2pmods.protocol.pieces.limits import ReceivingLimits
 
 NOT_PASSED_ON: Final = FIRST_OWN_CODE
 

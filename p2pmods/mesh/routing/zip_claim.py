@@ -243,7 +243,6 @@ class OpenClaims:
 
     def linked(self) -> None:
         """There is a new link: claims that wait for one may go on."""
-        self._context.cold_start.linked()
         for claim in self._claims.values():
             claim.look()
 

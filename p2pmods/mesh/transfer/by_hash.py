@@ -31,8 +31,8 @@ if TYPE_CHECKING:
     from p2pmods.mesh.members.penalties import Penalties
     from p2pmods.mesh.policy import SharingPolicy
     from p2pmods.mesh.transfer.byte_counts import ByteCounts
-    from p2pmods.mesh.transfer.limits import ReceivingLimits
     from p2pmods.protocol.directory.patience import ReceiveRate
+    from p2pmods.protocol.pieces.limits import ReceivingLimits
 
 
 class HashClient:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -10,38 +9,33 @@ import structlog
 import trio
 
 from p2pmods.errors import MalformedData, PeerError, PeerRefused, StoreError
-from p2pmods.mesh.routing.directory import seconds_until
 from p2pmods.mesh.transfer.byte_counts import ByteCounts
-from p2pmods.mesh.transfer.limits import ReceivingLimits
 from p2pmods.mesh.transfer.piece_sources import PieceSource, PieceSources
-from p2pmods.protocol.identity.key import id_of_public
-from p2pmods.protocol.identity.records import SignedRecord, open_record
-from p2pmods.protocol.pieces.bits import first_bits, unpack
-from p2pmods.protocol.pieces.download import PieceDownload, PieceRequest
+from p2pmods.protocol.pieces.gathering import Gathering
+from p2pmods.protocol.pieces.limits import ReceivingLimits
 from p2pmods.protocol.pieces.messages import (
     BUSY,
-    MAX_PIECES,
     PIECE,
     Follow,
     Followed,
     GetPieces,
-    Have,
     ListGrew,
     NewsReader,
     ObjectName,
-    Others,
+    PieceNews,
     Pieces,
 )
 from p2pmods.protocol.pieces.piece_list import PieceList
 from p2pmods.supervision import open_tasks
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable, Sequence
+    from collections.abc import Awaitable, Callable, Sequence
 
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.links.response import PeerResponse
     from p2pmods.mesh.members.own_record import OwnRecord
     from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
+    from p2pmods.protocol.pieces.download import PieceRequest
     from p2pmods.protocol.wire.entropy import Entropy
     from p2pmods.supervision import Tasks
 
@@ -97,7 +91,7 @@ async def follow(
     links: Links,
     node: str,
     wanted: Follow,
-    on_news: Callable[[ListGrew | Have | Others], None],
+    on_news: Callable[[PieceNews], None],
     limits: ReceivingLimits,
     *,
     on_begun: Callable[[], None] = lambda: None,
@@ -172,7 +166,7 @@ class PieceClient:
 
 
 class _PieceTransfer:
-    """The download of one object."""
+    """Drives the Gathering of one object."""
 
     def __init__(
         self,
@@ -186,45 +180,39 @@ class _PieceTransfer:
         self._limits = node.limits
         self._name = name
         self._buffer = buffer
-        self._received = received
         self._list = PieceList(name, signer)
-        self._fetcher = None if signer is None else id_of_public(signer)
-        self._download = PieceDownload(node.entropy)
-        self._source = PieceSource(self._list, buffer.storage.read, buffer.gate, on_follower=self._add_neighbour)
+        self._machine = Gathering(
+            node.links.node_id, self._list, buffer, received, node.own_record.know, node.entropy, node.limits
+        )
+        self._download = self._machine.download
+        self._source = PieceSource(self._machine.offer, buffer.storage.read, buffer.gate, on_follower=self._add)
         self._neighbours: dict[str, trio.CancelScope] = {}
-        self._left: set[str] = set()
-        self._last_active = trio.current_time()  # when a request was last under way
         self._scopes: dict[int, trio.CancelScope] = {}  # of the requests under way
         self._changed = trio.lowlevel.ParkingLot()
         self._failure: Exception | None = None
-        self._list_sender = ""  # the node that first sent a list by its current signer
-        self._nursery: Tasks
 
     async def gather(self, sources: Sequence[str]) -> list[str]:
         self._node.piece_sources.add(self._source)
+        for node in sources:
+            self._machine.add(node)
         try:
-            async with open_tasks() as self._nursery:
-                for node in sources[: self._limits.neighbours]:
-                    self._add_neighbour(node)
-                await self._request_pieces()
-                self._nursery.cancel_scope.cancel()
+            async with open_tasks() as tasks:
+                try:
+                    await self._request_pieces(tasks)
+                except PeerError as error:
+                    self._fail(error)
+                tasks.cancel_scope.cancel()
             if self._failure is not None:
                 raise self._failure
             self._finish()
         except BaseException:
             self._source.stop("it is not gathered any more")
             raise
-        responsible = self._responsible_for_list()
+        responsible = self._machine.responsible()
         senders = self._download.givers() or [responsible]
         for sender in senders[:1]:
             self._node.by_peer.add(sender, 0, files=1)
         return [responsible, *reversed(senders)]
-
-    def _responsible_for_list(self) -> str:
-        """The list's signer, or if this node never talked to that one, the node that sent it: keys cost nothing."""
-        assert self._list.signer is not None
-        maker = id_of_public(self._list.signer)
-        return maker if maker in self._left or maker in self._neighbours else self._list_sender
 
     def _finish(self) -> None:
         """All pieces are here: go on sharing them, wherever the file is moved."""
@@ -232,40 +220,30 @@ class _PieceTransfer:
         self._buffer.finish(self._list.length)
         self._source.is_needed = False
         self._source.hold(self._buffer.storage.open())
-        self._publish()
+        self._source.changed()
 
-    async def _request_pieces(self) -> None:
+    async def _request_pieces(self, tasks: Tasks) -> None:
+        """Raises PeerError."""
         while self._failure is None and not self._download.is_complete:
             now = trio.current_time()
-            for request in self._download.next(now=now):
+            for node in self._machine.to_follow():
+                self._neighbours[node] = trio.CancelScope()
+                tasks.start_soon(self._run_neighbour, node)
+            for request in self._machine.requests(now=now):
                 self._scopes[id(request)] = trio.CancelScope()  # it may be cancelled before it starts
-                self._nursery.start_soon(self._get, request)
-            if not self._neighbours or self._is_stalled(now):
-                self._failure = PeerError("", "nobody is left who gives pieces")
-                return
-            with trio.move_on_after(min(self._limits.last_pieces, seconds_until(self._download.next_timer(now=now)))):
+                tasks.start_soon(self._get, request)
+            with trio.move_on_at(self._machine.next_timer(now=now)):
                 await self._changed.park()
 
-    def _is_stalled(self, now: float) -> bool:
-        """Whether the fetcher is gone, and nobody has named another piece in time."""
-        if self._fetcher is None or self._fetcher in self._neighbours or not self._download.is_idle:
-            self._last_active = now
-        return now >= self._last_active + self._limits.last_pieces
-
     def _publish(self) -> None:
-        self._source.have = self._download.have & first_bits(self._download.known)
         self._source.changed()
         self._changed.unpark_all()
 
     # Neighbours
 
-    def _add_neighbour(self, node: str) -> None:
-        """Follow the node, unless it was followed before or there are enough neighbours."""
-        known = node in self._neighbours or node in self._left or node == self._node.links.node_id
-        has_room = len(self._neighbours) < self._limits.neighbours
-        if not known and has_room and not self._nursery.cancel_scope.cancel_called:
-            self._neighbours[node] = trio.CancelScope()
-            self._nursery.start_soon(self._run_neighbour, node)
+    def _add(self, node: str) -> None:
+        self._machine.add(node)
+        self._changed.unpark_all()
 
     def _drop_neighbour(self, node: str) -> None:
         """Stop following a node that has nothing more to offer."""
@@ -273,9 +251,11 @@ class _PieceTransfer:
             self._neighbours[node].cancel()
 
     async def _run_neighbour(self, node: str) -> None:
+        wanted = Follow(self._name, len(self._list.hashes), self._node.own_record.record.raw)
+        on_news, on_begun = partial(self._receive_news, node), partial(self._download.joined, node)
         try:
             with self._neighbours[node]:
-                await self._follow(node)
+                await follow(self._node.links, node, wanted, on_news, self._limits, on_begun=on_begun)
         except MalformedData as error:
             log.info("a peer's news about pieces make no sense", peer=node, reason=str(error))
             self._node.strike(node)
@@ -284,52 +264,22 @@ class _PieceTransfer:
         except StoreError as error:
             self._fail(error)
         finally:
-            self._download.left(node)
+            self._machine.left(node)
             del self._neighbours[node]
-            self._left.add(node)
             self._changed.unpark_all()
 
-    async def _follow(self, node: str) -> None:
-        """Follow the node until it ends. Raises PeerError, MalformedData, StoreError."""
-        wanted = Follow(self._name, len(self._list.hashes), self._node.own_record.record.raw)
-        joined = partial(self._download.joined, node)
-        await follow(self._node.links, node, wanted, partial(self._receive_news, node), self._limits, on_begun=joined)
-
-    def _receive_news(self, node: str, news: ListGrew | Have | Others) -> None:
+    def _receive_news(self, node: str, news: PieceNews) -> None:
+        self._machine.heard(node, news)
         if isinstance(news, ListGrew):
-            self._extend(node, news)
-        elif isinstance(news, Have):
-            self._download.has(node, unpack(news.pieces, MAX_PIECES))
-        else:
-            self._add_others([open_record(raw) for raw in news.records])
+            self._source.changed()
         self._changed.unpark_all()
-
-    def _extend(self, node: str, part: ListGrew) -> None:
-        before, maker = len(self._list.hashes), self._list.signer
-        if not self._list.extend(part):
-            raise PeerError(node, "has another list of the pieces")
-        if self._list.signer != maker:
-            self._list_sender = node
-        known = len(self._list.hashes)
-        kept = self._buffer.find(self._list.hashes, before, known)
-        self._download.known = known
-        self._download.have |= kept
-        self._download.is_list_complete = self._list.is_complete
-        if kept:
-            self._received(kept.bit_count() * PIECE)
-        self._publish()
-
-    def _add_others(self, records: Iterable[SignedRecord]) -> None:
-        for record in records:
-            self._node.own_record.know(record)
-            self._add_neighbour(record.record.node_id)
 
     # Pieces
 
     async def _get(self, request: PieceRequest) -> None:
         try:
             with self._scopes[id(request)]:
-                put = partial(self._receive_piece, request)
+                put = partial(self._receive_piece, request.node)
                 await get_pieces(self._node.links, self._name, request, self._list.length, put, self._limits)
         except PeerRefused as error:
             if error.code == BUSY:
@@ -346,18 +296,16 @@ class _PieceTransfer:
             self._download.ended(request)
             self._changed.unpark_all()
 
-    def _receive_piece(self, request: PieceRequest, piece: int, data: bytes) -> None:
-        digest = hashlib.sha256(data).digest()
-        if digest != self._list.hashes[piece]:
-            log.warning("a peer's piece is wrong", peer=request.node, object=self._name.path, piece=piece)
-            self._node.strike(request.node)
-            raise PeerError(request.node, "gives a wrong piece")
-        self._node.by_peer.add(request.node, len(data), module=f"{self._name.path}@{self._name.version}")
-        if not self._download.have >> piece & 1:
-            self._buffer.write_piece(piece, data, digest)
-            self._received(len(data))
-        for redundant in self._download.arrived(request.node, piece, now=trio.current_time()):
-            self._scopes[id(redundant)].cancel()
+    def _receive_piece(self, node: str, piece: int, data: bytes) -> None:
+        try:
+            useless = self._machine.arrived(node, piece, data, now=trio.current_time())
+        except MalformedData as error:
+            log.warning("a peer's piece is wrong", peer=node, object=self._name.path, piece=piece)
+            self._node.strike(node)
+            raise PeerError(node, "gives a wrong piece") from error
+        self._node.by_peer.add(node, len(data), module=f"{self._name.path}@{self._name.version}")
+        for request in useless:
+            self._scopes[id(request)].cancel()
         self._publish()
 
     def _fail(self, error: Exception) -> None:

@@ -2,37 +2,31 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import structlog
 import trio
 
 from p2pmods.errors import MalformedData, P2pmodsError, PeerError, StoreError
 from p2pmods.mesh.transfer.incoming_files import FetchStopped
-from p2pmods.mesh.transfer.limits import GivingLimits, ReceivingLimits
 from p2pmods.mesh.transfer.piece_client import follow
 from p2pmods.mesh.transfer.piece_sources import PieceLists, PieceSource, PieceSourceStopped
 from p2pmods.protocol.identity.records import open_record
-from p2pmods.protocol.pieces.bits import pack, unpack
+from p2pmods.protocol.pieces.limits import GivingLimits, ReceivingLimits
 from p2pmods.protocol.pieces.messages import (
     BUSY,
-    MAX_OTHERS,
-    MAX_PIECES,
     NOT_HELD,
-    SHA256_SIZE,
     STOPPED,
     Follow,
     Followed,
     GetPieces,
-    Have,
-    ListGrew,
-    Others,
+    PieceNews,
     Pieces,
     pack_news,
 )
+from p2pmods.protocol.pieces.offer import TOGETHER
+from p2pmods.protocol.pieces.slots import UploadSlots
 from p2pmods.supervision import open_tasks
 
 if TYPE_CHECKING:
@@ -45,62 +39,7 @@ if TYPE_CHECKING:
     from p2pmods.mesh.transfer.sender import FileSender
 
 
-class UploadSlots:
-    """Limits piece uploads: a few at a time, first come first served, and a quota for each peer."""
-
-    def __init__(self, limits: GivingLimits | None = None) -> None:
-        self._limits = limits or GivingLimits()
-        self._now: Counter[str] = Counter()
-        self._waiting: list[tuple[str, trio.Event]] = []
-
-    def may_queue(self, peer: str) -> bool:
-        """Whether one more request of `peer` may wait for a slot."""
-        return (
-            len(self._waiting) < self._limits.waiting
-            and sum(one == peer for one, _ in self._waiting) < self._limits.waiting_of_peer
-        )
-
-    @asynccontextmanager
-    async def slot(self, peer: str) -> AsyncIterator[None]:
-        """Wait for a slot, and hold it while the block runs."""
-        entry = peer, trio.Event()
-        self._waiting.append(entry)
-        self._fill_slots()
-        try:
-            await entry[1].wait()
-            yield
-        finally:
-            if entry in self._waiting:
-                self._waiting.remove(entry)
-            else:
-                self._now[peer] -= 1
-                self._now += Counter()  # drop counters that are zero
-            self._fill_slots()
-
-    def _fill_slots(self) -> None:
-        for entry in list(self._waiting):
-            peer, event = entry
-            if self._now.total() >= self._limits.pieces:
-                return
-            if self._now[peer] < self._limits.pieces_of_peer:
-                self._waiting.remove(entry)
-                self._now[peer] += 1
-                event.set()
-
-
-TOGETHER: Final = 0.02  # seconds to collect news
-
 log = structlog.get_logger()
-
-
-@dataclass(slots=True)
-class _FollowerState:
-    """What this node has told one follower."""
-
-    known: int  # hashes of the list
-    is_list_complete: bool = False
-    have: int = 0
-    others: set[str] = field(default_factory=set)
 
 
 class PieceServer:
@@ -124,7 +63,7 @@ class PieceServer:
         self._piece_lists = piece_lists
         self._own_record = own_record
         self._strike = strike
-        self._upload_slots = UploadSlots(limits)
+        self._slots = UploadSlots[trio.Event](self._limits)
 
     def serve(self) -> None:
         """Register the handlers."""
@@ -150,71 +89,55 @@ class PieceServer:
             await self._serve_follower(call, source, key)
 
     async def _serve_follower(self, call: PeerRequest, source: PieceSource, key: FileKey) -> None:
-        state = _FollowerState(call.message.known)
-        if len(source.followers) >= self._limits.followers or call.peer in source.followers:
+        offer = source.offer
+        if not offer.follow(call.peer, call.message, self._limits.followers, now=trio.current_time()):
             await call.reply_stream(Followed())
-            await self._send_others(call, source, state)
+            await _tell(call, offer.others(call.peer))
             await call.end()
             return
-        source.follow(call.peer, call.message.record)
         try:
+            source.changed()
+            source.on_follower(call.peer)
             async with open_tasks() as nursery:
-                if source.distribution is not None:
+                if offer.distribution is not None:
                     nursery.start_soon(self._follow_back, source, call.peer)
-                await self._send_updates(call, source, state)
+                await self._send_updates(call, source)
                 nursery.cancel_scope.cancel()
         finally:
-            given = source.unfollow(call.peer)
+            source.last_used = trio.current_time()
+            given = offer.unfollow(call.peer, now=source.last_used)
+            source.changed()
             if given:
                 self._sender.by_peer.add(call.peer, 0, files=1)
                 self._sender.on_given(call.peer, key, given, 1)
 
-    async def _send_updates(self, call: PeerRequest, source: PieceSource, state: _FollowerState) -> None:
+    async def _send_updates(self, call: PeerRequest, source: PieceSource) -> None:
         """Send all news until the source stops."""
         try:
             await call.reply_stream(Followed())
             while True:
-                if not await self._send_news(call, source, state):
+                if news := source.news(call.peer):
+                    await _tell(call, news)
+                else:
                     await source.wait()
                     await trio.sleep(TOGETHER)
         except PieceSourceStopped as error:
             await call.refuse(STOPPED, str(error))
 
-    async def _send_news(self, call: PeerRequest, source: PieceSource, state: _FollowerState) -> bool:
-        """Send what is new; False if there was nothing."""
-        source.check()
-        part = None if state.is_list_complete else source.list_from(state.known)
-        if part is not None:
-            state.known = part.start + len(part.hashes) // SHA256_SIZE
-            state.is_list_complete = part.length is not None
-            await call.send(pack_news(part))
-        new = source.shown_to(call.peer) & ~state.have
-        if new:
-            state.have |= new
-            await call.send(pack_news(Have(pack(new, new.bit_length()))))
-        return await self._send_others(call, source, state) or part is not None or bool(new)
-
-    async def _send_others(self, call: PeerRequest, source: PieceSource, state: _FollowerState) -> bool:
-        new = [node for node in source.followers if node not in state.others and node != call.peer][-MAX_OTHERS:]
-        if new:
-            state.others.update(new)
-            await call.send(pack_news(Others(tuple([source.followers[node] for node in new]))))
-        return bool(new)
-
     async def pieces(self, call: PeerRequest) -> None:
         """Answer a GetPieces."""
         wanted: GetPieces = call.message
         source = self._piece_lists.piece_sources.find(wanted.name)
-        if source is None or not source.has_shown(call.peer, wanted.first, wanted.count):
+        if source is None or not source.has_shown(call.peer, wanted):
             await call.refuse(NOT_HELD, "not here")
             return
         if await self._sender.refuse_if_not_giving(call):
             return
-        if not self._upload_slots.may_queue(call.peer):
+        if not self._slots.may_enter(call.peer):
             await call.refuse(BUSY, "gives enough already")
             return
         try:
-            async with self._upload_slots.slot(call.peer):
+            async with self._slot(call.peer):
                 with trio.fail_after(self._limits.sending):
                     await self._send(call, source, wanted)
         except (PieceSourceStopped, FetchStopped, StoreError, OSError) as error:
@@ -222,22 +145,37 @@ class PieceServer:
         except trio.TooSlowError:
             await call.refuse(BUSY, "took too long")
 
+    @asynccontextmanager
+    async def _slot(self, peer: str) -> AsyncIterator[None]:
+        """Wait for a slot, and hold it while the block runs."""
+        own = trio.Event()
+        try:
+            for turn in self._slots.enter(peer, own):
+                turn.set()
+            await own.wait()
+            yield
+        finally:
+            for turn in self._slots.leave(own):
+                turn.set()
+
     async def _send(self, call: PeerRequest, source: PieceSource, wanted: GetPieces) -> None:
         await call.reply_stream(Pieces())
         for piece in range(wanted.first, wanted.first + wanted.count):
             data = source.read(piece)
             await self._sender.rate_cap.take(len(data))
             await call.send(data)
-            source.sent(call.peer, piece, len(data))
+            source.offer.sent(call.peer, piece, len(data), now=trio.current_time())
+            if source.offer.distribution is not None:
+                source.changed()
             self._sender.by_peer.add(call.peer, len(data), module=f"{wanted.name.path}@{wanted.name.version}")
         await call.end()
 
     async def _follow_back(self, source: PieceSource, node: str) -> None:
         """Learn which pieces a follower has. One that does not tell still gets its share."""
 
-        def hear(news: ListGrew | Have | Others) -> None:
-            if isinstance(news, Have):
-                source.holds(node, unpack(news.pieces, MAX_PIECES))
+        def hear(news: PieceNews) -> None:
+            source.offer.holds(node, news, now=trio.current_time())
+            source.changed()
 
         wanted = Follow(source.name, len(source.pieces.hashes), self._own_record.record.raw)
         try:
@@ -247,3 +185,8 @@ class PieceServer:
             self._strike(node)
         except PeerError as error:
             log.debug("a peer does not say which pieces it has", peer=node, reason=str(error))
+
+
+async def _tell(call: PeerRequest, news: list[PieceNews]) -> None:
+    if news:
+        await call.send(b"".join(map(pack_news, news)))

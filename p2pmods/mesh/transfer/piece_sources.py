@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import hashlib
-import math
 import os
-from collections import Counter, OrderedDict
+from collections import OrderedDict
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import trio
@@ -15,9 +14,9 @@ from p2pmods.mesh.transfer.gate import Gate
 from p2pmods.mesh.transfer.incoming_files import FetchStopped, IncomingFile, IncomingFiles
 from p2pmods.mesh.transfer.sender import FilesForPeers, OpenFile, find_incoming, open_verified
 from p2pmods.protocol.identity.key import public_bytes
-from p2pmods.protocol.pieces.bits import first_bits, span
 from p2pmods.protocol.pieces.distribution import PieceDistribution
-from p2pmods.protocol.pieces.messages import PIECE, ListGrew, ObjectName
+from p2pmods.protocol.pieces.messages import PIECE, GetPieces, ObjectName, PieceNews
+from p2pmods.protocol.pieces.offer import PieceOffer
 from p2pmods.protocol.pieces.piece_list import PieceList
 from p2pmods.store import fs
 from p2pmods.supervision import border, open_tasks
@@ -43,36 +42,28 @@ class PieceSourceStopped(Exception):
 
 
 class PieceSource:
-    """One object. `pieces` is its piece list, signed with `signing_key` if this node made it; `have` are the pieces
-    here. Nothing is sent while `gate` is not open.
+    """The bytes behind an `offer`, and the tasks that wait for its news. Nothing is sent while `gate` is not open.
 
     `read_at(offset, length)` reads the bytes until `hold` is called. Raises OSError, StoreError, PieceSourceStopped.
-    `on_follower` is called for each new follower. `distribution` decides which pieces each follower sees while the
-    object arrives from upstream; without it all see everything.
+    `on_follower` is called for each new follower.
     """
 
     def __init__(
         self,
-        pieces: PieceList,
+        offer: PieceOffer,
         read_at: Callable[[int, int], bytes],
         gate: Gate,
         *,
-        signing_key: Ed25519PrivateKey | None = None,
         on_follower: Callable[[str], None] = lambda _node: None,
-        distribution: PieceDistribution | None = None,
     ) -> None:
-        self.pieces = pieces
-        self.have = 0
-        self.signing_key = signing_key
-        self.followers: dict[str, bytes] = {}  # their signed records
-        self._given: Counter[str] = Counter()  # bytes sent to each follower
+        self.offer = offer
+        self.pieces = offer.pieces
         self.last_used = trio.current_time()
         self.is_needed = True  # the object is still arriving
+        self.on_follower = on_follower
         self._read_at = read_at
         self._gate = gate
-        self._on_follower = on_follower
         self._descriptor: int | None = None
-        self.distribution = distribution
         self._stopped: str | None = None
         self._news = trio.lowlevel.ParkingLot()
         gate.watch(self.changed)
@@ -91,58 +82,17 @@ class PieceSource:
 
     def grew(self) -> None:
         """The list has grown, and all its pieces are here."""
-        known = len(self.pieces.hashes)
-        self.have = first_bits(known)
-        if self.distribution is not None:
-            self.distribution.grew(known, now=trio.current_time())
+        self.offer.grew(now=trio.current_time())
         self.changed()
 
-    def list_from(self, known: int) -> ListGrew | None:
-        """The part of the list after the first `known` hashes; None if there is none, or the gate is not open."""
-        return self.pieces.part(known, self.signing_key) if self._gate.is_open else None
-
-    def shown_to(self, node: str) -> int:
-        """The pieces that this follower may know of now, as a bit set."""
-        if not self._gate.is_open:
-            return 0
-        if self.distribution is None:
-            return self.have
-        self.distribution.advance(now=trio.current_time())
-        return self.have & self.distribution.shown_to(node)
-
-    def sent(self, node: str, piece: int, size: int) -> None:
-        """A piece of `size` bytes was sent to `node`, which may have stopped following meanwhile."""
-        if node in self.followers:
-            self._given[node] += size
-        if self.distribution is not None:
-            self.distribution.sent(node, piece, now=trio.current_time())
-            self.changed()
-
-    def holds(self, node: str, pieces: int) -> None:
-        """A follower reports that it has these pieces."""
-        if self.distribution is not None:
-            self.distribution.holds(node, pieces, now=trio.current_time())
-            self.changed()
+    def news(self, node: str) -> list[PieceNews]:
+        """For this follower. Raises PieceSourceStopped."""
+        self.check()
+        return self.offer.news(node, is_open=self._gate.is_open, now=trio.current_time())
 
     def changed(self) -> None:
-        """Wake the followers' tasks: there is news."""
+        """Wake the followers' tasks: there may be news."""
         self._news.unpark_all()
-
-    def follow(self, node: str, record: bytes) -> None:
-        self.followers[node] = record
-        if self.distribution is not None:
-            self.distribution.joined(node, now=trio.current_time())
-        self.changed()
-        self._on_follower(node)
-
-    def unfollow(self, node: str) -> int:
-        """Returns the bytes that were sent to `node` while it followed."""
-        self.followers.pop(node, None)
-        self.last_used = trio.current_time()
-        if self.distribution is not None:
-            self.distribution.left(node, now=trio.current_time())
-            self.changed()
-        return self._given.pop(node, 0)
 
     def stop(self, reason: str) -> None:
         """Stop sending, and tell the followers. May be called again."""
@@ -153,8 +103,7 @@ class PieceSource:
     async def wait(self) -> None:
         """Wait for news. Raises PieceSourceStopped."""
         self.check()
-        ends = self.distribution.next_timer() if self.distribution is not None else math.inf
-        with trio.move_on_at(ends):
+        with trio.move_on_at(self.offer.next_timer()):
             await self._news.park()
         self.check()
 
@@ -163,10 +112,9 @@ class PieceSource:
         if (reason := self._reason) is not None:
             raise PieceSourceStopped(reason)
 
-    def has_shown(self, node: str, first: int, count: int) -> bool:
+    def has_shown(self, node: str, wanted: GetPieces) -> bool:
         """Whether `node` follows and may know of all these pieces."""
-        wanted = span(first, count)
-        return node in self.followers and self.shown_to(node) & wanted == wanted
+        return self._gate.is_open and self.offer.has_shown(node, wanted, now=trio.current_time())
 
     def read(self, piece: int) -> bytes:
         """One piece that is here. Raises OSError, StoreError, PieceSourceStopped."""
@@ -214,7 +162,7 @@ class PieceSources:
         """Drop stopped sources, and unused ones after LINGER, or at once when there are more than MAX_SOURCES."""
         idle = trio.current_time() - LINGER
         for name, source in list(self._sources.items()):
-            unused = not source.is_needed and not source.followers
+            unused = not source.is_needed and not source.offer.is_followed
             if source.is_stopped or (unused and (source.last_used < idle or len(self._sources) > MAX_SOURCES)):
                 self.remove(name, "given long enough")
 
@@ -277,17 +225,11 @@ class PieceLists:
         file.close()
         return begun
 
-    def _new_list(self, name: ObjectName) -> PieceList:
-        return PieceList(name, public_bytes(self._signing_key))
+    def _new_offer(self, name: ObjectName, distribution: PieceDistribution | None = None) -> PieceOffer:
+        return PieceOffer(PieceList(name, public_bytes(self._signing_key)), self._signing_key, distribution)
 
     def _add_incoming(self, name: ObjectName, incoming: IncomingFile) -> PieceSource:
-        source = PieceSource(
-            self._new_list(name),
-            incoming.reading(),
-            incoming.gate,
-            signing_key=self._signing_key,
-            distribution=PieceDistribution(),
-        )
+        source = PieceSource(self._new_offer(name, PieceDistribution()), incoming.reading(), incoming.gate)
         self.piece_sources.add(source)
         self._nursery.start_soon(_make_list, source, self._hash_incoming, incoming)
         return source
@@ -317,10 +259,9 @@ class PieceLists:
 
     def _add_held(self, name: ObjectName, file: OpenFile) -> PieceSource:
         source = PieceSource(
-            self._new_list(name),
+            self._new_offer(name),
             lambda at, length: file.read(at, min(length, file.size - at)),
             Gate.of_verified(name.path, self._policy),
-            signing_key=self._signing_key,
         )
         self.piece_sources.add(source)
         self._nursery.start_soon(_make_list, source, self._hash_held, file)

@@ -23,10 +23,10 @@ if TYPE_CHECKING:
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.links.response import PeerResponse
     from p2pmods.mesh.transfer.byte_counts import ByteCounts
-    from p2pmods.mesh.transfer.limits import ReceivingLimits
     from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
     from p2pmods.mesh.transfer.relay import ZipRelay
     from p2pmods.protocol.directory.patience import ReceiveRate
+    from p2pmods.protocol.pieces.limits import ReceivingLimits
 
 
 class ByteSink(Protocol):

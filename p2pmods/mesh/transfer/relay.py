@@ -19,8 +19,8 @@ import trio
 from p2pmods.errors import P2pmodsError, PeerError, PeerRefused
 from p2pmods.gomod.h1 import h1_text
 from p2pmods.mesh.messages import FetchFor, FindFor
-from p2pmods.mesh.transfer.limits import GivingLimits
 from p2pmods.protocol.directory.messages import BeingFetched, Holder
+from p2pmods.protocol.pieces.limits import GivingLimits
 from p2pmods.protocol.pieces.messages import BUSY, NOT_HELD, TOKEN_SIZE, ZIP, GetFile
 from p2pmods.supervision import border
 

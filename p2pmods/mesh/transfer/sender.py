@@ -17,8 +17,8 @@ from p2pmods.gomod.h1 import h1_text
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.transfer.byte_counts import ByteCounts
 from p2pmods.mesh.transfer.incoming_files import WINDOW, FetchStopped, IncomingFile, IncomingFiles
-from p2pmods.mesh.transfer.limits import GivingLimits
 from p2pmods.protocol.pieces import bits
+from p2pmods.protocol.pieces.limits import GivingLimits
 from p2pmods.protocol.pieces.messages import (
     BUSY,
     FETCHING,

@@ -8,7 +8,7 @@ piece list and the pieces that they have.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import attrs
 
@@ -307,6 +307,9 @@ class Others:
     records: tuple[bytes, ...] = attrs.field(validator=each(MAX_OTHERS, at_most(MAX_RECORD)))
 
 
+PieceNews = ListGrew | Have | Others
+
+
 @message(82)
 class GetPieces:
     """Request: `count` pieces from `first` on, which you said you have. Answered by Pieces with the bytes as body."""
@@ -333,7 +336,7 @@ class NewsReader:
     def __init__(self) -> None:
         self._buffer = bytearray()
 
-    def feed(self, data: bytes) -> Iterator[Any]:
+    def feed(self, data: bytes) -> Iterator[PieceNews]:
         """The news that `data` completes. Raises MalformedData."""
         self._buffer += data
         while len(self._buffer) >= 2:
@@ -342,7 +345,7 @@ class NewsReader:
                 return
             news = decode(bytes(self._buffer[2:end]))
             del self._buffer[:end]
-            if not isinstance(news, (ListGrew, Have, Others)):
+            if not isinstance(news, PieceNews):
                 raise MalformedData("piece news", f"a {type(news).__name__}")
             yield news
 

@@ -1,0 +1,340 @@
+"""Large zips on the virtual network: drivers of the product's machines for pieces, as those in `mesh/transfer` are.
+
+A few bytes stand for each piece, and take the time of a whole one on the lines.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import math
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TYPE_CHECKING, Protocol
+
+from p2pmods.errors import MalformedData, PeerError
+from p2pmods.protocol.identity.key import public_bytes, public_of_id
+from p2pmods.protocol.pieces.distribution import PieceDistribution
+from p2pmods.protocol.pieces.gathering import Gathering
+from p2pmods.protocol.pieces.messages import (
+    BUSY,
+    NOT_HELD,
+    PIECE,
+    STOPPED,
+    Follow,
+    GetPieces,
+    ListGrew,
+    NewsReader,
+    ObjectName,
+    count_of,
+    pack_news,
+)
+from p2pmods.protocol.pieces.offer import TOGETHER, PieceOffer
+from p2pmods.protocol.pieces.piece_list import PieceList
+from p2pmods.protocol.pieces.slots import UploadSlots
+from simulations.virtual.roomnode import Lie
+from simulations.virtual.streams import ENDED, Answering, Asked, Streams
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+    from random import Random
+
+    from p2pmods.protocol.identity.records import SignedRecord
+    from p2pmods.protocol.pieces.download import PieceRequest
+    from p2pmods.protocol.pieces.limits import GivingLimits, ReceivingLimits
+    from p2pmods.protocol.pieces.messages import PieceNews
+    from simulations.virtual.roomlinks import RoomLinks
+    from simulations.virtual.roomnode import RoomMember
+
+
+def piece_of(number: int, *, is_forged: bool) -> bytes:
+    return bytes([is_forged]) + number.to_bytes(2)
+
+
+class Host(Protocol):
+    """The rest of the node."""
+
+    @property
+    def member(self) -> RoomMember: ...
+    def has_of(self, name: ObjectName, now: float) -> int | None:
+        """The bytes that it holds, or has fetched under this lease; None if it knows no such object."""
+
+    def carry(self, peer: str, size: int, then: Callable[[float], None]) -> None:
+        """Call `then` with the time when these bytes have gone over the lines to `peer`."""
+
+    def know(self, record: SignedRecord) -> object: ...
+    def strike(self, node: str, now: float) -> None: ...
+
+
+class Buffer(dict[int, bytes]):
+    """The pieces of one zip, of all tries."""
+
+    def write_piece(self, piece: int, data: bytes, digest: bytes) -> None:
+        self[piece] = data
+
+    def find(self, hashes: Sequence[bytes], start: int, end: int) -> int:
+        return sum(1 << at for at in range(start, end) if hashlib.sha256(self.get(at, b"")).digest() == hashes[at])
+
+    @property
+    def is_forged(self) -> bool:
+        return any(data[0] for data in self.values())
+
+
+@dataclass(slots=True, eq=False)
+class _Source:
+    """`due`: when its followers are told the news."""
+
+    offer: PieceOffer
+    on_follower: Callable[[str], None] = lambda _node: None
+    followers: dict[str, Answering] = field(default_factory=dict)
+    due: float = math.inf
+
+    def changed(self, now: float) -> None:
+        if self.followers:
+            self.due = min(self.due, now + TOGETHER)
+
+
+class Pieces:
+    """Of one node, where each zip has `size` bytes. It gives; `Transfer` takes. Call `settle` after each event."""
+
+    def __init__(
+        self, host: Host, links: RoomLinks, size: int, giving: GivingLimits, receiving: ReceivingLimits
+    ) -> None:
+        self.host = host
+        self.size = size
+        self.receiving = receiving
+        self.streams = Streams(links, self._asked, receiving.request)
+        self.sources: dict[ObjectName, _Source] = {}
+        self.transfers: dict[Transfer, None] = {}
+        self._giving = giving
+        self._slots = UploadSlots[Answering](giving)
+
+    def settle(self, now: float) -> bool:
+        """Whether there may be more."""
+        due = [transfer for transfer in self.transfers if transfer.due <= now]
+        for transfer in due:
+            transfer.go_on(now)
+        for source in [source for source in self.sources.values() if source.due <= now]:
+            for node, stream in source.followers.items():
+                while news := source.offer.news(node, now=now):
+                    self.streams.send(stream, b"".join(map(pack_news, news)))
+            source.due = max(source.offer.next_timer(), now) + TOGETHER
+        return bool(due)
+
+    def next_timer(self) -> float:
+        return min([one.due for one in self.transfers] + [one.due for one in self.sources.values()], default=math.inf)
+
+    def fetched(self, now: float) -> None:
+        """A download from upstream has grown or ended."""
+        for name, source in list(self.sources.items()):
+            if source.offer.distribution is not None and not source.offer.pieces.is_complete:
+                self._grow(source, self.host.has_of(name, now), now)
+
+    def add(self, source: _Source, now: float) -> None:
+        if (before := self.sources.get(source.offer.pieces.name)) is not None:
+            self.stop(before, now)
+        self.sources[source.offer.pieces.name] = source
+
+    def stop(self, source: _Source, now: float) -> None:
+        if self.sources.get(source.offer.pieces.name) is source:
+            del self.sources[source.offer.pieces.name]
+        for stream in list(source.followers.values()):
+            self.streams.end(stream, STOPPED, now)
+
+    def follow(
+        self, node: str, pieces: PieceList, on_news: Callable[[PieceNews, float], None], on_end: Callable[..., None]
+    ) -> Asked:
+        def on_data(data: bytes, now: float) -> None:
+            for news in NewsReader().feed(data):
+                on_news(news, now)
+
+        wanted = Follow(pieces.name, len(pieces.hashes), self.host.member.record)
+        return self.streams.open(node, wanted, on_data, on_end)
+
+    def _asked(self, stream: Answering, now: float) -> None:
+        wanted, peer = stream.message, stream.peer
+        source = self.sources.get(wanted.name)
+        if isinstance(wanted, Follow) and (source := source or self._new_source(wanted.name, now)) is not None:
+            self._serve_follower(stream, source, now)
+        elif source is None or not source.offer.has_shown(peer, wanted, now=now):
+            self.streams.end(stream, NOT_HELD, now)
+        elif not self._slots.may_enter(peer):
+            self.streams.end(stream, BUSY, now)
+        elif self.host.member.lie is not Lie.SENDS_NOTHING:
+            stream.on_end = lambda now: self._begin(self._slots.leave(stream), now)
+            self._begin(self._slots.enter(peer, stream), now)
+
+    def _new_source(self, name: ObjectName, now: float) -> _Source | None:
+        if (has := self.host.has_of(name, now)) is None:
+            return None
+        key, distribution = self.host.member.key, PieceDistribution() if has < self.size else None
+        source = self.sources[name] = _Source(PieceOffer(PieceList(name, public_bytes(key)), key, distribution))
+        self._grow(source, has, now)
+        return source
+
+    def _grow(self, source: _Source, has: int | None, now: float) -> None:
+        if has is None:
+            self.stop(source, now)
+            return
+        pieces = source.offer.pieces
+        for number in range(len(pieces.hashes), has // PIECE if has < self.size else count_of(has)):
+            pieces.append(hashlib.sha256(self._piece(number)).digest())
+        if has == self.size:
+            pieces.finish(has)
+        source.offer.grew(now=now)
+        source.changed(now)
+
+    def _serve_follower(self, stream: Answering, source: _Source, now: float) -> None:
+        offer, peer = source.offer, stream.peer
+        if not offer.follow(peer, stream.message, self._giving.followers, now=now):
+            self.streams.send(stream, b"".join(map(pack_news, offer.others(peer))))
+            self.streams.end(stream, ENDED, now)
+            return
+
+        def hear(news: PieceNews, now: float) -> None:
+            offer.holds(peer, news, now=now)
+            source.changed(now)
+
+        def ended(now: float) -> None:
+            del source.followers[peer]
+            offer.unfollow(peer, now=now)
+            source.changed(now)
+            if back is not None:
+                self.streams.quit(back, now)
+
+        back = self.follow(peer, offer.pieces, hear, lambda *_: None) if offer.distribution is not None else None
+        source.followers[peer], stream.on_end = stream, ended
+        source.changed(now)
+        source.on_follower(peer)
+
+    def _begin(self, turns: list[Answering], now: float) -> None:
+        for stream in turns:
+            self._send(stream, stream.message.first, now + self._giving.sending, now)
+
+    def _send(self, stream: Answering, piece: int, until: float, now: float) -> None:
+        wanted: GetPieces = stream.message
+        source = self.sources.get(wanted.name)
+        if source is None or now > until or piece == wanted.first + wanted.count:
+            self.streams.end(stream, STOPPED if source is None else BUSY if now > until else ENDED, now)
+            return
+
+        def sent(now: float) -> None:
+            if not stream.is_over:
+                self.streams.send(stream, self._piece(piece))
+                source.offer.sent(stream.peer, piece, PIECE, now=now)
+                if source.offer.distribution is not None:
+                    source.changed(now)
+                self._send(stream, piece + 1, until, now)
+
+        self.host.carry(stream.peer, PIECE, sent)
+
+    def _piece(self, number: int) -> bytes:
+        """Who was given a forged list passes on true pieces, which only fail sooner."""
+        return piece_of(number, is_forged=self.host.member.lie is Lie.FORGES)
+
+
+class Transfer:
+    """The download of one object from `givers`: its fetcher, or providers.
+
+    `on_end` gets the node that is responsible for what is in `buffer` then, or None if it failed, and the time.
+    """
+
+    def __init__(
+        self,
+        pieces: Pieces,
+        name: ObjectName,
+        givers: list[str],
+        buffer: Buffer,
+        received: Callable[[int], None],
+        on_end: Callable[[str | None, float], None],
+        rng: Random,
+        now: float,
+    ) -> None:
+        self.due = now
+        self._pieces = pieces
+        self._streams = pieces.streams
+        self._on_end = on_end
+        self._list = PieceList(name, None if name.token is None else public_of_id(givers[0]))
+        host = pieces.host
+        self._machine = Gathering(host.member.id, self._list, buffer, received, host.know, rng, pieces.receiving)
+        self._source = _Source(self._machine.offer, self._add)
+        self._neighbours: dict[str, Asked] = {}
+        self._requests: dict[int, Asked] = {}
+        pieces.add(self._source, now)
+        pieces.transfers[self] = None
+        for node in givers:
+            self._machine.add(node)
+
+    def go_on(self, now: float) -> None:
+        machine = self._machine
+        if machine.download.is_complete:
+            self._close(now)
+            self._on_end(machine.responsible(), now)
+            return
+        for node in machine.to_follow():
+            on_news, on_end = partial(self._heard, node), partial(self._left, node)
+            self._neighbours[node] = self._pieces.follow(node, self._list, on_news, on_end)
+        try:
+            for request in machine.requests(now=now):
+                self._request(request)
+        except PeerError:
+            self.give_up(now)
+            self._on_end(None, now)
+        self.due = machine.next_timer(now=now)
+
+    def give_up(self, now: float) -> None:
+        self._close(now)
+        self._pieces.stop(self._source, now)
+
+    def _close(self, now: float) -> None:
+        self._pieces.transfers.pop(self, None)
+        for asked in [*self._neighbours.values(), *self._requests.values()]:
+            self._streams.quit(asked, now)
+
+    def _add(self, node: str) -> None:
+        self._machine.add(node)
+        self.due = -math.inf
+
+    def _drop(self, node: str, now: float) -> None:
+        if node in self._neighbours:
+            self._streams.quit(self._neighbours[node], now)
+
+    def _left(self, node: str, code: int, now: float) -> None:
+        del self._neighbours[node]
+        self._machine.left(node)
+        self.due = now
+
+    def _heard(self, node: str, news: PieceNews, now: float) -> None:
+        self._machine.download.joined(node)
+        try:
+            self._machine.heard(node, news)
+        except PeerError:
+            self._drop(node, now)
+        if isinstance(news, ListGrew):
+            self._source.changed(now)
+        self.due = now
+
+    def _request(self, request: PieceRequest) -> None:
+        node, numbers = request.node, iter(range(request.first, request.first + request.count))
+
+        def on_data(data: bytes, now: float) -> None:
+            self.due = now
+            try:
+                for useless in self._machine.arrived(node, next(numbers), data, now=now):
+                    self._streams.quit(self._requests[id(useless)], now)
+            except MalformedData:
+                self._pieces.host.strike(node, now)
+                self._streams.quit(self._requests[id(request)], now)
+                self._drop(node, now)
+            self._source.changed(now)
+
+        def on_end(code: int, now: float) -> None:
+            self.due = now
+            del self._requests[id(request)]
+            self._machine.download.ended(request)
+            if code == BUSY:
+                self._machine.download.busy(node, now=now)
+            elif code != ENDED:
+                self._drop(node, now)
+
+        wanted = GetPieces(self._list.name, request.first, request.count)
+        self._requests[id(request)] = self._streams.open(node, wanted, on_data, on_end)
