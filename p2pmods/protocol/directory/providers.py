@@ -130,6 +130,9 @@ class ProviderTable:
         if node in self._nodes:
             self._dead.setdefault(node, now + self._limits.dead_for)
 
+    def is_dead(self, node: str) -> bool:
+        return node in self._dead
+
     def is_back(self, node: str) -> None:
         """`node` is alive after all: its entries count again."""
         self._dead.pop(node, None)
@@ -233,6 +236,12 @@ class ProviderRecords:
                 self.table.is_back(event.node_id)
             elif isinstance(event, Died | Left):
                 self.table.died(event.node_id, now=now)
+
+    def fetched(self, node: str, holding: Holding, *, now: float) -> None:
+        """A fetcher has finished. If it has just lost its seat, that must not hide what it holds now."""
+        if self.table.is_dead(node):
+            self.intake.forget(node)
+        self.table.add(node, holding, now=now)
 
     def records(self, holders: Iterable[Holder], most: int = MAX_HOLDERS) -> tuple[bytes, ...]:
         """The known signed records of these holders."""

@@ -439,3 +439,12 @@ def test_who_asks_about_the_second_of_two_fetchers_is_not_sent_back_to_the_first
     home.renew(BOB.id, renew(second, BOB), now=1)
     question = a_claim(EVE, avoid=(FIRST.id, SECOND.id), stalled=second.token)
     assert replies(home.claim(1, EVE.id, question, now=2))[1].growing.fetcher == BOB.id
+
+
+def test_a_fetcher_that_was_a_director_a_moment_ago_is_named_when_it_has_finished() -> None:
+    home = home_of(FIRST)
+    home._providers.table.add(ANN.id, holding_of(bytes(16)), now=0)
+    home._providers.table.died(ANN.id, now=0)
+    home.release(ANN.id, Release(KEY, running(home).token, DONE, holding_of(KEY)), now=1)
+    assert isinstance(replies(home.claim(2, BOB.id, a_claim(BOB), now=1))[2], Providers)
+    assert not home._providers.table.holders(bytes(16), None, now=1)
