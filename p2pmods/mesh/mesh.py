@@ -419,7 +419,7 @@ class Mesh:
             self.directory.nudge()
             self.directory.server.nudge()
         if (looking := self._wiring.looking) != before:
-            self._discovery.pace(looking.pause)
+            self._discovery.look(looking)
             if self._mdns is not None:
                 self._mdns.look(looking)
         self.members.settle()

@@ -178,7 +178,7 @@ class MeshNode(ZipNode):
         self.member.record = roles.record.raw
         if looking != self.looking:
             self._world.multicast(self.member, self.looking, looking)
-            self.looking, self.candidates.pause, self._dial_at = looking, looking.pause, now
+            self.looking, self.candidates.looking, self._dial_at = looking, looking, now
         for ask in roles.asks():
             self._links.ask(ask, self._role_callback(ask.ask), now)
 

@@ -127,11 +127,6 @@ def udp():
     return sock
 
 
-async def swallow(_datagrams):
-    """Drop datagrams like a firewall."""
-    await trio.lowlevel.checkpoint()
-
-
 async def test_leaf_answers_address_probes_of_unknown_nodes():
     sock = udp()
     there = Endpoint(*sock.getsockname())
@@ -151,7 +146,7 @@ async def test_foreign_loopback_and_link_local_are_not_dialled(monkeypatch):
 async def test_without_datagrams_a_few_addresses_are_dialled(autojump_clock, monkeypatch):
     async with checking("10.0.0.1") as check:
         silent = [Endpoint("10.255.255.1", port) for port in range(1, 100)]
-        monkeypatch.setattr(check._members, "_send", swallow)
+        monkeypatch.setattr(check._members, "_send", lambda: None)  # as behind a firewall
         assert sum([await check.may_dial(there) for there in silent]) <= SILENT_BURST + 100 * 2 * SILENT_RATE
         await trio.sleep(1 / SILENT_RATE)
         assert await check.may_dial(silent[0])

@@ -20,7 +20,7 @@ from p2pmods.mesh.discovery.candidates import (
     Candidates,
     DialAttempt,
 )
-from p2pmods.protocol.roles.looking import EAGER, SATED
+from p2pmods.protocol.roles.looking import EAGER, SATED, Looking
 from tests.mesh.people import ANN, BOB, EVE, at, node
 
 NEAR, FAR, PEER = at("10.0.0.2:4000"), at("172.16.0.2:4000"), at("peer.example.com:4000")
@@ -299,7 +299,7 @@ def test_a_neighbour_none_of_whose_addresses_answers_is_silent() -> None:
 
 def test_with_enough_links_few_are_dialled_and_none_that_is_no_longer_announced() -> None:
     table = Table()
-    table.pause = SATED
+    table.looking = Looking(pause=SATED)
     for number in range(2, 8):
         table.hint(f"10.0.0.{number}:1", node(str(number)))
     assert [when for when, _ in table.starts(until=1000)] == [0, SATED, 2 * SATED]
@@ -308,6 +308,16 @@ def test_with_enough_links_few_are_dialled_and_none_that_is_no_longer_announced(
 def test_a_leaf_in_a_crowd_dials_only_what_is_configured() -> None:
     table = Table()
     table.hint("10.0.0.2:1")
-    table.pause = math.inf
+    table.looking = Looking(pause=math.inf)
     table.hint("peer.example.com:1", None, AddressSource.CONFIGURED)
     assert table.starts() == [(0, "peer.example.com")]
+
+
+def test_a_node_with_some_links_dials_few_announced_nodes_at_once_and_still_what_is_configured() -> None:
+    table = Table()
+    table.looking = Looking(at_once=2)
+    for number in range(2, 8):
+        table.hint(f"10.0.0.{number}:1", node(str(number)))
+    assert len(table.starts()) == 2
+    table.hint("peer.example.com:1", None, AddressSource.CONFIGURED)
+    assert [host for _, host in table.starts(until=20)] == ["peer.example.com"]

@@ -12,6 +12,7 @@ from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.limits import MeshLimits
 from p2pmods.mesh.links.limits import LinkLimits
 from p2pmods.protocol.directory.messages import AdvertThrough, AskHome, Entrust, Lookup
+from p2pmods.protocol.directory.rendezvous import homes
 from p2pmods.protocol.membership.seats import Seats
 from p2pmods.protocol.pieces.messages import GetSmall
 from p2pmods.protocol.wire.codec import encode
@@ -45,12 +46,13 @@ async def directors(room):
 async def leaf(room, name, directors, **settings):
     """It has no other link than to its three directors."""
     client = await room.start(name, directors[0], **settings)
-    links = client.node.mesh.links
+    links, best = client.node.mesh.links, homes(client.node_id.encode(), [one.node_id for one in directors])
 
     def is_settled():
         links.tidy()
-        return len(view(client).through or ()) == 3 and links.linked() == set(view(client).through)
+        return view(client).through == best and links.linked() == set(best)
 
+    await until(lambda: view(client).through == best)  # or a new link would be ended before its first question
     await until(is_settled)
     return client
 
@@ -134,12 +136,12 @@ async def test_small_files_come_from_their_home_without_a_link_to_it(world, room
     assert not any(isinstance(one, GetSmall) for one in sent)
 
 
-@pytest.mark.parametrize("question", [b"", b"\xc1", encode(Entrust(())), encode(AskHome("a" * 52, b""))])
-async def test_a_director_passes_on_nothing_but_questions_for_homes(room, directors, question):
+async def test_a_director_passes_on_nothing_but_questions_for_homes(room, directors):
     leo = await leaf(room, "leo", directors)
     via, home = view(leo).through[:2]
-    with pytest.raises(PeerRefused, match="no question for a home"):
-        await leo.node.mesh.links.request(via, AskHome(home, question), deadline=trio.current_time() + 20)
+    for question in (b"", b"\xc1", encode(Entrust(())), encode(AskHome("a" * 52, b""))):
+        with pytest.raises(PeerRefused, match="no question for a home"):
+            await leo.node.mesh.links.request(via, AskHome(home, question), deadline=trio.current_time() + 20)
 
 
 async def test_a_leaf_is_neither_asked_as_a_home_nor_speaks_for_others(room, directors):

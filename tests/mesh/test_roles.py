@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 import trio
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from trio.testing import wait_all_tasks_blocked
 
 from p2pmods.errors import PeerError, PeerRefused
@@ -27,6 +28,7 @@ from p2pmods.protocol.identity.records import (
 from p2pmods.protocol.membership.machine import Membership
 from p2pmods.protocol.membership.seats import Seats
 from p2pmods.protocol.roles.machine import (
+    ASKING,
     FIRST_REFRESH,
     LONG_UP_AFTER,
     MOST_CONTACTS,
@@ -42,7 +44,6 @@ from tests.mesh.fakes import FakeCall
 from tests.mesh.world import KEYS
 
 if TYPE_CHECKING:
-    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
     from trio.testing import MockClock
 
 ANN, BOB, EVE = (node_id(key) for key in KEYS[:3])
@@ -293,6 +294,20 @@ async def test_director_pins_no_links_and_is_a_leaf_after_a_move(autojump_clock:
     case.machine.moved((), 0, now=trio.current_time())
     assert not case.machine.is_director
     assert case.machine.view.directors == set()
+
+
+async def test_of_many_new_peers_few_are_asked_at_once_and_all_in_the_end(case: Case) -> None:
+    peers = {node_id(Ed25519PrivateKey.generate()) for _ in range(3 * ASKING)}
+    case.link(*peers)
+    asked: set[str] = set()
+    asks = case.machine.asks()
+    assert len(asks) == ASKING
+    while asks:
+        for ask in asks:
+            asked.add(ask.node)
+            case.machine.answered(ask.ask, None, now=trio.current_time())
+        asks = case.machine.asks()
+    assert asked == peers
 
 
 async def test_leaf_forgets_directors_that_nobody_names(autojump_clock: MockClock, case: Case) -> None:

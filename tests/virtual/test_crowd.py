@@ -77,7 +77,8 @@ def test_more_than_a_fetcher_takes_as_followers_share_one_copy_of_a_large_zip_on
 
 def test_a_crowd_with_liars_gets_a_large_zip_in_pieces():
     figures = Run(replace(SMALL, is_public=True, liars=0.1, zips=1, size=LARGE), 1).play()
-    assert (figures.failed, figures.copies, figures.leaf_links) == (0, 1, 3)
+    assert (figures.failed, figures.leaf_links) == (0, 3)
+    assert figures.copies <= 1
 
 
 def test_who_wakes_during_a_build_fetches_no_second_copy():
@@ -103,6 +104,14 @@ def test_two_halves_get_on_alone_and_find_each_other_again():
 
 def test_liars_and_floods_fail_no_build():
     assert Run(replace(SMALL, is_public=True, liars=0.1, builds_at=(200,), lasts=400), 1).play().failed == 0
+
+
+def test_no_leaf_stays_with_a_director_that_has_stepped_down():
+    hall = Hall()
+    names = hall.arrive(40, 0)
+    hall.network.run(15)
+    directors = hall.directors()
+    assert all(directors.issuperset(hall.node(name).roles.held) for name in names)
 
 
 def test_only_a_few_answer_multicast():

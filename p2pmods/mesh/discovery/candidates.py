@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.protocol.roles.looking import EAGER
+from p2pmods.protocol.roles.looking import EAGER, Looking
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -93,7 +93,7 @@ class Candidates:
         self._own: set[Address] = set()
         self._is_near: Callable[[str], bool] = lambda _: False
         self._last_start = -math.inf
-        self.pause = EAGER  # seconds from the start of one dial to that of the next, unless that is configured
+        self.looking = Looking()
         self._count = 0
 
     def __len__(self) -> int:
@@ -115,7 +115,7 @@ class Candidates:
         if (
             node_id == self._own_id
             or address in self._own
-            or (source is AddressSource.MDNS and self.pause == math.inf)
+            or (source is AddressSource.MDNS and self.looking.pause == math.inf)
         ):
             return
         # One entry for each node at an address, so that a false hint does not replace a true one.
@@ -161,11 +161,9 @@ class Candidates:
         """What to dial now, None when nothing is due. Report the result with `failed` or `succeeded`."""
         if now < self._last_start + EAGER or self.dialing >= MAX_DIALING:
             return None
-        due = [
-            (key, entry) for key, entry in self._entries.items() if entry.began is None and self._due(entry) <= now
-        ]
+        due = [(key, entry) for key, entry in self._waiting() if self._due(entry) <= now]
         for key, entry in sorted(due, key=lambda one: one[1].rank):
-            if self.pause > EAGER and entry.source is AddressSource.MDNS and now > entry.heard + FRESH_FOR:
+            if self.looking.pause > EAGER and entry.source is AddressSource.MDNS and now > entry.heard + FRESH_FOR:
                 del self._entries[key]
                 continue
             later = self._not_before(entry, now)
@@ -189,10 +187,16 @@ class Candidates:
         """When to call `next_attempt` again; infinity if only a finished dial or a new hint can bring one."""
         if self.dialing >= MAX_DIALING:
             return math.inf
-        return min((self._due(entry) for entry in self._entries.values() if entry.began is None), default=math.inf)
+        return min((self._due(entry) for _, entry in self._waiting()), default=math.inf)
+
+    def _waiting(self) -> list[tuple[DialAttempt, _Entry]]:
+        """Those that only wait for their time."""
+        announced = sum(e.source is AddressSource.MDNS for e in self._entries.values() if e.began is not None)
+        skipped = AddressSource.MDNS if announced >= self.looking.at_once else None
+        return [(key, e) for key, e in self._entries.items() if e.began is None and e.source is not skipped]
 
     def _due(self, entry: _Entry) -> float:
-        pause = EAGER if entry.source is AddressSource.CONFIGURED else self.pause
+        pause = EAGER if entry.source is AddressSource.CONFIGURED else self.looking.pause
         return math.inf if pause == math.inf else max(entry.due, self._last_start + pause)
 
     def failed(self, attempt: DialAttempt, *, now: float) -> None:

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 
     from p2pmods.mesh.discovery.interfaces import Presence
     from p2pmods.mesh.discovery.mdns import Hint
+    from p2pmods.protocol.roles.looking import Looking
     from p2pmods.protocol.wire.entropy import Entropy
 
 DIAL_TIME: Final = 5.0  # seconds for a connection and its handshake
@@ -118,9 +119,8 @@ class Discovery:
         self._presence = presence
         self._moved.set()
 
-    def pace(self, pause: float) -> None:
-        """See `Looking`."""
-        self._candidates.pause = pause
+    def look(self, looking: Looking) -> None:
+        self._candidates.looking = looking
         self._wake.set()
 
     def _add_permanent(self, now: float) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import math
+import socket
 from typing import TYPE_CHECKING, Any, Final
 
 import structlog
@@ -14,7 +15,6 @@ from p2pmods.mesh.routing.directory import seconds_until
 from p2pmods.protocol.membership.actions import (
     Action,
     AskByLink,
-    Datagram,
     Event,
     MeetByLink,
     ProbeByLink,
@@ -26,7 +26,6 @@ from p2pmods.protocol.wire.seal import MAX_DATAGRAM
 from p2pmods.supervision import border, open_tasks
 
 if TYPE_CHECKING:
-    import socket
     from collections.abc import Callable, Sequence
 
     from p2pmods.mesh.links.pool import Links
@@ -36,6 +35,7 @@ if TYPE_CHECKING:
     from p2pmods.supervision import Tasks
 
 LINK_TIME: Final = 1.0  # seconds for a request over a link, no less than a probe's own deadline
+AT_ONCE: Final = 32  # datagrams before other tasks run: some 10 ms
 NOT_A_DIRECTOR: Final = FIRST_OWN_CODE
 
 log = structlog.get_logger()
@@ -53,7 +53,9 @@ class SwimDriver:
     ) -> None:
         self._machine = machine
         self._links = links
-        self._sockets = tuple(trio.socket.from_stdlib_socket(sock) for sock in sockets)
+        self._sockets = tuple(sockets)
+        for sock in sockets:
+            sock.setblocking(False)
         self._on_events = on_events
         self._changed = trio.Event()
         self._timer = math.inf  # what `_serve_timers` waits for
@@ -82,8 +84,7 @@ class SwimDriver:
                     self._nursery = None
         finally:
             self._machine.leave(now=trio.current_time())
-            with trio.CancelScope(shield=True, deadline=trio.current_time() + 0.2):
-                await self._send(self._machine.datagrams_to_send(now=trio.current_time()))
+            self._send()
             for sock in self._sockets:
                 sock.close()
 
@@ -127,30 +128,33 @@ class SwimDriver:
             return
         for action in self._machine.actions():
             self._nursery.start_soon(self._act, action)
-        if datagrams := self._machine.datagrams_to_send(now=trio.current_time()):
-            self._nursery.start_soon(self._send, datagrams)
+        self._send()
 
-    async def _receive(self, sock: trio.socket.SocketType) -> None:
+    async def _receive(self, sock: socket.socket) -> None:
+        """All that wait are read at once: a busy node that read one in each round of its tasks would seem dead."""
         while True:
-            try:
-                data, sender = await sock.recvfrom(MAX_DATAGRAM + 1)
-            except OSError as error:  # on some systems the ICMP error of an earlier datagram
-                log.debug("a datagram could not be read", reason=str(error))
-                await trio.lowlevel.checkpoint()
-                continue
-            with border("a datagram", sender=sender[0]):
-                self._machine.receive_datagram(data, (sender[0], sender[1]), now=trio.current_time())
+            await trio.lowlevel.wait_readable(sock)
+            for _ in range(AT_ONCE):
+                try:
+                    data, sender = sock.recvfrom(MAX_DATAGRAM + 1)
+                except BlockingIOError:
+                    break
+                except OSError as error:  # on some systems the ICMP error of an earlier datagram
+                    log.debug("a datagram could not be read", reason=str(error))
+                    continue
+                with border("a datagram", sender=sender[0]):
+                    self._machine.receive_datagram(data, (sender[0], sender[1]), now=trio.current_time())
+            with border("datagrams"):
                 self.settle()
             self._heard.unpark_all()
 
-    async def _send(self, datagrams: Sequence[Datagram]) -> None:
-        for datagram in datagrams:
-            host, port = datagram.to
-            family = trio.socket.AF_INET6 if ":" in host else trio.socket.AF_INET
+    def _send(self) -> None:
+        for datagram in self._machine.datagrams_to_send(now=trio.current_time()):
+            family = socket.AF_INET6 if ":" in datagram.to[0] else socket.AF_INET
             for sock in self._sockets:
                 if sock.family == family:
-                    with contextlib.suppress(OSError):  # no route, for example: the same as a lost datagram
-                        await sock.sendto(datagram.data, (host, port))
+                    with contextlib.suppress(OSError):  # no route, or no room: the same as a lost datagram
+                        sock.sendto(datagram.data, datagram.to)
 
     async def _act(self, action: Action) -> None:
         match action:

@@ -63,7 +63,7 @@ class Contacts:
             if contact.tries >= _TRIES:
                 del self._contacts[address]
                 continue
-            if contact.tries == _BY_LINK_AFTER:
+            if contact.tries == _BY_LINK_AFTER and not self._core.is_answered:  # else datagrams do get through
                 self._core.actions.append(MeetByLink(contact.endpoint))
             self._try(contact)
         if self._contacts:

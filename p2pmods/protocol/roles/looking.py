@@ -6,6 +6,8 @@ import math
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.protocol.roles.machine import LEAF_LINKS
+
 if TYPE_CHECKING:
     from p2pmods.protocol.directory.rendezvous import View
 
@@ -14,16 +16,19 @@ ANSWERING: Final = 8  # directors on one network that answer multicast DNS
 ANSWERING_FOR_LEAVES: Final = 2  # of whom a leaf in a crowd needs so many to keep silent, as not every network has 8
 EAGER: Final = 0.1  # seconds between the starts of two dials, …
 SATED: Final = 30.0  # … and with enough links, by which two groups on one network still find each other
+AT_ONCE: Final = 2  # dials of announced nodes, once there are three links: on a busy machine more make each slower
 MOST_HEARD: Final = 1024
 
 
 @dataclass(frozen=True, slots=True)
 class Looking:
-    """`pause`: seconds between two dials of addresses that nobody configured; math.inf for none."""
+    """`pause`: seconds between two dials of addresses that nobody configured; math.inf for none. `at_once`:
+    dials of announced nodes that may be under way."""
 
     announces: bool = True
     listens: bool = True
     pause: float = EAGER
+    at_once: float = math.inf
 
     def skips(self, node: str, view: View) -> bool:
         """Whether to leave a node undialled: with enough links a known director brings nothing new."""
@@ -55,4 +60,5 @@ class Neighbourhood:
         announces = len(before) < ANSWERING or not links
         if self._node in view.directors and view.is_crowded:
             return Looking(announces, pause=SATED if announces else math.inf)
-        return Looking(announces, pause=EAGER if links < ENOUGH_LINKS else SATED)
+        pause = EAGER if links < ENOUGH_LINKS else SATED
+        return Looking(announces, pause=pause, at_once=math.inf if links < LEAF_LINKS else AT_ONCE)

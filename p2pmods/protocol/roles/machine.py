@@ -31,6 +31,7 @@ if TYPE_CHECKING:
 
 ASK_TIME: Final = 10.0  # seconds for a dial-back or a list of directors
 LEAF_LINKS: Final = 3
+ASKING: Final = 4  # questions under way, from which on a new peer is asked only later
 FIRST_REFRESH: Final = 1.0  # seconds until a leaf asks a node for its list again; doubles up to
 REFRESH: Final = 20.0
 CROWD_REFRESH: Final = 90.0  # the same in a crowd, where it is all that an idle link carries
@@ -90,6 +91,8 @@ class Roles:
         self._likely: tuple[str, ...] = ()  # … and those that it tries, in their order
         self._contacts: BoundedDict[str, _Contact] = BoundedDict(MOST_CONTACTS)
         self._witnesses: dict[str, None] = {}  # who may be asked for a dial-back; the first is being asked
+        self._may_be_reached = True  # no dial-back has failed in this network
+        self._unasked: BoundedDict[str, None] = BoundedDict(MOST_CONTACTS)  # new peers, until it is their turn
         self._numbers = itertools.count(1)
         self._open: dict[int, tuple[str, _Contact | None]] = {}  # None for a dial-back
         self._asks: list[Ask] = []
@@ -103,10 +106,10 @@ class Roles:
 
     def moved(self, endpoints: tuple[Endpoint, ...], flags: int, *, now: float) -> None:
         """The node has these addresses now. It is a leaf until another one has dialled it back there."""
-        for table in (self._lists, self._contacts, self._witnesses, self._open):
+        for table in (self._lists, self._contacts, self._witnesses, self._unasked, self._open):
             table.clear()
         self._long_up_at, self._free_since, self._crowded_until = now + LONG_UP_AFTER, math.inf, -math.inf
-        self._was_full = False
+        self._was_full, self._may_be_reached = False, bool(self._port)
         self.record = self._membership.set_own_record(endpoints, flags | SERVES_LEAVES, now=now)
         self._look(now)
 
@@ -115,10 +118,10 @@ class Roles:
 
         Who is settled in a crowd meets too many to ask them, unless it `was_sought`: dialled for that purpose.
         """
-        is_known = self.is_director and node in self.directors
         is_settled = self.view.is_crowded and (self.is_director or self.view.through)
-        if not is_known and (was_sought or not is_settled) and node not in self.held:
-            self._ask(node, self._contact(node, now))
+        if was_sought or not is_settled:
+            self._unasked[node] = None
+            self._ask_new_peers(now)
 
     def lost(self, node: str, *, now: float) -> None:
         """The link to `node` has ended, or a question over it got no answer."""
@@ -155,6 +158,7 @@ class Roles:
         if contact is None:
             if node:
                 self._dialled_back(node, answer, now)
+                self._hold(now)
             return
         contact.is_asked = False
         if not isinstance(answer, Listed | Directors):
@@ -164,6 +168,7 @@ class Roles:
         else:
             self._ask(node, contact)
         self._hold(now)
+        self._ask_new_peers(now)
 
     def not_understood(self, ask: int, *, now: float) -> None:
         """The node does not know the question."""
@@ -228,6 +233,8 @@ class Roles:
             # Not what other leaves said: two of them would keep a dead director alive for each other.
             first_hand = [node for node, (_, listed) in self._lists.items() if listed.has(node)]
             self._list = self._lists[first_hand[-1]][1] if first_hand else DirectorList()
+            if self._list.has(self._node):  # from before it stepped down: its leaves would stay with it
+                self._list = DirectorList(o for o in self._list.records.values() if o.record.node_id != self._node)
         directors = frozenset(self.directors)
         older = frozenset(node for node, one in self.directors.items() if not one.record.flags & SERVES_LEAVES)
         if len(directors) - len(older) >= self._seats.crowd or self._was_full:
@@ -274,8 +281,18 @@ class Roles:
             self.view = View(self.view.directors, self.view.older, self.view.is_crowded, through)
 
     def _candidates(self) -> Iterable[str]:
-        yield from self._likely
-        yield from sorted(self._linked().difference(self._likely))[: MOST_CONTACTS // 2]
+        """Who is or will soon be a director needs no new link for that: nobody looks for it at its three best."""
+        linked = self._linked()
+        is_anywhere = self.is_director or (self._may_be_reached and not self.view.is_crowded)
+        yield from sorted(self._likely, key=lambda node: node not in linked) if is_anywhere else self._likely
+        yield from sorted(linked.difference(self._likely))[: MOST_CONTACTS // 2]
+
+    def _ask_new_peers(self, now: float) -> None:
+        """A few at a time: in a room that arrives together, most are known directors when it is their turn."""
+        while self._unasked and len(self._open) < ASKING:
+            node, _ = self._unasked.popitem()
+            if not (self.is_director and node in self.directors) and node not in self.held:
+                self._ask(node, self._contact(node, now))
 
     def _contact(self, node: str, now: float) -> _Contact:
         contact = self._contacts.get(node) or _Contact(ListReader(is_older=node in self.view.older), now)
@@ -346,8 +363,10 @@ class Roles:
         elif endpoint is not None and endpoint.port == self._port:
             self._witnesses.clear()
             self._promote(endpoint, now)
-        elif self._witnesses:
-            self._send(next(iter(self._witnesses)), None, DialBack(self._port))
+        else:
+            self._may_be_reached = False
+            if self._witnesses:
+                self._send(next(iter(self._witnesses)), None, DialBack(self._port))
 
     def _promote(self, endpoint: Endpoint, now: float) -> None:
         own = self.record.record
