@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from p2pmods.protocol.directory.adverts import OfLeaf
+from p2pmods.protocol.directory.advert_log import OfLeaf
 from p2pmods.protocol.directory.providers import AdvertIntake, ProviderTable
 from p2pmods.protocol.directory.rendezvous import score
 
