@@ -296,6 +296,25 @@ async def test_director_pins_no_links_and_is_a_leaf_after_a_move(autojump_clock:
     assert case.machine.view.directors == set()
 
 
+async def test_who_stands_makes_no_link_for_a_list_until_its_dial_back_has_failed(
+    autojump_clock: MockClock, case: Case
+) -> None:
+    records = {node_id(key): record_of(key) for key in (Ed25519PrivateKey.generate() for _ in range(6))}
+    likely, failing = homes(ANN.encode(), records, 6), trio.Event()
+    for node in likely:
+        case.links.answers[node, WhoDirects] = Directors(tuple(one.raw for one in records.values()))
+        case.links.answers[node, DialBack] = failing
+    case.link(*likely[3:])
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(case.roles.run)
+        await wait_all_tasks_blocked()
+        assert case.machine.held == likely[3:]
+        failing.set()
+        await wait_all_tasks_blocked()
+        assert case.machine.held == likely[:3]
+        nursery.cancel_scope.cancel()
+
+
 async def test_of_many_new_peers_few_are_asked_at_once_and_all_in_the_end(case: Case) -> None:
     peers = {node_id(Ed25519PrivateKey.generate()) for _ in range(3 * ASKING)}
     case.link(*peers)

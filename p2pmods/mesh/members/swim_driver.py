@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from p2pmods.supervision import Tasks
 
 LINK_TIME: Final = 1.0  # seconds for a request over a link, no less than a probe's own deadline
-AT_ONCE: Final = 32  # datagrams before other tasks run: some 10 ms
+BATCH: Final = 32  # datagrams before other tasks run: some 10 ms
 NOT_A_DIRECTOR: Final = FIRST_OWN_CODE
 
 log = structlog.get_logger()
@@ -134,7 +134,7 @@ class SwimDriver:
         """All that wait are read at once: a busy node that read one in each round of its tasks would seem dead."""
         while True:
             await trio.lowlevel.wait_readable(sock)
-            for _ in range(AT_ONCE):
+            for _ in range(BATCH):
                 try:
                     data, sender = sock.recvfrom(MAX_DATAGRAM + 1)
                 except BlockingIOError:

@@ -16,7 +16,7 @@ ANSWERING: Final = 8  # directors on one network that answer multicast DNS
 ANSWERING_FOR_LEAVES: Final = 2  # of whom a leaf in a crowd needs so many to keep silent, as not every network has 8
 EAGER: Final = 0.1  # seconds between the starts of two dials, …
 SATED: Final = 30.0  # … and with enough links, by which two groups on one network still find each other
-AT_ONCE: Final = 2  # dials of announced nodes, once there are three links: on a busy machine more make each slower
+FEW_DIALS: Final = 2  # of announced nodes at once, from three links on: on a busy machine more make each slower
 MOST_HEARD: Final = 1024
 
 
@@ -61,4 +61,4 @@ class Neighbourhood:
         if self._node in view.directors and view.is_crowded:
             return Looking(announces, pause=SATED if announces else math.inf)
         pause = EAGER if links < ENOUGH_LINKS else SATED
-        return Looking(announces, pause=pause, at_once=math.inf if links < LEAF_LINKS else AT_ONCE)
+        return Looking(announces, pause=pause, at_once=math.inf if links < LEAF_LINKS else FEW_DIALS)

@@ -186,8 +186,11 @@ def test_a_node_that_introduces_itself_with_an_old_record_learns_of_it() -> None
     assert alone.ann.members()[node_id(BOB)] == newer
 
 
-def test_an_address_is_tried_five_times_and_by_link() -> None:
+@pytest.mark.parametrize("datagrams_pass", [False, True])
+def test_an_address_is_tried_five_times_and_by_link_unless_datagrams_pass(datagrams_pass: bool) -> None:
     alone = Alone()
+    if datagrams_pass:
+        alone.ann._core.sources.prove(("198.18.0.2", 7000), alone.now)
     alone.ann.join([Endpoint("198.18.0.1", port) for port in range(1, 100)], now=alone.now)
     tries = [to for message, to in alone.sent() if isinstance(message, Ping)]
     assert len(tries) == len(set(tries)) == MAX_CONTACTS
@@ -198,7 +201,7 @@ def test_an_address_is_tried_five_times_and_by_link() -> None:
         tries += [to for _, to in alone.sent() if to[0] == "198.18.0.1"]
         met += [action for action in alone.ann.actions() if isinstance(action, MeetByLink)]
     assert len(tries) == 5 * MAX_CONTACTS
-    assert len(met) == MAX_CONTACTS
+    assert len(met) == (0 if datagrams_pass else MAX_CONTACTS)
 
 
 def test_our_own_address_is_no_contact() -> None:
