@@ -109,8 +109,10 @@ class HomeQuery:
         """Ask the best home not asked yet; empty when there is none. `stalled`, `urgent`: see Claim."""
         struck = self._context.strikes.struck(now=now)
         rendezvous, key = self._context.rendezvous, self._wanted.key
-        if rendezvous.view.is_crowded:  # where no fourth stands in
+        if rendezvous.view.is_crowded:  # where no fourth stands in, unless it knows that the three are gone
             homes = tuple(sorted(rendezvous.homes(key), key=struck.__contains__))
+            if struck.issuperset(homes):
+                homes += tuple([home for home in rendezvous.homes(key, frozenset(homes))[:1] if home not in struck])
         else:
             homes = rendezvous.homes(key, struck)
         fresh = [home for home in homes if home not in self._tried]

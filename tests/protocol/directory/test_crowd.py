@@ -236,6 +236,16 @@ def test_only_a_home_stands_in_for_a_silent_one(director, decides):
     assert bool(of(Refuse, home.answered(passed.ask, None, now=1))) is not decides
 
 
+def test_when_all_three_homes_are_silent_the_fourth_is_asked_before_the_upstream():
+    """After a partition it may know sooner that they are gone."""
+    ann = Ann(RANKED[:3] + RANKED[4:])
+    ann.view.see(View(ann.view.directors, is_crowded=True))
+    for _ in range(3):
+        ann.silence()
+    assert ann.asked.node == RANKED[4].id
+    assert of(GoUpstream, ann.silence())
+
+
 def test_a_claimant_asks_again_at_its_turn_and_then_the_next_home():
     ann = Ann()
     ann.answer(Later(3000))
