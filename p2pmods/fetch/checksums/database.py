@@ -161,7 +161,7 @@ class DatabaseChecksums:
             raise PeerError(node_id, f"holds a tree head that is none: {error}") from error
         with contextlib.suppress(SourceError, SumdbError):
             if self._log.head is None:
-                await self._for_heads.with_upstream(self._seen.refresh)
+                await self._heads.find_first(self._for_heads)
             await self._heads.need()
         return await self._seen.meet(head, node_id)
 

@@ -61,6 +61,10 @@ class TreeHeads:
             await self._sources.use(partial(self._log.tile, tile.position))
         return head
 
+    async def find_first(self, sources: LogSources) -> None:
+        """Take the newest head of their upstream as S: once for all peers that are met meanwhile."""
+        await self._singleflight.get(sources, partial(sources.with_upstream, self._seen.refresh))
+
     async def _renew(self) -> None:
         """Replace an S that lacks a signature, as one from an earlier version does: newer go commands want all."""
         head = self._log.head

@@ -73,6 +73,13 @@ async def test_the_first_head_may_be_told_by_a_peer(data: Path, source: LogSourc
         assert node.statistics().tree_size == 601
 
 
+async def test_a_room_that_is_met_at_once_costs_one_request_for_the_first_head(data: Path, source: LogSource) -> None:
+    async with open_node(data, source) as node, trio.open_nursery() as nursery:
+        for number in range(20):
+            nursery.start_soon(node.note_peer_head, source.log.head(), f"peer{number}")
+    assert source.requests.count("latest") == 1
+
+
 async def test_without_an_upstream_it_is_later(data: Path, source: LogSource) -> None:
     source.online = False
     async with open_node(data, source) as node:
