@@ -76,7 +76,8 @@ def _room(options: argparse.Namespace, base: Path) -> int:
                     name = f"{way}-{mirror.name}-{swarm}"
                     print(f"lab: {name} …", file=sys.stderr, flush=True)
                     machines = _machines(lab, base / name, {**environ, **mirror.environ}, options.older)
-                    storms.append(getattr(Room(lab, machines, project, environ, mirror, swarm), way)())
+                    room = Room(lab, machines, project, environ, mirror, swarm, options.slower)
+                    storms.append(getattr(room, way)())
     print(_table(storms))
     _write(options, [asdict(storm) for storm in storms])
     return 1 if any(storm.failures for storm in storms) else 0
@@ -257,9 +258,11 @@ def _parser() -> argparse.ArgumentParser:
         "--mirror", default="outside", metavar="WHERE,…", help=f"a room's upstream: {', '.join(MIRRORS)}"
     )
     parser.add_argument("--swarm", default="own", metavar="WHOSE,…", help=f"of a room: {', '.join(SWARMS)}")
-    parser.add_argument(
+    nodes = parser.add_mutually_exclusive_group()
+    nodes.add_argument(
         "--older", type=Path, metavar="DIR", help="every second machine of a room runs this checkout of p2pmods"
     )
+    nodes.add_argument("--slower", type=float, default=1.0, metavar="TIMES", help="run the clocks of a room's mesh")
     parser.add_argument("--keep", type=Path, metavar="DIR", help="keep every machine's files there")
     parser.add_argument("--json", type=Path, metavar="FILE")
     return parser

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import signal
 import time
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
@@ -21,6 +23,7 @@ from simulations.lab.machines import (
 )
 from simulations.lab.mirrors import LOGIN, OUTSIDE
 from simulations.lab.publicly import PUBLIC_VARIABLE
+from simulations.lab.slowly import SLOWER_VARIABLE
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -84,8 +87,13 @@ class Room:
         environ: Mapping[str, str],
         mirror: Mirror = OUTSIDE,
         swarm: str = "own",
+        slower: float = 1.0,
     ) -> None:
-        """`mirror` is their upstream; `swarm` is where nodes meet: `own`, or `public`, of which a lab has its own."""
+        """`mirror` is their upstream; `swarm` is where nodes meet: `own`, or `public`, of which a lab has its own.
+
+        The clocks of a mesh run `slower` during its storm.
+        """
+        self._slower = slower
         self._lab = lab
         self._machines = machines
         self._project = project
@@ -130,12 +138,21 @@ class Room:
     def _meshed(self, machines: list[Machine]) -> Iterator[None]:
         swarm = "public" if self._swarm == "public" else f"lab:{SECRET}"
         is_made_up = swarm == "public" and self._project.sumdb != PUBLIC_NAME
-        module = "simulations.lab.publicly" if is_made_up else "p2pmods"
+        environ, module = {}, "p2pmods"
+        if is_made_up:
+            environ[PUBLIC_VARIABLE], module = self._project.sumdb, "simulations.lab.publicly"
+        if self._slower != 1:
+            environ[SLOWER_VARIABLE], module = str(self._slower), "simulations.lab.slowly"
         with ExitStack() as stack:
-            for machine in machines:
-                environ = {PUBLIC_VARIABLE: self._project.sumdb}
-                node = machine.node(*self._settings, "--swarm", swarm, environ=environ, module=module)
-                stack.enter_context(node)
+            nodes = [
+                stack.enter_context(machine.node(*self._settings, "--swarm", swarm, environ=environ, module=module))
+                for machine in machines
+            ]
+            if self._slower != 1:
+                time.sleep(SETTLE)
+                for node in nodes:
+                    os.kill(node.pid, signal.SIGUSR1)
+                    stack.callback(os.kill, node.pid, signal.SIGUSR2)
             yield
 
     def _burst(self, way: str, machines: list[Machine], proxies: list[str], nodes: list[Machine]) -> Storm:
