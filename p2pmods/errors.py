@@ -24,7 +24,8 @@ def printable(text: str | bytes, limit: int = 200) -> str:
     if isinstance(text, bytes):
         text = text.decode("utf-8", "backslashreplace")
     cut = without_secrets(text[: limit + _LONGEST_URL])[: limit + 1]
-    out = "".join(c if c.isprintable() else c.encode("unicode_escape").decode("ascii") for c in cut)
+    escaped = (c if c.isprintable() else c.encode("unicode_escape").decode("ascii") for c in cut)
+    out = cut if cut.isprintable() else "".join(escaped)
     return out if len(out) <= limit else out[: limit - 1] + "…"
 
 
@@ -199,6 +200,10 @@ class PeerError(P2pmodsError):
 
 class PeerNotReached(PeerError):
     """Neither of two nodes reaches the other: a third one found that out."""
+
+
+class PeerSilent(PeerError):
+    """An answer did not come, which is no lie."""
 
 
 class PeerRefused(PeerError):

@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 import trio
 
+from p2pmods.stalls import waiting
+
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable
 
@@ -85,7 +87,7 @@ class _Race(Generic[T]):
             if attempt.head_start == math.inf:
                 await self._wait_all()
             elif attempt.head_start:
-                with trio.move_on_after(attempt.head_start):
+                with waiting(attempt.head_start):
                     await end.wait()
             if self.scope.cancel_called:
                 return

@@ -34,7 +34,7 @@ LAYERS = (
     ("protocol",),
     ("sumdb",),
     ("project",),
-    ("config", "goenv", "logs", "race", "supervision"),  # settings are parsed by gomod's rules
+    ("config", "goenv", "logs", "race", "stalls", "supervision"),  # settings are parsed by gomod's rules
     ("gomod",),
     ("errors", "files", "programs", "macos", "hints", "url_secrets", "token_bucket", "bounded_dict", "onefile"),
 )

@@ -13,6 +13,7 @@ from p2pmods.fetch.limits import ProofLimits
 from p2pmods.fetch.proofs import statement_for
 from p2pmods.mesh.transfer import gate as gates
 from p2pmods.mesh.transfer.gate import Gate
+from p2pmods.stalls import waiting
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator
@@ -48,7 +49,7 @@ class GiversRecord:
         await self._is_given.wait()
         try:
             if self._checksums.held_proof(self._module) is None and self._giver in self._mesh.links.linked():
-                with suppress(SourceError, SumdbError, PeerError), trio.move_on_after(GIVERS_TIME):
+                with suppress(SourceError, SumdbError, PeerError), waiting(GIVERS_TIME):
                     await self._checksums.receive(self._module, None, self._giver)
         finally:
             self._is_done.set()

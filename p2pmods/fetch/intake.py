@@ -15,6 +15,7 @@ from p2pmods.errors import (
     HashMismatch,
     MalformedData,
     PeerError,
+    PeerSilent,
     Poisoned,
     Refused,
     SourceError,
@@ -294,7 +295,7 @@ async def take_peer_small(
         return await intake.take_small(key, data, Source(SourceKind.PEER, node, at))
     except (SourceError, SumdbError, PeerError, MalformedData) as error:
         log.info("a peer's file was not taken", file=str(key), peer=node, reason=str(error))
-        if isinstance(error, (Refused, PeerError, MalformedData)):
+        if isinstance(error, (Refused, PeerError, MalformedData)) and not isinstance(error, PeerSilent):
             blame.strike(node)
         raise PeerError(node, str(error)) from error
 

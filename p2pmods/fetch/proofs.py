@@ -21,6 +21,7 @@ from p2pmods.fetch.limits import ProofLimits
 from p2pmods.fetch.singleflight import SharedWork, Singleflight
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.paths import is_toolchain
+from p2pmods.stalls import waiting
 from p2pmods.store import fs
 from p2pmods.trust.evidence import SumdbProof
 from p2pmods.trust.files import Statement
@@ -282,7 +283,7 @@ class Proofs:
         """Get the record from the near node that looks it up for all, if it has it already."""
         home = self.record_home(module)
         if home is not None and self._checksums.held_proof(module) is None:
-            with suppress(*_EXPECTED, PeerError), trio.move_on_after(self._limits.home):
+            with suppress(*_EXPECTED, PeerError), waiting(self._limits.home):
                 await self._checksums.receive(module, None, home)
 
     async def _prove_queued(

@@ -14,7 +14,16 @@ from typing import TYPE_CHECKING, Final
 import structlog
 
 from p2pmods.bounded_dict import BoundedDict
-from p2pmods.errors import MalformedData, NotFound, PeerError, Refused, SourceError, SumdbError, Unavailable
+from p2pmods.errors import (
+    MalformedData,
+    NotFound,
+    PeerError,
+    PeerSilent,
+    Refused,
+    SourceError,
+    SumdbError,
+    Unavailable,
+)
 from p2pmods.fetch.outcome import FailureVerdict, FetchFailed, Served, verdict_of
 from p2pmods.fetch.proofs import statement_for
 from p2pmods.fetch.singleflight import Singleflight
@@ -148,11 +157,11 @@ class SmallFilesForPeers:
                 data = format_info(version_and_time(parse_info(data)))
             if small.record is not None:
                 await self._checksums.receive(key.module, small.record, node)
+        except (PeerSilent, SourceError, SumdbError):
+            pass  # the record is looked up elsewhere below
         except (PeerError, MalformedData) as error:
             self._peer_fetching.blame(node, str(error))
             return None
-        except (SourceError, SumdbError):
-            pass  # the record is looked up elsewhere below
         if self._checksums.held_proof(key.module) is None:
             await self._checksums.start(key.module).wait()
         return data, Source(SourceKind.PEER, node, self._clock())

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.errors import PeerError
+from p2pmods.errors import PeerError, PeerSilent
 from p2pmods.protocol.wire.proofs import AskHead, AskRecord, AskTile, HeadBundle, NotHeld, Question, Reply
 
 if TYPE_CHECKING:
@@ -50,11 +50,11 @@ class ChecksumPeers:
         return [node for node in found if node not in struck and node != self._links.node_id][:MOST]
 
     async def ask(self, node_id: str, question: Question) -> object:
-        """The peer's answer. Raises PeerError."""
-        answer = await self._links.request(node_id, question, deadline=trio.current_time() + DEADLINE)
-        await answer.discard()
-        message: object = answer.message
-        return message
+        """The peer's answer. Raises PeerSilent."""
+        try:
+            return await self._links.ask(node_id, question, DEADLINE)
+        except PeerError as error:
+            raise PeerSilent(node_id, error.reason) from error
 
     async def head_of(self, node_id: str) -> bytes | None:
         """The peer's tree head as a signed note, None when it has none. Raises PeerError."""
@@ -72,7 +72,7 @@ class ChecksumPeers:
 
     def blame(self, error: PeerError) -> None:
         """Count a strike against the peer: its answer was wrong or late."""
-        self._strikes.strike(error.node_id, now=trio.current_time())
+        self._strikes.strike(error.node_id, now=trio.current_time(), is_silence=isinstance(error, PeerSilent))
 
     async def _answer(self, call: PeerRequest) -> None:
         """Where nothing is shared, answer only tree heads: records and tiles would tell which modules are here."""

@@ -51,7 +51,6 @@ from p2pmods.protocol.directory.adverts import Advertiser
 from p2pmods.protocol.directory.home import LeaseHome
 from p2pmods.protocol.directory.home_query import ClaimContext, ColdStart
 from p2pmods.protocol.directory.leaves import LeafHoldings
-from p2pmods.protocol.directory.lookup import Latency
 from p2pmods.protocol.directory.patience import ReceiveRate
 from p2pmods.protocol.directory.providers import ProviderRecords
 from p2pmods.protocol.directory.rendezvous import Rendezvous
@@ -144,7 +143,6 @@ class Mesh:
         self._cold_start = ColdStart(
             started=start.started, began=now, may_meet=start.may_meet, limits=limits.directory
         )
-        self._latency = Latency()
         self.receive_rate = ReceiveRate(
             limits.patience if policy.is_public else replace(limits.patience, believed=math.inf)
         )
@@ -201,9 +199,10 @@ class Mesh:
         self._wiring = Wiring(
             roles, self.links.table, claim_context, home, self._provider_records, advertiser, leaves
         )
+        self.directory.on_tell = self._tells
         self._publish_addresses(self._read_presence())
         self.peers = LookupClient(
-            swarm, self.links, self.directory, claim_context, self._latency, context.tree, context.limits.receiving
+            swarm, self.links, self.directory, claim_context, context.tree, context.limits.receiving
         )
         self.zip_claims = OpenClaims(
             swarm, self.directory, claim_context, context.ability, lambda: self.own_record.record.raw
@@ -356,6 +355,10 @@ class Mesh:
     def _lost(self, node: str) -> None:
         self.roles.machine.lost(node, now=trio.current_time())
         self.roles.settle()
+
+    def _tells(self, notice: object) -> None:
+        if self._wiring.tells(notice, now=trio.current_time()):
+            self.roles.settle()
 
     def _note_addresses(self, node: str) -> None:
         """Remember those addresses of a node's record that the link to it confirms."""

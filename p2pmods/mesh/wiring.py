@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.bounded_dict import BoundedDict
+from p2pmods.protocol.directory.messages import Renew
 from p2pmods.protocol.membership.actions import Joined
 from p2pmods.protocol.roles.looking import Looking, Neighbourhood
 
@@ -77,6 +78,12 @@ class Wiring:
             self.claims.cold_start.newcomer(now=now)
         self.providers.follow(events, now=now)
         self.roles.heard(events, now=now)
+
+    def tells(self, notice: object, *, now: float) -> bool:
+        """A notice goes to a home. Whether to `settle`: a home that a fetcher does not know would grant again."""
+        if is_due := isinstance(notice, Renew) and self.roles.view.through is not None:
+            self.roles.refresh(now=now)
+        return is_due
 
     def settle(self, *, now: float) -> bool:
         """Let all follow the role. Whether the view has changed, and with it the timers of the directory."""

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final, NoReturn, TypeVar
 import trio
 
 from p2pmods.race import Attempt, race
+from p2pmods.stalls import waiting
 from p2pmods.upstream.offline import haste
 from p2pmods.upstream.sockets import ConnectFailed
 
@@ -65,7 +66,8 @@ class Contact:
 
     async def _wait_unanswered(self, seconds: float) -> None:
         while (pause := self._deadline(seconds) - trio.current_time()) > 0:
-            await trio.sleep(pause)
+            with waiting(pause):
+                await trio.sleep_forever()
             await trio.lowlevel.checkpoint_if_cancelled()  # it was made in the same instant
 
     def _deadline(self, seconds: float) -> float:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 from simulations.scale.mischief import ForgetfulNode, flood
 from simulations.virtual.crowd import Crowd
 from simulations.virtual.lines import MBIT, Line
-from simulations.virtual.places import CABLE, Place, Site
+from simulations.virtual.places import AIR, CABLE, JAMMED, Place, Site
 from simulations.virtual.roomnode import Lie, RoomDownload
 
 if TYPE_CHECKING:
@@ -145,6 +145,8 @@ class Run:
         if scenario.split is not None:
             network.at(scenario.split[0], self._split)
             network.at(scenario.split[1], network.heal)
+        for site, (at, air) in product(self._sites, zip(scenario.jam or (), (JAMMED, AIR), strict=False)):
+            network.at(at, partial(setattr, site, "air", air))
         liars = rng.sample(self._others, round(scenario.liars * scenario.nodes))
         for number, machine in enumerate(liars):
             machine.lie = LIES[number % len(LIES)]

@@ -28,6 +28,7 @@ class Scenario:
     size: int = 512 << 10  # … of so many bytes each: from 1 MiB on they move in pieces
     churn: float = 0.0  # the share that sleeps for a while, leaves or loses its power, between 130 s and 400 s
     split: tuple[float, float] | None = None  # from when to when its two halves do not reach each other
+    jam: tuple[float, float] | None = None  # from when to when a round trip in the air takes up to two seconds
     liars: float = 0.0  # the share; where there are any, one of them floods too
     is_host_down: bool = False  # then each zip was on one machine before, and machines sleep at night
     lasts: float = 600.0
@@ -52,6 +53,7 @@ SCENARIOS: Final = {
     "floor": Scenario(about="an office of 200", nodes=200),
     "conference-500": _CONFERENCE,
     "conference-large": replace(_CONFERENCE, about="a conference with one large zip", zips=1, size=2 << 20),
+    "jam": replace(_CONFERENCE, about="a conference whose air is jammed", nodes=300, churn=0.0, jam=(290, 450)),
     "campus": Scenario(about="a site of 1,000", nodes=1000, uplink=1000, arriving=120),
     "conference-3000": replace(_CONFERENCE, about="a conference, 4 access points isolating", nodes=3000, isolating=4),
     "company": Scenario(

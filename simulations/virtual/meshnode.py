@@ -17,11 +17,8 @@ from p2pmods.protocol.directory.messages import (
     AdvertThrough,
     Claim,
     Grant,
-    Providers,
     Release,
-    Wait,
 )
-from p2pmods.protocol.identity.records import open_record
 from p2pmods.protocol.membership.actions import AskByLink, MeetByLink, ProbeByLink, TellByLink
 from p2pmods.protocol.membership.machine import Membership
 from p2pmods.protocol.membership.messages import Ack, BucketContents, Missing, Ping, TableDigests
@@ -263,15 +260,15 @@ class MeshNode(ZipNode):
         else:
             super()._handle_notice(peer, message, now)
 
+    def _tell(self, node: str, message: object, now: float) -> None:
+        self._is_stirred |= self._wiring.tells(message, now=now)
+        super()._tell(node, message, now)
+
     def _ask(self, ask: Ask, on_answer: Callable[[Any, float], None], now: float) -> None:
         """As `mesh/routing/through.py`."""
         via = self.rendezvous.via(ask.node, ask.ask) if isinstance(ask.message, Claim) else ask.node
 
         def answered(answer: Any, now: float) -> None:
-            for raw in answer.records if isinstance(answer, Providers) else ():
-                self.providers.book.hear(open_record(raw))
-            if isinstance(answer, Wait) and answer.record is not None:
-                self.providers.book.hear(open_record(answer.record))
             if isinstance(answer, Grant) and ask.message.claimant is None and self.member.lie is None:
                 self._world.promises.granted(self._room.key_of(ask.message.module), answer.terms)
             on_answer(answer, now)

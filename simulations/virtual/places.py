@@ -10,6 +10,7 @@ from simulations.virtual.lines import MBIT, Line
 
 CABLE: Final = 1000 * MBIT
 AIR: Final = Conditions(loss=0.01, least_delay=0.002, most_delay=0.02)  # what is left after Wi-Fi's own repeats
+JAMMED: Final = Conditions(loss=0.02, least_delay=0.2, most_delay=1.0)  # air whose queues are full
 FAR: Final = Conditions(loss=0.001, least_delay=0.02, most_delay=0.05)
 
 
@@ -20,6 +21,7 @@ class Site:
     uplink: Line
     announcing: dict[str, None] = field(default_factory=dict)
     listening: dict[str, None] = field(default_factory=dict)
+    air: Conditions = AIR
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -37,7 +39,7 @@ class Place:
     def conditions_to(self, other: Place) -> Conditions:
         if other.site is not self.site:
             return FAR
-        return LAN if self.is_wired and other.is_wired else AIR
+        return LAN if self.is_wired and other.is_wired else self.site.air
 
     def lines_from(self, other: Place | None) -> list[Line]:
         """What carries bytes from there to here; None is the upstream."""

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import itertools
+import math
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
+from p2pmods.mesh.links.pace import LATE, Pace
 from p2pmods.protocol.wire.codec import decode, encode
 from simulations.virtual.program import LinkAnswer, LinkRequest, Notice
 
@@ -18,6 +21,14 @@ if TYPE_CHECKING:
 
 PULL: Final = b"\xc1"  # a byte that begins no msgpack value
 STALLED: Final = 600.0  # seconds; an idle link is not broken
+
+
+@dataclass(slots=True)
+class _Awaited:
+    asked: float
+    seconds: float
+    on_answer: OnAnswer
+    until: float
 
 
 class RoomLinks:
@@ -34,19 +45,36 @@ class RoomLinks:
         self._local: dict[int, OnAnswer] = {}
         self._pulling: dict[int, str] = {}  # from whom
         self._out: list[Action] = []
+        self._awaited: dict[int, _Awaited] = {}
+        self.pace = Pace()
 
     def ask(self, ask: Ask, on_answer: OnAnswer, now: float) -> None:
-        """Send a request; `on_answer` gets the answer, or None."""
+        """Send a request, as `Links.ask` does; `on_answer` gets the answer, or None."""
         if ask.node == self._own:
             call = -next(self._numbers)
             self._local[call] = on_answer
             self._on_request(self._own, ask.message, call, now)
             return
 
-        def answered(data: bytes | None, now: float) -> None:
-            on_answer(decode(data) if data else None, now)
+        def answered(data: bytes | None, then: float) -> None:
+            if data:
+                self.pace.answered(asked=now, now=then)
+            if self._awaited.pop(call, None) is not None:
+                on_answer(decode(data) if data else None, then)
 
-        self.request(ask.node, encode(ask.message), answered, ask.timeout)
+        call = self.request(ask.node, encode(ask.message), answered, ask.timeout + LATE)
+        self._awaited[call] = _Awaited(now, ask.timeout, on_answer, now + ask.timeout)
+
+    def next_timer(self) -> float:
+        return min((one.until for one in self._awaited.values()), default=math.inf)
+
+    def handle_timer(self, now: float) -> None:
+        """Give up the questions whose time is over."""
+        for call, one in list(self._awaited.items()):
+            if one.until <= now:
+                one.until = one.asked + one.seconds * self.pace.stretch(now=now)
+            if one.until <= now and self._awaited.pop(call, None) is not None:
+                one.on_answer(None, now)
 
     def pull(self, peer: str, key: bytes, on_answer: OnAnswer, patience: float) -> None:
         """Ask `peer` how many bytes of `key` it can send."""

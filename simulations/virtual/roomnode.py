@@ -209,6 +209,7 @@ class RoomNode:
 
     def handle_timer(self, *, now: float) -> None:
         now += _ROUNDING
+        self._links.handle_timer(now)
         self._manage(self.home.handle_timer(now=now), now)
         for key, download in self.downloads.items():
             if download.fetch is not None and now >= download.fetch.next_tick:
@@ -220,7 +221,7 @@ class RoomNode:
 
     def next_timer(self) -> float:
         now = self._room.network.clock(self.member.id)
-        times = [self.home.next_timer(), self.advertiser.next_timer()]
+        times = [self.home.next_timer(), self.advertiser.next_timer(), self._links.next_timer()]
         for download in self.downloads.values():
             times.append(min(download.pull_at, download.claimant.next_timer(now=now)))
             times.append(download.fetch.next_tick if download.fetch else math.inf)
@@ -284,7 +285,7 @@ class RoomNode:
                 case Ask():
                     self._ask(action, self._claimant_callback(key, action.ask), now)
                 case Tell(node, message):
-                    self._links.tell(node, message, now)
+                    self._tell(node, message, now)
                 case Relay(growing):
                     self.end_upstream(download, now)
                     download.source, download.pull_at = growing, now
@@ -401,6 +402,9 @@ class RoomNode:
 
     def _ask(self, ask: Ask, on_answer: Callable[[Any, float], None], now: float) -> None:
         self._links.ask(ask, on_answer, now)
+
+    def _tell(self, node: str, message: object, now: float) -> None:
+        self._links.tell(node, message, now)
 
     def _advertise(self, now: float) -> None:
         for ask in self.advertiser.due(now=now):

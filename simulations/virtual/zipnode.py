@@ -13,6 +13,7 @@ from p2pmods.protocol.directory.messages import (
     LARGE,
     BeingFetched,
 )
+from p2pmods.protocol.identity.records import open_record
 from p2pmods.protocol.pieces.messages import PIECE, ObjectName
 from simulations.virtual.connections import Connections
 from simulations.virtual.pieces import Buffer, Pieces, Transfer
@@ -108,6 +109,9 @@ class ZipNode(RoomNode):
         for action in actions:
             if isinstance(action, Relay | FetchFrom | Settle | GoUpstream) and key in self._transfers:
                 self._transfers.pop(key).give_up(now)
+            if isinstance(action, FetchFrom | Relay):
+                for raw in filter(None, action.records if isinstance(action, FetchFrom) else [action.record]):
+                    self.know(open_record(raw))
             super()._pursue(key, [action], now)
 
     def end_upstream(self, download: RoomDownload, now: float) -> None:

@@ -15,6 +15,7 @@ from p2pmods.protocol.directory.messages import AdvertThrough, AskHome, Entrust,
 from p2pmods.protocol.directory.rendezvous import homes
 from p2pmods.protocol.membership.seats import Seats
 from p2pmods.protocol.pieces.messages import GetSmall
+from p2pmods.protocol.roles.machine import CROWD_REFRESH
 from p2pmods.protocol.wire.codec import encode
 from tests.mesh.test_two_nodes import download
 from tests.world import WIDGET
@@ -95,6 +96,17 @@ async def test_a_leaf_gets_what_another_leaf_had_before_it_came_though_the_upstr
     await wait_held(mia, module, [leo.node_id])
     answer = await mia.file(module, "zip")
     assert (answer.content, answer.headers["P2pmods-Source"]) == (world.zips[module], "peer")
+
+
+async def test_a_leaf_that_fetches_for_all_learns_at_once_who_the_homes_are(world, room, directors):
+    world.publish()
+    leo = await leaf(room, "leo", directors)
+    gone, *staying = sorted(directors, key=lambda one: one.node_id in view(leo).through)
+    await room.stop(gone)
+    await until(lambda: all(gone.node_id not in view(one).directors for one in staying))
+    await download(leo)
+    with trio.fail_after(CROWD_REFRESH / 10):  # the soonest that it would ask otherwise
+        await until(lambda: gone.node_id not in view(leo).directors)
 
 
 async def test_homes_forget_a_leaf_that_has_gone(world, room, directors):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from random import Random
-from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -11,6 +10,7 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from p2pmods.errors import PeerError
+from p2pmods.mesh.links.pace import Pace
 from p2pmods.mesh.policy import SharingPolicy
 from p2pmods.mesh.routing.directory import REFUSED, DirectoryClient, DirectoryServer
 from p2pmods.mesh.routing.keys import key_of_name
@@ -71,6 +71,7 @@ class FakeLinks:
     def __init__(self) -> None:
         self.handlers: dict[type, Any] = {}
         self.ends_at = "10.9.0.2"
+        self.pace = Pace()
         self.asked: list[tuple[str, object]] = []
         self.told: list[tuple[str, object]] = []
         self.says: object = PeerError("", "does not answer")
@@ -84,17 +85,15 @@ class FakeLinks:
     def here(self, node: str) -> str:
         return self.ends_at
 
-    async def request(
-        self, node: str, message: object, *, deadline: float, not_at: frozenset[str] = frozenset()
-    ) -> Any:
+    async def ask(self, node: str, message: object, seconds: float, *, not_at: frozenset[str] = frozenset()) -> Any:
         await trio.lowlevel.checkpoint()
         self.asked.append((node, message))
         if isinstance(self.says, Exception):
             raise self.says
         if self.says is None:
-            await trio.sleep_until(deadline)
+            await trio.sleep(seconds)
             raise PeerError(node, "did not answer in time")
-        return SimpleNamespace(message=self.says, length=0)
+        return self.says
 
     async def notify(self, node: str, message: object) -> None:
         await trio.lowlevel.checkpoint()

@@ -12,6 +12,8 @@ from p2pmods.errors import PeerError, PeerRefused
 from p2pmods.mesh.links.limits import LinkLimits
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.wire.events import Code
+from p2pmods.upstream.demand import client_waits, is_awaited
+from p2pmods.upstream.offline import is_command_offline, offline_command
 from tests.mesh.world import Echo, Unheard, Want, ask, listening, place_of, read_all, soon, world
 
 if TYPE_CHECKING:
@@ -34,6 +36,20 @@ async def test_both_sides_request_over_one_link(tmp_path: Path) -> None:
         await ask(ann, bob)
         assert await ask(bob, ann, "back") == Echo("back")
         assert bob.statistics().dialled == 0
+
+
+async def test_what_the_peer_asks_is_no_part_of_the_work_that_dialled(tmp_path: Path) -> None:
+    """Else it would be offline with that command, and shared work that it joins could wait for itself."""
+
+    async def tell(call: PeerRequest) -> None:
+        await call.reply(Echo(f"{is_awaited()} {is_command_offline()}"))
+
+    async with world(tmp_path) as w:
+        ann, bob = await w.start(), await w.start()
+        ann.on(Unheard, tell)
+        with client_waits(), offline_command(is_offline=True):
+            await ask(ann, bob)
+            assert await bob.ask(ann.node_id, Unheard(), 30) == Echo("False False")
 
 
 async def test_simultaneous_requests_share_one_dial(tmp_path: Path) -> None:

@@ -2,10 +2,18 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
+import pytest
 import trio
 
+from p2pmods.errors import PeerError, PeerSilent
+from p2pmods.fetch.intake import take_peer_small
+from p2pmods.gomod.module import FileKey, FileKind
+from p2pmods.mesh.checksum_peers import ChecksumPeers
 from p2pmods.mesh.members.penalties import Penalties
-from p2pmods.protocol.directory.strikes import Strikes
+from p2pmods.protocol.directory.strikes import SILENT_FOR, Strikes
+from tests.world import WIDGET
 
 
 async def test_what_is_lifted_when_a_node_is_back_and_when_the_network_changes() -> None:
@@ -32,3 +40,28 @@ async def test_a_link_shows_that_a_node_is_within_reach() -> None:
         blame.apart.strike(node, now=trio.current_time())
         blame.unreached.strike(node, now=trio.current_time())
     assert blame.out_of_reach() == blame.absent() == {"bob"}
+
+
+@pytest.mark.parametrize("kind", [PeerSilent, PeerError])
+async def test_a_late_tile_is_no_lie_about_the_file_that_it_was_to_prove(kind) -> None:
+    async def receive(*_):
+        raise kind("ann", "…")
+
+    blame, small = Penalties("me", frozenset), SimpleNamespace(files=SimpleNamespace(mod=b""), record=object())
+    with pytest.raises(PeerError):
+        await take_peer_small(
+            None, SimpleNamespace(receive=receive), blame, FileKey(WIDGET, FileKind.MOD), "ann", small, at=0
+        )
+    assert blame.is_struck("ann") == (kind is PeerError)
+
+
+async def test_a_home_whose_tree_head_does_not_come_is_avoided_only_for_a_moment() -> None:
+    async def ask(node, *_):
+        raise PeerError(node, "it closed the connection")
+
+    strikes, links = Strikes(), SimpleNamespace(on=lambda *_: None, ask=ask)
+    await ChecksumPeers(links, None, strikes, None, SimpleNamespace(database="sum.example.org")).compare_heads(
+        "ann", None
+    )
+    now = trio.current_time()
+    assert (strikes.has("ann", now=now), strikes.has("ann", now=now + SILENT_FOR)) == (True, False)

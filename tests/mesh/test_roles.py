@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from random import Random
-from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -79,7 +78,7 @@ class FakeLinks:
             raise PeerError(expect or "", "nobody there")
         return expect or ""
 
-    async def request(self, node: str, message: object, *, deadline: float) -> Any:
+    async def ask(self, node: str, message: object, seconds: float) -> Any:
         await trio.lowlevel.checkpoint()
         self.asked.append((node, message))
         answer = self.answers.get((node, type(message)))
@@ -90,7 +89,7 @@ class FakeLinks:
         if isinstance(answer, trio.Event):
             await answer.wait()
             answer = DialledBack(None)
-        return SimpleNamespace(message=answer, discard=trio.lowlevel.checkpoint)
+        return answer
 
 
 class Case:

@@ -86,11 +86,11 @@ class Links:
     def linked(self) -> frozenset[str]:
         return frozenset({"bob"})
 
-    async def request(self, node: str, message: object, *, deadline: float) -> Any:
+    async def ask(self, node: str, message: object, seconds: float) -> Any:
         await trio.lowlevel.checkpoint()
         if isinstance(self.says, Exception):
             raise self.says
-        return SimpleNamespace(message=self.says, discard=trio.lowlevel.checkpoint)
+        return self.says
 
     async def notify(self, node: str, message: object) -> None:
         await trio.lowlevel.checkpoint()

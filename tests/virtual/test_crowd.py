@@ -67,6 +67,11 @@ def test_a_crowd_fetches_each_zip_once_and_its_leaves_keep_three_links(changes):
     assert figures.known <= 5
 
 
+def test_a_crowd_whose_air_is_jammed_does_not_go_upstream_one_by_one():
+    figures = Run(replace(SMALL, access_points=2, jam=(32, 70)), 1).play()
+    assert (figures.failed, figures.copies) == (0, 1)
+
+
 def test_more_than_a_fetcher_takes_as_followers_share_one_copy_of_a_large_zip_on_a_slow_line():
     limits = MeshLimits(giving=GivingLimits(followers=6), receiving=ReceivingLimits(neighbours=4))
     room = replace(SMALL, nodes=10, limits=limits, uplink=1.2, zips=2, size=LARGE, lasts=100)
@@ -94,6 +99,21 @@ def test_who_wakes_during_a_build_fetches_no_second_copy():
     hall.network.run(40)
     [mine], [theirs] = (hall.node(name).downloads.values() for name in (sleeper, fetcher))
     assert (theirs.copies, mine.copies, mine.got) == (1, 0, hall.size)
+
+
+def test_a_leaf_that_fetches_slowly_renews_at_a_home_that_its_list_did_not_have():
+    hall, module = Hall(), "example.com/slow@v1.0.0"
+    hall.arrive(30, 10)
+    hall.network.run(100)
+    hall.upstream_takes, key = 60, hall.key_of(module)
+    before = homes(key, hall.directors())
+    hall.stop(before[0])
+    hall.network.run(1)
+    (new,) = set(homes(key, hall.directors())).difference(before)
+    leaf = next(name for name in hall.up() if hall.node(name).rendezvous.homes(key) == before)
+    hall.want(leaf, module)
+    hall.network.run(4)
+    assert hall.node(new).home.lease_of(key).terms.fetcher == leaf
 
 
 def test_two_halves_get_on_alone_and_find_each_other_again():

@@ -11,8 +11,7 @@ class ChecksumLimits:
 
     patience: float = 1.0  # for the upstream, before peers are asked too or a record's head is checked later
     upstream: float = 60.0  # for a record and its proof, when no client waits for it
-    peer: float = 15.0  # for the same from one peer, …
-    peer_answer: float = 5.0  # … and for each of its answers, which it gives from what it holds
+    peer: float = 15.0  # for the same from one peer
     peers: int = 4  # asked in turn: a record that none has fails after peers * peer at most
     fresh: float = 5.0  # for which the newest head counts as such, when a client wants a tile beyond it
     again: float = 60.0  # until any other head is tried again: a local client's, a peer's, one without a signature

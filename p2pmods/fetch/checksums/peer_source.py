@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
-import trio
-
 from p2pmods.errors import PeerError, Unavailable
 from p2pmods.protocol.wire.proofs import (
     AskHead,
@@ -39,7 +37,7 @@ class PeerChecksumSource(Protocol):
         """Ids of the nodes to ask, the best first: for the record of `module`, or (None) for heads and tiles."""
 
     async def ask(self, node_id: str, question: Question) -> object:
-        """The peer's decoded answer. PeerError when it breaks the protocol, refuses or is gone."""
+        """The peer's decoded answer. PeerSilent when there is none in time."""
 
     def blame(self, error: PeerError) -> None:
         """Give the peer in `error` a strike: its answer was wrong or late."""
@@ -110,12 +108,7 @@ class PeerLog:
         return self._note
 
     async def _ask(self, question: Question, wanted: type[T], what: str) -> T:
-        seconds = self._log.limits.peer_answer
-        try:
-            with trio.fail_after(seconds):
-                answer = await self._peers().ask(self.node_id, question)
-        except trio.TooSlowError:
-            raise PeerError(self.node_id, f"did not answer for {what} within {seconds:.0f} seconds") from None
+        answer = await self._peers().ask(self.node_id, question)
         if isinstance(answer, NotHeld):
             raise Unavailable(self.node_id, f"does not hold {what}")
         if not isinstance(answer, wanted):

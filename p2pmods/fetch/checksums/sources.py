@@ -109,7 +109,7 @@ class LogSources:
     ) -> T:
         """Run `attempt` with one peer, which may have sent `bundle` already. PeerError when its data proves nothing.
 
-        A time-out here is not blamed on the peer, as the attempt may wait for others; PeerLog times each answer.
+        A time-out here is not blamed on the peer, as the attempt may wait for others; the mesh times each answer.
         """
         source = PeerLog(self._log, self._peers, node_id, bundle)
         try:

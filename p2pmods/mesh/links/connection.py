@@ -13,9 +13,11 @@ from p2pmods.mesh.links.response import PeerResponse, RetryOnNewLink
 from p2pmods.mesh.links.sockets import SecureSocket, peer_of, reason_of
 from p2pmods.protocol.wire.events import Broken, Event
 from p2pmods.protocol.wire.mux import Mux
+from p2pmods.stalls import waiting
 
 if TYPE_CHECKING:
     from p2pmods.mesh.links.limits import LinkLimits
+    from p2pmods.mesh.links.pace import Pace
     from p2pmods.mesh.links.request import Handler
     from p2pmods.protocol.wire.outgoing import Budget
 
@@ -32,6 +34,8 @@ class LinkOwner(Protocol):
     def limits(self) -> LinkLimits: ...
     @property
     def budget(self) -> Budget: ...
+    @property
+    def pace(self) -> Pace: ...
     def admit(self, link: Link) -> None:
         """The peer has proved its identity, `link.peer`. Raises PeerError to reject it."""
 
@@ -119,7 +123,7 @@ class Link:
         self._slots.unpark_all()
 
     async def _open(self) -> None:
-        with trio.move_on_after(self._owner.limits.handshake) as scope:
+        with waiting(self._owner.limits.handshake * self._owner.pace.stretch(now=self.began)) as scope:
             try:
                 await self.socket.handshake()
                 self._identify()
@@ -263,6 +267,7 @@ class Link:
         while True:
             with trio.CancelScope(deadline=self.mux.next_timer()) as self._timer:
                 await trio.sleep(math.inf)
+            self.mux.be_patient(self._owner.pace.stretch(now=trio.current_time()))
             self._dispatch(self.mux.handle_timer(trio.current_time()))
             self.flush()
 

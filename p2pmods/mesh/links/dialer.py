@@ -12,10 +12,12 @@ import trio
 
 from p2pmods.errors import PeerError, PeerNotReached
 from p2pmods.race import ROUND_TRIP, Attempt, race
+from p2pmods.stalls import waiting
 from p2pmods.supervision import border
 
 if TYPE_CHECKING:
     from p2pmods.mesh.links.connection import Link
+    from p2pmods.mesh.links.pace import Pace
     from p2pmods.protocol.identity.records import Endpoint
 
 log = structlog.get_logger()
@@ -24,6 +26,7 @@ Open = Callable[["Endpoint", "str | None"], "Awaitable[Link]"]
 
 
 HEAD_START: Final = 0.3  # seconds to dial a node's addresses before a director is asked to make it dial us
+STEPS: Final = 4  # answers in a dial, each of which adds to that: to a datagram, of TCP, of TLS, the preface
 
 
 @dataclass(slots=True)
@@ -43,11 +46,13 @@ class Dialler:
         open_link: Open,
         introduce: Callable[[str], Awaitable[None]],
         timeout: float,
+        pace: Pace,
     ) -> None:
         self._addresses = addresses
         self._open_link = open_link
         self._introduce = introduce
         self._timeout = timeout
+        self._pace = pace
         self._under_way: dict[str, _Dial] = {}
 
     async def reach(self, node_id: str, deadline: float, nursery: trio.Nursery) -> Link:
@@ -71,8 +76,9 @@ class Dialler:
             dial.done.set()
 
     async def _dial(self, node_id: str, dial: _Dial) -> None:
+        seconds = self._timeout * self._pace.stretch(now=trio.current_time())
         try:
-            with border("a dial", peer=node_id), trio.move_on_after(self._timeout):
+            with border("a dial", peer=node_id), waiting(seconds):
                 await self._both_ways(node_id, dial)
         finally:
             if self._under_way.get(node_id) is dial:
@@ -93,7 +99,7 @@ class Dialler:
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(dial_it)
-            with trio.move_on_after(HEAD_START):
+            with waiting(HEAD_START + STEPS * self._pace.usual(now=trio.current_time())):
                 await over.wait()
             if not dial.done.is_set():
                 try:

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+import contextvars
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, Final
 
 import structlog
 import trio
 
 from p2pmods.bounded_dict import BoundedDict
-from p2pmods.errors import PeerError, PeerRefused
+from p2pmods.errors import PeerError, PeerRefused, PeerSilent
 from p2pmods.httpd.listening import accept_from
 from p2pmods.mesh.links.connection import Link
 from p2pmods.mesh.links.dialer import Dialler
 from p2pmods.mesh.links.limits import LinkLimits
+from p2pmods.mesh.links.pace import LATE, Pace
 from p2pmods.mesh.links.response import PeerResponse, RetryOnNewLink
 from p2pmods.mesh.links.sockets import READ_SIZE, SecureSocket, connect, contexts, reason_of
 from p2pmods.mesh.links.statistics import LinksStatistics, PeerStatistics
@@ -21,6 +24,7 @@ from p2pmods.protocol.identity.key import node_id as id_of_key
 from p2pmods.protocol.wire.codec import encode
 from p2pmods.protocol.wire.events import Code
 from p2pmods.protocol.wire.outgoing import Budget
+from p2pmods.stalls import waiting
 from p2pmods.supervision import border
 
 if TYPE_CHECKING:
@@ -39,6 +43,12 @@ log = structlog.get_logger()
 
 MAX_OUTDATED: Final = 1000
 _MAX_RETRIES: Final = 4  # attempts at one request whose links close before it is handled
+
+
+@dataclass(slots=True)
+class _Pending:
+    outcome: object  # a message, or a PeerError
+    done: trio.Event = field(default_factory=trio.Event)
 
 
 class Links:
@@ -70,6 +80,7 @@ class Links:
         self._handlers: dict[type, Handler] = {}
         self.table = LinkTable[Link](self.node_id, self.limits)
         self._admission = Admission(self.limits, self.table)
+        self.pace = Pace()
         # Asks a director to make an unreachable node dial us. Raises PeerError.
         self.introduce: Callable[[str], Awaitable[None]] = self._no_introductions
         self._dialler = Dialler(
@@ -77,12 +88,14 @@ class Links:
             self._open_named,
             lambda node_id: self.introduce(node_id),
             self.limits.dial,
+            self.pace,
         )
         # Whether an address that another node named may be dialled.
         self.may_dial: Callable[[Endpoint], Awaitable[bool]] = self._allow_any
         self.outdated: BoundedDict[str, None] = BoundedDict(MAX_OUTDATED)  # nodes that did not know a question
         self._only: frozenset[str] | None = None  # see `keep_only`
         self._nursery: trio.Nursery | None = None
+        self._context = contextvars.copy_context()
         self.on_linked: Callable[[str], None] = lambda _node_id: (
             None
         )  # called for every new link, whichever side dialled
@@ -134,6 +147,39 @@ class Links:
                     self.outdated[node_id] = None
                 raise
         raise PeerError(node_id, "its links do not last")
+
+    async def ask(
+        self, node_id: str, message: object, seconds: float, *, not_at: frozenset[str] = frozenset()
+    ) -> Any:
+        """The answer to a request that is answered at once, and without a body. Else as `request`.
+
+        `seconds` grow while answers are late, and while this node is held up; then it raises PeerSilent.
+        """
+        asked, pending = trio.current_time(), _Pending(PeerSilent(node_id, "no answer in time"))
+
+        async def request() -> None:
+            """Goes on when nobody waits any more: only a late answer tells a slow network from a dead node."""
+            try:
+                with border("a question", expected=PeerError, peer=node_id):
+                    answer = await self.request(node_id, message, deadline=asked + seconds + LATE, not_at=not_at)
+                    self.pace.answered(asked=asked, now=trio.current_time())
+                    answer.give_up()
+                    pending.outcome = answer.message
+            except PeerError as error:
+                pending.outcome = error
+            finally:
+                pending.done.set()
+
+        self._running().start_soon(request)
+        while not pending.done.is_set():
+            now = trio.current_time()
+            if (left := asked + seconds * self.pace.stretch(now=now) - now) <= 0:
+                break
+            with waiting(left):
+                await pending.done.wait()
+        if isinstance(pending.outcome, PeerError):
+            raise pending.outcome
+        return pending.outcome
 
     async def notify(self, node_id: str, message: object) -> None:
         """Send a notice, which has no answer. It is dropped when the node cannot be reached."""
@@ -278,7 +324,8 @@ class Links:
         secure = SecureSocket(sock, self._contexts.client, server_side=False, buffer=self._buffer)
         link = Link(self, secure, endpoint.host, is_dialler=True, expect=expect)
         self.table.add(link)
-        nursery.start_soon(self._run_link, link)
+        # Not with the context of the request that dials, which what the peer asks would inherit: its haste, say.
+        self._context.run(nursery.start_soon, self._run_link, link)
         try:
             await link.opened.wait()
         except trio.Cancelled:
@@ -329,8 +376,8 @@ class Links:
             await trio.sleep(self.limits.tick)
             self.tidy()
 
-    def tidy(self, seconds: float | None = None) -> None:
+    def tidy(self) -> None:
         """See `LinkTable.tidy`."""
-        self.table.tidy(seconds, now=trio.current_time())
+        self.table.tidy(now=trio.current_time())
         for link in self.table:
             link.mux.ping_after(self.table.silence)

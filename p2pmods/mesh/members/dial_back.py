@@ -90,7 +90,7 @@ class Introductions:
             raise PeerError(node, "it was out of reach a moment ago")
         for director in self.directors_near(node):
             outcome = await self._ask(director, node)
-            if outcome == LINKED:
+            if outcome == LINKED or node in self._links.linked():
                 return
             if outcome == UNREACHED:
                 self._blame.apart.strike(node, now=trio.current_time())

@@ -57,11 +57,7 @@ class RoleDriver:
         try:
             with border("asking for directors", peer=ask.node):
                 try:
-                    answer = await self._links.request(
-                        ask.node, ask.message, deadline=trio.current_time() + ask.timeout
-                    )
-                    await answer.discard()
-                    message = answer.message
+                    message = await self._links.ask(ask.node, ask.message, ask.timeout)
                 except PeerError as error:
                     is_understood = not (isinstance(error, PeerRefused) and error.code == Code.UNKNOWN)
         finally:  # or the machine would wait for ever

@@ -23,6 +23,7 @@ from p2pmods.protocol.membership.actions import (
 from p2pmods.protocol.membership.messages import Ack, BucketContents, Missing, Ping, TableDigests
 from p2pmods.protocol.wire.events import FIRST_OWN_CODE
 from p2pmods.protocol.wire.seal import MAX_DATAGRAM
+from p2pmods.stalls import waiting
 from p2pmods.supervision import border, open_tasks
 
 if TYPE_CHECKING:
@@ -103,7 +104,7 @@ class SwimDriver:
             return True
         self._machine.ask_address(address, now=trio.current_time())
         self.settle()
-        with trio.move_on_after(patience):
+        with waiting(patience):
             while not self._machine.has_answered(address, now=trio.current_time()):
                 await self._heard.park()
             return True
@@ -181,11 +182,9 @@ class SwimDriver:
 
     async def _request(self, node: str, message: object) -> Any:
         try:
-            answer = await self._links.request(node, message, deadline=trio.current_time() + LINK_TIME)
+            return await self._links.ask(node, message, LINK_TIME)
         except PeerError:
             return None
-        await answer.discard()
-        return answer.message
 
     async def _meet(self, endpoint: Endpoint) -> None:
         try:

@@ -16,7 +16,7 @@ from p2pmods.mesh.routing.directory import DirectoryClient, seconds_until
 from p2pmods.mesh.routing.keys import key_of_file, name_of
 from p2pmods.mesh.transfer.byte_counts import ByteCounts
 from p2pmods.mesh.transfer.receiver import read_small
-from p2pmods.protocol.directory.lookup import Latency, LookupRound
+from p2pmods.protocol.directory.lookup import LookupRound
 from p2pmods.protocol.directory.messages import Found, Holder, Location
 from p2pmods.protocol.pieces.messages import (
     FETCHING,
@@ -28,6 +28,7 @@ from p2pmods.protocol.pieces.messages import (
     unpack_small,
 )
 from p2pmods.race import ROUND_TRIP
+from p2pmods.stalls import waiting
 from p2pmods.supervision import open_tasks
 
 if TYPE_CHECKING:
@@ -84,7 +85,6 @@ class LookupClient:
         links: Links,
         directory: DirectoryClient,
         claim_context: ClaimContext,
-        latency: Latency,
         tree: Callable[[], tuple[int, int]],
         limits: ReceivingLimits,
     ) -> None:
@@ -93,7 +93,6 @@ class LookupClient:
         self._links = links
         self._directory = directory
         self._context = claim_context
-        self._latency = latency
         self._tree = tree
         self._turns = itertools.count()
         self._extra: BoundedDict[ModuleVersion, tuple[str, SmallFilesBody]] = BoundedDict(_REMEMBERED)
@@ -193,9 +192,9 @@ class LookupClient:
         module = key.module
         question = GetSmall(module.path, module.version, KINDS.index(key.kind), held_only, tree, levels)
         deadline = trio.current_time() + self._limits.small
-        with trio.move_on_after(patience) as waiting:
-            answer = await self._directory.through.request(node, question, next(self._turns), deadline=deadline)
-        if waiting.cancelled_caught:
+        with waiting(patience) as scope, self._directory.through.way(node, question, next(self._turns)) as way:
+            answer = await self._links.request(*way, deadline=deadline)
+        if scope.cancelled_caught:
             return None
         small = await self._read(answer)
         if small is not None and small.files.mod is not None and answer.message.state == FETCHING:
@@ -256,7 +255,8 @@ class LookupClient:
 
     async def _look_up(self, names: dict[bytes, str]) -> dict[bytes, Location]:
         now = trio.current_time()
-        search = LookupRound(names, self._context.rendezvous, self._context.strikes, self._latency, now=now)
+        stretch = self._links.pace.stretch(now=now)
+        search = LookupRound(names, self._context.rendezvous, self._context.strikes, stretch, now=now)
         async with open_tasks() as nursery:
 
             async def ask(one: Ask) -> None:
@@ -273,7 +273,7 @@ class LookupClient:
                     nursery.start_soon(ask, one)
 
             changed = trio.lowlevel.ParkingLot()
-            begin(search.start(now=now))
+            begin(search.start())
             while not search.is_done:
                 with trio.move_on_after(seconds_until(search.next_timer())):
                     await changed.park()

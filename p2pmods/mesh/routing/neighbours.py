@@ -71,12 +71,11 @@ class NeighbourVersions:
 
         async def ask_one(node: str) -> None:
             try:
-                answer = await self._links.request(node, GetVersions(path), deadline=trio.current_time() + LIST_TIME)
+                answer = await self._links.ask(node, GetVersions(path), LIST_TIME)
             except PeerError:
                 return
-            await answer.discard()
-            if isinstance(answer.message, Versions):
-                found.append(answer.message.versions)
+            if isinstance(answer, Versions):
+                found.append(answer.versions)
 
         async with open_tasks() as nursery:
             for node in nodes:

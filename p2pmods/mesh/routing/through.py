@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -13,7 +14,7 @@ from p2pmods.protocol.wire.codec import decode, encode
 from p2pmods.protocol.wire.events import FIRST_OWN_CODE
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.links.request import PeerRequest
@@ -36,20 +37,17 @@ class Through:
         self._limits = limits
         links.on(AskHome, self._pass_on)
 
-    async def request(self, home: str, question: object, turn: int, *, deadline: float) -> PeerResponse:
-        """As `Links.request`. A claim needs no envelope: any director passes it on to the best home, which
-        it knows sooner than a leaf does."""
+    @contextmanager
+    def way(self, home: str, question: object, turn: int) -> Iterator[tuple[str, object]]:
+        """Whom the block is to ask, and what. A claim needs no envelope: any director passes it on to the best home,
+        which it knows sooner than a leaf does."""
         is_near = self._links.is_linked(home) or home not in self._rendezvous.directors
         via = home if is_near and not isinstance(question, Claim) else self._rendezvous.via(home, turn)
-        if via == home:
-            return await self._links.request(home, question, deadline=deadline)
         try:
-            message = question if isinstance(question, Claim) else AskHome(home, encode(question))
-            return await self._links.request(via, message, deadline=deadline)
-        except PeerRefused:
-            raise
-        except PeerError:
-            self._on_silent(via)
+            yield via, question if via == home or isinstance(question, Claim) else AskHome(home, encode(question))
+        except PeerError as error:
+            if via != home and not isinstance(error, PeerRefused):
+                self._on_silent(via)
             raise
 
     async def _pass_on(self, call: PeerRequest) -> None:

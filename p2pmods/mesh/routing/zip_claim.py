@@ -154,6 +154,7 @@ class ClaimDriver:
             self._carry_out(self._machine.unanswered(ask.ask, now=now))
         else:
             self._carry_out(self._machine.answered(ask.ask, answer, now=now))
+        self.look()
 
     def _carry_out(self, actions: Sequence[ClaimAction]) -> None:
         if self._is_over:

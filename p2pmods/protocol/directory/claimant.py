@@ -291,7 +291,7 @@ class Claimant:
             soonest = min(soonest, self._turn_at)
         elif self.state is ClaimState.RECEIVING and not self.is_asking:
             soonest = min(soonest, self._patience.due(now=now))
-        return min(soonest, self._query.until, self._alone_at)
+        return min(soonest, self._alone_at)
 
     def handle_timer(self, *, now: float) -> list[ClaimAction]:
         """Start the claim, renew the lease, ask another home, or go upstream. Called first when the claim begins."""
@@ -306,9 +306,6 @@ class Claimant:
             return [*self._query.next(now=now)] or self._go_alone(now)
         if self.state is ClaimState.QUEUED and now >= self._turn_at:
             return self._ask_again(now)
-        if now >= self._query.until:
-            self._query.drop()
-            return self._no_help(now)
         if self.state is ClaimState.RECEIVING and not self.is_asking and now >= self._patience.due(now=now):
             return self._too_slow(now)
         return []
@@ -319,10 +316,12 @@ class Claimant:
     def _ask_again(self, now: float) -> list[ClaimAction]:
         """The same home; after a while the next, which knows the same givers, or else finds that there are none."""
         self._change(Change.SETTLED)
+        query = self._query
         if now < self._later_of_home + self._context.receive_rate.limits.excuse:
-            return [*self._query.same(None, urgent=False, now=now)]
+            return [*query.same(None, urgent=query.urgent, now=now)]
         self._later_of_home = math.inf
-        return [*(self._query.next(now=now) or self._query.best(None, urgent=False, now=now))] or self._go_alone(now)
+        asks = query.next(urgent=query.urgent, now=now) or query.best(None, urgent=query.urgent, now=now)
+        return [*asks] or self._go_alone(now)
 
     def _providers_named(self, answer: Providers, now: float) -> list[ClaimAction]:
         fetcher = None if isinstance(self._source, tuple) else self._source.fetcher

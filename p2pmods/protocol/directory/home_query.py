@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import math
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
@@ -61,7 +60,6 @@ class HomeQuery:
         self._stalled: bytes | None = None
         self._numbers = itertools.count(1)
         self._ask: int | None = None
-        self._until = math.inf
 
     def is_current(self, ask: int) -> bool:
         """Whether `ask` is the open question; if so it is closed."""
@@ -72,17 +70,12 @@ class HomeQuery:
 
     def drop(self) -> None:
         """Close the open question: no answer is wanted."""
-        self._ask, self._until = None, math.inf
+        self._ask = None
 
     @property
     def ask(self) -> int | None:
         """The number of the open question, if there is one."""
         return self._ask
-
-    @property
-    def until(self) -> float:
-        """When the open question counts as unanswered; math.inf when there is none."""
-        return self._until
 
     @property
     def stalled(self) -> bytes | None:
@@ -146,7 +139,7 @@ class HomeQuery:
     def _question(self, stalled: bytes | None, urgent: bool, now: float) -> list[Ask]:
         self._stalled, self.urgent = stalled, urgent
         timeout = max(LEAST_TIMEOUT, ROUND_TRIPS * self._context.round_trip(self.home))
-        self._ask, self._until = next(self._numbers), now + LINK_UP + timeout
+        self._ask = next(self._numbers)
         wanted, ability = self._wanted, self._wanted.ability
         if self._context.rendezvous.view.is_crowded:
             ability = Ability(ability.upstream, ability.flags | IN_A_CROWD, ability.success)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import itertools
 import math
-from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.protocol.directory.actions import Ask
@@ -17,35 +16,21 @@ if TYPE_CHECKING:
     from p2pmods.protocol.directory.strikes import Strikes
 
 TIMEOUT: Final = 1.0  # seconds; a key without an answer by then counts as not found
-LEAST_HEDGE: Final = 0.15  # seconds until the second home is asked, at least
-_SAMPLES: Final = 64
-
-
-class Latency:
-    """How long the last 64 lookups took."""
-
-    def __init__(self) -> None:
-        self._took: deque[float] = deque(maxlen=_SAMPLES)
-
-    def took(self, seconds: float) -> None:
-        """An answer came after `seconds`."""
-        self._took.append(seconds)
-
-    def hedge_after(self) -> float:
-        """Seconds until another home is asked as well: the 90th percentile, at least 0.15 s."""
-        ordered = sorted(self._took)
-        return max(LEAST_HEDGE, ordered[len(ordered) * 9 // 10]) if ordered else LEAST_HEDGE
+HEDGE: Final = 0.15  # seconds until the second home is asked
 
 
 class LookupRound:
-    """One lookup of the keys of `modules` (key → path@version). It fills `found` until `is_done`."""
+    """One lookup of the keys of `modules` (key → path@version). It fills `found` until `is_done`.
+
+    Its times are `stretch` times as long, while all answers are late.
+    """
 
     def __init__(
         self,
         modules: Mapping[bytes, str],
         rendezvous: Rendezvous,
         strikes: Strikes,
-        latency: Latency,
+        stretch: float,
         *,
         now: float,
     ) -> None:
@@ -53,12 +38,11 @@ class LookupRound:
         self.records: list[bytes] = []
         self._modules = modules
         self._strikes = strikes
-        self._latency = latency
         struck = strikes.struck(now=now)
         self._homes = {key: list(rendezvous.homes(key, struck)) for key in modules}
-        self._hedge_at = now + latency.hedge_after()
-        self._ends = now + TIMEOUT
-        self._asks: dict[int, tuple[str, tuple[bytes, ...], float]] = {}
+        self._hedge_at = now + HEDGE * stretch
+        self._ends = now + TIMEOUT * stretch
+        self._asks: dict[int, tuple[str, tuple[bytes, ...]]] = {}
         self._numbers = itertools.count(1)
         self._over = False
 
@@ -68,18 +52,17 @@ class LookupRound:
         is_exhausted = not self._asks and not any(self._homes[key] for key in self._open())
         return self._over or is_exhausted or len(self.found) == len(self._modules)
 
-    def start(self, *, now: float) -> list[Ask]:
+    def start(self) -> list[Ask]:
         """Ask the first home of every key."""
-        return self._ask(self._modules, now)
+        return self._ask(self._modules)
 
     def answered(self, ask: int, message: Found, *, now: float) -> list[Ask]:
         """A home answered; one whose answer does not fit the question gets a strike."""
-        node, keys, asked = self._asks.pop(ask, ("", (), 0.0))
+        node, keys = self._asks.pop(ask, ("", ()))
         if not keys:
             return []
         if len(message.locations) != len(keys):
             return self._failed(node, keys, now, is_silence=False)
-        self._latency.took(now - asked)
         for key, location in zip(keys, message.locations, strict=True):
             self.found.setdefault(key, location)
         self.records += message.records
@@ -87,7 +70,7 @@ class LookupRound:
 
     def unanswered(self, ask: int, *, now: float) -> list[Ask]:
         """A home did not answer."""
-        node, keys, _ = self._asks.pop(ask, ("", (), 0.0))
+        node, keys = self._asks.pop(ask, ("", ()))
         return self._failed(node, keys, now, is_silence=True) if keys else []
 
     def next_timer(self) -> float:
@@ -101,28 +84,28 @@ class LookupRound:
         if self.is_done or now < self._hedge_at:
             return []
         self._hedge_at = math.inf
-        return self._ask(self._open(), now)
+        return self._ask(self._open())
 
     def _open(self) -> list[bytes]:
         return [key for key in self._modules if key not in self.found]
 
     def _failed(self, node: str, keys: Iterable[bytes], now: float, *, is_silence: bool) -> list[Ask]:
         self._strikes.strike(node, now=now, is_silence=is_silence)
-        waiting = {key for _, others, _ in self._asks.values() for key in others}
-        return self._ask([key for key in keys if key not in self.found and key not in waiting], now)
+        waiting = {key for _, others in self._asks.values() for key in others}
+        return self._ask([key for key in keys if key not in self.found and key not in waiting])
 
-    def _ask(self, keys: Iterable[bytes], now: float) -> list[Ask]:
+    def _ask(self, keys: Iterable[bytes]) -> list[Ask]:
         batches: dict[str, list[bytes]] = {}
         for key in keys:
             if self._homes[key]:
                 batches.setdefault(self._homes[key].pop(0), []).append(key)
         return [
-            self._request(home, tuple(batch[start : start + MAX_BATCH]), now)
+            self._request(home, tuple(batch[start : start + MAX_BATCH]))
             for home, batch in batches.items()
             for start in range(0, len(batch), MAX_BATCH)
         ]
 
-    def _request(self, home: str, keys: tuple[bytes, ...], now: float) -> Ask:
+    def _request(self, home: str, keys: tuple[bytes, ...]) -> Ask:
         ask = next(self._numbers)
-        self._asks[ask] = (home, keys, now)
+        self._asks[ask] = (home, keys)
         return Ask(ask, home, Lookup(tuple([self._modules[key] for key in keys])), TIMEOUT)

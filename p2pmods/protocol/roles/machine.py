@@ -56,6 +56,7 @@ class _Contact:
     pause: float = FIRST_REFRESH
     has_answered: bool | None = None
     is_asked: bool = False
+    listed: float = -math.inf  # when it last gave its list
 
 
 class Roles:
@@ -129,6 +130,12 @@ class Roles:
         if node in self.held and contact is not None and not contact.is_asked:
             self._failed(contact, now)
             self._hold(now)
+
+    def refresh(self, *, now: float) -> None:
+        """A leaf in a crowd needs the present homes, where a list of a minute ago would do otherwise."""
+        for contact in filter(None, map(self._contacts.get, self.view.through or ())):
+            contact.due = min(contact.due, contact.listed + FIRST_REFRESH)
+        self._hold(now)
 
     def heard(self, events: Iterable[Event], *, now: float) -> None:
         """What the membership reports."""
@@ -311,6 +318,7 @@ class Roles:
 
     def _listed(self, node: str, contact: _Contact, now: float) -> None:
         is_new, contact.has_answered, contact.due = not contact.has_answered, True, math.inf
+        contact.listed = now
         self._take(node, contact.reader.list, now)
         if self.is_director:
             contact.due = now + DIRECTORS_REFRESH

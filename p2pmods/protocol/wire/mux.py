@@ -36,6 +36,7 @@ class KeepAlive:
     def __init__(self, now: float) -> None:
         self.round_trip: float | None = None  # seconds, of the last ping
         self.idle = IDLE
+        self.stretch = 1.0  # of its patience
         self._received_at = now
         self._asked: float | None = None  # when the ping under way was sent
         self._count = 0
@@ -44,7 +45,7 @@ class KeepAlive:
     def timer(self, *, is_eager: bool) -> float:
         """When to call `due`."""
         if self._asked is not None:
-            return max(self._asked, self._received_at) + (EAGER_PATIENCE if is_eager else PATIENCE)
+            return max(self._asked, self._received_at) + (EAGER_PATIENCE if is_eager else PATIENCE) * self.stretch
         idle = EAGER_IDLE if is_eager else self.idle
         return self._received_at + (idle if self._count else 0.0)
 
@@ -225,6 +226,10 @@ class Mux:
             if 0 in finished:
                 self._keep_alive.answering()
         return data
+
+    def be_patient(self, stretch: float) -> None:
+        """Wait so many times as long as usual for the answer to a ping."""
+        self._keep_alive.stretch = stretch
 
     def ping_after(self, seconds: float) -> None:
         """In place of IDLE."""

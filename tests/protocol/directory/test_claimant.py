@@ -169,8 +169,7 @@ def test_a_distant_home_gets_four_round_trips() -> None:
 
 def test_a_driver_that_reports_nothing_does_not_block_the_claim() -> None:
     ann = Ann()
-    ann.wait(2)
-    assert ann.asked.node == SECOND.id
+    assert ann.wait(LIMITS.claim) == [GoUpstream(None)]
 
 
 def test_a_late_or_repeated_answer_is_ignored() -> None:

@@ -236,6 +236,24 @@ def test_only_a_home_stands_in_for_a_silent_one(director, decides):
     assert bool(of(Refuse, home.answered(passed.ask, None, now=1))) is not decides
 
 
+@pytest.mark.parametrize(("urgent", "answer"), [(False, Providers), (True, Grant)])
+def test_a_home_that_was_slow_to_answer_is_still_named_as_a_provider(urgent, answer):
+    home = home_of(SECOND)
+    home._providers.table.add(FIRST.id, holding_of(KEY), now=0)
+    claim = changed(a_claim(ANN, CROWDED), avoid=(FIRST.id,), urgent=urgent)
+    assert type(replies(home.claim(1, ANN.id, claim, now=0))[1]) is answer
+
+
+def test_who_is_put_off_still_complains_about_its_providers():
+    ann = Ann()
+    ann.answer(Providers((Holder(LEAVES[0].id, bytes(32), 1, 0),), ()))
+    ann.lose()
+    for _ in range(3):
+        ann.answer(Later(3000))
+        ann.wait(3.1)
+        assert (ann.asked.message.urgent, LEAVES[0].id in ann.asked.message.avoid) == (True, True)
+
+
 def test_when_all_three_homes_are_silent_the_fourth_is_asked_before_the_upstream():
     """After a partition it may know sooner that they are gone."""
     ann = Ann(RANKED[:3] + RANKED[4:])
@@ -288,7 +306,7 @@ def test_a_new_home_grants_nothing_before_it_can_have_heard_of_providers(before,
     home = home_of(FIRST)
     home.directors_changed(frozenset(one.id for one in before), now=0)
     assert kinds(answers(home, [ANN], 1)) == [answer]
-    assert kinds(answers(home, [ANN], RENEWED_EVERY)) == [Grant]
+    assert kinds(answers(home, [ANN], 2 * RENEWED_EVERY)) == [Grant]
 
 
 def test_the_more_wait_for_a_large_zip_the_more_are_sent():

@@ -5,9 +5,7 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING
 
-import pytest
-
-from p2pmods.protocol.directory.lookup import LEAST_HEDGE, Latency, LookupRound
+from p2pmods.protocol.directory.lookup import HEDGE, LookupRound
 from p2pmods.protocol.directory.messages import MAX_BATCH, BeingFetched, Found, Location
 from p2pmods.protocol.directory.rendezvous import Rendezvous
 from p2pmods.protocol.directory.strikes import SILENT_FOR, Strikes
@@ -28,14 +26,16 @@ class Search:
     """A lookup of these modules that starts at second 0."""
 
     def __init__(
-        self, modules: Iterable[str] = (MODULE,), directors: Iterable[RoomMember] = (FIRST, SECOND, THIRD)
+        self,
+        modules: Iterable[str] = (MODULE,),
+        directors: Iterable[RoomMember] = (FIRST, SECOND, THIRD),
+        stretch: float = 1,
     ) -> None:
         self.strikes = Strikes(ANN.id)
-        self.latency = Latency()
         wanted = {key_of(module): module for module in modules}
         view = Rendezvous(one.id for one in directors)
-        self.round = LookupRound(wanted, view, self.strikes, self.latency, now=0)
-        self.asks = self.round.start(now=0)
+        self.round = LookupRound(wanted, view, self.strikes, stretch, now=0)
+        self.asks = self.round.start()
 
 
 def here(ask: Ask) -> Found:
@@ -76,8 +76,8 @@ def test_requests_are_bounded() -> None:
 
 def test_a_slow_home_is_hedged_by_the_second() -> None:
     search = Search()
-    assert search.round.next_timer() == LEAST_HEDGE
-    (hedge,) = search.round.handle_timer(now=LEAST_HEDGE)
+    assert search.round.next_timer() == HEDGE
+    (hedge,) = search.round.handle_timer(now=HEDGE)
     assert hedge.node == SECOND.id
     search.round.answered(hedge.ask, Found((HERE,), ()), now=0.2)
     assert search.round.is_done
@@ -85,14 +85,11 @@ def test_a_slow_home_is_hedged_by_the_second() -> None:
     assert search.round.found == {KEY: HERE}
 
 
-def test_the_hedge_waits_for_the_ninetieth_percentile() -> None:
-    latency = Latency()
-    for hundredth in range(1, 101):
-        latency.took(hundredth / 100)
-    assert latency.hedge_after() == pytest.approx(0.94)  # of the last 64
-    quick = Latency()
-    quick.took(0.001)
-    assert quick.hedge_after() == LEAST_HEDGE
+def test_where_all_answers_are_late_the_hedge_and_the_end_are_too() -> None:
+    search = Search(stretch=4)
+    assert search.round.handle_timer(now=3 * HEDGE) == []
+    assert len(search.round.handle_timer(now=4 * HEDGE)) == 1
+    assert search.round.next_timer() == 4
 
 
 def test_after_a_failure_the_next_home_is_asked_at_once() -> None:
