@@ -259,7 +259,9 @@ class Mesh:
         self.manifests = MemberManifests(
             self.links, lambda: self._rendezvous.directors, policy, context.peer_files, self.blame
         )
-        self._identification = Identification(self.links, context.names, self._is_close)
+        self._identification = Identification(
+            self.links, context.names, self._is_close, lambda: () if roles.view.is_crowded else self.connected()
+        )
         self.sender.serve(self.links)
         piece_server.serve()
         self.checksums = ChecksumPeers(self.links, self.peers, self.blame.homes, context.reply, policy)
@@ -285,6 +287,7 @@ class Mesh:
             self._services.start_soon(self._advertise)
             for work in (self.roles, self.replication, self._upload_policy, self._identification, watch):
                 self._services.start_soon(supervised, type(work).__name__, work.run)
+            self._services.start_soon(supervised, "meeting all members", self._identification.meet_the_rest)
             self._services.start_soon(supervised, "discovery", lambda: self._discovery.run(self.presence))
             if self._mdns is not None:
                 self._services.start_soon(self._mdns.run, self.presence)
@@ -304,6 +307,10 @@ class Mesh:
         for raw in records:
             with suppress(MalformedData):
                 self.own_record.know(open_record(raw))
+
+    def connected(self) -> frozenset[str]:
+        """The nodes with a link, and the directors to which there is none only because there are enough."""
+        return self.links.linked().union(filter(self._wiring.needs_no_dial, self.peers.known))
 
     @property
     def has_mdns(self) -> bool:

@@ -432,19 +432,23 @@ class SwarmsAtRest(Swarms):
 
 
 def _report(name: str, swarm: OwnSwarm | None, mesh: Mesh | None) -> dict[str, Any]:
-    linked = [] if mesh is None else sorted(mesh.links.linked())
-    names = {} if mesh is None else mesh.context.names.shown(linked)
+    nodes = [] if mesh is None else sorted(mesh.connected())
+    names = {} if mesh is None else mesh.context.names.shown(nodes)
     return {
         "name": name,
-        "members": len(linked),
+        "members": len(nodes),
         "nodes": [
-            {"node_id": node, "name": names.get(node), "address": mesh.links.host(node)}
-            for node in linked
+            {"node_id": node, "name": names.get(node), "address": _host_of(mesh, node)}
+            for node in nodes
             if mesh is not None
         ],
         "address": None if mesh is None else mesh.address,
         "patterns": "" if swarm is None else str(swarm.patterns),
     }
+
+
+def _host_of(mesh: Mesh, node: str) -> str | None:
+    return mesh.links.host(node) or next((one.host for one in mesh.own_record.addresses(node)), None)
 
 
 def _member(members: Iterable[str], beginning: str) -> str:

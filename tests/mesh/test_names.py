@@ -14,8 +14,10 @@ from p2pmods import __version__
 from p2pmods.errors import MalformedData
 from p2pmods.mesh.members.names import Identification, MachineNames
 from p2pmods.mesh.messages import Identify
+from p2pmods.protocol.roles import looking
 from p2pmods.protocol.wire.codec import decode, encode
 from tests.mesh.people import ANN, BOB, EVE
+from tests.mesh.test_crowd import until
 from tests.mesh.test_own_swarms import join, wait_members
 from tests.mesh.world import world as links_world
 
@@ -93,6 +95,31 @@ async def test_a_colleague_keeps_its_name_where_it_tells_none(world: World, room
     assert [peer["name"] for peer in await peers_of(bob, lambda found: found[0]["name"])] == ["ada"]
     [office] = [swarm for swarm in (await bob.status())["swarms"] if swarm["name"] == "office"]
     assert [node["name"] for node in office["nodes"]] == ["ada"]
+
+
+async def test_with_enough_links_all_members_are_still_listed_and_get_their_names(
+    world: World, room: Room, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(looking, "ENOUGH_LINKS", 1)
+    ann = await room.start("ann", name="ada")
+    bob, eve = await room.start("bob", ann), await room.start("eve", ann, name="eve")
+    mesh, names = bob.node.mesh, bob.node.mesh.context.names
+    await until(lambda: len(mesh.peers.known) == 2)
+
+    def is_apart() -> bool:
+        if (link := mesh.links.table.find(eve.node_id)) is not None:
+            link.end("idle")
+        return link is None
+
+    await until(is_apart)
+    for table in (names._names, names._versions):
+        table.pop(eve.node_id, None)
+    [swarm] = (await bob.status())["swarms"]
+    assert {node["node_id"]: node["address"] for node in swarm["nodes"]} == dict.fromkeys(
+        mesh.peers.known, "127.0.0.1"
+    )
+    nursery.start_soon(mesh._identification.meet_the_rest, 0.01, 0.01)
+    await until(lambda: names.shown([eve.node_id]) == {eve.node_id: "eve"})
 
 
 async def test_a_new_host_name_is_told_while_the_node_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

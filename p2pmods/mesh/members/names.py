@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 MAX_NODES: Final = 1024  # whose names are kept
 LOOK: Final = 2.0  # seconds between two looks at this machine's host name
 BETWEEN_SAVES: Final = 0.25  # seconds in which the names of a room that arrives together gather
+ARRIVING: Final = 60.0  # seconds after the start in which no link is made only for a name
 
 log = structlog.get_logger()
 
@@ -65,6 +66,10 @@ class MachineNames:
             except OSError as error:
                 log.debug("names of machines were not kept", reason=str(error))
 
+    def knows(self, node: str) -> bool:
+        """Whether it has told its name at any time, or lately that it has none."""
+        return node in self._names or node in self._versions
+
     def version(self, node: str) -> str | None:
         """The version of p2pmods there, None if not told."""
         return self._versions.get(node)
@@ -76,9 +81,16 @@ class MachineNames:
 
 class Identification:
     """Tells each peer of one mesh this node's version, and exchanges names with colleagues and the own network: where
-    `is_close(local address, peer's address)`."""
+    `is_close(local address, peer's address)`. Those of `members` that never had a link get one for that, in turn."""
 
-    def __init__(self, links: Links, names: MachineNames, is_close: Callable[[str, str], bool]) -> None:
+    def __init__(
+        self,
+        links: Links,
+        names: MachineNames,
+        is_close: Callable[[str, str], bool],
+        members: Callable[[], Iterable[str]] = tuple,
+    ) -> None:
+        self._members = members
         self._links = links
         self._names = names
         self._is_close = is_close
@@ -88,6 +100,18 @@ class Identification:
         """Tell `node`, over the present link to it."""
         is_close = self._is_close(self._links.here(node), self._links.host(node) or "")
         self._links.notify_nowait(node, Identify(__version__, self._names.own if is_close else None))
+
+    async def meet_the_rest(self, after: float = ARRIVING, every: float = LOOK) -> None:
+        """Until cancelled. Each is tried once."""
+        tried: set[str] = set()
+        await trio.sleep(after)
+        while True:
+            unknown = {node for node in self._members() if not self._names.knows(node)}
+            tried &= unknown
+            if node := min(unknown - tried, default=None):
+                tried.add(node)
+                await self._links.notify(node, Identify(__version__, None))  # a new link is told the name too
+            await trio.sleep(every if node else after)
 
     async def run(self, every: float = LOOK) -> None:
         """Tell all again when this machine's name changes, and save what they told, until cancelled."""
