@@ -12,6 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
 from p2pmods.errors import MalformedData, PeerError
+from p2pmods.mesh.transfer.incoming_files import START_TIME
 from p2pmods.protocol.identity.key import public_bytes, public_of_id
 from p2pmods.protocol.pieces.distribution import PieceDistribution
 from p2pmods.protocol.pieces.gathering import Gathering
@@ -105,11 +106,17 @@ class Pieces:
         self.streams = Streams(links, self._asked, receiving.request)
         self.sources: dict[ObjectName, _Source] = {}
         self.transfers: dict[Transfer, None] = {}
+        self._early: dict[Answering, float] = {}  # who heard of a lease before this node, and until when it waits
         self._giving = giving
         self._slots = UploadSlots[Answering](giving)
 
     def settle(self, now: float) -> bool:
         """Whether there may be more."""
+        for stream in list(self._early):
+            if not stream.is_over:
+                self._asked(stream, now)
+            if stream.is_over:
+                self._early.pop(stream, None)
         due = [transfer for transfer in self.transfers if transfer.due <= now]
         for transfer in due:
             transfer.go_on(now)
@@ -121,7 +128,8 @@ class Pieces:
         return bool(due)
 
     def next_timer(self) -> float:
-        return min([one.due for one in self.transfers] + [one.due for one in self.sources.values()], default=math.inf)
+        dues = [one.due for one in self.transfers] + [one.due for one in self.sources.values()]
+        return min([*dues, *self._early.values()], default=math.inf)
 
     def fetched(self, now: float) -> None:
         """A download from upstream has grown or ended."""
@@ -154,7 +162,10 @@ class Pieces:
         wanted, peer = stream.message, stream.peer
         source = self.sources.get(wanted.name)
         if isinstance(wanted, Follow) and (source := source or self._new_source(wanted.name, now)) is not None:
+            self._early.pop(stream, None)
             self._serve_follower(stream, source, now)
+        elif isinstance(wanted, Follow) and wanted.name.token and now < self._early.get(stream, math.inf):
+            self._early.setdefault(stream, now + START_TIME)
         elif source is None or not source.offer.has_shown(peer, wanted, now=now):
             self.streams.end(stream, NOT_HELD, now)
         elif not self._slots.may_enter(peer):
