@@ -171,6 +171,19 @@ class Poisoned(P2pmodsError):
         self.reason = reason
 
 
+class Withdrawn(Poisoned):
+    """The upstream refuses `module`, so the node does not serve it either. `reason` quotes the upstream."""
+
+    def __init__(self, module: str, reason: str, *, is_malware: bool) -> None:
+        super().__init__(module, reason)
+        self.is_malware = is_malware
+        self.summary = f"the upstream has {'withdrawn' if is_malware else 'blocked'} {module}"
+        self.summary += " as malware" if is_malware else ""
+
+    def __str__(self) -> str:
+        return f"{self.summary}: {self.reason}"
+
+
 class Tombstoned(P2pmodsError):
     """The user removed `module` at Unix time `at` and did not ask for it since."""
 

@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from p2pmods.fetch.checksums.for_peers import ChecksumsForPeers
     from p2pmods.fetch.checksums.interface import Checksums
     from p2pmods.fetch.peer_serving import PeerFiles
+    from p2pmods.fetch.policy_check import PolicyCheck
     from p2pmods.httpd.message import Request
     from p2pmods.supervision import Tasks
 
@@ -79,6 +80,7 @@ class Share:
     def __init__(
         self,
         files: PeerFiles,
+        policy_check: PolicyCheck,
         checksums: Checksums,
         checksums_for_peers: ChecksumsForPeers,
         nursery: Tasks,
@@ -87,6 +89,7 @@ class Share:
     ) -> None:
         """`node_id` decides the word in the address, so that a line on the board is right after a restart too."""
         self._files = files
+        self._policy_check = policy_check
         self._checksums = checksums
         self._checksums_for_peers = checksums_for_peers
         self._nursery = nursery
@@ -188,6 +191,10 @@ class Share:
             return await self._info(key.module)
         found = self._files.open_file(key, None)
         if found is None and await self._files.look_again(key.module):
+            found = self._files.open_file(key, None)
+        if found is not None and self._policy_check.is_due(key):  # a guest's `go` cannot check for itself
+            with found:
+                await self._policy_check.refresh(key)
             found = self._files.open_file(key, None)
         if found is None:
             return None

@@ -10,17 +10,21 @@ import json
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.errors import MalformedData, printable
+from p2pmods.errors import MalformedData, Withdrawn, printable
+from p2pmods.store.notes import UPSTREAM_STATES, WithdrawnState
 from p2pmods.sumdb.tlog import parse_tree
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from p2pmods.gomod.module import ModuleVersion
+    from p2pmods.store.notes import Mark
     from p2pmods.store.store import Store
     from p2pmods.store.stored import Alarm
 
 Facts = dict[str, Any]
+WITHDRAWAL_FILE: Final = "withdrawal.json"
+MAX_PROJECTS_NAMED: Final = 5  # in one line; `alarms show` lists all
 
 
 @dataclass(frozen=True, slots=True)
@@ -167,12 +171,37 @@ class TwoBuilds(AlarmKind):
         return "build your programs again; nothing is taken of either until you know which one is wrong"
 
 
+class WithdrawnVersion(AlarmKind):
+    """`malware:MODULE@VERSION` and `blocked:MODULE@VERSION`: the upstream refuses it. See `Alarms.withdrawn`.
+
+    Clearing the alarm does not reinstate the version. Only the upstream can do that.
+    """
+
+    def __init__(self, state: WithdrawnState) -> None:
+        self._state = state
+
+    def facts(self, alarm: Alarm, known: Known) -> Facts | None:
+        return withdrawal_in(known.store, alarm.evidence)
+
+    def what(self, name: str, facts: Facts) -> str | None:
+        return describe_withdrawal(self._state, name, facts["projects"]) if facts else None
+
+    def advice(self, facts: Facts) -> str:
+        if self._state is WithdrawnState.BLOCKED:
+            return "use another version, or ask the operator of the proxy"
+        return "remove it from go.mod and run `go clean -modcache`; if its code has run, report a security incident"
+
+    def is_told_by_why(self, name: str, module: ModuleVersion) -> bool:
+        return name == str(module)
+
+
 KINDS: Final = {
     "hash": WrongBytes(),
     "poisoned": PoisonedVersion(),
     "sumdb": ForkedDatabase(),
     "signed": TwoContents(),
     "compiled": TwoBuilds(),
+    **{state.value: WithdrawnVersion(state) for state in UPSTREAM_STATES},
 }
 
 
@@ -187,6 +216,34 @@ def name_in(alarm_id: str) -> str:
 
 def alarm_of_builds(one: str, other: str) -> str:
     return f"compiled:{'+'.join(sorted((one, other)))}"
+
+
+def alarm_of_mark(mark: Mark) -> str:
+    return f"{mark.state.value}:{mark.module}"
+
+
+def describe_withdrawal(state: WithdrawnState, module: str, projects: Sequence[str]) -> str:
+    """One line that says what the upstream did, and which local projects are affected."""
+    summary = Withdrawn(printable(module, 500), "", is_malware=state is WithdrawnState.MALWARE).summary
+    if not projects:
+        return f"{summary}; no known project uses it"
+    more = f" and {len(projects) - MAX_PROJECTS_NAMED} more" if len(projects) > MAX_PROJECTS_NAMED else ""
+    return f"{summary}; it is used by {', '.join(printable(one, 500) for one in projects[:MAX_PROJECTS_NAMED])}{more}"
+
+
+def withdrawal_in(store: Store, evidence: str | None) -> Facts | None:
+    """The facts of an alarm about a withdrawn version, or None if its evidence cannot be read."""
+    try:
+        kept = json.loads(store.read_evidence(f"{evidence}/{WITHDRAWAL_FILE}") or b"")
+        projects = list(map(str, kept["projects"]))
+        return {
+            "module": str(kept["module"]),
+            "reason": str(kept["reason"]),
+            "at": float(kept["at"]),
+            "projects": projects,
+        }
+    except (ValueError, KeyError, TypeError, RecursionError):
+        return None
 
 
 def builders_in(alarm_id: str) -> list[str]:

@@ -5,14 +5,23 @@
 
 from __future__ import annotations
 
+import json
+import threading
 from collections import OrderedDict
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import structlog
 
 from p2pmods.errors import StoreError
-from p2pmods.fetch.alarm_kinds import alarm_of_builds, contents_in
+from p2pmods.fetch.alarm_kinds import (
+    WITHDRAWAL_FILE,
+    alarm_of_builds,
+    alarm_of_mark,
+    contents_in,
+    describe_withdrawal,
+    withdrawal_in,
+)
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.protocol.wire.codec import encode
 from p2pmods.trust.evidence import evidence_to_json, source_to_json
@@ -23,6 +32,7 @@ if TYPE_CHECKING:
 
     from p2pmods.fetch.checksums.interface import DatabaseAlarm as DatabaseAlarm
     from p2pmods.protocol.compiled import WordsDiffer
+    from p2pmods.store.notes import Mark
     from p2pmods.store.store import Store
     from p2pmods.trust.evidence import Source, SumdbProof
     from p2pmods.trust.manifest import SignedManifest
@@ -77,6 +87,7 @@ class Alarms:
     def __init__(self, store: Store, receivers: Receivers) -> None:
         self._store = store
         self._receivers = receivers
+        self._withdrawing = threading.Lock()
 
     def contradicted(self, found: Contradiction, blob: bytes | Path | None) -> None:
         """The bytes were refused, or will now be taken out of service. `blob` is None when they cannot be kept."""
@@ -155,6 +166,29 @@ class Alarms:
         given = " and ".join(f"{one['sha256']} by {one['by']}" for one in results)
         text = f"{about.package} of {about.module} was compiled to {given}"
         self._raise(alarm_of_builds(*(word.node for word in both)), text, kept)
+
+    def withdrawn(self, mark: Mark, projects: list[str]) -> None:
+        """The upstream refuses a version that these projects use. Only a new project raises the alarm again."""
+        alarm_id, module, kept = alarm_of_mark(mark), str(mark.module), None
+        facts: dict[str, Any] = {"module": module, "reason": mark.reason, "projects": projects}
+        with self._withdrawing:
+            try:
+                known = next((alarm for alarm in self._store.alarms() if alarm.id == alarm_id), None)
+                before = None if known is None else withdrawal_in(self._store, known.evidence)
+                if before is not None and before["at"] == mark.at and set(projects) <= set(before["projects"]):
+                    return
+                blobs = {WITHDRAWAL_FILE: json.dumps({**facts, "at": mark.at}, indent=1).encode()}
+                kept = self._store.keep_contradiction(module, {}, blobs)
+            except StoreError as error:
+                log.warning("failed to save the evidence of an alarm", module=module, error=str(error))
+            log.error("the upstream refuses a version; it is no longer served", state=mark.state.value, **facts)
+            self._raise(alarm_id, f"{describe_withdrawal(mark.state, module, projects)} ({mark.reason})", kept)
+
+    def reinstated(self, mark: Mark) -> None:
+        """The upstream no longer refuses the version: clear its alarm. Raises StoreError."""
+        log.info("the upstream no longer refuses a version; it is served again", module=str(mark.module))
+        alarms = self._store.alarms()
+        self._store.acknowledge([one for one in alarms if one.id == alarm_of_mark(mark) and not one.acknowledged])
 
     def standing(self) -> set[str]:
         """The ids of those that nobody has cleared. Raises StoreError."""

@@ -64,7 +64,7 @@ class HeldByHash:
     async def find(self, key: FileKey, h1: str) -> Served | None:
         """The file with this hash, if it lies in the store or the module cache; proven or not."""
         with suppress(StoreError, Poisoned, Tombstoned):
-            self._store.check_allowed(key.module)
+            self._store.check_allowed(key)
             pending = self._uncommitted(key)
             if pending is not None and pending.h1 == h1:
                 return pending
@@ -83,7 +83,7 @@ class HeldByHash:
     def has(self, key: FileKey, h1: str) -> bool:
         """Whether `find` would probably find it: no zip is read for that. Blocks a little."""
         with suppress(StoreError, Poisoned, Tombstoned):
-            self._store.check_allowed(key.module)
+            self._store.check_allowed(key)
             if self._store.pinned.has(key, h1) or any(held.h1 == h1 for held in self._store.held(key)):
                 return True
             return self._noted(key) == h1

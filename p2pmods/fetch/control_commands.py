@@ -69,6 +69,7 @@ class ControlCommands(StoreState):
         self._failures = failures
         self._write_behind = write_behind
         self.neighbours = neighbours
+        self.needs_verdict: Callable[[FileKey], bool] = lambda _key: False  # see `PolicyCheck.is_due`
 
     async def wait_written(self, within: float = math.inf) -> None:
         """Wait, `within` seconds at most, until all served files are in the store, where the commands look."""
@@ -188,7 +189,7 @@ class ControlCommands(StoreState):
         for item in files:
             key = key_of(item)
             stored = None if key is None else settled_file(self.store, key)
-            if stored is not None and accept(_served(stored)):
+            if stored is not None and not self.needs_verdict(stored.key) and accept(_served(stored)):
                 self.store.count(SourceKind.STORE, stored.size)
                 taken.append(stored)
             else:

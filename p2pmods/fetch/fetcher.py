@@ -23,9 +23,9 @@ from p2pmods.errors import (
     StoreError,
     Tombstoned,
     Unavailable,
+    Withdrawn,
 )
 from p2pmods.fetch.by_hash import HeldByHash, named_from_upstream
-from p2pmods.fetch.company_word import CompanyWord
 from p2pmods.fetch.limits import SearchLimits
 from p2pmods.fetch.moving_average import MovingAverage
 from p2pmods.fetch.outcome import FailureVerdict, FetchFailed, Served, verdict_of
@@ -34,6 +34,7 @@ from p2pmods.fetch.singleflight import Singleflight
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.hints import hint
 from p2pmods.race import Attempt, NoOffer, race
+from p2pmods.store.notes import UPSTREAM_STATES
 from p2pmods.supervision import border
 from p2pmods.trust.evidence import SourceKind
 from p2pmods.upstream.command_shell import shell_for
@@ -48,6 +49,7 @@ if TYPE_CHECKING:
     from p2pmods.fetch.holdings import HeldVersions
     from p2pmods.fetch.intake import Intake
     from p2pmods.fetch.peer_fetching import PeerFetching
+    from p2pmods.fetch.policy_check import PolicyCheck
     from p2pmods.fetch.proofs import Proofs
     from p2pmods.fetch.recent_failures import Failures
     from p2pmods.fetch.small_files_for_peers import SmallFilesForPeers
@@ -70,12 +72,14 @@ def on_this_machine(search: Search) -> Table:
 
 
 def shared_in_a_swarm(search: Search) -> Table:
+    yield _source(search.running_search)
     yield _source(search.colleagues)
     yield _source(search.origin)
 
 
 def any_other(search: Search) -> Table:
     yield _source(search.neighbours_in_an_outage)
+    yield _source(search.running_search)
     yield _source(search.kept_for_peers, is_hasty=True)
     yield _source(search.home, is_hasty=True)
     yield _source(search.upstream, is_hasty=True, head_start=search.limits.upstream)
@@ -91,7 +95,7 @@ def any_other(search: Search) -> Table:
 def _source(
     ask: Callable[[], Awaitable[Served | None]], *, is_hasty: bool = False, head_start: float = math.inf
 ) -> Attempt[Served]:
-    """`is_hasty`: an upstream that is silent has failed. What a company's proxy refuses, nobody else is asked for."""
+    """`is_hasty`: an upstream that is silent has failed. A policy refusal ends the search."""
 
     async def call() -> Served:
         with in_haste() if is_hasty else nullcontext():
@@ -100,6 +104,14 @@ def _source(
             return found
 
     return Attempt(call, head_start, final=PolicyRefusal)
+
+
+def _not_allowed(key: FileKey, error: Poisoned | Tombstoned) -> FetchFailed:
+    """The failure for a file that the store has marked."""
+    if not isinstance(error, Withdrawn):
+        return FetchFailed(str(key), FailureVerdict.REFUSED, [Refused("store", str(error))], str(error))
+    advice = f"hint: use another version; `{hint('alarms')}` lists the affected projects"
+    return FetchFailed(str(key), FailureVerdict.REFUSED, [Refused("upstream", error.reason)], error.summary, advice)
 
 
 class Fetcher:
@@ -114,6 +126,7 @@ class Fetcher:
         holdings: HeldVersions,
         proofs: Proofs,
         intake: Intake,
+        policy_check: PolicyCheck,
         failures: Failures,
         write_behind: WriteBehind,
         nursery: Tasks,
@@ -147,6 +160,7 @@ class Fetcher:
             kept_for_peers,
             proofs,
             intake,
+            policy_check,
             nursery,
             clock,
             MovingAverage(monotonic),
@@ -155,7 +169,7 @@ class Fetcher:
         self._unasked: set[FileKey] = set()  # under way though no client has asked for them
         # What came before a client asked: from where, and from which peer.
         self._unserved: BoundedDict[FileKey, tuple[SourceKind, str]] = BoundedDict(UNSERVED)
-        self._company_word = CompanyWord(upstream, nursery)
+        self._policy_check = policy_check
         self._singleflight: Singleflight[Served] = Singleflight(nursery, (FetchFailed, StoreError))
 
     async def get(self, key: FileKey, *, only_held: bool = False, h1: str | None = None) -> Served:
@@ -166,10 +180,37 @@ class Fetcher:
         if it is proven or nobody has the right one. The first client to get a file that came unasked is told from
         where.
         """
+        try:
+            if not only_held and (fresh := await self._bypass_withdrawal(key)) is not None:
+                return fresh
+            served = await self._find(key, only_held=only_held, h1=h1)
+            if not only_held:
+                await self._policy_check.enforce(served)
+        except (Poisoned, Tombstoned) as error:
+            raise _not_allowed(key, error) from error
+        return served
+
+    async def _bypass_withdrawal(self, key: FileKey) -> Served | None:
+        """Treat a client's request for a withdrawn version as `go` alone would: ask the upstream again.
+
+        Returns an `.info` or `.mod` if the upstream still serves it. For a zip, this may reinstate the version.
+        """
+        if not any(mark.state in UPSTREAM_STATES for mark in self._store.marks(key)) or not is_awaited():
+            return None
+        if key.kind is FileKind.ZIP:
+            await self._policy_check.reconsider(key.module)
+            return None
+        with suppress(SourceError), in_haste():
+            if (served := await Search(self._sources, key, None).upstream()) is not None:
+                return replace(served, lasting=False)
+        return None
+
+    async def _find(self, key: FileKey, *, only_held: bool, h1: str | None) -> Served:
         was_unasked = is_awaited() and key in self._unasked
         try:
             served = await self._get(key, only_held=only_held, h1=h1)
         except FetchFailed as failure:
+            self._store.check_allowed(key)  # the search may have led to a withdrawal, which explains it best
             if not was_unasked or failure.verdict is not FailureVerdict.UNAVAILABLE:
                 raise
             served = await self._get(key, only_held=only_held, h1=h1)  # it failed among many that nobody waited for
@@ -182,7 +223,7 @@ class Fetcher:
 
     async def _get(self, key: FileKey, *, only_held: bool, h1: str | None) -> Served:
         try:
-            self._store.check_allowed(key.module)
+            self._store.check_allowed(key)
             pending = self._pending(key)
             if pending is not None:  # if it has only just come, its fetch still has to tell from where
                 return await self._join_fetch(key, only_held, h1) if key in self._unasked else pending
@@ -192,8 +233,6 @@ class Fetcher:
                     if stored.source.kind is SourceKind.PEER and not only_held:
                         self._proofs.keep_record(key)
                     return self._intake.from_store(stored)
-        except (Poisoned, Tombstoned) as error:
-            raise FetchFailed(str(key), FailureVerdict.REFUSED, [Refused("store", str(error))], str(error)) from error
         except (StoreChanged, StoreError):
             pass  # the file changed or the disk failed since the lookup: treat it as a miss
         return await self._join_fetch(key, only_held, h1)
@@ -208,13 +247,9 @@ class Fetcher:
         if not any(proof.h1 != h1 for proof in self._proofs.known(key)):
             found = await self.held.find(key, h1)
             if found is None and not only_held:
-                with suppress(PolicyRefusal):
-                    found = await self._company_word.heeded(key, partial(self._search_named, key, h1))
+                found = await Search(self._sources, key, h1).neighbours()
+                found = found or await named_from_upstream(self._intake, self._upstream, key, h1)
         return other if found is None else replace(found, lasting=False)
-
-    async def _search_named(self, key: FileKey, h1: str) -> Served | None:
-        found = await Search(self._sources, key, h1).neighbours()
-        return found or await named_from_upstream(self._intake, self._upstream, key, h1)
 
     async def get_for_peer(self, key: FileKey) -> Served:
         """An `.info` or `.mod` that another node asks this home for, see SmallFilesForPeers. Raises FetchFailed.
@@ -235,6 +270,8 @@ class Fetcher:
 
     def get_uncommitted(self, key: FileKey) -> Served | None:
         """A verified file that is not in the store: it is being written there, or was fetched for other nodes."""
+        if self._store.marks(key):
+            return None
         return self._write_behind.get(key) or (
             None if self._kept_for_peers is None else self._kept_for_peers.get(key)
         )
@@ -270,14 +307,11 @@ class Fetcher:
 
     async def _from_outside(self, key: FileKey, h1: str | None) -> Served:
         """From peers or upstream; in an outage from any neighbour that has what go.sum names. Raises SourceError."""
-        search = partial(self._search_outside, key, h1)
         if is_awaited():
-            return await self._company_word.heeded(key, search)
+            return await self._search_outside(key, h1)
         self._unasked.add(key)
         try:
-            # Of thousands of small files in a go.sum, which are no code, the company's proxy is not asked.
-            is_listed = h1 is not None and key.kind is not FileKind.ZIP
-            served = await (search() if is_listed else self._company_word.heeded(key, search))
+            served = await self._search_outside(key, h1)
         finally:
             self._unasked.discard(key)
         if not is_awaited():
@@ -287,7 +321,12 @@ class Fetcher:
     async def _search_outside(self, key: FileKey, h1: str | None) -> Served:
         is_shared = self._colleagues is not None and self._colleagues.mesh_for(key.module.path) is not None
         table = shared_in_a_swarm if is_shared else any_other
-        return await race(table(Search(self._sources, key, h1)), losing=SourceError)
+        search, served = Search(self._sources, key, h1), None
+        try:
+            served = await race(table(search), losing=SourceError)
+        finally:
+            search.finish(served)
+        return served
 
     def _advice(self, key: FileKey, h1: str | None) -> str:
         """What opens colleagues' caches, where only they could still have the file that a go.sum names."""

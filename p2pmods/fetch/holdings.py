@@ -48,7 +48,7 @@ class HeldVersions:
         held = self._store.which_held(keys)
         if self._module_cache is not None:
             for key in keys:
-                if key not in held and not self._store.marks(key.module) and self._module_cache.find(key) is not None:
+                if key not in held and not self._store.marks(key) and self._module_cache.find(key) is not None:
                     held.add(key)
         return held
 

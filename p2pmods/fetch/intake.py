@@ -27,7 +27,6 @@ from p2pmods.errors import (
     ZipTooLarge,
 )
 from p2pmods.fetch.alarms import Alarms, Contradiction
-from p2pmods.fetch.company_word import heed_company
 from p2pmods.fetch.outcome import Served
 from p2pmods.fetch.spool import Spool
 from p2pmods.fetch.write_behind import served_from
@@ -117,8 +116,6 @@ class Intake:
         caller still owns a TempFile when this raises, but not when it returns.
         """
         verified = await self._admit_stated(key, content, source, h1, Pin("go.sum"))
-        if source.kind is SourceKind.PEER:
-            await heed_company()
         served = served_from(verified, content)
         try:
             await trio.to_thread.run_sync(self._store.pinned.keep, verified, content)
@@ -227,8 +224,6 @@ class Intake:
         return await self._into_store(verified, content)
 
     async def _into_store(self, verified: VerifiedFile, content: Content) -> Served:
-        if verified.source.kind is SourceKind.PEER:
-            await heed_company()
         served = await self._write_behind.put(verified, content)
         if not isinstance(content, Path):
             return served

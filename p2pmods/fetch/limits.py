@@ -22,6 +22,20 @@ class SearchLimits:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class PolicyLimits:
+    """How long a zip waits for the upstream's verdict, and how many reports from peers cause a probe."""
+
+    wait: float = 2.0  # from the start of a probe until the zip is served without a verdict
+    probe_timeout: float = 15.0  # for the probe itself, so that a late refusal still takes effect
+    # An upstream that answers no probe at all must not delay every zip. After so many consecutive waits …
+    max_timeouts: int = 3
+    short_wait: float = 0.1  # … a zip waits only this long …
+    unresponsive: float = 30.0  # … for this time, or until any probe is answered
+    reports_of_peer: tuple[float, float] = (1 / 10, 20)  # reports a second, and at once
+    reports: tuple[float, float] = (1.0, 200)  # the same for all peers together
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ProofLimits:
     """The queue of proofs. More at once has files offered to peers sooner, and takes the line from builds."""
 

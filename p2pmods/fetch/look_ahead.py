@@ -9,7 +9,7 @@ its project list nearly all of them. The others follow from go's order (cmd/go/i
   zips. `go list -m all` ends before the zips.
 
 Files come in step with what the command asks for: one that needs little wastes little, and one that builds from
-vendor/ nothing.
+vendor/ nothing. For a zip that is already cached, only an expired verdict of the upstream is fetched.
 """
 
 from __future__ import annotations
@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from p2pmods.fetch.fetcher import Fetcher
     from p2pmods.fetch.holdings import HeldVersions
     from p2pmods.fetch.outcome import Served
+    from p2pmods.fetch.policy_check import PolicyCheck
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.supervision import Tasks
 
@@ -81,7 +82,7 @@ class Plan:
         self.on_fetched = on_fetched
         self.at_once = MAX_AHEAD
         self.running = 0
-        self.has_missed = False  # it asked for something that was not here
+        self.has_missed = False  # it asked for something that was not here, or whose verdict had expired
         self.is_wanted = trio.Event()  # that file has come, or had its HEAD_START
         self.is_ready = trio.Event()
         self.is_begun = False
@@ -169,6 +170,7 @@ class LookAhead:
         self,
         fetcher: Fetcher,
         holdings: HeldVersions,
+        policy_check: PolicyCheck,
         burst: BurstDetector,
         nursery: Tasks,
         *,
@@ -177,6 +179,7 @@ class LookAhead:
     ) -> None:
         self._fetcher = fetcher
         self._holdings = holdings
+        self._policy_check = policy_check
         self._burst = burst
         self._nursery = nursery
         self._is_public = is_public
@@ -198,7 +201,7 @@ class LookAhead:
         if not is_toolchain(key.module.path):
             plan.note_asked(key)
             with suppress(StoreError):
-                if not plan.has_missed and not self._holdings.is_held(key):
+                if not plan.has_missed and (not self._holdings.is_held(key) or self._policy_check.is_due(key)):
                     plan.has_missed = True
                     self._nursery.start_soon(self._begin, plan)
         h1 = plan.h1_to_ask_by(key)
@@ -258,13 +261,14 @@ class LookAhead:
     async def _fetch_ahead(self, plan: Plan, key: FileKey) -> None:
         """Raises Silent, StoreError."""
         Demand().begin()  # no client waits for this, until one asks for the same file
-        if (
-            not plan.at_once
-            or key in plan.asked
-            or not self._is_public(key.module.path)
-            or self._holdings.is_held(key)
-        ):
+        if not plan.at_once or key in plan.asked or not self._is_public(key.module.path):
             plan.give_back(key)
+            return
+        if self._holdings.is_held(key):
+            if self._policy_check.is_due(key):
+                await self._policy_check.refresh(key)
+            else:
+                plan.give_back(key)
             return
         try:
             served = await self._fetcher.get(key, h1=plan.h1_to_ask_by(key))

@@ -32,15 +32,27 @@ log = structlog.get_logger()
 
 @dataclass(frozen=True, slots=True)
 class Project:
-    """`needs` are the files that a build takes and its go.sum lists. `at`: Unix time of its last use."""
+    """`needs` are the files that a build takes and its go.sum lists. `at`: Unix time of its last use.
+
+    A project that has not been built for a while keeps only `zips`: its PATH@VERSION names as one string, which is
+    cheap to load.
+    """
 
     directory: str
     at: float
     needs: tuple[FileKey, ...]
+    zips: str | None = None
+
+    def uses(self, module: ModuleVersion) -> bool:
+        return FileKey(module, FileKind.ZIP) in self.needs or f" {module} " in f" {self.zips or ''} "
+
+    def compacted(self) -> Project:
+        zips = " ".join(str(key.module) for key in self.needs if key.kind is FileKind.ZIP)
+        return self if self.zips is not None else Project(self.directory, self.at, (), zips)
 
     def to_json(self) -> dict[str, Any]:
         needs = [[key.module.path, key.module.version, key.kind.value] for key in self.needs]
-        return {"directory": self.directory, "at": self.at, "needs": needs}
+        return {"directory": self.directory, "at": self.at, "needs": needs, "zips": self.zips}
 
 
 class Projects:
@@ -53,6 +65,8 @@ class Projects:
         self._clock = clock
         self._writing = threading.Lock()
         self._projects = {project.directory: project for project in _read(self._file)}
+        # Called in a worker thread with the versions that a project has begun to use.
+        self.on_changed: Callable[[Iterable[ModuleVersion]], None] = lambda _modules: None
 
     def note(self, directory: str, pins: GoSum, selected: Iterable[ModuleVersion]) -> None:
         """A command works in this project, whose build takes `selected`. Blocks when something is new about it."""
@@ -63,17 +77,26 @@ class Projects:
         with self._writing:
             before = self._projects.pop(directory, None)
             project = self._projects[directory] = Project(directory, self._clock(), needs)
-            for oldest in list(self._projects)[: -self._limits.projects]:
-                del self._projects[oldest]
+            for age, older in enumerate(reversed(list(self._projects)[: -self._limits.projects])):
+                if age < self._limits.older_projects:
+                    self._projects[older] = self._projects[older].compacted()
+                else:
+                    del self._projects[older]
             if before is None or before.needs != project.needs:
                 try:
                     write_own(self._file, [one.to_json() for one in self._projects.values()])
                 except OSError as error:
                     log.warning("projects are forgotten at the next start", reason=str(error))
+                self.on_changed(key.module for key in needs if key.kind is FileKind.ZIP)
+
+    def using(self, module: ModuleVersion) -> list[str]:
+        """The directories of the projects whose last build used `module`, sorted. For any thread."""
+        return sorted(project.directory for project in self._projects.copy().values() if project.uses(module))
 
     def report(self) -> dict[str, Any]:
         """`projects`, the newest first, without those whose directory is gone. Blocks. Raises StoreError."""
-        there = [one for one in reversed(list(self._projects.values())) if _is_directory(one.directory)]
+        recent = [one for one in self._projects.copy().values() if one.zips is None]
+        there = [one for one in reversed(recent) if _is_directory(one.directory)]
         return {"projects": list(map(self._report, there))}
 
     def _report(self, project: Project) -> dict[str, Any]:
@@ -100,8 +123,13 @@ def _read(file: Path) -> list[Project]:
     with suppress(OSError, ValueError, KeyError, TypeError, RecursionError, P2pmodsError):
         with reading(file) as opened:
             kept = json.loads(opened.read(MAX_FILE))
-        return [Project(str(one["directory"]), float(one["at"]), tuple(map(_key, one["needs"]))) for one in kept]
+        return list(map(_project, kept))
     return []
+
+
+def _project(saved: Any) -> Project:
+    needs, zips = tuple(map(_key, saved["needs"])), saved.get("zips")
+    return Project(str(saved["directory"]), float(saved["at"]), needs, None if zips is None else str(zips))
 
 
 def _key(named: list[str]) -> FileKey:

@@ -5,27 +5,29 @@ from __future__ import annotations
 import hashlib
 import math
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Final
 
 import trio
 
 from p2pmods.errors import NotFound, P2pmodsError, PeerError, Refused, SourceError, StoreError, Unavailable
-from p2pmods.fetch.company_word import ask_company, company_speaks
 from p2pmods.fetch.outcome import Served
 from p2pmods.fetch.peer_fetching import unharmed
+from p2pmods.fetch.singleflight import SharedWork
 from p2pmods.fetch.spool import Spool
 from p2pmods.gomod.info import format_info, synthesise_info
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.protocol.directory.claimant import GoUpstream
 from p2pmods.supervision import border
 from p2pmods.trust.evidence import Source, SourceKind
-from p2pmods.upstream.demand import is_awaited
-from p2pmods.upstream.failure import Silent
+from p2pmods.upstream.command_shell import shell_for
+from p2pmods.upstream.demand import current_demand, is_awaited
+from p2pmods.upstream.failure import PolicyRefusal, Silent
+from p2pmods.upstream.offline import is_command_offline
 from p2pmods.upstream.sink import SILENT, BytesSink
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Hashable
 
     from p2pmods.fetch.by_hash import HeldByHash
     from p2pmods.fetch.colleagues import Colleagues
@@ -33,6 +35,7 @@ if TYPE_CHECKING:
     from p2pmods.fetch.limits import SearchLimits
     from p2pmods.fetch.moving_average import MovingAverage
     from p2pmods.fetch.peer_fetching import PeerFetching
+    from p2pmods.fetch.policy_check import PolicyCheck
     from p2pmods.fetch.proofs import Proofs
     from p2pmods.fetch.small_files_for_peers import SmallFilesForPeers
     from p2pmods.mesh.routing.zip_claim import ClaimDriver
@@ -58,10 +61,12 @@ class Sources:
     kept_for_peers: SmallFilesForPeers | None
     proofs: Proofs
     intake: Intake
+    policy_check: PolicyCheck
     nursery: Tasks
     clock: Callable[[], float]
     small_usually: MovingAverage  # how long the upstream takes for an `.info` or `.mod`
     limits: SearchLimits
+    searches: dict[Hashable, SharedWork[Served | None]] = field(default_factory=dict)  # see `running_search`
     neighbour_helped: float = -math.inf  # when one last gave by its hash what the upstream did not
     waited_in_vain: float = -math.inf  # when a wait for another node's fetch last brought nothing
 
@@ -78,6 +83,8 @@ class Search:
         self._key = key
         self._h1 = h1
         self._is_zip = key.kind is FileKind.ZIP
+        self._shared_key = key, shell_for(key.module.path), is_command_offline()
+        self._result: SharedWork[Served | None] = SharedWork(current_demand())
         self._has_asked_neighbours = False
         self._refusal: Refused | None = None  # of what colleagues have
         self._failure: SourceError | None = None  # of the upstream
@@ -116,7 +123,7 @@ class Search:
         colleagues, key, h1 = self._of.colleagues, self._key, self._h1
         if colleagues is None or (mesh := colleagues.mesh_for(key.module.path)) is None:
             return None
-        ask_company()
+        self._of.policy_check.start(key)
         try:
             found = await colleagues.fetch(mesh, key, h1)
             if found is None and key.kind is FileKind.INFO and h1 is not None:
@@ -159,11 +166,28 @@ class Search:
         is_offline = of.upstream.is_offline
         if not is_offline:
             of.proofs.begin(key)
-        ask_company()
+        of.policy_check.start(key)
         found = await unharmed(of.peers.by_hash(key, self._h1, is_offline=is_offline))
         if found is not None:
             of.neighbour_helped = trio.current_time()
         return found
+
+    async def running_search(self) -> Served | None:
+        """Wait for a search for the same file that another client has started, for example one without a go.sum.
+
+        If that search fails, or finds something that is only good for its own client, this one goes on.
+        """
+        searches = self._of.searches
+        while (other := searches.setdefault(self._shared_key, self._result)) is not self._result:
+            if (found := await other.wait()) is not None and found.lasting:
+                return found
+        return None
+
+    def finish(self, found: Served | None) -> None:
+        """Pass the result to the searches that wait for this one."""
+        if self._of.searches.get(self._shared_key) is self._result:
+            del self._of.searches[self._shared_key]
+        self._result.resolve(found)
 
     async def home(self) -> Served | None:
         """It gives a small file. For a zip it names peers, or has this node fetch it from the upstream."""
@@ -173,7 +197,6 @@ class Search:
             return None
         if self._is_zip:
             return await unharmed(self._of.nursery.start(self._claim, peers))
-        ask_company()
         return await unharmed(peers.small(self._key, self._of.small_usually.seconds))
 
     async def upstream(self) -> Served | None:
@@ -232,7 +255,7 @@ class Search:
                 source, incoming, served = await claim.next_source(), None, None
                 with claim.trying(source):
                     if not isinstance(source, GoUpstream):
-                        ask_company()
+                        self._of.policy_check.start(self._key)
                         if (served := await unharmed(peers.receive_zip(self._key, source, claim, buffer))) is None:
                             raise PeerError("", "what it sent could not be handled")
                         unused.pop_all()
@@ -253,14 +276,18 @@ class Search:
         of.proofs.begin(key)
         try:
             if self._is_zip:
-                return await self._download_zip(h1, spool or Spool(of.store.temp), incoming)
+                served = await self._download_zip(h1, spool or Spool(of.store.temp), incoming)
+                of.policy_check.downloaded(key)
+                return served
             sink = BytesSink()
-            with of.small_usually.measured(), company_speaks():
+            with of.small_usually.measured():
                 return await of.upstream.fetch_file(
                     key, sink, lambda source: of.intake.take_small(key, sink.getvalue(), source, h1)
                 )
         except SourceError as error:
             self._failure = error
+            if isinstance(error, PolicyRefusal):
+                await of.policy_check.download_refused(key, error)
             raise
 
     async def _download_zip(self, h1: str | None, spool: Spool, incoming: IncomingFile | None) -> Served:
@@ -270,9 +297,8 @@ class Search:
             return await self._of.intake.take_zip(self._key, spool.content(), source, h1)
 
         try:
-            with company_speaks():
-                sink, listener = incoming or spool, incoming or SILENT
-                return await self._of.upstream.fetch_file(self._key, sink, accept, listener=listener)
+            sink, listener = incoming or spool, incoming or SILENT
+            return await self._of.upstream.fetch_file(self._key, sink, accept, listener=listener)
         except BaseException as error:
             spool.discard()
             if isinstance(error, StoreError):

@@ -46,8 +46,9 @@ class SharedWork(Generic[T]):
 
     __slots__ = ("_done", "_error", "_value", "demand")
 
-    def __init__(self) -> None:
-        self.demand = Demand()
+    def __init__(self, demand: Demand | None = None) -> None:
+        """`demand` is that of the task which does the work, if that task is already running."""
+        self.demand = demand or Demand()
         self._done = trio.Event()
         self._value: T | None = None
         self._error: BaseException | None = None

@@ -1,4 +1,4 @@
-"""Messages that help nodes reach each other: introductions, relayed zips, names."""
+"""Messages that help nodes reach each other: introductions, relayed zips, names; and withdrawal reports."""
 
 from __future__ import annotations
 
@@ -89,3 +89,11 @@ class Identify:
 
     version: str = attrs.field(validator=_check_version)
     name: str | None = attrs.field(validator=_check_name)
+
+
+@message(32)
+class WithdrawalReport:
+    """Notice: the sender's upstream refuses this version. The receiver checks that with its own upstream."""
+
+    path: str = attrs.field(validator=at_most(MAX_PATH))
+    version: str = attrs.field(validator=at_most(MAX_VERSION))

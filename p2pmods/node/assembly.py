@@ -46,6 +46,7 @@ from p2pmods.fetch.look_ahead import LookAhead
 from p2pmods.fetch.manifests import Manifests
 from p2pmods.fetch.peer_fetching import PeerFetching, RelayFetching
 from p2pmods.fetch.peer_serving import public_files
+from p2pmods.fetch.policy_check import PolicyCheck
 from p2pmods.fetch.projects import Projects
 from p2pmods.fetch.proofs import Proofs
 from p2pmods.fetch.publishing import Publisher
@@ -53,6 +54,8 @@ from p2pmods.fetch.recent_failures import Failures
 from p2pmods.fetch.small_files_for_peers import SmallFilesForPeers
 from p2pmods.fetch.upkeep import Upkeep
 from p2pmods.fetch.vouching import Vouching
+from p2pmods.fetch.withdrawal_reports import WithdrawalReports
+from p2pmods.fetch.withdrawals import Withdrawals
 from p2pmods.fetch.write_behind import WriteBehind
 from p2pmods.httpd.guard import allowed_hosts
 from p2pmods.httpd.listening import url_of
@@ -267,6 +270,7 @@ class Assembly:
         checksums_for_peers = None if self._swarms.problem is not None else self._checksums_for_peers
         peer_fetching = kept_for_peers = colleagues = None
         self._store.trust(self._signers)
+        policy_check, reports = self._build_policy_check()
         manifests = Manifests(self._store.manifests, self._signers, self._alarms, self._background)
         intake = Intake(self._store, self._proofs, self._alarms, self._write_behind, manifests)
         if checksums_for_peers is not None:
@@ -296,6 +300,7 @@ class Assembly:
             holdings=self._holdings,
             proofs=self._proofs,
             intake=intake,
+            policy_check=policy_check,
             failures=self._failures,
             write_behind=self._write_behind,
             nursery=self._background,
@@ -321,7 +326,7 @@ class Assembly:
                 self._store,
                 self._is_ci,
                 fetcher,
-                (relay.serve, self._build_cache.serve),
+                (relay.serve, reports.serve, self._build_cache.serve),
                 intake,
                 self._checksums,
                 checksums_for_peers,
@@ -363,6 +368,7 @@ class Assembly:
         look_ahead = LookAhead(
             fetcher,
             self._holdings,
+            policy_check,
             self._burst,
             self._background,
             is_public=lambda path: not self._privacy.is_private(path),
@@ -385,6 +391,7 @@ class Assembly:
             )
             self._share = Share(
                 files,
+                policy_check,
                 self._checksums,
                 self._checksums_for_peers,
                 self._background,
@@ -444,6 +451,17 @@ class Assembly:
             self._swarms.neighbours.peers,
         )
         return server
+
+    def _build_policy_check(self) -> tuple[PolicyCheck, WithdrawalReports]:
+        store, limits, is_private = self._store, self._limits.policy, self._privacy.is_private
+        withdrawals = Withdrawals(store, self._write_behind, self._alarms, self._projects)
+        check = PolicyCheck(
+            store, self._upstream, withdrawals, self._background, is_private=is_private, limits=limits
+        )
+        reports = WithdrawalReports(check, self._swarms.meshes, withdrawals.has_file, self._background, limits)
+        withdrawals.report = reports.send
+        self._commands.needs_verdict = check.is_due
+        return check, reports
 
     async def _may_fetch_ahead(self) -> bool:
         """Waits until it is known whether the line is metered."""

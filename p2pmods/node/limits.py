@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from p2pmods.api.limits import ApiLimits
 from p2pmods.compiled.limits import CompiledLimits
 from p2pmods.fetch.checksums.limits import ChecksumLimits
-from p2pmods.fetch.limits import CommitLimits, ForPeersLimits, ProofLimits, SearchLimits, UpkeepLimits
+from p2pmods.fetch.limits import CommitLimits, ForPeersLimits, PolicyLimits, ProofLimits, SearchLimits, UpkeepLimits
 from p2pmods.mesh.limits import MeshLimits
 from p2pmods.store.limits import StoreLimits
 from p2pmods.upstream.limits import UpstreamLimits
@@ -18,6 +18,7 @@ class NodeLimits:
     api: ApiLimits = field(default_factory=ApiLimits)
     store: StoreLimits = field(default_factory=StoreLimits)
     search: SearchLimits = field(default_factory=SearchLimits)
+    policy: PolicyLimits = field(default_factory=PolicyLimits)
     proofs: ProofLimits = field(default_factory=ProofLimits)
     checksums: ChecksumLimits = field(default_factory=ChecksumLimits)
     for_peers: ForPeersLimits = field(default_factory=ForPeersLimits)

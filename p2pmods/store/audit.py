@@ -67,7 +67,7 @@ class Audit:
         self._write(_line(self._clock(), "evicted", **_file(stored), reason=_cut(reason)))
 
     def marked(self, event: str, module: ModuleVersion, kind: str = "", reason: str = "") -> bool:
-        """`event` is poisoned, absolved, removed or allowed. False when it could not be written."""
+        """`event` is the state of a new mark, or one of LIFT_EVENTS. False when it could not be written."""
         return self._write(mark_line(self._clock(), event, module, kind, reason))
 
     def alarm(self, event: str, alarm_id: str, text: str = "", evidence: str | None = None) -> None:

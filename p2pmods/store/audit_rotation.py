@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.bounded_dict import BoundedDict
 from p2pmods.store import fs
 from p2pmods.store.audit import alarm_line, entry_line, given_line, mark_line, read_audit, refusal_line
-from p2pmods.store.notes import WithdrawnState
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -47,8 +46,7 @@ def rotate_audit(core: StoreCore, *, least: int = MIN_ROTATED) -> bool:
 
 def _current_state(core: StoreCore) -> Iterator[bytes]:
     for mark in core.marks.all():
-        event = "removed" if mark.state is WithdrawnState.REMOVED else "poisoned"
-        yield mark_line(mark.at, event, mark.module, mark.kind, mark.reason)
+        yield mark_line(mark.at, mark.state.value, mark.module, mark.kind, mark.reason)
     for alarm in core.notes.alarms():
         yield alarm_line(alarm.since, "alarm", alarm.id, alarm.text, alarm.evidence)
         if alarm.acknowledged:

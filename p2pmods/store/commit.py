@@ -47,7 +47,7 @@ class Committer:
         if is_toolchain(key.module.path) and key.kind is not FileKind.INFO and not verified.proven:
             raise StoreError(f"{key}: a toolchain is never kept without a proof")
         with self._core.stripe(key.module.path):
-            self._core.marks.check(key.module, is_anew=verified.source.kind is SourceKind.PUBLISHED)
+            self._core.marks.check(key, is_anew=verified.source.kind is SourceKind.PUBLISHED)
             held = self._held_instead(verified)
             if held is not None:
                 if isinstance(content, TempFile):

@@ -110,7 +110,7 @@ class StoreCore:
 
     def drop_rows(self, module: ModuleVersion) -> None:
         """Delete the rows of the store and the module cache: a withdrawn module needs no proof in either."""
-        keys = [FileKey(module, kind) for kind in FileKind]
+        keys = [key for kind in FileKind if self.marks.of(key := FileKey(module, kind))]
         rows = [self.rows.get(key, in_module_cache=place) for key in keys for place in (False, True)]
         self.rows.delete([row for row in rows if row is not None])
 

@@ -54,6 +54,11 @@ PINNED: Final = """CREATE TABLE IF NOT EXISTS pinned (
         path TEXT NOT NULL, version TEXT NOT NULL, kind TEXT NOT NULL, h1 TEXT NOT NULL, peer TEXT NOT NULL,
         at REAL NOT NULL, UNIQUE (path, version, kind, h1)
     )"""
+# When the upstream last raised no objection to a zip. Older databases get it with the first verdict.
+VERDICTS: Final = """CREATE TABLE IF NOT EXISTS verdicts (
+        path TEXT NOT NULL, version TEXT NOT NULL, upstream TEXT NOT NULL, at REAL NOT NULL,
+        PRIMARY KEY (path, version)
+    ) WITHOUT ROWID"""
 SCHEMA: Final = (
     f"""CREATE TABLE files (
         {", ".join(f"{name} {kind}" for name, (kind, _) in FILE_COLUMNS.items())},
@@ -66,6 +71,7 @@ SCHEMA: Final = (
     "CREATE INDEX files_read ON files (last_read) WHERE place = 0",
     *ADDED,
     PINNED,
+    VERDICTS,
     """CREATE TABLE marks (
         path TEXT NOT NULL, version TEXT NOT NULL, state TEXT NOT NULL, kind TEXT NOT NULL, reason TEXT NOT NULL,
         at REAL NOT NULL, seal INTEGER NOT NULL, PRIMARY KEY (path, version, state)

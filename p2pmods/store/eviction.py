@@ -15,7 +15,7 @@ from p2pmods.errors import StoreError
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store import fs
 from p2pmods.store.notes import Mark, WithdrawnState
-from p2pmods.store.recovery import unknown_file
+from p2pmods.store.recovery import LIFT_EVENTS, unknown_file
 from p2pmods.store.stored import HeldZip, RemoveReport, StoredFile
 
 if TYPE_CHECKING:
@@ -157,17 +157,22 @@ class Withdrawer:
                 raise failure
             return RemoveReport(module, files, size)
 
-    def poison(self, key: FileKey, reason: str) -> None:
-        """See `Store.poison`."""
-        core, module = self._core, key.module
+    def withdraw(self, mark: Mark) -> None:
+        """See `Store.poison` and `Store.withdraw`."""
+        core, module = self._core, mark.module
         with core.stripe(module.path):
-            core.audit.marked("poisoned", module, key.kind.value, reason)
-            core.generation += 1
-            core.marks.add(Mark(module, WithdrawnState.POISONED, key.kind.value, reason, core.clock()))
-            for each in _keys(module):
+            is_noted = core.audit.marked(mark.state.value, module, mark.kind, mark.reason)
+            try:
+                core.marks.add(mark)
+            except StoreError:  # the disk may be full
+                if not core.add_mark_late(mark, is_noted=is_noted):
+                    raise
+            finally:
+                core.generation += 1  # after the mark is in force, so that no cache of answers is filled again
+            for each in _keys(module) if mark.state is not WithdrawnState.BLOCKED else ():
                 found = core.rows.get(each) or unknown_file(core.layout, each, core.clock())
                 if found.path.exists():  # even without a row: file:// readers do not use the index
-                    core.quarantine(found, f"poisoned: {reason}")
+                    core.quarantine(found, f"{mark.state.value}: {mark.reason}")
             core.drop_rows(module)
             core.publish(module.path)
 
@@ -178,7 +183,7 @@ class Withdrawer:
             lifted = core.marks.lift(module, state)
             if lifted:
                 core.generation += 1
-                core.audit.marked("allowed" if state is WithdrawnState.REMOVED else "absolved", module)
+                core.audit.marked(LIFT_EVENTS[state], module)
             return lifted
 
 

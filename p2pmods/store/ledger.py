@@ -14,6 +14,7 @@ from p2pmods.store.checksum_files import FROZEN
 from p2pmods.store.core import QUARANTINED, StoreCore
 from p2pmods.store.notes import WithdrawnState
 from p2pmods.store.stored import Alarm, Amount, FileTraffic, RememberedAnswer
+from p2pmods.store.verdicts import Verdicts
 from p2pmods.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
@@ -60,6 +61,7 @@ class Ledger:
     def __init__(self, core: StoreCore) -> None:
         self._core = core
         self._evidence = quarantine.Evidence(core.layout, core.limits)
+        self.verdicts = Verdicts(core.database, core.clock, core.limits)
         self._requested: dict[FileKey, float] = {}
         self._flushed_at = core.clock()
         self._totals: tuple[int, tuple[int, int, int]] = (-1, (0, 0, 0))
@@ -181,13 +183,14 @@ class Ledger:
         self._flush_now_and_then()
 
     def flush(self) -> None:
-        """Blocks: save the counters and request times. Raises StoreError."""
+        """Blocks: save the counters, verdicts and request times. Raises StoreError."""
         for _ in range(0, len(self._requested) + 1, self._core.limits.flushed):
             self._flush_some()
 
     def _flush_some(self) -> bool:
         """Save the counters and some request times; True when there may be more."""
         self._core.counters.flush()
+        self.verdicts.flush()
         requested = dict(itertools.islice(self._requested.copy().items(), self._core.limits.flushed))
         if requested:
             self._core.rows.touch(requested)

@@ -16,6 +16,8 @@ class StoreLimits:
     refusals: int = 10_000  # that `why` can tell of
     receipts: int = 100_000  # of who gave a pinned file, and as many of who got a private one
     answers: int = 50_000  # of upstreams, to lists and queries: what is left to answer with in an outage
+    verdicts: int = 100_000  # of upstreams that wait to be written; this fills only while the index is read-only
+    older_projects: int = 200  # whose zips are remembered so that an alarm can name them, besides the …
     projects: int = 8  # that the page tells of, each of at most …
     project_files: int = 20_000  # … so many files, all looked up for each report; a larger one is not kept
 
@@ -24,6 +26,7 @@ class StoreLimits:
     contradictions: int = 10_000  # from here on nothing is
 
     in_use: float = 3600.0  # since a zip was requested or arrived, in which a build may need it: it is not evicted
+    verdict_age: float = 24 * 3600.0  # after which the upstream is probed again before `go` gets a cached zip
     scrub_age: float = 14 * 24 * 3600.0  # after which a file is read again, at …
     scrub_rate: float = 8 << 20  # … bytes a second: a round takes the store's size / this
 

@@ -129,7 +129,7 @@ class ModuleCacheScanner:
 
     def _seen(self, key: FileKey, path: Path, row: StoredFile | None) -> StoredFile | None:
         """The new row for a file, or None when it is unchanged or must not be served."""
-        if self._core.marks.of(key.module):
+        if self._core.marks.of(key):
             return None
         try:
             status = path.lstat()

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.errors import Poisoned, Tombstoned
+from p2pmods.errors import Poisoned, Tombstoned, Withdrawn
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.database import PINNED, Damaged, Database, seal_of
 from p2pmods.store.stored import Alarm, RefusedBytes
@@ -24,6 +24,16 @@ class WithdrawnState(StrEnum):
 
     POISONED = "poisoned"
     REMOVED = "removed"
+    MALWARE = "malware"  # the upstream has withdrawn it as malicious
+    BLOCKED = "blocked"  # the upstream's policy refuses its zip
+
+    @property
+    def kinds(self) -> tuple[FileKind, ...]:
+        """The files that are not served. A module graph may need the go.mod of a blocked version."""
+        return (FileKind.ZIP,) if self is WithdrawnState.BLOCKED else tuple(FileKind)
+
+
+UPSTREAM_STATES: Final = (WithdrawnState.MALWARE, WithdrawnState.BLOCKED)
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,21 +63,25 @@ class Marks:
         for mark in database.query(_read_marks):
             self._held.setdefault(mark.module, {})[mark.state] = mark
 
-    def check(self, module: ModuleVersion, *, is_anew: bool = False) -> None:
-        """Raises Poisoned or Tombstoned when `module` must not be served, from the module cache either.
+    def check(self, subject: ModuleVersion | FileKey, *, is_anew: bool = False) -> None:
+        """Raises Poisoned, Withdrawn or Tombstoned when `subject` must not be served, from the module cache either.
 
         `is_anew`: it is published again, for which it may have been removed.
         """
-        marks = self._held.get(module)
-        if not marks:
-            return
-        if WithdrawnState.POISONED in marks:
-            raise Poisoned(str(module), marks[WithdrawnState.POISONED].reason)
-        if not is_anew:
-            raise Tombstoned(str(module), marks[WithdrawnState.REMOVED].at)
+        marks = {mark.state: mark for mark in self.of(subject)}
+        if mark := marks.get(WithdrawnState.POISONED):
+            raise Poisoned(str(mark.module), mark.reason)
+        if mark := marks.get(WithdrawnState.MALWARE) or marks.get(WithdrawnState.BLOCKED):
+            raise Withdrawn(str(mark.module), mark.reason, is_malware=mark.state is WithdrawnState.MALWARE)
+        if (mark := marks.get(WithdrawnState.REMOVED)) and not is_anew:
+            raise Tombstoned(str(mark.module), mark.at)
 
-    def of(self, module: ModuleVersion) -> tuple[Mark, ...]:
-        return tuple(self._held.get(module, {}).values())
+    def of(self, subject: ModuleVersion | FileKey) -> tuple[Mark, ...]:
+        """All marks of a version, or those that apply to one of its files."""
+        if isinstance(subject, ModuleVersion):
+            return tuple(self._held.get(subject, {}).values())
+        marks = self.of(subject.module)
+        return marks and tuple(mark for mark in marks if subject.kind in mark.state.kinds)
 
     def all(self) -> list[Mark]:
         """Every mark in force."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import os
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.errors import P2pmodsError
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
@@ -27,6 +27,15 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.store.limits import StoreLimits
+
+# The audit log records a new mark under the name of its state, and its removal under one of these.
+LIFT_EVENTS: Final = {
+    WithdrawnState.REMOVED: "allowed",
+    WithdrawnState.POISONED: "absolved",
+    WithdrawnState.MALWARE: "reinstated",
+    WithdrawnState.BLOCKED: "unblocked",
+}
+_STATES: Final = {event: state for state, lifted in LIFT_EVENTS.items() for event in (state.value, lifted)}
 
 
 def rebuild(connection: sqlite3.Connection, layout: Layout, now: float, limits: StoreLimits) -> None:
@@ -94,7 +103,7 @@ class Replay:
             self._take_alarm(entry, at)
             return
         module = ModuleVersion(entry["path"], entry["version"])
-        if event in ("removed", "allowed", "poisoned", "absolved"):
+        if event in _STATES:
             self._take_mark(event, Mark(module, _STATES[event], str(entry["kind"]), str(entry["reason"]), at))
             return
         key = FileKey(module, FileKind(entry["kind"]))
@@ -120,17 +129,9 @@ class Replay:
         self.alarms[alarm_id] = Alarm(alarm_id, since, str(entry["text"]), name, acknowledged=False)
 
     def _take_mark(self, event: str, mark: Mark) -> None:
-        if event in ("allowed", "absolved"):
+        if event == LIFT_EVENTS[mark.state]:
             self.marks.pop((mark.module, mark.state), None)
             return
         self.marks[mark.module, mark.state] = mark
-        for kind in FileKind:
+        for kind in mark.state.kinds:
             self.files.pop(FileKey(mark.module, kind), None)
-
-
-_STATES = {
-    "removed": WithdrawnState.REMOVED,
-    "allowed": WithdrawnState.REMOVED,
-    "poisoned": WithdrawnState.POISONED,
-    "absolved": WithdrawnState.POISONED,
-}

@@ -16,7 +16,7 @@ import trio
 
 from p2pmods.bounded_dict import BoundedDict
 from p2pmods.errors import HashMismatch, MalformedData, StoreChanged, StoreError, ZipRefused
-from p2pmods.gomod.module import FileKey, ModuleVersion
+from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store import data_directory, fs
 from p2pmods.store.audit_rotation import rotate_audit
 from p2pmods.store.commit import Committer, Content
@@ -118,7 +118,7 @@ class Store(Ledger):
 
         Raises trio.WouldBlock when it must be verified first (call `get`), Poisoned and Tombstoned.
         """
-        self._core.marks.check(key.module)
+        self._core.marks.check(key)
         try:
             row = self._core.rows.get(key)
         except StoreError as error:
@@ -209,14 +209,14 @@ class Store(Ledger):
 
         Empty for poisoned and removed modules.
         """
-        if self._core.marks.of(key.module):
+        if self._core.marks.of(key):
             return []
         rows = (self._core.rows.get(key), self._core.rows.get(key, in_module_cache=True))
         return [row for row in rows if row is not None and not row.synthesised]
 
     def which_held(self, keys: Iterable[FileKey]) -> set[FileKey]:
         """Those of `keys` that are in the store. Blocks, longer for more keys. Raises StoreError."""
-        return self._core.rows.which_held([key for key in keys if not self._core.marks.of(key.module)])
+        return self._core.rows.which_held([key for key in keys if not self._core.marks.of(key)])
 
     def which_unproven(self, modules: Iterable[ModuleVersion]) -> set[FileKey]:
         """The `.mod`s and zips of these that are in the store or the module cache, and have a proof in neither.
@@ -235,7 +235,7 @@ class Store(Ledger):
         Raises StoreError.
         """
         page = self._core.rows.page(after, self.limits.page, in_module_cache=in_module_cache)
-        proven = [row for row in page if row.proven and not self._core.marks.of(row.key.module)]
+        proven = [row for row in page if row.proven and not self._core.marks.of(row.key)]
         return proven, page[-1].key if page else None
 
     def pages(self) -> Iterator[list[StoredFile]]:
@@ -373,7 +373,9 @@ class Store(Ledger):
 
         All files of the version go into quarantine. Raises StoreError; the mark is in force even then.
         """
-        self._withdrawer.poison(key, reason)
+        self._withdrawer.withdraw(
+            Mark(key.module, WithdrawnState.POISONED, key.kind.value, reason, self._core.clock())
+        )
 
     def absolve(self, module: ModuleVersion) -> bool:
         """Remove the poison mark, as a person decided. False when there was none."""
@@ -400,12 +402,24 @@ class Store(Ledger):
         """Remove the tombstone, as the user wants `module` again. False when there was none."""
         return self._withdrawer.lift(module, WithdrawnState.REMOVED)
 
-    def check_allowed(self, module: ModuleVersion) -> None:
-        """Raises Poisoned or Tombstoned when `module` must not be served, from the module cache either."""
-        self._core.marks.check(module)
+    def withdraw(self, module: ModuleVersion, state: WithdrawnState, reason: str) -> None:
+        """Blocks: stop serving a version that the upstream refuses. `state` is one of UPSTREAM_STATES.
 
-    def marks(self, module: ModuleVersion) -> tuple[Mark, ...]:
-        return self._core.marks.of(module)
+        Malware is moved into quarantine. A blocked zip stays on disk, because the block may be a mistake. Raises
+        StoreError; the mark is in force even then.
+        """
+        self._withdrawer.withdraw(Mark(module, state, FileKind.ZIP.value, reason, self._core.clock()))
+
+    def reinstate(self, mark: Mark) -> None:
+        """Blocks a little: remove a mark that `withdraw` has set. Raises StoreError."""
+        self._withdrawer.lift(mark.module, mark.state)
+
+    def check_allowed(self, subject: ModuleVersion | FileKey) -> None:
+        """Raises Poisoned or Tombstoned when `subject` must not be served, from the module cache either."""
+        self._core.marks.check(subject)
+
+    def marks(self, subject: ModuleVersion | FileKey) -> tuple[Mark, ...]:
+        return self._core.marks.of(subject)
 
     def all_marks(self) -> list[Mark]:
         return self._core.marks.all()

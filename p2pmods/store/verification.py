@@ -96,7 +96,7 @@ class FileVerifier:
     def _why_damaged(self, key: FileKey) -> str | None:
         """Check again under the path's lock, which keeps others from replacing the file."""
         try:
-            row = None if self._core.marks.of(key.module) else self._core.rows.get(key)
+            row = None if self._core.marks.of(key) else self._core.rows.get(key)
             if row is None or row.synthesised or self.verify(key, thoroughly=True) is not None:
                 return None
         except StoreError as error:
@@ -254,7 +254,7 @@ class Scrubber:
     def _add_missing_rows(self) -> None:
         core = self._core
         for key, _ in walk(core.layout.modules):
-            if core.rows.get(key) is None and not core.marks.of(key.module):
+            if core.rows.get(key) is None and not core.marks.of(key):
                 with border("reading a stored file", file=str(key)), suppress(StoreError):
                     self._verifier.verify(key)
         for path in core.rows.paths():

@@ -40,7 +40,7 @@ class _Order:
 
 class FakeUpstream:
     """`url` is its GOPROXY. `requests` are the paths asked for, in order, and `questions` those of which only the
-    first byte was, as of a company's proxy; `log` has both, with their headers."""
+    first byte was, as in a policy probe; `log` has both, with their headers."""
 
     def __init__(self, *, sumdb: SumdbAnswer | None = None, tls: ssl.SSLContext | None = None) -> None:
         """`sumdb` answers everything below `/sumdb/`; `tls` makes it an https server."""

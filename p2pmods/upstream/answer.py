@@ -7,10 +7,13 @@ from contextlib import suppress
 from dataclasses import dataclass
 from email.utils import parsedate_to_datetime
 from typing import TYPE_CHECKING, Final
+from urllib.parse import unquote
 
 from p2pmods.errors import printable
 from p2pmods.upstream.failure import (
     CaptivePortal,
+    MalwareNotice,
+    RedirectRefused,
     UpstreamFailed,
     UpstreamNotFound,
     UpstreamRefused,
@@ -27,6 +30,7 @@ REDIRECTS: Final = frozenset({301, 302, 303, 307, 308})
 _TRANSIENT: Final = frozenset({408, 425, 429, 500, 502, 503, 504})
 TOO_MANY: Final = frozenset({429, 503})  # what a server answers that takes no more requests or connections
 _REFUSALS: Final = frozenset({401, 403, 451})
+_MALWARE_NOTICE: Final = b"considers this module to be malicious"  # the wording of the public mirror
 _WEB_PAGE: Final = "answered 200 with a web page: captive portal or login page?"
 
 
@@ -71,8 +75,27 @@ class ResponseHead:
         value = "" if "transfer-encoding" in self.headers else self.headers.get("content-length", "")
         return int(value) if value.isascii() and value.isdigit() else None
 
+    @property
+    def has_ranges(self) -> bool:
+        """Whether the response shows that the server supports range requests."""
+        return self.status == 206 or self.headers.get("accept-ranges", "").strip().lower() == "bytes"
 
-def raise_for_status(source: str, head: ResponseHead, body: bytes, *, had_credentials: bool) -> None:
+
+def refusal_type(head: ResponseHead, body: bytes, path: str, redirect_target: str | None) -> type[UpstreamRefused]:
+    """The error class for a refused request for `path`. `redirect_target` is None if the proxy itself answered.
+
+    The target of a redirect is usually a storage service, whose refusals say nothing about the module. Its malware
+    notice counts only if it is another module proxy, as when Athens redirects to the public mirror.
+    """
+    is_from_proxy = redirect_target is None or unquote(redirect_target).endswith(f"/{path}")
+    if head.status == 403 and is_from_proxy and _MALWARE_NOTICE in b" ".join(body.lower().split()):
+        return MalwareNotice
+    return UpstreamRefused if redirect_target is None else RedirectRefused
+
+
+def raise_for_status(
+    source: str, head: ResponseHead, body: bytes, *, had_credentials: bool, refusal: type[UpstreamRefused]
+) -> None:
     """Raise the error for any status but 200 and 206. `body` is the beginning of the answer's body."""
     status = head.status
     if status in (200, 206):
@@ -89,7 +112,7 @@ def raise_for_status(source: str, head: ResponseHead, body: bytes, *, had_creden
     if status == http.HTTPStatus.NETWORK_AUTHENTICATION_REQUIRED:
         raise CaptivePortal(source, reason, status=status)
     if status in _REFUSALS:
-        raise UpstreamRefused(source, reason, status=status)
+        raise refusal(source, reason, status=status)
     error = UpstreamUnavailable(source, reason, status=status)
     if status in _TRANSIENT:
         raise TryAgain(error, delay=_retry_after(head))

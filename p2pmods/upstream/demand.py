@@ -74,6 +74,11 @@ def client_waits() -> Iterator[None]:
         client._change(-1)
 
 
+def current_demand() -> Demand | None:
+    """The Demand of the work that the calling task belongs to."""
+    return _of_this_task.get()
+
+
 def is_awaited() -> bool:
     """Whether a client waits for the calling task's work."""
     return demand_check()()

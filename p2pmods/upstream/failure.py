@@ -34,8 +34,20 @@ class UpstreamRefused(UpstreamFailed, Refused):
     """The upstream refuses (401, 403, 451), or our own rules forbid the request."""
 
 
+class RedirectRefused(UpstreamRefused):
+    """The proxy answered with a redirect, and its target refused the request."""
+
+
+class MalwareNotice(UpstreamRefused):
+    """A 403 whose body says that the module is malicious. `PolicyClient` decides whether that is a verdict."""
+
+
 class PolicyRefusal(UpstreamRefused):
-    """A company's proxy refuses the file for a policy, which peers do not get round."""
+    """The upstream refuses this module version on purpose, so it must not come from peers either."""
+
+
+class MalwareRefusal(PolicyRefusal):
+    """The upstream has withdrawn this module version as malware."""
 
 
 class UpstreamUnavailable(UpstreamFailed, Unavailable):

@@ -154,7 +154,8 @@ class UpstreamHost:
         self.small = RequestSlots(limits.small)
         self.zips = RequestSlots(limits.zips)
         self.for_peers = RequestSlots(limits.for_peers, self.small)
-        self.load = HostLoad(limits.small + limits.zips)
+        self.probes = RequestSlots(limits.zip_probes)
+        self.load = HostLoad(limits.small + limits.zips + limits.zip_probes)
         self.races = trio.CapacityLimiter(limits.races)
         self.race_after = limits.race_after
         self.received = 0

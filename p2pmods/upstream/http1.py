@@ -27,7 +27,8 @@ _SPACE_BEFORE_COLON: Final = re.compile(rb"^([^\s:]+)[ \t]+:", re.MULTILINE)
 class _Parser:
     """Parses one answer. `feed` raises BrokeOff for bytes that are not HTTP."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_head: bool) -> None:
+        self._is_head = is_head  # the response to a HEAD request has no body, whatever its headers say
         self.head: ResponseHead | None = None
         self.is_complete = False
         self.has_extra_bytes = False  # after the answer's end
@@ -101,10 +102,13 @@ class _Parser:
         is_clear = not {"content-length", "transfer-encoding"} <= self.head.headers.keys()
         # One that refuses connections may go on to refuse all that comes on this one.
         self.keeps_alive = is_clear and status not in TOO_MANY and self._parser.should_keep_alive()
+        self.is_complete = self._is_head
 
     def on_body(self, piece: bytes) -> None:
         self._fed = 0
-        if not self.is_complete:
+        if self.is_complete:
+            self.has_extra_bytes = True
+        else:
             self.pieces.append(piece)
 
     def on_message_complete(self) -> None:
@@ -155,7 +159,7 @@ class UpstreamConnection:
     async def ask(self, request: bytes) -> ResponseHead:
         """Send a complete request without a body, and return the head of the answer."""
         self.close_parser()
-        parser = self._parser = _Parser()
+        parser = self._parser = _Parser(is_head=request.startswith(b"HEAD "))
         try:
             await self._stream.send(request)
         except OSError as error:  # ssl.SSLError is one

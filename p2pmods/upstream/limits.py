@@ -61,6 +61,9 @@ class UpstreamLimits:
     small: int = 32  # requests under way at one host
     for_peers: int = 16  # of these for other nodes, so that the user's own builds always get a slot
     zips: int = 8
+    zip_probes: int = 32  # policy probes have their own slots, so that slow ones delay no download
+    probe_detection_wait: float = 0.5  # for the first probe of a proxy to find out which HTTP method suits it
+    malware_control_timeout: float = 0.5  # for the control request after a malware notice, which stands without it
     idle: float = 50.0  # after which a connection is closed; most servers do so after 60 or more
     race_after: float = 1.0  # without an answer on an idle connection, after which a new one is tried beside it
     races: int = 4  # under way at one host, which may only be slow, and should not get every request twice

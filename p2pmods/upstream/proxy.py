@@ -6,7 +6,7 @@ import math
 import os
 import random
 import time
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
@@ -18,7 +18,15 @@ from p2pmods.errors import printable
 from p2pmods.gomod.gosumdb import PUBLIC_NAME
 from p2pmods.gomod.urls import parse_url
 from p2pmods.upstream.anonymity import Anonymity, credentials_refusal, has_login
-from p2pmods.upstream.answer import MAX_ERROR_BODY, REDIRECTS, TOO_MANY, ResponseHead, TryAgain, raise_for_status
+from p2pmods.upstream.answer import (
+    MAX_ERROR_BODY,
+    REDIRECTS,
+    TOO_MANY,
+    ResponseHead,
+    TryAgain,
+    raise_for_status,
+    refusal_type,
+)
 from p2pmods.upstream.connections import Connections, proxy_authorization
 from p2pmods.upstream.contact import NoAnswer
 from p2pmods.upstream.demand import is_awaited, patience
@@ -35,7 +43,7 @@ from p2pmods.upstream.hosts import HostStatistics, UpstreamHost
 from p2pmods.upstream.limits import RateFloor, UpstreamLimits, Want
 from p2pmods.upstream.offline import OfflineState, is_in_haste
 from p2pmods.upstream.origin import Origin, parse_origin, redirected
-from p2pmods.upstream.question import Question
+from p2pmods.upstream.probe import BodyStarted, Probe
 from p2pmods.upstream.reach import Reach, silent
 from p2pmods.upstream.request import Request
 from p2pmods.upstream.retries import Retries
@@ -122,15 +130,33 @@ class ProxyClient:
         anonymous: bool = False,
         has_next: bool = False,
         shell: CommandShell | None = None,
-        ask_only: bool = False,
     ) -> None:
         """Like `get`, into an empty `sink`, whose content is useless after an error.
 
         `has_next`: another upstream is tried after any failure, which is quicker than retrying this one.
         `anonymous`: a small file for another node. Refused if it needs the user's credentials or this network. Its
         failure does not make the user's own requests fail fast. `shell`: the credentials are those of this command.
-        `ask_only`: see Question.
         """
+        transfer = Transfer(parse_origin(base, path, {}).name, want, sink, listener)
+        await self._request(base, path, want, transfer, anonymous=anonymous, has_next=has_next, shell=shell)
+
+    async def probe_zip(self, base: str, path: str, method: bytes, shell: CommandShell | None) -> ResponseHead:
+        """Send a Probe for the zip at `path`, and return the successful response. Server errors are not retried."""
+        probe = Probe(parse_origin(base, path, {}).name, method)
+        await self._request(base, path, Want.ZIP, probe, anonymous=False, has_next=True, shell=shell)
+        return probe.head
+
+    async def _request(
+        self,
+        base: str,
+        path: str,
+        want: Want,
+        transfer: Transfer,
+        *,
+        anonymous: bool,
+        has_next: bool,
+        shell: CommandShell | None,
+    ) -> None:
         goauth = self._goauth if shell is None else shell.goauth
         origin = parse_origin(base, path, {})
         host = self._host(origin.authority)
@@ -138,7 +164,8 @@ class ProxyClient:
             raise credentials_refusal(origin)
         self._bases[origin.authority] = base
         _check_reach(origin, self.offline.left(origin.authority, now=trio.current_time()))  # before it waits in turn
-        async with host.zips if want is Want.ZIP else host.for_peers if anonymous else host.small:
+        slots = host.zips if want is Want.ZIP else host.for_peers if anonymous else host.small
+        async with host.probes if isinstance(transfer, Probe) else slots:
             started = trio.current_time()
             if anonymous and self.offline.is_out(origin.authority):
                 raise Unreachable(origin.name, "out of reach")
@@ -149,14 +176,14 @@ class ProxyClient:
                 await _or_silent(origin, self.reach.contact(origin, is_peers_choice=has_proxy).make(check))
             elif found := await self._credentials(origin, goauth):
                 origin = parse_origin(base, path, found)
-            transfer = (Question if ask_only else Transfer)(origin.name, want, sink, listener)
             deadline = started + self.limits.total(want)
             request = Request(path, origin, want, transfer, host, deadline, goauth, anonymous)
             request.has_next = has_next
             request.is_public = self.is_anonymous(base)
             request.takes_goauth = not anonymous and origin.scheme == "https" and not parse_url(base).user
             try:
-                await self._fetch_with_retries(request)
+                with suppress(BodyStarted):
+                    await self._fetch_with_retries(request)
             except UpstreamFailed as error:
                 self._record_result(request, error, started)
                 raise
@@ -345,6 +372,7 @@ class ProxyClient:
             is_public &= not origin.credentials and self._connections.proxy_for(origin) is None
             try:
                 request.is_signed = "?" in origin.target
+                request.redirect_target = None if origin is request.origin else origin.target
                 if head.status not in REDIRECTS:
                     request.servers = servers if is_public else None
                     await self._receive_body(request, head, connection)
@@ -450,6 +478,7 @@ class ProxyClient:
             head,
             b"" if request.is_signed else text,
             had_credentials=bool(request.origin.credentials),
+            refusal=refusal_type(head, text, request.path, request.redirect_target),
         )
 
     def _request_bytes(self, origin: Origin, transfer: Transfer) -> bytes:
@@ -464,7 +493,7 @@ class ProxyClient:
         if via is not None:
             target = b"http://%b%b" % (host, target)
             lines.append(proxy_authorization(via))
-        return b"GET %b HTTP/1.1\r\n%b\r\n" % (target, b"".join(lines))
+        return b"%b %b HTTP/1.1\r\n%b\r\n" % (transfer.method, target, b"".join(lines))
 
 
 def _check_reach(origin: Origin, wait: float) -> None:

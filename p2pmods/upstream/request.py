@@ -37,6 +37,7 @@ class Request:
     is_public: bool = False  # whether the upstream serves it without credentials
     servers: Sequence[str] | None = None  # see TransferListener.comes_from
     is_signed: bool = False  # whether a query was sent, which the server may quote in an error text
+    redirect_target: str | None = None  # the path and query of the last redirect of this attempt
     head: ResponseHead | None = None  # of this attempt's answer, once it has arrived
     takes_goauth: bool = False  # whether GOAUTH may still be asked for other credentials
     is_logged: bool = False  # whether it was logged that a client waits for it

@@ -15,9 +15,8 @@ from p2pmods.errors import NotFound, Refused, SourceError
 from p2pmods.gomod.module import FileKey, escape_path, escape_version, unescape_path
 from p2pmods.trust.evidence import Source, SourceKind
 from p2pmods.upstream.command_shell import CommandShell, shell_for
-from p2pmods.upstream.company import ask_word, policy_of
 from p2pmods.upstream.failure import (
-    PolicyRefusal,
+    MalwareRefusal,
     Silent,
     StepFailures,
     UpstreamFailed,
@@ -28,6 +27,7 @@ from p2pmods.upstream.failure import (
 from p2pmods.upstream.file_url import fetch_from_directory
 from p2pmods.upstream.limits import WANTS, Want
 from p2pmods.upstream.offline import is_in_haste
+from p2pmods.upstream.policy import Availability, PolicyClient
 from p2pmods.upstream.sink import SILENT, BytesSink, Sink, TransferListener
 from p2pmods.upstream.sumdb_route import SumdbAccess
 
@@ -84,6 +84,7 @@ class Upstream:
         self._offline = offline
         self._clock = clock
         self._fetched: BoundedDict[FileKey, float] = BoundedDict(MAX_NAMED)  # and when that ended
+        self._policy = PolicyClient(client, steps)
         self._sumdb = SumdbAccess(steps, self._get, offline)
         self._sumdb_for_peers = SumdbAccess(steps, partial(self._get, anonymous=True), offline)
 
@@ -123,12 +124,14 @@ class Upstream:
         finally:
             self._fetched[key] = trio.current_time()
 
-    async def ask_word(self, key: FileKey) -> PolicyRefusal | None:
-        """Why a company's proxy refuses the file for a policy; None if none does, or none can be asked."""
+    async def probe_zip(self, key: FileKey, *, corporate_only: bool) -> Availability:
+        """Find out whether the proxies serve a zip; see `PolicyClient.probe`. Raises PolicyRefusal."""
         path = key.module.path
-        if self.is_forbidden or self._no_proxy.matches(path):
-            return None
-        return await ask_word(self._client, self._steps, key.url_path, shell_for(path))
+        if self.is_forbidden or not self._steps:
+            return Availability.UNKNOWN
+        if self._no_proxy.matches(path):
+            return Availability.ABSENT
+        return await self._policy.probe(key.url_path, shell_for(path), corporate_only=corporate_only)
 
     async def fetch_list(self, path: str) -> tuple[bytes, Source]:
         """The body of `@v/list`. Raises UpstreamFailed, InvalidPath."""
@@ -237,7 +240,7 @@ class Upstream:
                 if isinstance(error, Silent) and is_in_haste():
                     raise  # the next step is for those that wait for this one
                 tried.add(error, direct=step.kind == "direct")
-                if not (step.fall_through_any or isinstance(error, NotFound)):
+                if isinstance(error, MalwareRefusal) or not (step.fall_through_any or isinstance(error, NotFound)):
                     break
             else:
                 return result, self._source(step)
@@ -289,7 +292,7 @@ class Upstream:
             except UpstreamRefused as error:
                 if anonymous or want in (Want.LIST, Want.SUMDB):
                     raise
-                raise await policy_of(self._client, step.url, error, shell) or error from error.__cause__
+                raise await self._policy.refusal_in(error, step.url, shell) or error from error.__cause__
         elif anonymous:
             raise UpstreamRefused(step.redacted, "is a directory of this user's")
         else:

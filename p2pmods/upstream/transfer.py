@@ -33,6 +33,8 @@ class Transfer:
     `source` is named in errors.
     """
 
+    method = b"GET"
+
     def __init__(self, source: str, want: Want, sink: Sink, listener: TransferListener = SILENT) -> None:
         self.source = source
         self._want = want
@@ -82,7 +84,7 @@ class Transfer:
             self._restart()
             self._total = head.length
             self._validator = _validator(head)
-        self._has_ranges = head.status == 206 or head.headers.get("accept-ranges", "").strip().lower() == "bytes"
+        self._has_ranges = head.has_ranges
         if (self._total or 0) > self._want.cap:
             raise self._too_large(f"{self._total} bytes")
         self._listener.expects(self._total)

@@ -491,6 +491,8 @@ const PANELS = {
     const states = {
       removed: `removed by p2pmods rm; ${hint("get MODULE")} brings it back`,
       poisoned: "poisoned: see the alarm",
+      malware: "withdrawn by the upstream as malware",
+      blocked: "blocked by the upstream",
     };
     const cause = (one) => one.hint || one.tried.map((pair) => pair.join(": ")).join("; ") || one.verdict;
     const rows = [

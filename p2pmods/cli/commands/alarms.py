@@ -111,6 +111,9 @@ def human(alarm: dict[str, Any], data: Path) -> list[str]:
         rows += _contradiction(facts)
     elif "signed" in facts:
         rows += [row for one in facts["signed"] for row in _signed(one)]
+    elif "projects" in facts:
+        rows.append(("upstream", printable(facts["reason"], 2000)))
+        rows += [("used by", printable(project, 1000)) for project in facts["projects"]]
     elif "results" in facts:
         rows.append(("package", f"{printable(facts['package'], 500)} of {printable(facts['module'], 500)}"))
         rows += [

@@ -246,5 +246,6 @@ class IncomingFiles:
         try:
             yield incoming
         finally:
-            del self._files[key, token]
+            if self._files.get((key, token)) is incoming:  # a later fetch under the same lease may have replaced it
+                del self._files[key, token]
             incoming.stop("the fetch failed")

@@ -1,0 +1,187 @@
+"""Makes sure that `go` gets no zip from a peer or the cache that the upstream would have refused.
+
+The checksum database proves that a zip is authentic, not that it is harmless: it keeps listing a version that the
+public mirror has withdrawn as malware, or that a corporate proxy blocks. So before a zip is served, the node needs a
+verdict of the upstream that is less than a day old. Downloading the zip from the upstream is such a verdict.
+Otherwise the node sends a probe, as soon as a peer begins to send the zip or the prefetcher expects a request.
+
+The check fails open. Offline, after an error, or without an answer in time, the zip is served, because builds must
+survive an outage. A refusal that arrives late still withdraws the version and raises the alarm.
+"""
+
+from __future__ import annotations
+
+import math
+import zlib
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from p2pmods.bounded_dict import BoundedDict
+from p2pmods.errors import Withdrawn
+from p2pmods.gomod.module import FileKey, FileKind
+from p2pmods.trust.evidence import SourceKind
+from p2pmods.upstream.demand import is_awaited
+from p2pmods.upstream.failure import PolicyRefusal
+from p2pmods.upstream.offline import in_haste
+from p2pmods.upstream.policy import Availability
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from p2pmods.fetch.limits import PolicyLimits
+    from p2pmods.fetch.outcome import Served
+    from p2pmods.fetch.withdrawals import Withdrawals
+    from p2pmods.gomod.module import ModuleVersion
+    from p2pmods.store.store import Store
+    from p2pmods.supervision import Tasks
+    from p2pmods.upstream.route import Upstream
+
+MAX_PROBES: Final = 10_000  # probes that are remembered until a client has waited for them
+
+
+@dataclass(slots=True)
+class _Probe:
+    """One probe. It is `done` a moment after it was `answered`, when the result has taken effect."""
+
+    started: float
+    answered: trio.Event = field(default_factory=trio.Event)
+    done: trio.Event = field(default_factory=trio.Event)
+
+
+class PolicyCheck:
+    """Obtains the upstream's verdicts on zips, and passes refusals to `withdrawals`."""
+
+    def __init__(
+        self,
+        store: Store,
+        upstream: Upstream,
+        withdrawals: Withdrawals,
+        nursery: Tasks,
+        *,
+        is_private: Callable[[str], bool],
+        limits: PolicyLimits,
+    ) -> None:
+        self._store = store
+        self._upstream = upstream
+        self._withdrawals = withdrawals
+        self._nursery = nursery
+        self._is_private = is_private
+        self._limits = limits
+        self._upstream_id = f"{zlib.crc32(' '.join(upstream.statistics().steps).encode()):08x}"
+        self._probes: BoundedDict[ModuleVersion, _Probe] = BoundedDict(MAX_PROBES)
+        self._timeouts = 0  # consecutive waits without any answer from the upstream; overlapping waits count once
+        self._last_timeout = -math.inf
+
+    def is_due(self, key: FileKey) -> bool:
+        """Whether `key` is a zip that needs a probe before it is served from the cache. May be called in any thread.
+
+        The upstream is never asked about a private module in the cache, nor about one that was published here.
+        """
+        return (
+            key.kind is FileKind.ZIP
+            and not self._store.verdicts.is_fresh(key.module, self._upstream_id)
+            and not self._upstream.is_forbidden
+            and not self._is_private(key.module.path)
+            and not any(held.source.kind is SourceKind.PUBLISHED for held in self._store.held(key))
+        )
+
+    def start(self, key: FileKey) -> None:
+        """Start the probe for a zip that peers are about to send, so that the verdict is there when the zip is."""
+        if key.kind is FileKind.ZIP and not self._store.verdicts.is_fresh(key.module, self._upstream_id):
+            self._probe(key.module)
+
+    async def refresh(self, key: FileKey) -> None:
+        """Probe for a cached zip that a client will probably request."""
+        await self._wait(key.module)
+
+    async def enforce(self, served: Served) -> None:
+        """Wait for the verdict on a zip that is about to be served. Raises Poisoned (Withdrawn) and Tombstoned."""
+        key = served.key
+        if key.kind is FileKind.ZIP and served.source not in (SourceKind.UPSTREAM, SourceKind.VCS):
+            is_probed = key.module in self._probes  # a private module from a peer is probed without being due
+            if is_awaited() and (is_probed or self.is_due(key)):
+                await self._wait(key.module)
+            try:
+                self._store.check_allowed(key)
+            except Withdrawn:
+                if served.giver:
+                    self._withdrawals.report(key.module, {served.giver})
+                raise
+
+    async def reconsider(self, module: ModuleVersion) -> None:
+        """Ask the upstream again about a version that it has refused, and reinstate it if that has changed."""
+        if (probe := self._probes.get(module)) is not None and probe.answered.is_set():
+            await probe.done.wait()  # this may be the probe that was refused
+            self._forget(module, probe)
+        await self._wait(module)
+
+    def recheck(self, module: ModuleVersion) -> None:
+        """Discard the verdict on a cached zip and probe at once, because a peer reports that it was withdrawn."""
+        self._store.verdicts.expire(module)
+        probe = self._probes.get(module)
+        if probe is not None and (probe.done.is_set() or trio.current_time() > probe.started + self._limits.wait):
+            self._forget(module, probe)
+        if self.is_due(FileKey(module, FileKind.ZIP)):
+            self._probe(module)
+
+    def downloaded(self, key: FileKey) -> None:
+        """Record that the upstream has just sent this file."""
+        if key.kind is FileKind.ZIP:
+            self._store.verdicts.record(key.module, self._upstream_id)
+
+    async def download_refused(self, key: FileKey, refusal: PolicyRefusal) -> None:
+        """Record that the upstream has refused a download."""
+        await self._withdrawals.withdraw(key, refusal)
+
+    def _probe(self, module: ModuleVersion) -> _Probe:
+        """The current probe for `module`, or a new one. An inconclusive one is kept until a client has used it."""
+        probe, now = self._probes.get(module), trio.current_time()
+        if probe is None or now > probe.started + self._limits.probe_timeout:
+            probe = self._probes[module] = _Probe(now)
+            self._nursery.start_soon(self._run, module, probe)
+        return probe
+
+    async def _wait(self, module: ModuleVersion) -> None:
+        if self._upstream.is_forbidden:
+            return
+        probe, limits = self._probe(module), self._limits
+        is_unresponsive = (
+            self._timeouts >= limits.max_timeouts and trio.current_time() < self._last_timeout + limits.unresponsive
+        )
+        with trio.move_on_at(probe.started + (limits.short_wait if is_unresponsive else limits.wait)):
+            await probe.answered.wait()
+        if probe.answered.is_set():
+            await probe.done.wait()
+        elif not is_unresponsive and probe.started >= self._last_timeout:
+            self._timeouts, self._last_timeout = self._timeouts + 1, trio.current_time()
+        if is_awaited():
+            self._forget(module, probe)
+
+    async def _run(self, module: ModuleVersion, probe: _Probe) -> None:
+        key, refusal, result = FileKey(module, FileKind.ZIP), None, Availability.UNKNOWN
+        marks = self._store.marks(module)  # a refusal that arrives while this probe runs is newer than its result
+        try:
+            with in_haste(), trio.move_on_after(self._limits.probe_timeout):
+                try:
+                    result = await self._upstream.probe_zip(key, corporate_only=self._is_private(module.path))
+                except PolicyRefusal as error:
+                    refusal = error
+            probe.answered.set()
+            if refusal is not None:
+                await self._withdrawals.withdraw(key, refusal)
+            elif result is Availability.UNKNOWN:
+                return
+            else:
+                self._store.verdicts.record(module, self._upstream_id)
+                await self._withdrawals.reinstate(marks, is_served=result is Availability.SERVED)
+            self._timeouts = 0
+            self._forget(module, probe)
+        finally:
+            probe.answered.set()
+            probe.done.set()
+
+    def _forget(self, module: ModuleVersion, probe: _Probe) -> None:
+        if self._probes.get(module) is probe:
+            del self._probes[module]

@@ -1,0 +1,98 @@
+"""Takes a version out of service when the upstream refuses it, and back into service when the upstream relents."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+import structlog
+import trio
+
+from p2pmods.errors import StoreError
+from p2pmods.gomod.module import FileKey, FileKind
+from p2pmods.store.notes import UPSTREAM_STATES, WithdrawnState
+from p2pmods.trust.evidence import SourceKind
+from p2pmods.upstream.failure import MalwareRefusal
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from p2pmods.fetch.alarms import Alarms
+    from p2pmods.fetch.projects import Projects
+    from p2pmods.fetch.write_behind import WriteBehind
+    from p2pmods.gomod.module import ModuleVersion
+    from p2pmods.store.notes import Mark
+    from p2pmods.store.store import Store
+    from p2pmods.upstream.failure import PolicyRefusal
+
+log = structlog.get_logger()
+
+
+class Withdrawals:
+    """Marks refused versions in the store, raises their alarms, and calls `report` so that peers are told.
+
+    `report` receives the version and the peers that sent files of it.
+    """
+
+    def __init__(self, store: Store, write_behind: WriteBehind, alarms: Alarms, projects: Projects) -> None:
+        self._store = store
+        self._write_behind = write_behind
+        self._alarms = alarms
+        self._projects = projects
+        self._lock = trio.Lock()
+        self.report: Callable[[ModuleVersion, set[str]], None] = lambda _module, _senders: None
+        projects.on_changed = self._update_alarms
+
+    def has_file(self, key: FileKey) -> bool:
+        """Whether the file is cached or about to be, and has not been withdrawn already. Raises StoreError."""
+        if self._store.marks(key):
+            return False
+        pinned = (file for file in self._store.pinned.of(key.module) if file.key == key)
+        return bool(self._write_behind.get(key) or self._store.held(key) or any(pinned))
+
+    async def withdraw(self, key: FileKey, refusal: PolicyRefusal) -> None:
+        """Act on the refusal of the file `key`. Malware aside, only the refusal of a zip withdraws a version."""
+        state = WithdrawnState.MALWARE if isinstance(refusal, MalwareRefusal) else WithdrawnState.BLOCKED
+        if key.kind not in state.kinds:
+            return
+        async with self._lock:
+            if all(mark.state is not state for mark in self._store.marks(key.module)):
+                reason = f"{refusal.source}: {refusal.reason}"
+                self.report(key.module, await trio.to_thread.run_sync(self._withdraw, key.module, state, reason))
+
+    async def reinstate(self, marks: Iterable[Mark], *, is_served: bool) -> None:
+        """Lift these marks, as the upstream no longer refuses the zip. Malware is lifted only if it is served."""
+        for mark in marks:
+            if mark.state is WithdrawnState.BLOCKED or (mark.state is WithdrawnState.MALWARE and is_served):
+                async with self._lock:
+                    await trio.to_thread.run_sync(self._reinstate, mark)
+
+    def _withdraw(self, module: ModuleVersion, state: WithdrawnState, reason: str) -> set[str]:
+        """Blocks. Returns the peers that sent files of the version."""
+        keys = [FileKey(module, kind) for kind in FileKind]
+        senders = {served.giver for key in keys if (served := self._write_behind.get(key)) and served.giver}
+        with suppress(StoreError):
+            files = [*self._store.pinned.of(module), *(held for key in keys for held in self._store.held(key))]
+            senders.update(file.source.id for file in files if file.source.kind is SourceKind.PEER)
+        try:
+            self._store.withdraw(module, state, reason)
+        except StoreError as error:
+            log.warning("failed to record a withdrawn version on disk", module=str(module), error=str(error))
+        for mark in self._store.marks(module):
+            if mark.state is state:
+                self._alarms.withdrawn(mark, self._projects.using(module))
+        return senders
+
+    def _reinstate(self, mark: Mark) -> None:
+        try:
+            self._store.reinstate(mark)
+            self._alarms.reinstated(mark)
+        except StoreError as error:
+            log.warning("failed to reinstate a withdrawn version", module=str(mark.module), error=str(error))
+
+    def _update_alarms(self, modules: Iterable[ModuleVersion]) -> None:
+        """A project was seen to use these versions, perhaps only after one of them was withdrawn. Blocks."""
+        for module in modules:
+            for mark in self._store.marks(module):
+                if mark.state in UPSTREAM_STATES:
+                    self._alarms.withdrawn(mark, self._projects.using(module))

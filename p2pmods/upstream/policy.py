@@ -1,0 +1,180 @@
+"""Finds out whether the upstream refuses a module version on purpose.
+
+The public mirror refuses known malware with a 403 whose body says so. Corporate proxies enforce a block list with 403
+or 451. The same statuses also mean things that say nothing about the version, and peers must keep helping in those
+cases:
+
+- A proxy refuses everything, because it blocks a region or a login has expired. A control request detects this.
+- The target of a redirect refuses, for example because a signed URL has expired.
+
+Athens blocks a version with a 404. That cannot be distinguished from a deleted tag, so it is not a refusal.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+from dataclasses import dataclass
+from enum import Enum, auto
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from p2pmods.errors import NotFound
+from p2pmods.gomod.gosumdb import PUBLIC_NAME
+from p2pmods.upstream.failure import (
+    MalwareNotice,
+    MalwareRefusal,
+    PolicyRefusal,
+    RedirectRefused,
+    Unreachable,
+    UpstreamFailed,
+    UpstreamNotFound,
+)
+from p2pmods.upstream.file_url import file_path
+from p2pmods.upstream.limits import Want
+from p2pmods.upstream.sink import BytesSink
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from p2pmods.gomod.goproxy import ProxyStep
+    from p2pmods.upstream.answer import ResponseHead
+    from p2pmods.upstream.command_shell import CommandShell
+    from p2pmods.upstream.proxy import ProxyClient
+
+_POLICY_STATUSES: Final = (403, 451)
+_DENIAL_STATUSES: Final = (401, 403, 407, 451)
+# The paths of control requests. They reveal nothing about the user, and no block list contains them.
+_NO_MODULE: Final = f"sumdb/{PUBLIC_NAME}/supported"
+_UNKNOWN_ZIP: Final = "p2pmods.invalid/control/@v/v0.0.0.zip"
+
+
+class Availability(Enum):
+    """The result of a probe that met no refusal."""
+
+    SERVED = auto()  # a proxy serves the zip
+    ABSENT = auto()  # no proxy has it, so `go` would turn to version control or fail
+    UNKNOWN = auto()  # no usable answer: a timeout, a server error or a failed login
+
+
+@dataclass(slots=True)
+class _ProbeMethod:
+    """The HTTP method that suits one proxy. It is None until a probe has succeeded there."""
+
+    method: bytes | None
+    detecting: trio.Lock
+
+
+class PolicyClient:
+    """Probes the proxies of the upstream list for zips, and classifies their refusals."""
+
+    def __init__(self, client: ProxyClient, steps: Sequence[ProxyStep]) -> None:
+        self._client = client
+        self._steps = steps
+        self._methods = {step.url: _ProbeMethod(None, trio.Lock()) for step in steps}
+
+    async def probe(self, path: str, shell: CommandShell | None, *, corporate_only: bool) -> Availability:
+        """Walk the upstream list for the zip at `path` as `go` would. Raises PolicyRefusal if the walk ends in one.
+
+        With `corporate_only`, the walk stops at the first proxy that is not a corporate one.
+        """
+        result, refusal = Availability.ABSENT, None
+        for step in self._steps:
+            if step.kind == "direct":
+                return Availability.ABSENT if refusal else result
+            if step.url is None or (corporate_only and not await self._is_corporate(step.url, shell)):
+                return Availability.UNKNOWN
+            try:
+                await self._probe_proxy(step.url, path, shell)
+            except NotFound:
+                continue
+            except UpstreamFailed as error:
+                result, refusal = Availability.UNKNOWN, await self.refusal_in(error, step.url, shell) or refusal
+                if isinstance(refusal, MalwareRefusal) or not step.fall_through_any:
+                    break
+            else:
+                return Availability.SERVED
+        if refusal is not None:
+            raise refusal
+        return result
+
+    async def refusal_in(self, error: UpstreamFailed, base: str, shell: CommandShell | None) -> PolicyRefusal | None:
+        """Return `error` of the proxy at `base` as a PolicyRefusal, or None if it is not about the module version."""
+        status = error.attempts[-1].status
+        if status not in _POLICY_STATUSES or isinstance(error, RedirectRefused):
+            return None
+        limits = self._client.limits
+        if isinstance(error, MalwareNotice):
+            with trio.move_on_after(limits.malware_control_timeout):
+                if isinstance(await self._control(base, _NO_MODULE, shell), MalwareNotice):
+                    return None
+            return MalwareRefusal(error.source, error.reason, status=status)
+        # A corporate proxy may refuse all unknown modules (an allow list) or the checksum database, but not both.
+        # A public one that refuses unknown zips refuses this network.
+        with trio.move_on_after(limits.probe):
+            for path in (_NO_MODULE, _UNKNOWN_ZIP) if await self._is_corporate(base, shell) else (_UNKNOWN_ZIP,):
+                failure = await self._control(base, path, shell)
+                if failure is None or failure.attempts[-1].status not in (None, *_DENIAL_STATUSES):
+                    return PolicyRefusal(error.source, error.reason, status=status)
+        return None
+
+    async def _control(self, base: str, path: str, shell: CommandShell | None) -> UpstreamFailed | None:
+        """Send a control request, and return its error."""
+        try:
+            await self._client.fetch(base, path, Want.SUMDB, BytesSink(), has_next=True, shell=shell)
+        except UpstreamFailed as error:
+            return error
+        return None
+
+    async def _is_corporate(self, base: str, shell: CommandShell | None) -> bool:
+        """Whether the proxy is on an internal network or is used with credentials."""
+        try:
+            return await self._client.sends_login(base, shell) or await self._client.is_inside(base)
+        except UpstreamFailed:
+            return False
+
+    async def _probe_proxy(self, base: str, path: str, shell: CommandShell | None) -> None:
+        """Return if the proxy serves the zip at `path`. Raises UpstreamFailed."""
+        if base.startswith("file:"):
+            if not await trio.to_thread.run_sync(os.path.isfile, file_path(base, path), abandon_on_cancel=True):
+                raise UpstreamNotFound(base, "no such file")
+            return
+        known = self._methods[base]
+        if known.method is None:  # detection takes two requests, so let one probe do it for all
+            with trio.move_on_after(self._client.limits.probe_detection_wait) as waiting:
+                async with known.detecting:
+                    if known.method is None:
+                        waiting.deadline = math.inf
+                        await self._request(known, base, path, shell)
+                        return
+        await self._request(known, base, path, shell)
+
+    async def _request(self, known: _ProbeMethod, base: str, path: str, shell: CommandShell | None) -> None:
+        """Probe with the method that suits the proxy, and learn which one that is. Raises UpstreamFailed.
+
+        A GET for the first byte passes the same rules as a download, so it is preferred. But a proxy that ignores
+        Range would answer it with the whole zip, and is probed with HEAD. Only a successful HEAD is trusted: many
+        proxies do not implement the method, and the reason for a refusal is in the body.
+        """
+        head = None
+        if known.method != b"GET":
+            head = await self._successful_head(base, path, shell)
+            if head is not None and (known.method == b"HEAD" or not head.has_ranges):
+                known.method = b"HEAD"
+                return
+        first_byte = await self._client.probe_zip(base, path, b"GET", shell)
+        if first_byte.status == 206:
+            known.method = b"GET"
+        elif known.method != b"HEAD":  # a HEAD that has worked before failed by chance
+            known.method = b"GET" if head is None else b"HEAD"
+
+    async def _successful_head(self, base: str, path: str, shell: CommandShell | None) -> ResponseHead | None:
+        """The response to a HEAD request, or None if it does not show that the zip is there. Raises Unreachable."""
+        try:
+            head = await self._client.probe_zip(base, path, b"HEAD", shell)
+        except Unreachable:
+            raise
+        except UpstreamFailed:
+            return None
+        return None if head.headers.get("content-type", "").lower().startswith("text/html") else head

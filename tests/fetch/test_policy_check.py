@@ -1,0 +1,467 @@
+"""`go` gets no zip from a peer or the cache that the upstream refuses, and a failing upstream stops no build."""
+
+from __future__ import annotations
+
+import sqlite3
+import time
+from contextlib import closing
+from dataclasses import replace
+from typing import Final
+
+import httpx
+import pytest
+import trio
+
+from p2pmods.cli.commands.alarms import human
+from p2pmods.fetch.limits import PolicyLimits
+from p2pmods.fetch.policy_check import PolicyCheck
+from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.mesh.messages import WithdrawalReport
+from p2pmods.store.limits import StoreLimits
+from p2pmods.testing import upstream_faults as faults
+from tests.api.test_go_sessions import go, project
+from tests.fetch.test_look_ahead import sums
+from tests.world import WIDGET, noise, open_room, wait_met, wait_offered
+
+KINDS: Final = ("info", "mod", "zip")
+OF_WIDGET: Final = f"{WIDGET.path}/@v/{WIDGET.version}."
+ZIP: Final = FileKey(WIDGET, FileKind.ZIP)
+OTHERS: Final = [ModuleVersion(f"example.org/other{number}", "v1.0.0") for number in range(6)]
+NOTICE: Final = "SECURITY ERROR\nThe module proxy considers this module to be malicious\nand will not serve it."
+MALWARE: Final = faults.status(403, NOTICE)
+
+# A busy test machine must not make an answer late. Tests of the deadline set their own limits.
+pytestmark = pytest.mark.limits(policy=PolicyLimits(wait=15))
+impatient = pytest.mark.limits(policy=PolicyLimits(wait=0.05))
+
+
+@pytest.fixture
+async def lan(world):
+    """The upstream is a public mirror, until a test clears `world.internet`."""
+    world.publish()
+    async with open_room(world) as room:
+        yield room
+
+
+async def download(node, *modules):
+    for module in modules or [WIDGET]:
+        for kind in KINDS:
+            assert (await node.file(module, kind)).status_code == 200
+    await node.wait_proven()
+
+
+async def two_nodes(lan, *modules, **settings):
+    """Ann has downloaded the modules, and Bob has nothing."""
+    ann = await lan.start("ann", **settings)
+    await download(ann, *modules)
+    bob = await lan.start("bob", ann, **settings)
+    await wait_met(ann, bob)
+    for module in modules or [WIDGET]:
+        await wait_offered(bob, module)
+    return ann, bob
+
+
+def let_a_day_pass(node):
+    node.node.store.verdicts._clock = lambda: time.time() + 25 * 3600
+
+
+async def until(condition):
+    with trio.fail_after(20):
+        while not condition():  # noqa: ASYNC110 - no event signals these conditions
+            await trio.sleep(0.01)
+
+
+def alarms_of(node):
+    return [alarm for alarm in node.node.store.alarms() if not alarm.acknowledged]
+
+
+async def open_session(world, node, *modules):
+    """Return the path token of a command whose project uses these modules."""
+    body = {"go_sum": sums(world, list(modules)), "build": list(map(str, modules))}
+    return (await node.control("POST", "sessions", body))["token"]
+
+
+# Refusals
+
+
+async def test_malware_does_not_come_from_a_peer_and_that_peer_withdraws_it_too(world, lan):
+    ann, bob = await two_nodes(lan)
+    world.upstream.fault(OF_WIDGET, MALWARE)
+    answer = await bob.file(WIDGET, "zip")
+    assert answer.status_code == 403
+    assert f"the upstream has withdrawn {WIDGET} as malware" in answer.text
+    assert "considers this module to be malicious" in answer.text
+    assert "\nhint: " in answer.text
+    await until(lambda: alarms_of(ann))
+    for node in (ann, bob):
+        assert [alarm.id for alarm in alarms_of(node)] == [f"malware:{WIDGET}"]
+        assert [(await node.file(WIDGET, kind)).status_code for kind in KINDS] == [403] * 3
+        assert not list(node.node.store.modules.rglob("*.zip"))  # GOPROXY=file:// reads this directory
+    await until(lambda: ZIP not in ann.node.mesh.offers.offered())
+    carl = await lan.start("carl", ann, upstream="off")
+    await wait_met(ann, carl)
+    session = await open_session(world, carl, WIDGET)
+    assert (await carl.get(f"/{session}/{OF_WIDGET}zip")).status_code != 200
+
+
+@pytest.mark.usefixtures("only_asked")
+async def test_a_malware_notice_for_a_go_mod_withdraws_the_whole_version(world):
+    world.publish()
+    async with world.node() as node:
+        assert (await node.file(WIDGET, "zip")).status_code == 200
+        world.upstream.fault(OF_WIDGET + "mod", MALWARE)
+        assert (await node.file(WIDGET, "mod")).status_code == 403
+        assert (await node.get(f"/cached-only/{OF_WIDGET}zip")).status_code == 403
+
+
+@pytest.mark.parametrize("is_corporate", [True, False])
+@pytest.mark.parametrize("status", [403, 451])
+async def test_a_blocked_zip_does_not_come_from_a_peer_until_the_block_is_lifted(world, lan, status, is_corporate):
+    if is_corporate:
+        world.internet.clear()
+    ann, bob = await two_nodes(lan)
+    world.upstream.fault(OF_WIDGET + "zip", faults.status(status, "it has a known vulnerability"))
+    session = await open_session(world, bob, WIDGET)
+    for prefix in (f"/{session}", ""):
+        answer = await bob.get(f"{prefix}/{OF_WIDGET}zip")
+        assert answer.status_code == 403
+        assert "it has a known vulnerability" in answer.text
+    await until(lambda: alarms_of(ann))
+    assert (await ann.get(f"/cached-only/{OF_WIDGET}mod")).status_code == 200  # a module graph may still need it
+    world.upstream.behave()
+    assert (await ann.file(WIDGET, "zip")).headers["P2pmods-Source"] == "store"  # the block deleted nothing
+    assert (await bob.file(WIDGET, "zip")).content == world.zips[WIDGET]
+    assert alarms_of(ann) == alarms_of(bob) == []
+
+
+async def test_a_corporate_proxy_with_an_allow_list_blocks_a_zip(world, lan):
+    world.internet.clear()
+    _, bob = await two_nodes(lan)
+    world.upstream.fault(".zip", faults.status(403))
+    assert (await bob.file(WIDGET, "zip")).status_code == 403
+
+
+async def test_the_metadata_of_malware_is_served_only_if_the_upstream_serves_it(world):
+    world.publish()
+    async with world.node() as node:
+        await download(node)
+        let_a_day_pass(node)
+        world.upstream.fault(OF_WIDGET + "zip", MALWARE)
+        assert (await node.file(WIDGET, "zip")).status_code == 403
+        assert (await node.file(WIDGET, "mod")).headers["P2pmods-Source"] == "upstream"
+        world.upstream.fault(OF_WIDGET, faults.status(404))
+        assert (await node.file(WIDGET, "mod")).status_code == 403
+
+
+async def test_malware_stays_withdrawn_until_the_upstream_serves_it_again(world):
+    world.publish()
+    world.upstream.fault(OF_WIDGET, MALWARE)
+    async with world.node() as node:
+        assert (await node.file(WIDGET, "zip")).status_code == 403
+        await node.control("POST", "clear", {"alarms": [f"malware:{WIDGET}"]})
+    for index in (world.directory / "node").glob("index.*"):  # the audit log has the mark too
+        index.unlink()
+    async with world.node() as node:
+        for fault in (faults.status(404), faults.status(500), faults.login_page()):
+            world.upstream.behave()
+            world.upstream.fault(OF_WIDGET, fault)
+            assert "as malware" in (await node.file(WIDGET, "zip")).text
+        world.upstream.behave()
+        node.node.upstream.network_changed()  # ends the outage that the login page began
+        assert (await node.file(WIDGET, "zip")).content == world.zips[WIDGET]
+
+
+async def test_malware_does_not_come_from_the_next_proxy_of_the_list(world):
+    world.publish()
+    world.upstream.files[f"/second/{OF_WIDGET}zip"] = world.zips[WIDGET]
+    world.upstream.fault("/first/example.org/", MALWARE)
+    async with world.node(upstream=f"{world.upstream.url}/first|{world.upstream.url}/second") as node:
+        assert [(await node.file(WIDGET, "zip")).status_code for _ in range(2)] == [403, 403]
+
+
+async def test_a_zip_in_the_module_cache_needs_a_verdict_too(world, tmp_path):
+    world.publish()
+    cached = tmp_path / "modcache" / "cache" / "download" / ZIP.url_path
+    cached.parent.mkdir(parents=True)
+    cached.write_bytes(world.zips[WIDGET])
+    world.upstream.fault(OF_WIDGET, MALWARE)
+    async with world.node(module_cache=str(tmp_path / "modcache")) as node:
+        assert (await node.file(WIDGET, "zip")).status_code == 403
+    assert cached.exists()
+
+
+async def test_a_guest_of_share_gets_no_malware(world):
+    world.publish()
+    async with world.node() as node, httpx.AsyncClient(trust_env=False, verify=False) as guest:
+        await download(node)
+        url = (await node.control("POST", "share", {"open": True, "address": "127.0.0.1"}))["urls"][0]
+        assert (await guest.get(f"{url}/{ZIP.url_path}")).status_code == 200
+        let_a_day_pass(node)
+        world.upstream.fault(OF_WIDGET, MALWARE)
+        assert (await guest.get(f"{url}/{ZIP.url_path}")).status_code == 404
+
+
+async def test_the_notice_of_a_mirror_behind_a_redirecting_proxy_counts(world, lan):
+    _, bob = await two_nodes(lan)
+    world.upstream.fault("/mirror/", MALWARE)
+    world.upstream.fault(OF_WIDGET + "zip", faults.redirect(f"{world.upstream.url}/mirror/{ZIP.url_path}"))
+    assert (await bob.file(WIDGET, "zip")).status_code == 403
+
+
+@pytest.mark.go
+@pytest.mark.limits(policy=PolicyLimits(wait=15), store=StoreLimits(projects=1))
+async def test_go_stops_at_malware_and_the_alarm_names_every_project_that_uses_it(world):
+    modules = [world.publish(module) for module in (WIDGET, OTHERS[0])]
+    older, unaffected, newer = (project(world, [modules[n % 2]], f"project{n}") for n in range(3))
+    async with world.node() as node:
+        for directory in (older, unaffected):
+            await go(node, directory, "mod download")
+    async with world.node() as node:
+        let_a_day_pass(node)
+        world.upstream.fault(OF_WIDGET, MALWARE)
+        assert (await node.file(WIDGET, "zip")).status_code == 403
+        [alarm] = (await node.control("GET", "alarms"))["alarms"]
+        assert alarm["what"] == f"the upstream has withdrawn {WIDGET} as malware; it is used by {older}"
+        await node.control("POST", "clear", {"alarms": [alarm["id"]]})
+        build = await go(node, newer, "build .", check=False)
+        assert build.returncode == 1
+        assert b"as malware" in build.stderr
+        await until(lambda: alarms_of(node))
+        [alarm] = (await node.control("GET", "alarms"))["alarms"]
+        assert alarm["facts"]["projects"] == [str(older), str(newer)]
+        assert str(newer) in "\n".join(human(alarm, world.directory))
+
+
+# Failures that are no refusals
+
+
+@impatient
+@pytest.mark.parametrize(
+    "fault",
+    [faults.status(401), faults.status(404), faults.status(407), faults.status(500), faults.hang()],
+    ids=["login", "deleted tag", "login at a web proxy", "error", "no answer"],
+)
+async def test_an_upstream_that_merely_fails_stops_no_build(world, lan, fault):
+    _, bob = await two_nodes(lan)
+    world.upstream.fault(OF_WIDGET, fault)
+    assert (await bob.file(WIDGET, "zip")).headers["P2pmods-Source"] == "peer"
+
+
+@pytest.mark.parametrize(
+    ("is_corporate", "refused", "fault"),
+    [
+        (False, "/", faults.status(403)),
+        (False, "/", faults.status(451)),
+        (False, "/", MALWARE),
+        (False, ".zip", faults.status(403)),
+        (True, "/", faults.status(403)),
+    ],
+    ids=["region", "sanctions", "a notice for everything", "all zips", "expired login"],
+)
+async def test_peers_keep_helping_when_the_upstream_refuses_everything(world, lan, is_corporate, refused, fault):
+    if is_corporate:
+        world.internet.clear()
+    ann, bob = await two_nodes(lan)
+    world.upstream.fault(refused, fault)
+    assert [(await bob.file(WIDGET, kind)).status_code for kind in KINDS] == [200] * 3
+    assert alarms_of(ann) == alarms_of(bob) == []
+
+
+@pytest.mark.parametrize("fault", [faults.status(403, "Request has expired"), MALWARE], ids=["expired", "notice"])
+async def test_a_refusal_by_the_storage_behind_a_redirect_is_no_verdict(world, lan, fault):
+    _, bob = await two_nodes(lan)
+    world.upstream.fault("/bucket/", fault)
+    world.upstream.fault(OF_WIDGET + "zip", faults.redirect(f"{world.upstream.url}/bucket/1234?signature=x"))
+    assert (await bob.file(WIDGET, "zip")).status_code == 200
+
+
+@pytest.mark.parametrize("fault", [faults.status(500), faults.login_page()], ids=["error", "captive portal"])
+async def test_a_failed_probe_is_not_remembered_as_a_verdict(world, lan, fault):
+    _, bob = await two_nodes(lan)
+    world.upstream.fault(OF_WIDGET, fault)
+    assert (await bob.file(WIDGET, "zip")).status_code == 200
+    world.upstream.behave()
+    bob.node.upstream.network_changed()  # ends the outage that the login page began
+    world.upstream.fault(OF_WIDGET, MALWARE)
+    assert (await bob.file(WIDGET, "zip")).status_code == 403
+
+
+# Slow answers
+
+
+def held_back(event, fault):
+    async def answer(exchange):
+        await event.wait()
+        await fault(exchange)
+
+    return answer
+
+
+@impatient
+async def test_a_refusal_that_comes_too_late_still_raises_the_alarm(world, lan):
+    _, bob = await two_nodes(lan)
+    world.upstream.fault(OF_WIDGET, held_back(served := trio.Event(), MALWARE))
+    assert (await bob.file(WIDGET, "zip")).status_code == 200
+    served.set()
+    await until(lambda: alarms_of(bob))
+    assert (await bob.file(WIDGET, "zip")).status_code == 403
+
+
+@pytest.mark.limits(policy=PolicyLimits(wait=1, short_wait=0))
+async def test_slow_answers_about_other_zips_do_not_switch_the_check_off(world):
+    modules = [world.publish(module) for module in (WIDGET, *OTHERS)]
+    async with world.node() as node:
+        await download(node, *modules)
+        let_a_day_pass(node)
+        world.upstream.fault("/other", faults.hang())
+        world.upstream.fault(OF_WIDGET, MALWARE)
+        async with trio.open_nursery() as nursery:
+            for module in OTHERS:
+                nursery.start_soon(node.file, module, "zip")
+        assert (await node.file(WIDGET, "zip")).status_code == 403
+
+
+@pytest.mark.limits(policy=PolicyLimits(wait=0.05, short_wait=60))
+async def test_an_upstream_that_answers_no_probe_gets_the_short_wait(world):
+    modules = [world.publish(module) for module in OTHERS[:4]]
+    async with world.node() as node:
+        await download(node, *modules)
+        let_a_day_pass(node)
+        world.upstream.fault(modules[3].path, faults.late(0.3))  # only the inverted limits make the node wait for it
+        world.upstream.fault(".zip", faults.hang())
+        for module in modules:
+            assert (await node.file(module, "zip")).status_code == 200
+        assert node.node.store.verdicts._unsaved[modules[3]][1] > time.time()
+
+
+# What the upstream is asked
+
+
+async def test_a_verdict_lasts_a_day_and_survives_a_restart(world):
+    world.publish()
+    async with world.node() as node:
+        await download(node)
+    async with world.node() as node:
+        assert (await node.file(WIDGET, "zip")).status_code == 200
+        assert world.upstream.questions == []
+        let_a_day_pass(node)
+        world.upstream.fault(OF_WIDGET, MALWARE)
+        assert (await node.file(WIDGET, "zip")).status_code == 403
+
+
+async def test_a_verdict_does_not_count_for_another_upstream(world):
+    world.publish()
+    async with world.node() as node:
+        await download(node)
+    world.upstream.fault(OF_WIDGET, MALWARE)
+    async with world.node(upstream=f"{world.upstream.url}/corporate") as node:
+        assert (await node.file(WIDGET, "zip")).status_code == 403
+
+
+async def test_an_index_from_before_verdicts_gets_them_without_a_rebuild(world):
+    world.publish()
+    async with world.node() as node:
+        await download(node)
+        path = node.node.store._core.layout.index
+    with closing(sqlite3.connect(path)) as index:
+        index.execute("DROP TABLE verdicts")
+    for _ in range(2):
+        async with world.node() as node:
+            assert (await node.file(WIDGET, "zip")).headers["P2pmods-Source"] == "store"
+            assert node.node.store._core.database.rebuilds == 0
+        assert [asked.method for asked in world.upstream.log if "range" in asked.headers] == ["HEAD", "GET"]
+
+
+async def test_expired_verdicts_are_refreshed_before_go_asks(world):
+    modules = [world.publish(module) for module in OTHERS]
+    async with world.node() as node:
+        await download(node, *modules)
+        let_a_day_pass(node)
+        session = await open_session(world, node, *modules)
+        assert world.upstream.questions == []
+        assert (await node.get(f"/{session}/{modules[0].path}/@v/v1.0.0.zip")).status_code == 200
+        await until(lambda: len(set(world.upstream.questions)) == len(modules))
+
+
+async def test_only_zips_are_probed_and_each_once(world, lan):
+    modules = [world.publish(module) for module in OTHERS]
+    _, bob = await two_nodes(lan, *modules)
+    before = world.asked(".zip")
+    async with trio.open_nursery() as nursery:
+        for module in modules:
+            nursery.start_soon(download, bob, module)
+    await download(bob, *modules)
+    assert world.asked(".zip") == before
+    probed = [asked.path for asked in world.upstream.log if "range" in asked.headers and asked.method == "GET"]
+    assert sorted(probed) == [f"/{module.path}/@v/v1.0.0.zip" for module in modules]
+
+
+@pytest.mark.parametrize("why", ["private", "offline"])
+async def test_no_probe_is_sent(world, why):
+    world.publish()
+    async with world.node() as node:
+        await download(node)
+    settings = {"private": {"private": WIDGET.path, "no_proxy": ""}, "offline": {"offline": True}}[why]
+    async with world.node(**settings) as node:
+        let_a_day_pass(node)
+        assert (await node.file(WIDGET, "zip")).status_code == 200
+    assert world.upstream.questions == []
+
+
+@pytest.mark.parametrize("claims_ranges", [False, True])
+async def test_a_proxy_that_ignores_range_is_probed_with_head(world, claims_ranges):
+    async def ignore_range(exchange):
+        whole = exchange.whole()
+        await faults.send(replace(exchange, answer=whole if claims_ranges else replace(whole, headers={})))
+
+    modules = [world.publish(module, noise(200_000)) for module in OTHERS[:3]]
+    async with world.node() as node:
+        await download(node, *modules)
+        let_a_day_pass(node)
+        world.upstream.log.clear()
+        world.upstream.fault(modules[2].path, MALWARE)
+        world.upstream.fault(".zip", ignore_range)
+        assert [(await node.file(module, "zip")).status_code for module in modules] == [200, 200, 403]
+    downloads = [asked for asked in world.upstream.log if asked.method == "GET" and asked.path.endswith(".zip")]
+    assert len(downloads) == 1 + claims_ranges  # one reads the reason for the refusal
+
+
+@pytest.mark.parametrize("head", [faults.status(405), faults.status(404), faults.status(403), faults.send])
+async def test_a_refusal_is_seen_whatever_a_proxy_answers_to_head(world, head):
+    async def by_method(exchange):
+        is_refused = WIDGET.path in exchange.asked.path
+        await (head if exchange.asked.method == "HEAD" else MALWARE if is_refused else faults.send)(exchange)
+
+    modules = [world.publish(module) for module in (OTHERS[0], WIDGET)]
+    async with world.node() as node:
+        await download(node, *modules)
+        let_a_day_pass(node)
+        world.upstream.fault(".zip", by_method)
+        assert [(await node.file(module, "zip")).status_code for module in modules] == [200, 403]
+
+
+# Reports from peers
+
+
+async def test_a_false_report_withdraws_nothing(world, lan):
+    ann, bob = await two_nodes(lan)
+    links = bob.node.mesh.links
+    for path, version in [("../../etc", "\0"), (OTHERS[0].path, "v1.0.0"), (WIDGET.path, WIDGET.version)]:
+        await links.notify(ann.node_id, WithdrawalReport(path, version))
+    await until(lambda: world.upstream.questions)
+    assert (await ann.file(WIDGET, "zip")).status_code == 200
+    assert set(world.upstream.questions) == {f"/{ZIP.url_path}"}  # nothing about a zip that Ann does not have
+    assert alarms_of(ann) == []
+
+
+@pytest.mark.limits(policy=PolicyLimits(reports_of_peer=(1e-9, 2)))
+async def test_a_flood_of_reports_causes_few_probes(world, lan, monkeypatch):
+    ann, bob = await two_nodes(lan)
+    rechecks, received = [], []
+    monkeypatch.setattr(PolicyCheck, "recheck", lambda _self, module: rechecks.append(module))
+    marks = ann.node.store.marks
+    monkeypatch.setattr(ann.node.store, "marks", lambda subject: received.append(subject) or marks(subject))
+    for _ in range(20):
+        await bob.node.mesh.links.notify(ann.node_id, WithdrawalReport(WIDGET.path, WIDGET.version))
+    await until(lambda: received.count(ZIP) >= 20)
+    assert rechecks == [WIDGET] * 2
