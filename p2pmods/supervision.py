@@ -7,12 +7,13 @@ as long as the node does is `supervised`. Cancellations, KeyboardInterrupt and S
 from __future__ import annotations
 
 import time
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final, Self
 
 import structlog
 import trio
 
+from p2pmods.backoff import Backoff, Restarts
 from p2pmods.bounded_dict import BoundedDict
 from p2pmods.errors import leaves, words
 
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
     from types import TracebackType
 
-AGAIN_AFTER: Final = 30.0  # seconds until work that failed is begun again
+AGAIN_AFTER: Final = 30.0  # seconds until failed work is first restarted
 QUIET: Final = 10.0  # seconds for which a fault at the same place is only counted: a peer may cause it at will
 _PLACES: Final = 100
 _PLACE: Final = "logged_as_fault_at"  # an attribute of the error
@@ -185,6 +186,16 @@ def _call(call: Callable[..., object], *args: object) -> None:
         call(*args)
 
 
+def stop_if_cancelled() -> None:
+    """Raise trio.Cancelled in a worker thread whose task has been cancelled. Do nothing in any other thread.
+
+    A thread cannot be interrupted, and the node cannot stop until it returns. Work that takes longer as the store
+    grows must therefore call this between its steps.
+    """
+    with suppress(RuntimeError):
+        trio.from_thread.check_cancelled()
+
+
 def _name(work: object) -> str:
     work = getattr(work, "func", work)  # of a partial
     return str(getattr(work, "__qualname__", work))
@@ -196,11 +207,12 @@ async def supervised(
     *args: object,
     task_status: trio.TaskStatus[None] | None = None,
 ) -> None:
-    """Run `work(*args)` until it returns or is cancelled. When it fails, log that and run it again after AGAIN_AFTER.
+    """Run `work(*args)` until it returns or is cancelled. If it fails, log that and restart it with a back-off.
 
     With a `task_status` the work gets one too, and counts as started once it has called that or failed.
     """
     status = None if task_status is None else Started(task_status)
+    restarts = Restarts(name, Backoff(AGAIN_AFTER))
     while True:
         with border(name) as run:
             await (work(*args) if status is None else work(*args, task_status=status))
@@ -208,4 +220,4 @@ async def supervised(
             return
         if status is not None:
             status.started()
-        await trio.sleep(AGAIN_AFTER)
+        await restarts.wait()

@@ -9,9 +9,11 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
+from p2pmods.backoff import Backoff, Retry
 from p2pmods.errors import StoreError
 from p2pmods.fetch.limits import UpkeepLimits
 from p2pmods.store.eviction import enough, in_order, is_above, last_copies_last, surplus
+from p2pmods.supervision import stop_if_cancelled
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Iterable
@@ -108,13 +110,16 @@ class DiskLimiter:
 
     async def run(self) -> None:
         """Check until cancelled; after a disk error, try again later."""
+        retry = Retry("keep the cache within disk_limit", Backoff(self._limits.look))
         try:
             await trio.sleep(self._limits.first_look)
             while True:
                 try:
                     await self.check()
                 except StoreError as error:
-                    log.warning("the store cannot be kept within disk_limit", error=str(error))
+                    await trio.sleep(retry.failed(str(error)))
+                    continue
+                retry.succeeded()
                 await trio.sleep(self._limits.look_stuck if self.is_stuck else self._limits.look)
         finally:
             self._evict(list(self._of_others.values()), WHY_OTHERS)  # after a restart they would count as the user's
@@ -170,6 +175,7 @@ class DiskLimiter:
         page, after = self._store.zips_page(None)
         found = page
         while after is not None:
+            stop_if_cancelled()
             page, after = self._store.zips_page(after)
             found += page
         own = (one for one in found if one.key not in self._of_others)

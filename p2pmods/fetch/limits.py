@@ -45,7 +45,8 @@ class ProofLimits:
     batch: int = 256  # module versions taken from the queue at once
     pause: float = 30.0  # between two looks at the queue when nothing wakes it
     no_record: float = 24 * 3600.0  # until the next try when the database has no record
-    unreached: float = 60.0  # the same when it could not be reached
+    unreached: float = 60.0  # the same after the first failed lookup; the delay doubles with each further one
+    max_failures: int = 8  # consecutive failed lookups after which the whole queue backs off
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -3,19 +3,35 @@
 go does not ask the database for what go.sum lists. So the node looks up each record itself: while the file is being
 fetched, or later from the store's durable queue, which survives a restart and waits while a build fetches hundreds of
 files. When a proof contradicts the bytes, even a late one, they are removed from the store and an alarm is raised.
+
+Failed lookups back off at two levels. Each module version waits longer after each of its own failures, and the whole
+queue waits when several lookups in a row have failed, because the remaining ones would most likely fail too.
 """
 
 from __future__ import annotations
 
 import math
 from contextlib import suppress
+from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import structlog
 import trio
 
-from p2pmods.errors import NotFound, PeerError, Poisoned, Refused, SourceError, StoreError, SumdbError, Tombstoned
+from p2pmods.backoff import Backoff, FailureLog, Retry
+from p2pmods.bounded_dict import BoundedDict
+from p2pmods.errors import (
+    NotFound,
+    PeerError,
+    Poisoned,
+    Refused,
+    SourceError,
+    StoreError,
+    SumdbError,
+    Tombstoned,
+    words,
+)
 from p2pmods.fetch.alarms import Alarms, Contradiction, Receivers
 from p2pmods.fetch.limits import ProofLimits
 from p2pmods.fetch.singleflight import SharedWork, Singleflight
@@ -38,6 +54,7 @@ if TYPE_CHECKING:
     from p2pmods.trust.files import VerifiedFile
 
 NEEDED_WAIT: Final = 60.0  # seconds for toolchains and files from peers, which are never served without a proof
+MAX_TRACKED_FAILURES: Final = 10_000  # module versions whose failed lookups are counted
 _EXPECTED: Final = (SourceError, SumdbError)
 
 log = structlog.get_logger()
@@ -52,6 +69,16 @@ def statement_for(key: FileKey, proof: Proof) -> Statement | None:
 def _as_list(key: FileKey, proof: Proof | None) -> list[Statement]:
     statement = None if proof is None else statement_for(key, proof)
     return [] if statement is None else [statement]
+
+
+@dataclass(slots=True)
+class _Round:
+    """The state of one pass over the queue."""
+
+    limiter: trio.CapacityLimiter
+    delays: dict[ModuleVersion, float] = field(default_factory=dict)  # seconds until each version is tried again
+    failures_in_a_row: int = 0
+    last_error: str = ""
 
 
 class Proofs:
@@ -83,6 +110,10 @@ class Proofs:
         # The near node that is asked first for a record that nobody waits for, so that a room gets most of them once.
         self.record_home: Callable[[ModuleVersion], str | None] = lambda _module: None
         self._pinned_due: dict[ModuleVersion, float] = {}  # when to look again for the proof of a pinned file
+        self._backoff = Backoff(self._limits.unreached)
+        self._queue_retry = Retry("verify cached modules against the checksum database", self._backoff)
+        self._lookup_failures: BoundedDict[ModuleVersion, int] = BoundedDict(MAX_TRACKED_FAILURES)
+        self._lookup_log = FailureLog("checksum database lookup failed; will retry")
 
     def is_public(self, path: str) -> bool:
         """Whether the database may be asked about this module path."""
@@ -173,6 +204,9 @@ class Proofs:
             raise Refused(self._checksums.name, f"{module.path} is private: it is never asked about")
         proof = await self._checksums.prove(module)
         await self.attach_proof(module, proof)
+        self._lookup_failures.pop(module, None)
+        if self._queue_retry.failures:
+            self.wake()  # The database may be reachable again.
         return proof
 
     async def attach_proof(self, module: ModuleVersion, proof: Proof) -> None:
@@ -238,46 +272,53 @@ class Proofs:
     async def run(self) -> None:
         """Work through the durable queue until cancelled."""
         while not self._off:
-            woken = self._woken = trio.Event()
+            self._woken = trio.Event()
+            problem = None
             try:
-                await self._prove_pinned()
-                if not await self._round():
-                    woken = trio.Event()  # nobody sets it
+                problem = await self._round()
             except* StoreError as errors:
-                log.warning("the queue of proofs cannot be used", error=str(errors.exceptions[0]))
-            with trio.move_on_after(self._limits.pause):
-                await woken.wait()
+                problem = str(errors.exceptions[0])
+            delay = self._limits.pause
+            if problem is not None:
+                # New files end the back-off early, but a build adds hundreds, so they cannot shorten the first part.
+                delay = self._queue_retry.failed(problem) - self._limits.pause
+                await trio.sleep(self._limits.pause)
+            with trio.move_on_after(max(delay, 0)):
+                await self._woken.wait()
 
-    async def _round(self) -> bool:
-        """Until nothing is due. False as soon as a whole batch got no answer, for the next would get none either."""
-        limiter = trio.CapacityLimiter(self._limits.under_way)
-        while modules := await trio.to_thread.run_sync(self._store.unproven_due, self._limits.batch, self._is_public):
-            again: dict[ModuleVersion, float] = {}  # seconds until the next try of those that have no proof then
+    async def _round(self) -> str | None:
+        """Look up everything that is due. Return the last error if too many lookups in a row failed, else None."""
+        # After a failed round, send one lookup at a time until the database answers.
+        state = _Round(trio.CapacityLimiter(1 if self._queue_retry.failures else self._limits.under_way))
+        await self._prove_pinned(state)
+        due = partial(self._store.unproven_due, self._limits.batch, self._is_public)
+        while not self._has_failed(state) and (modules := await trio.to_thread.run_sync(due)):
+            state.delays = {}
             with_home = {module for module in modules if self.record_home(module) is not None}
             for share in (set(modules) - with_home, with_home):  # first what others will ask here
-                async with trio.open_nursery() as nursery:
-                    for module in share:
-                        nursery.start_soon(self._prove_queued, module, limiter, again)
-            await trio.to_thread.run_sync(self._store.postpone_proofs, again)
-            if len(modules) == self._limits.batch and set(again.values()) == {self._limits.unreached}:
-                return False
-        return True
+                await self._prove_each(share, state)
+            await trio.to_thread.run_sync(self._store.postpone_proofs, state.delays)
+        if self._has_failed(state):
+            return state.last_error
+        if state.delays and not state.failures_in_a_row:
+            self._queue_retry.succeeded()
+        return None
 
-    async def _prove_pinned(self) -> None:
-        """Files that only a go.sum vouches for are not in the queue. Ends when nobody answers."""
-        limiter, now = trio.CapacityLimiter(self._limits.under_way), trio.current_time()
-        modules = filter(
-            lambda one: self._is_public(one.path), await trio.to_thread.run_sync(self._store.pinned.modules)
-        )
-        due = [module for module in modules if self._pinned_due.get(module, now) <= now]
-        for start in range(0, len(due), self._limits.under_way):
-            again: dict[ModuleVersion, float] = {}
-            async with trio.open_nursery() as nursery:
-                for module in due[start : start + self._limits.under_way]:
-                    nursery.start_soon(self._prove_queued, module, limiter, again)
-            self._pinned_due.update({module: now + seconds for module, seconds in again.items()})
-            if set(again.values()) == {self._limits.unreached}:
-                break
+    def _has_failed(self, state: _Round) -> bool:
+        return state.failures_in_a_row >= self._limits.max_failures
+
+    async def _prove_pinned(self, state: _Round) -> None:
+        """Look up the files that only a go.sum vouches for, which are not in the store's queue."""
+        modules, now = await trio.to_thread.run_sync(self._store.pinned.modules), trio.current_time()
+        due = [one for one in modules if self._is_public(one.path) and self._pinned_due.get(one, now) <= now]
+        for start in range(0, len(due), self._limits.batch):
+            await self._prove_each(due[start : start + self._limits.batch], state)
+        self._pinned_due.update({module: now + seconds for module, seconds in state.delays.items()})
+
+    async def _prove_each(self, modules: Iterable[ModuleVersion], state: _Round) -> None:
+        async with trio.open_nursery() as nursery:
+            for module in modules:
+                nursery.start_soon(self._prove_queued, module, state)
 
     async def _ask_home(self, module: ModuleVersion) -> None:
         """Get the record from the near node that looks it up for all, if it has it already."""
@@ -286,19 +327,26 @@ class Proofs:
             with suppress(*_EXPECTED, PeerError), waiting(self._limits.home):
                 await self._checksums.receive(module, None, home)
 
-    async def _prove_queued(
-        self, module: ModuleVersion, limiter: trio.CapacityLimiter, again: dict[ModuleVersion, float]
-    ) -> None:
-        """Prove it, and note in `again` when to try again if that did not do."""
-        async with limiter:
+    async def _prove_queued(self, module: ModuleVersion, state: _Round) -> None:
+        """Look up one version, unless the round has failed, and record in `state` when to try it again."""
+        async with state.limiter:
+            if self._has_failed(state):
+                return
             await self.wait_calm()
             try:
                 await self._ask_home(module)
-                await self.start(module).wait()
-                again[module] = self._limits.no_record  # for a file that the record has no line for
-            except NotFound:
-                again[module] = self._limits.no_record
+                with suppress(NotFound):
+                    await self.start(module).wait()
             except StoreError:
                 raise
-            except Exception:  # even a bug, which was logged, must not block the queue
-                again[module] = self._limits.unreached
+            except Exception as error:  # even a bug, which was logged, must not block the queue
+                failures = self._lookup_failures[module] = self._lookup_failures.get(module, 0) + 1
+                state.delays[module] = self._backoff.delay(failures)
+                state.failures_in_a_row += 1
+                state.last_error = words(error)
+                self._lookup_log.failed(state.last_error, module=str(module), retry_in_s=state.delays[module])
+            else:
+                # This delay matters only if the database has no record, or the record has no line for the file.
+                state.delays[module] = self._limits.no_record
+                state.failures_in_a_row = 0
+                state.limiter.total_tokens = self._limits.under_way

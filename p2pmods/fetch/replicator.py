@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
-from p2pmods.errors import InvalidPath, InvalidVersion, PeerError, SourceError, StoreError, SumdbError
+from p2pmods.backoff import FailureLog
+from p2pmods.errors import InvalidPath, InvalidVersion, PeerError, SourceError, StoreError, SumdbError, words
 from p2pmods.fetch.intake import take_peer_small, take_peer_zip
 from p2pmods.fetch.spool import Spool
 from p2pmods.gomod.module import FileKey, FileKind
@@ -86,6 +87,7 @@ class Replicator:
         self._queue = CopyQueue(limits)
         self._copied = 0
         self._problem: str | None = None
+        self._copy_log = FailureLog("failed to copy a module to this seed; will retry")
         self._is_saved = True
         self._changed = trio.lowlevel.ParkingLot()
         self._mesh: Mesh
@@ -178,7 +180,7 @@ class Replicator:
                 with trio.fail_after(self._limits.copy):
                     await self._copy(copy)
             except (PeerError, SourceError, SumdbError, StoreError, trio.TooSlowError) as error:
-                log.debug("no copy yet", module=str(copy.module), reason=str(error))
+                self._copy_log.failed(words(error), module=str(copy.module))
             else:
                 return True
         return False

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 import structlog
 import trio
 
+from p2pmods.backoff import Backoff, Retry
 from p2pmods.errors import StoreError
 from p2pmods.fetch.limits import UpkeepLimits
 from p2pmods.supervision import supervised
@@ -65,6 +66,7 @@ class Upkeep:
 
     async def _watch(self, module_cache: ModuleCache) -> None:
         scanner, after = self._store.scanner(module_cache), time.monotonic() + self._limits.unrested
+        retry = Retry("scan the module cache", Backoff(self._limits.rescan))
         while True:
             try:
                 report = await trio.to_thread.run_sync(
@@ -78,7 +80,9 @@ class Upkeep:
                 ):
                     self._proofs.wake()
             except StoreError as error:
-                log.warning("the module cache cannot be taken stock of", error=str(error))
+                await trio.sleep(retry.failed(str(error)))
+                continue
+            retry.succeeded()
             await trio.sleep(self._limits.rescan)
 
     async def _look_at_disk(self) -> None:

@@ -38,7 +38,8 @@ class MemberLimits:
 class SwarmLimits:
     """Of the life of a node's meshes."""
 
-    again_after: float = 5.0  # between two attempts to start a mesh anew, without peers meanwhile
+    again_after: float = 5.0  # before the first attempt to restart a failed mesh; the delay doubles …
+    max_restart_delay: float = 300.0  # … up to this, and the node has no peers meanwhile
     farewell: float = 0.2  # to give leases back when it ends; else each costs its waiters `grace`
     handover: float = 2.0  # for the uploads under way when the node stops, which takes so much longer
     meeting: float = 5.0  # to meet the members under a new secret, before the old one is given up

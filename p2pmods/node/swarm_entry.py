@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
+from p2pmods.backoff import Backoff, Restarts, Retry
 from p2pmods.errors import StoreError
 from p2pmods.fetch.peer_serving import PeerFiles
 from p2pmods.fetch.replicator import Replicator
@@ -194,6 +195,7 @@ class SwarmEntry:
     async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
         """Until `end`. After a fault start a new mesh; if another running node has the same key, with a new key."""
         status = Started(task_status)
+        restarts = Restarts("mesh", self._backoff)
         try:
             with self._scope:
                 while True:
@@ -202,7 +204,7 @@ class SwarmEntry:
                     if run.fault is not None:
                         status.started()
                         self.mesh.sockets.close()
-                        await trio.sleep(self._parts.limits.swarms.again_after)
+                        await restarts.wait()
                     else:
                         self._parts.key.replace(self.mesh.node_id)
                     await self._begin_anew()
@@ -222,15 +224,23 @@ class SwarmEntry:
         self._scope.cancel()
         await self._ended.wait()
 
+    @property
+    def _backoff(self) -> Backoff:
+        limits = self._parts.limits.swarms
+        return Backoff(limits.again_after, limits.max_restart_delay)
+
     async def _begin_anew(self) -> None:
+        retry = Retry("restart the mesh", self._backoff)
         while True:
+            reason = "internal error"
             with border("a new mesh"):
                 try:
                     self.mesh = self._new_mesh()
                     break
                 except (CannotListenForPeers, OSError) as error:
-                    log.warning("there is no mesh until that is cured", reason=str(error))
-            await trio.sleep(self._parts.limits.swarms.again_after)
+                    reason = str(error)
+            await trio.sleep(retry.failed(reason))
+        retry.succeeded()
         self._on_new_mesh(self)
 
 

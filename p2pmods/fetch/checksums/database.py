@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from p2pmods.backoff import Backoff, FailureLog, Retry
 from p2pmods.errors import MalformedData, NotFound, PeerError, SourceError, StoreError, SumdbError
 from p2pmods.fetch.checksums.go_clients import LocalClients
 from p2pmods.fetch.checksums.interface import ChecksumStatistics, DatabaseAlarm
@@ -94,6 +95,7 @@ class DatabaseChecksums:
         self.name = verifier.name
         self._files = files
         self._is_dating = is_dating
+        self._dating_log = FailureLog("failed to fetch today's tree head of the checksum database; will retry")
         self._remote = remote
         self._log = log
         self._seen = seen
@@ -177,9 +179,16 @@ class DatabaseChecksums:
         await self._records.count_held()
         await self._heads.follow_clients(local_only=True)
         task_status.started()
+        backoff = Backoff(self.limits.again)
+        clients = Retry("check the local go command's tree head of the checksum database", backoff)
+        peers = Retry("check new tree heads of the checksum database", backoff)
         while True:
-            await self.follow_clients()
-            await self._seen.try_again()
+            if clients.is_due or self._heads.problem is None:
+                await self.follow_clients()
+                clients.record(self._heads.problem)
+            if peers.is_due or self._seen.problem is None:
+                await self._seen.try_again()
+                peers.record(self._seen.problem)
             if self._is_dating:
                 await self._see_head_of_day()
             with contextlib.suppress(StoreError):
@@ -190,8 +199,10 @@ class DatabaseChecksums:
         is_asked = trio.current_time() < self._seen.refreshed + self.limits.dating
         if is_asked or self._files.today in self.growth.sizes:
             return
-        with contextlib.suppress(SourceError, SumdbError):
+        try:
             await self._sources.with_upstream(self._seen.refresh)
+        except (SourceError, SumdbError) as error:
+            self._dating_log.failed(str(error), retry_in_s=self.limits.dating)
 
     def statistics(self) -> ChecksumStatistics:
         head, alarm = self._log.head, self._log.alarm

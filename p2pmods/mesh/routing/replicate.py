@@ -11,9 +11,9 @@ import math
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
-import structlog
 import trio
 
+from p2pmods.backoff import Backoff, FailureLog
 from p2pmods.errors import PeerError
 from p2pmods.mesh.routing.keys import key_of_file, name_of
 from p2pmods.protocol.directory.limits import SeedLimits
@@ -33,10 +33,8 @@ if TYPE_CHECKING:
 SEEDS: Final = 2  # for each file
 EVERY: Final = 5.0  # seconds between two checks for new seeds
 BATCH_TIME: Final = 0.1  # seconds to collect files
-AGAIN: Final = 30.0  # seconds until a seed that did not answer, or had no room, is asked again
+AGAIN: Final = 30.0  # seconds until the first retry of a seed that did not answer or was full
 ASK_TIME: Final = 5.0  # seconds for an answer
-
-log = structlog.get_logger()
 
 
 class Replication:
@@ -63,6 +61,8 @@ class Replication:
         self._known: set[FileKey] = set()
         self._count = 0  # of all files ever added
         self._told: dict[str, int] = {}  # how many of these each seed has been offered
+        self._failures: dict[str, int] = {}  # consecutive failures by seed
+        self._failure_log = FailureLog("failed to offer new files to a seed; will retry")
         self._not_before: dict[str, float] = {}
         self._private_seeds: set[str] = set()  # seeds whose links show that they are in a private network
         self._being_served: set[str] = set()  # seeds with a running `_serve_seed`
@@ -90,6 +90,7 @@ class Replication:
                 self._woken = trio.Event()
                 self._told = {node: told for node, told in self._told.items() if node in self._own_record.seeds}
                 self._private_seeds &= self._own_record.seeds
+                self._failures = {node: n for node, n in self._failures.items() if node in self._own_record.seeds}
                 for node in self.seeds():
                     is_due = self._not_before.get(node, -math.inf) <= trio.current_time()
                     if is_due and node not in self._being_served:
@@ -107,8 +108,13 @@ class Replication:
                 while self._told.get(node, 0) < self._count:
                     await self._tell_some(node)
         except PeerError as error:
-            log.debug("a seed hears of nothing", seed=node, reason=error.reason)
-            self._not_before[node] = trio.current_time() + AGAIN
+            self._failures[node] = self._failures.get(node, 0) + 1
+            delay = Backoff(AGAIN).delay(self._failures[node])
+            self._not_before[node] = trio.current_time() + delay
+            if node in self._ranked():  # It is normal that a seed outside the LAN is not used.
+                self._failure_log.failed(error.reason, seed=node, retry_in_s=delay)
+        else:
+            self._failures.pop(node, None)
         finally:
             self._being_served.discard(node)
 
