@@ -66,6 +66,11 @@ class App:
             return None
         return text(421, "this node does not serve that host name; the setting allowed_hosts adds one")
 
+    @staticmethod
+    def is_urgent(head: bytes) -> bool:
+        """Whether the request is for the node's own API, so that commands and monitoring work on a busy node."""
+        return head.partition(b" ")[2].startswith(b"/-/")
+
     def body_limit(self, method: str, path: str, headers: Headers) -> int | Upload | Refusal:
         """The largest request body in bytes. Only the control API takes any, few without its token, and uploads."""
         if method == "PUT" and is_upload(path):

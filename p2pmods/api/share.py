@@ -51,7 +51,7 @@ if TYPE_CHECKING:
     from p2pmods.supervision import Tasks
 
 PORT: Final = 3080  # if it is taken, a free one
-LIMITS: Final = ServerLimits(connections=400, connections_of_one=40, leaving=100, idle_timeout=60.0)
+LIMITS: Final = ServerLimits(connections=400, connections_of_one=40, leaving=100, idle_timeout=60.0, grace=60.0)
 _WORDS: Final = """
 acorn alder amber apple april arrow aspen badger bamboo barley basil beach beetle berry birch bison breeze brook
 candle canyon cedar cello cherry cider clover cobalt comet copper coral cotton cricket crystal daisy delta dolphin
@@ -127,7 +127,7 @@ class Share:
             self._scope.deadline = trio.current_time() + self._limits.share_silence
 
     def close(self) -> None:
-        """Answers under way have two seconds to end."""
+        """Stop accepting requests. Downloads in progress get up to a minute to finish."""
         scope, self._scope, self._urls = self._scope, None, []
         if scope is not None:
             scope.cancel()

@@ -128,7 +128,7 @@ def find_node(data: Path, limits: CommandLimits = LIMITS) -> RunningNode | None:
     try:
         try:
             return node if _accepts_token(node, limits.first_look) else None
-        except TimeoutError:
+        except (TimeoutError, _Overloaded):
             from p2pmods.store.data_directory import is_locked
 
             if not is_locked(data):
@@ -136,16 +136,27 @@ def find_node(data: Path, limits: CommandLimits = LIMITS) -> RunningNode | None:
             return node if _accepts_token(node, limits.health) else None
     except TimeoutError as error:
         raise UserError(f"the node (process {node.pid}, {node.api}) does not answer") from error
+    except _Overloaded as error:
+        raise UserError(
+            f"the node (process {node.pid}, {node.api}) is running, but it has too many connections to answer.\n"
+            f"hint: try again, or terminate process {node.pid} to stop it"
+        ) from error
     except OSError:
         return None
 
 
+class _Overloaded(Exception):
+    """The server refused a request with a 503."""
+
+
 def _accepts_token(node: RunningNode, deadline: float) -> bool:
-    """Whether a node answers at this address and accepts this token. Raises OSError."""
-    if exchange(node.api, "GET", "/-/healthz", {}, None, deadline)[0] != 200:
-        return False
-    headers = {"Authorization": f"Bearer {node.token}"}  # requests a session that does not exist
-    status, answer = exchange(node.api, "GET", "/-/api/v1/sessions/none", headers, None, deadline)
+    """Whether a node answers at this address and accepts this token. Raises OSError and _Overloaded."""
+    status, answer = exchange(node.api, "GET", "/-/healthz", {}, None, deadline)
+    if status == 200:
+        headers = {"Authorization": f"Bearer {node.token}"}  # requests a session that does not exist
+        status, answer = exchange(node.api, "GET", "/-/api/v1/sessions/none", headers, None, deadline)
+    if status == 503:
+        raise _Overloaded
     return status == 404 and _reason(answer) == "no such session"
 
 

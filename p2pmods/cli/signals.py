@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import signal
+import time
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterable
+    from collections.abc import AsyncIterator, Callable, Iterable
 
     import trio
 
@@ -19,6 +20,7 @@ def known(*names: str) -> tuple[int, ...]:
 
 END_SIGNALS: Final = known("SIGTERM", "SIGHUP", "SIGBREAK")  # the last is Windows' Ctrl-Break
 ALL_END_SIGNALS: Final = (*END_SIGNALS, *known("SIGINT", "SIGQUIT"))
+DUPLICATE_WINDOW: Final = 0.5  # seconds; a launcher may forward a signal that its whole process group also got
 _received: list[int] = []
 
 
@@ -60,8 +62,8 @@ def _pass_on(number: int, _frame: Any) -> None:
 
 
 @asynccontextmanager
-async def cancel_on_signal() -> AsyncIterator[None]:
-    """Cancel the block when a signal asks this process to end.
+async def cancel_on_signal(on_repeat: Callable[[], None] = lambda: None) -> AsyncIterator[None]:
+    """Cancel the block when a signal asks this process to end, and call `on_repeat` for each further signal.
 
     A KeyboardInterrupt could be raised in any line of a node instead, even in the middle of its clean-up.
     """
@@ -69,13 +71,20 @@ async def cancel_on_signal() -> AsyncIterator[None]:
 
     with trio.open_signal_receiver(signal.SIGINT, *not_ignored(END_SIGNALS)) as received:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(_cancel_on_first, received, nursery.cancel_scope)
-            yield
+            with trio.CancelScope() as block:
+                nursery.start_soon(_watch_signals, received, block, on_repeat)
+                yield
             nursery.cancel_scope.cancel()
 
 
-async def _cancel_on_first(received: AsyncIterator[int], scope: trio.CancelScope) -> None:
+async def _watch_signals(
+    received: AsyncIterator[int], scope: trio.CancelScope, on_repeat: Callable[[], None]
+) -> None:
+    first_at = None
     async for number in received:
-        record_signal(number)
-        scope.cancel()
-        return
+        if first_at is None:
+            first_at = time.monotonic()
+            record_signal(number)
+            scope.cancel()
+        elif time.monotonic() > first_at + DUPLICATE_WINDOW:
+            on_repeat()

@@ -28,7 +28,9 @@ _TURNED_AWAY = last_words(503, "too many connections")
 class Connection:
     """`deadline` is in the time of `Service.clock`; the server calls `expire` after it."""
 
-    def __init__(self, service: Service, sock: socket.socket, client: str) -> None:
+    def __init__(self, service: Service, sock: socket.socket, client: str, *, is_reserved: bool = False) -> None:
+        """A connection that `is_reserved` exceeds the server's limit, and is closed after one request."""
+        self.is_reserved = is_reserved
         self.deadline = math.inf
         self.is_fresh = True  # nothing was received yet
         self._waiting = False
@@ -48,6 +50,11 @@ class Connection:
         """No part of a request has arrived, even unread, and none is being answered."""
         return self._waiting and self._parser.idle and not self._has_unread()
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether a request is being handled, or its response is being sent."""
+        return self._answering is not None or self._is_sending
+
     def _has_unread(self) -> bool:
         """Whether the socket has unread bytes, as it may under load."""
         try:
@@ -64,7 +71,10 @@ class Connection:
 
     def stop_if_hung_up(self) -> None:
         """Cancel a long-running handler if its client has closed the connection, as Go's server does."""
-        if self._answering is None or self._service.clock - self._answering[1] < self._service.limits.hangup_after:
+        if self._answering is None:
+            return
+        service = self._service
+        if not service.stopping and service.clock - self._answering[1] < service.limits.hangup_after:
             return
         try:
             is_gone = not self._sock.recv(1, socket.MSG_PEEK)
@@ -162,6 +172,7 @@ class Connection:
 
     async def _take_in(self, data: bytes) -> None:
         parser = self._parser
+        self._service.progress_at = self._service.clock
         parser.feed(data)
         requests = parser.take()
         for request in requests:
@@ -191,7 +202,7 @@ class Connection:
         if response is None:  # the client hung up
             self._done = True
             return
-        keep = request.keep_alive and not self._service.stopping
+        keep = request.keep_alive and not (self._service.stopping or self.is_reserved)
         keep &= request.http11 or not isinstance(response.body, AsyncIterator)
         self._done = not keep
         self._is_sending = True
@@ -202,6 +213,7 @@ class Connection:
         await send_all(self._sock, data, self._progress)
 
     def _progress(self) -> None:
+        self._service.progress_at = self._service.clock
         self.deadline = self._service.clock + self._service.limits.stall_timeout
 
     async def _linger(self) -> None:
@@ -223,6 +235,24 @@ def _ends_of(sock: socket.socket) -> Ends | None:
         return Ends(End.of(*sock.getpeername()[:2]), End.of(*sock.getsockname()[:2]))
     except (OSError, TypeError):  # it has hung up, or is no TCP socket
         return None
+
+
+async def peek_head(sock: socket.socket, service: Service) -> bytes:
+    """Return the head of the first request without consuming it, or b"" if it does not arrive promptly in one piece.
+
+    The connection counts towards `limits.leaving` while it waits. Beyond that limit, this does not wait.
+    """
+    service.leaving += 1
+    timeout = service.limits.linger_timeout if service.leaving <= service.limits.leaving else 0
+    try:
+        with trio.move_on_after(timeout):
+            await trio.lowlevel.wait_readable(sock)
+        head, end, _ = sock.recv(RECEIVE, socket.MSG_PEEK).partition(b"\r\n\r\n")
+    except OSError:
+        return b""
+    finally:
+        service.leaving -= 1
+    return head if end else b""
 
 
 async def turn_away(sock: socket.socket, service: Service) -> None:

@@ -39,7 +39,9 @@ class ServerLimits:
     stall_timeout: float = 60.0  # without the client accepting a byte of an answer
     hangup_after: float = 5.0  # after which a running handler is cancelled if its client has disconnected
     linger_timeout: float = 2.0  # how long a refused client may go on sending before the connection is cut
-    grace: float = 2.0  # for answers under way when the server stops
+    grace: float = 300.0  # the longest that a stopping server waits for responses in progress …
+    grace_stall: float = 20.0  # … and the longest that it waits while none of them makes progress
+    reserved: int = 8  # extra connections for urgent requests, which are served even when the server is full
     accept_pause: float = 0.1  # before accepting again when the process is out of file descriptors
 
     @property

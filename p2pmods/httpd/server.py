@@ -7,9 +7,10 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
 
+import structlog
 import trio
 
-from p2pmods.httpd.connection import Connection, turn_away
+from p2pmods.httpd.connection import Connection, peek_head, turn_away
 from p2pmods.httpd.listening import accept_from
 from p2pmods.httpd.parser import BodyLimit, ServerLimits
 from p2pmods.httpd.service import Admit, Handler, OnError, Service
@@ -17,10 +18,12 @@ from p2pmods.supervision import border, open_tasks
 
 if TYPE_CHECKING:
     import socket
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
 
     from p2pmods.httpd.fast_path import Fast
     from p2pmods.supervision import Tasks
+
+log = structlog.get_logger()
 
 
 def shield(scope: trio.CancelScope) -> None:
@@ -47,6 +50,10 @@ class Server:
     `admit` sees only the headers, and for answers of `fast` only once per connection and set of headers. `fast` must
     not block. `body_limit` returns the largest body for a method, path and headers (by default none), an Upload that
     takes it, or a Refusal. `on_error` gets exceptions of handlers (the client gets a 500) and of connections.
+
+    `is_urgent` gets the head of a request that arrives while the server is full, and decides whether it may use one
+    of the reserved connections. `downloaded` returns the bytes that handlers have received from elsewhere so far,
+    which tells a stopping server that they are still making progress.
     """
 
     def __init__(
@@ -58,7 +65,12 @@ class Server:
         admit: Admit = lambda _headers: None,
         body_limit: BodyLimit = lambda _method, _path, _headers: 0,
         on_error: OnError = lambda _request, _error: None,
+        is_urgent: Callable[[bytes], bool] | None = None,
+        downloaded: Callable[[], int] = lambda: 0,
     ) -> None:
+        self._is_urgent = is_urgent
+        self._downloaded = downloaded
+        self._aborted = False
         self._limits = limits or ServerLimits()
         self._service = Service(handler, self._limits, fast, admit, body_limit, on_error)
         self._connections: dict[Connection, str] = {}  # their clients' hosts; oldest first
@@ -80,8 +92,9 @@ class Server:
     async def run(
         self, listeners: Iterable[socket.socket], *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
-        """Serve until cancelled, then finish running answers within `limits.grace`. Closes `listeners`.
+        """Serve until cancelled, then close `listeners` and finish the responses in progress.
 
+        The wait ends after `limits.grace`, or after `limits.grace_stall` without any progress.
         `task_status.started` is called once connections are accepted.
         """
         sockets = tuple(listeners)
@@ -96,7 +109,11 @@ class Server:
             finally:
                 for listener in sockets:
                     listener.close()
-                self._stop(connections.cancel_scope)
+                self._stop()
+
+    def abort(self) -> None:
+        """Make a stopping server drop its remaining connections instead of waiting for them."""
+        self._aborted = True
 
     async def wait_no_connections(self) -> None:
         """Wait until every connection has ended and released its resources."""
@@ -113,12 +130,35 @@ class Server:
                 shield(watching.cancel_scope)
                 task_status.started(connections)
                 await self._stopped.wait()
+                await self._drain()
+                connections.cancel_scope.cancel()
             watching.cancel_scope.cancel()
 
-    def _stop(self, scope: trio.CancelScope) -> None:
+    async def _drain(self) -> None:
+        """Wait until all connections have ended, or until the server gives up on them."""
+        service, limits = self._service, self._limits
+        service.progress_at, downloaded = trio.current_time(), self._downloaded()
+        is_announced = False
+        with trio.move_on_after(limits.grace):
+            while self._connections and not self._aborted:
+                if trio.current_time() >= service.progress_at + limits.grace_stall:
+                    break
+                with trio.move_on_after(limits.tick):
+                    await self.wait_no_connections()
+                if downloaded != (downloaded := self._downloaded()):
+                    service.progress_at = trio.current_time()
+                if not is_announced and (requests := self._count_busy()):
+                    is_announced = True
+                    log.info("stopping; waiting for the requests in progress", requests=requests)
+        if requests := self._count_busy():
+            log.warning("stopped before all requests were answered", requests=requests)
+
+    def _count_busy(self) -> int:
+        return sum(connection.is_busy for connection in self._connections)
+
+    def _stop(self) -> None:
         self._service.stopping = True
         self._stopped.set()
-        scope.deadline = trio.current_time() + self._limits.grace
         for connection in self._connections:
             if connection.is_idle:
                 connection.expire()
@@ -146,11 +186,26 @@ class Server:
         most_of_one = self._limits.connections_of_one
         is_greedy = most_of_one is not None and list(self._connections.values()).count(host) >= most_of_one
         if is_greedy or (len(self._connections) >= self._limits.connections and not self._make_room()):
-            self._turned_away += 1
-            nursery.start_soon(turn_away, sock, self._service)
-            return
+            nursery.start_soon(self._handle_surplus, nursery, sock, host)
+        else:
+            self._start_connection(nursery, sock, host)
+
+    async def _handle_surplus(self, nursery: Tasks, sock: socket.socket, host: str) -> None:
+        """Answer a connection beyond the limit with a 503, unless its request is urgent and can use the reserve."""
         try:
-            connection = Connection(self._service, sock, host)
+            is_urgent = self._is_urgent is not None and self._is_urgent(await peek_head(sock, self._service))
+        except BaseException:
+            sock.close()
+            raise
+        if is_urgent and sum(connection.is_reserved for connection in self._connections) < self._limits.reserved:
+            self._start_connection(nursery, sock, host, is_reserved=True)
+        else:
+            self._turned_away += 1
+            await turn_away(sock, self._service)
+
+    def _start_connection(self, nursery: Tasks, sock: socket.socket, host: str, *, is_reserved: bool = False) -> None:
+        try:
+            connection = Connection(self._service, sock, host, is_reserved=is_reserved)
         except Exception as error:  # no memory for one more is no reason to end the others
             sock.close()
             self._service.report(error)

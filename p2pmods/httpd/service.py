@@ -36,6 +36,7 @@ class Service:
         self.body_limit = body_limit
         self.stopping = False
         self.clock = 0.0  # trio's time, updated once per tick, which is enough for deadlines
+        self.progress_at = 0.0  # the `clock` when a request or response last made progress
         self.leaving = 0  # connections that are being turned away
         self.handled = self.ready_made = self.refused = self.errors = 0  # see `ServerStatistics`
         self._handler = handler

@@ -236,6 +236,7 @@ class Assembly:
             self._commands,
             self._swarms,
             self._node_key,
+            server,
         )
         try:
             async with trio.open_nursery() as nursery:
@@ -441,6 +442,8 @@ class Assembly:
             admit=app.admit,
             body_limit=app.body_limit,
             on_error=_log_error,
+            is_urgent=app.is_urgent,
+            downloaded=self._downloaded,
         )
         metrics = Metrics(
             self._store.statistics,
@@ -462,6 +465,11 @@ class Assembly:
         withdrawals.report = reports.send
         self._commands.needs_verdict = check.is_due
         return check, reports
+
+    def _downloaded(self) -> int:
+        """Return the bytes received from upstream hosts and peers so far."""
+        from_peers = sum(mesh.receiving.by_peer.total.bytes for mesh in self._swarms.meshes())
+        return from_peers + sum(host.received for host in self._upstream.statistics().hosts)
 
     async def _may_fetch_ahead(self) -> bool:
         """Waits until it is known whether the line is metered."""

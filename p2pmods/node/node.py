@@ -10,6 +10,7 @@ if TYPE_CHECKING:
     from p2pmods.fetch.checksums.interface import Checksums
     from p2pmods.fetch.control_commands import ControlCommands
     from p2pmods.fetch.proofs import Proofs
+    from p2pmods.httpd.server import Server
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.node.swarm_entry import NodeKey
     from p2pmods.node.swarms import Swarms
@@ -30,6 +31,7 @@ class Node:
     commands: ControlCommands
     swarms: Swarms
     key: NodeKey
+    server: Server
 
     @property
     def node_id(self) -> str:

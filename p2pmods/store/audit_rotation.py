@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.bounded_dict import BoundedDict
 from p2pmods.store import fs
 from p2pmods.store.audit import alarm_line, entry_line, given_line, mark_line, read_audit, refusal_line
+from p2pmods.supervision import stop_if_cancelled
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -33,6 +34,7 @@ def rotate_audit(core: StoreCore, *, least: int = MIN_ROTATED) -> bool:
         descriptor = fs.create(fresh)
         try:
             for lines in _current_state(core):
+                stop_if_cancelled()
                 fs.write_all(descriptor, lines)
             core.audit.replace_with(fresh, descriptor, end)
         finally:
@@ -64,6 +66,7 @@ def _given(core: StoreCore) -> Iterator[bytes]:
     """When each node first got each private file: nothing else tells that."""
     first: BoundedDict[tuple[str, str, str, str], float] = BoundedDict(core.limits.receipts)
     for entry in read_audit(core.layout.audit):
+        stop_if_cancelled()
         if entry.get("event") == "given":
             given = str(entry.get("path")), str(entry.get("version")), str(entry.get("kind")), str(entry.get("to"))
             if given not in first:

@@ -37,6 +37,7 @@ from p2pmods.sumdb.note import MAX_NOTE, Verifier
 from p2pmods.sumdb.records import MAX_LOOKUP, lookup_path
 from p2pmods.sumdb.tiles import FULL, Tile
 from p2pmods.sumdb.tlog import TreeHead, open_head
+from p2pmods.supervision import stop_if_cancelled
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -91,7 +92,11 @@ class SumdbDirectory:
 
     def count_lookups(self) -> int:
         """How many lookup answers are kept."""
-        return sum(len(names) for _, _, names in os.walk(self.root / "lookup"))
+        count = 0
+        for _, _, names in os.walk(self.root / "lookup"):
+            stop_if_cancelled()
+            count += len(names)
+        return count
 
     def read(self, path: Path | str, limit: int) -> bytes | None:
         """The file's bytes; None when it is missing, unreadable, or longer than `limit`."""

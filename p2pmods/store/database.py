@@ -28,6 +28,7 @@ from p2pmods.errors import StoreError
 from p2pmods.files import rename
 from p2pmods.store import fs
 from p2pmods.store.stored import FILE_COLUMNS
+from p2pmods.supervision import stop_if_cancelled
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -110,6 +111,7 @@ _BUSY_SECONDS: Final = 5.0
 _BUSY_AGAIN_SECONDS: Final = 0.01  # when a write tries to reopen an index that is read-only
 # SQLite result codes: PERM, BUSY, LOCKED, NOMEM, READONLY, INTERRUPT, IOERR, FULL, CANTOPEN.
 _NOT_DAMAGE: Final = frozenset({3, 5, 6, 7, 8, 9, 10, 13, 14})
+_STEPS_PER_CHECK: Final = 100_000  # SQLite instructions between two checks for cancellation
 _CAUSES: Final = {
     5: "another program has it locked: end that one",
     8: "it is read-only: make it writable, or choose another --data directory",
@@ -221,11 +223,13 @@ class Database:
 
         def look() -> None:
             connection = self._connect()
+            connection.set_progress_handler(stop_if_cancelled, _STEPS_PER_CHECK)  # An exception aborts the query.
             try:
                 if connection.execute("PRAGMA integrity_check(1)").fetchall() != [("ok",)]:
                     raise Damaged("the pages")
             finally:
                 connection.close()
+                stop_if_cancelled()
 
         self._run_or_rebuild(look)
         return self.rebuilds == era

@@ -23,7 +23,7 @@ from p2pmods.store.file_proxy import synthesised_info, synthesised_row
 from p2pmods.store.quarantine import hash_file
 from p2pmods.store.recovery import unknown_file, walk
 from p2pmods.store.stored import StoredFile
-from p2pmods.supervision import border
+from p2pmods.supervision import border, stop_if_cancelled
 from p2pmods.trust.evidence import Source, SourceKind
 from p2pmods.trust.files import CheckedFile, NeedsProof, VerifiedFile, admit, check_info, check_mod, check_zip
 
@@ -254,10 +254,12 @@ class Scrubber:
     def _add_missing_rows(self) -> None:
         core = self._core
         for key, _ in walk(core.layout.modules):
+            stop_if_cancelled()
             if core.rows.get(key) is None and not core.marks.of(key):
                 with border("reading a stored file", file=str(key)), suppress(StoreError):
                     self._verifier.verify(key)
         for path in core.rows.paths():
+            stop_if_cancelled()
             with core.stripe(path):
                 core.publish(path)
 

@@ -292,7 +292,7 @@ async def test_out_of_descriptors_it_waits_and_goes_on() -> None:
 
 
 async def test_a_connection_that_cannot_be_begun_costs_itself_alone(monkeypatch: pytest.MonkeyPatch) -> None:
-    def out_of_memory(*_: object) -> None:
+    def out_of_memory(*_: object, **__: object) -> None:
         raise MemoryError
 
     async with serving(hello) as world:

@@ -7,7 +7,7 @@ import errno
 import os
 import sys
 import threading
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 import trio
 
@@ -75,8 +75,14 @@ SWITCH_INTERVAL: Final = 0.0005  # seconds; with Python's 5 ms, threads that has
 
 
 async def _main(config: Config, with_parent: bool) -> None:
-    async with cancel_on_signal(), trio.open_nursery() as nursery:
-        node: Node = await nursery.start(run_node, config)
+    node: Node | None = None
+
+    def abort_requests() -> None:
+        if node is not None:
+            node.server.abort()
+
+    async with cancel_on_signal(abort_requests), trio.open_nursery() as nursery:
+        node = cast("Node", await nursery.start(run_node, config))
         if with_parent:
             nursery.start_soon(supervised, "waiting for the command", _stop_with_parent, config, nursery.cancel_scope)
         else:
