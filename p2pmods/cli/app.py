@@ -9,6 +9,7 @@ import click
 
 from p2pmods.cli import subcommands
 from p2pmods.cli.command_group import AppGroup, complete_commands, show_help
+from p2pmods.cli.context import version_check_pending
 from p2pmods.cli.options import Flags, complete_files, data_option, json_option, with_settings
 
 # Of `--help`. A command that is in none of them stands under the last one.
@@ -18,6 +19,8 @@ SECTIONS: Final = {
     "Look": ("status", "open", "peers", "offered", "why", "alarms", "doctor", "config"),
     "Manage": ("setup", "service", "stop", "rm", "verify", "hash", "uninstall", "demo", "help"),
 }
+# These commands start or stop the node, or report its version themselves.
+_WITHOUT_VERSION_WARNING: Final = ("up", "stop", "service", "uninstall", "doctor")
 
 
 @click.group(
@@ -49,6 +52,7 @@ def app(ctx: click.Context, version: bool, licences: bool) -> None:
         ctx.exit()
     if ctx.invoked_subcommand is None:
         click.echo(ctx.get_help())
+    version_check_pending.set(ctx.invoked_subcommand not in _WITHOUT_VERSION_WARNING)
 
 
 @app.command()

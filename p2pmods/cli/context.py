@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+from contextvars import ContextVar
 from typing import TYPE_CHECKING
 
 from p2pmods.cli.output import note
@@ -16,6 +17,9 @@ if TYPE_CHECKING:
 
     from p2pmods.config import Config
     from p2pmods.store.store import Store
+
+# While this is true, the next lookup of the data directory also compares the node's version with the program's.
+version_check_pending: ContextVar[bool] = ContextVar("version_check_pending", default=False)
 
 
 def load(flags: Mapping[str, object], *, show_notices: bool = True) -> Config:
@@ -41,6 +45,11 @@ def data_directory_of_flags(flags: Mapping[str, object]) -> Path:
 
     data = data_directory_of({"data": flags.get("data")}, os.environ)
     speak_of(data)
+    if version_check_pending.get():
+        version_check_pending.set(False)
+        from p2pmods.cli.version_check import warn_if_node_differs
+
+        warn_if_node_differs(data)
     return data
 
 

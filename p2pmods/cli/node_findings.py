@@ -9,6 +9,7 @@ from p2pmods import __version__, macos
 from p2pmods.cli.finding import Finding, fine, reset_go, wrong
 from p2pmods.cli.mesh_text import called, living, names_of, short, unreached
 from p2pmods.cli.output import duration, plural, reached
+from p2pmods.cli.version_check import describe_mismatch, restart_hint
 from p2pmods.errors import printable
 from p2pmods.hints import hint
 
@@ -25,11 +26,10 @@ def node_findings(report: dict[str, Any], config: Config) -> Iterator[Finding]:
     """`report`: `status --json`."""
     health = report.get("health")
     if health is None:
-        yield wrong("versions", "the node that runs is of an earlier version", f"{hint('stop')}, then start it again")
+        yield wrong("versions", "the running node is older than the installed program", restart_hint())
         return
     if differs(report):
-        text = f"the node that runs is {printable(report['version'])}, and this command {__version__}"
-        yield wrong("node", text, f"{hint('stop')}, then start it again")
+        yield wrong("node", describe_mismatch(report["version"]), restart_hint())
     yield check_upstream(report["upstream"], health)
     yield check_sumdb(report, config)
     yield check_clock(health["clock_error"])

@@ -8,6 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from p2pmods import __version__
 from p2pmods.store import fs
 
 if TYPE_CHECKING:
@@ -48,7 +49,7 @@ def write_node_file(data: Path, facts: NodeFile) -> None:
 
 def _write(data: Path, facts: NodeFile) -> None:
     table = {"pid": os.getpid(), "api": facts.api, "peer": facts.peer, "node_id": facts.node_id, "token": facts.token}
-    fs.write_whole(data / NODE_FILE, json.dumps(table).encode(), is_synced=False)
+    fs.write_whole(data / NODE_FILE, json.dumps({**table, "version": __version__}).encode(), is_synced=False)
 
 
 def remove_node_file(data: Path) -> None:

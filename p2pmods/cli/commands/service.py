@@ -22,6 +22,7 @@ from p2pmods.cli.service_settings import (
     write_settings,
 )
 from p2pmods.cli.systemd_unit import unit_of
+from p2pmods.cli.version_check import warn_if_node_differs
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.errors import UserError
 from p2pmods.hints import hint
@@ -153,6 +154,7 @@ def status(*, as_json: bool) -> int:
     manager, settings = service_manager(), read_settings(settings_file())
     place = manager.installed()
     data = data_directory(None) if settings is None else settings.data
+    warn_if_node_differs(data)
     node = find_node(data)
     since = None if node is None else time.time() - node.get("status")["uptime_s"]
     if as_json:
