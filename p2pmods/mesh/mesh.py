@@ -276,6 +276,8 @@ class Mesh:
             entropy=entropy,
             on_hint=self._hinted,
         )
+        if self._mdns is not None:
+            self._mdns.on_goodbye = self._discovery.withdrawn
         self.roles.settle()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:

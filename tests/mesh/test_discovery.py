@@ -311,3 +311,59 @@ async def test_dns_is_queried_once_on_each_network(
         await trio.sleep(100)
         assert asked == [HERE, elsewhere]
         nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("was_reached", [True, False])
+@pytest.mark.parametrize("configured", [BOBS, at("bob.example.com:4000")], ids=["address", "name"])
+async def test_a_configured_peer_that_dialled_us_is_not_reported_as_unreached(
+    autojump_clock: trio.testing.MockClock, configured: Address, was_reached: bool
+) -> None:
+    trio.socket.set_custom_hostname_resolver(Resolver(BOBS.host))
+    network = Network({BOBS: BOB} if was_reached else {})
+    discovery = network.discovery(AddressSources(peers=(configured,)))
+    await run_for(1, discovery)
+    network.nodes.clear()
+    network.members.clear()
+    await run_for(30, discovery)
+    network.members.add(EVE)
+    discovery.met(EVE, [Endpoint(BOBS.host, BOBS.port + 1)])
+    assert [address for address, _ in discovery.statistics().unreached] == [configured]
+    network.members.add(BOB)
+    discovery.met(BOB, [] if was_reached else [Endpoint(BOBS.host, BOBS.port)])
+    assert discovery.statistics().unreached == ()
+
+
+@pytest.mark.parametrize(
+    ("story", "silent"),
+    [
+        (["drops"], 1),
+        ([], 0),  # The host refuses the connection.
+        (["was linked", "drops"], 0),
+        (["drops", "says goodbye"], 0),
+        (["drops", "says goodbye", "announces"], 1),
+        (["was linked", "drops", "we move"], 0),
+        (["was linked", "drops", "we move", "announces"], 1),
+    ],
+    ids=str,
+)
+async def test_only_an_announced_node_that_was_never_reachable_counts_against_the_network(
+    autojump_clock: trio.testing.MockClock, story: list[str], silent: int
+) -> None:
+    network = Network({}, silent={BOBS} if "drops" in story else set())
+    send, hints = trio.open_memory_channel[Hint](10)
+    discovery = network.discovery(AddressSources(hints=hints))
+    events = {
+        "announces": lambda: send.send_nowait(Hint(BOB, (BOBS,))),
+        "says goodbye": lambda: discovery.withdrawn(BOB),
+        "was linked": lambda: discovery.met(BOB),
+        "we move": lambda: discovery.move(HERE),
+        "drops": lambda: None,
+    }
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(discovery.run, HERE)
+        for event in ("announces", *story):
+            await trio.sleep(1)
+            events[event]()
+        await trio.sleep(40)
+        assert discovery.statistics().silent == silent
+        nursery.cancel_scope.cancel()

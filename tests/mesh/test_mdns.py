@@ -131,6 +131,15 @@ async def test_moved_node_finds_the_others_again(tag: str) -> None:
         assert await heard(ann) == (bobs_id, Address("127.0.0.1", 4002))
 
 
+async def test_the_goodbye_of_a_stopping_node_is_reported(tag: str) -> None:
+    async with announced(tag, 4001) as (ann, _):
+        goodbyes: list[str] = []
+        ann.on_goodbye = goodbyes.append
+        async with announced(tag, 4002) as (_, bob):
+            await heard(ann)
+        await until(lambda: bob in goodbyes)
+
+
 async def test_stopping_node_withdraws_its_announcement(tag: str) -> None:
     removed = trio.Event()
     token = trio.lowlevel.current_trio_token()

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.bounded_dict import BoundedDict
 from p2pmods.protocol.roles.looking import EAGER, Looking
 
 if TYPE_CHECKING:
@@ -95,6 +96,8 @@ class Candidates:
         self._last_start = -math.inf
         self.looking = Looking()
         self._count = 0
+        self._moved_at = 0.0
+        self._reachable: BoundedDict[str, None] = BoundedDict(_ROOM[AddressSource.MDNS])
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -105,10 +108,29 @@ class Candidates:
 
     @property
     def silent(self) -> int:
-        """How many nodes announce themselves on this network, but none of their addresses answers."""
-        found = [e for e in self._entries.values() if e.source is AddressSource.MDNS and e.node_id is not None]
+        """Count the nodes that announce themselves on this network but have never been reachable on it.
+
+        A node that was reachable, or that no longer announces itself, has stopped. That is not a network problem.
+        """
+        found = [e for e in self._entries.values() if e.source is AddressSource.MDNS and e.heard >= self._moved_at]
         answering = {entry.node_id for entry in found if entry.failures < SILENT_AFTER}
-        return sum(not self._is_member(node) for node in {e.node_id for e in found if e.node_id} - answering)
+        failing = {entry.node_id for entry in found if entry.node_id} - answering
+        return sum(node not in self._reachable and not self._is_member(node) for node in failing)
+
+    def note_reachable(self, node_id: str) -> None:
+        """Record that packets pass between this machine and that of `node_id` on the current network."""
+        self._reachable[node_id] = None
+
+    def withdraw(self, node_id: str) -> None:
+        """Record that a node no longer announces itself. Its addresses stay, because anyone can forge a goodbye."""
+        for entry in self._entries.values():
+            if entry.node_id == node_id:
+                entry.heard = -math.inf
+
+    def leads_to_member(self, address: Address) -> bool:
+        """Report whether the node that last answered at this configured address is connected."""
+        entry = self._entries.get(DialAttempt(address, None))
+        return entry is not None and entry.node_id is not None and self._is_member(entry.node_id)
 
     def add(self, address: Address, source: AddressSource, node_id: str | None, *, now: float) -> None:
         """A hint that a node, `node_id` where that is known, listens at `address` (port 1 to 65535)."""
@@ -152,6 +174,8 @@ class Candidates:
         """This machine changed networks or woke up: take its `own` addresses, and reset all failures."""
         self._own = set(own)
         self._is_near = is_near
+        self._moved_at = now
+        self._reachable.clear()
         for entry in self._entries.values():
             entry.is_near = is_near(entry.address.host)
             entry.failures = 0

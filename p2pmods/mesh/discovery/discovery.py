@@ -86,6 +86,7 @@ class Discovery:
         self._on_hint = on_hint
         self._node_id = node_id
         self._dial = dial
+        self._is_member = is_member
         self._sources = sources
         self._candidates = Candidates(node_id, is_member=is_member, entropy=entropy)
         self._names = NameResolver()
@@ -99,15 +100,22 @@ class Discovery:
         self._unsaved = trio.Event()
         self._failures = 0
         self._unreached: dict[Address, str] = {}  # configured addresses, and why
+        self._resolved: dict[Address, tuple[str, ...]] = {}  # the IP addresses of each configured address
         self._warned: set[Address] = set()
         self._began = trio.current_time()
 
     def statistics(self) -> DiscoveryStatistics:
         candidates = self._candidates
-        unreached = tuple(self._unreached.items())
+        unreached = tuple(item for item in self._unreached.items() if not self._is_connected(item[0]))
         return DiscoveryStatistics(
             len(candidates), candidates.dialing, len(self._met), self._failures, unreached, candidates.silent
         )
+
+    def _is_connected(self, address: Address) -> bool:
+        """Report whether the node at a configured address is connected, whichever side dialled."""
+        places = {(host, address.port) for host in self._resolved.get(address, ())}
+        there = (node for node, ends in self._met.items() if any((end.host, end.port) in places for end in ends))
+        return self._candidates.leads_to_member(address) or any(map(self._is_member, there))
 
     def move(self, presence: Presence) -> None:
         """The node is at `presence` now. Retries every address; call it after a sleep too."""
@@ -118,6 +126,10 @@ class Discovery:
         self._wake.set()
         self._presence = presence
         self._moved.set()
+
+    def withdrawn(self, node_id: str) -> None:
+        """Record that a node has withdrawn its mDNS announcement."""
+        self._candidates.withdraw(node_id)
 
     def look(self, looking: Looking) -> None:
         self._candidates.looking = looking
@@ -136,6 +148,7 @@ class Discovery:
         """`node_id` is alive, by a link or by membership. `endpoints` are from its own record."""
         if node_id == self._node_id:
             return
+        self._candidates.note_reachable(node_id)
         before = self._met.get(node_id, ())
         self._met[node_id] = tuple(endpoints) or before
         if self._met[node_id] != before:
@@ -189,6 +202,8 @@ class Discovery:
                 node_id, address = await self._reach(attempt)
             except (OSError, P2pmodsError, trio.TooSlowError) as error:
                 self._failures += 1
+                if attempt.expect is not None and _is_refusal(error):
+                    self._candidates.note_reachable(attempt.expect)
                 self._candidates.failed(attempt, now=trio.current_time())
                 self._note_unreached(attempt.address, _reason_of(error))
             else:
@@ -206,7 +221,8 @@ class Discovery:
         if address not in self._sources.peers:
             return
         self._unreached[address] = reason
-        if address not in self._warned and trio.current_time() >= self._began + WARN_AFTER:
+        is_due = address not in self._warned and trio.current_time() >= self._began + WARN_AFTER
+        if is_due and not self._is_connected(address):
             self._warned.add(address)
             log.warning(
                 "no node answers at an address of the setting peers or of an invitation",
@@ -217,6 +233,8 @@ class Discovery:
     async def _reach(self, attempt: DialAttempt) -> tuple[str, Address]:
         """The node that answered, and its address. Raises what `dial` raises, or TooSlowError."""
         hosts = await self._resolve(attempt.address.host)
+        if attempt.address in self._sources.peers:
+            self._resolved[attempt.address] = hosts
         failure: Exception = OSError("the name has no address")
         for host in hosts[:MAX_RESOLVED]:
             address = Address(host, attempt.address.port)
@@ -252,6 +270,11 @@ class Discovery:
         keep(self._sources.remembered, [*met, *others])
         self._is_saved = True
         self._unsaved = trio.Event()
+
+
+def _is_refusal(error: Exception) -> bool:
+    """Report whether the host answered that nothing listens on the port, which proves that it is reachable."""
+    return isinstance(error.__cause__ or error, ConnectionRefusedError)
 
 
 def _reason_of(error: Exception) -> str:

@@ -44,7 +44,10 @@ MAX_ADDRESSES: Final = 8  # in one answer
 
 @dataclass(frozen=True, slots=True)
 class Hint:
-    """An unchecked claim that `node_id` is at `addresses`: IP addresses, with a scope if link-local."""
+    """An unchecked claim that `node_id` is at `addresses`: IP addresses, with a scope if link-local.
+
+    Without addresses, it claims that the node has withdrawn its announcement.
+    """
 
     node_id: str
     addresses: tuple[Address, ...]
@@ -236,9 +239,11 @@ class MdnsSession:
             zeroconf.async_send(goodbye)
 
     def _changed(self, zeroconf: Zeroconf, service_type: str, name: str, state_change: ServiceStateChange) -> None:
-        """zeroconf's callback, with zeroconf's argument names. Removals are ignored: membership detects them."""
+        """zeroconf's callback, with zeroconf's argument names."""
         if state_change.name != "Removed":
             self._resolve(zeroconf, name)
+        elif (node_id := node_id_of(name)) and node_id != self._node_id and self._rate.take(now=time.monotonic()):
+            self._listener.heard(Hint(node_id, ()))
 
     def _resolve(self, zeroconf: Zeroconf, name: str) -> None:
         from zeroconf.asyncio import AsyncServiceInfo
@@ -311,6 +316,7 @@ class Mdns:
         self._session: MdnsSession | None = None
         self._hints = 0
         self._dropped = 0
+        self.on_goodbye: Callable[[str], None] = lambda _node: None  # A node has withdrawn its announcement.
         self._problem = ""
         self._looking = Looking()
 
@@ -377,6 +383,9 @@ class Mdns:
         self._problem = ""
 
     def _pass_on(self, hint: Hint) -> None:
+        if not hint.addresses:
+            self.on_goodbye(hint.node_id)
+            return
         try:
             self._send.send_nowait(hint)
             self._hints += 1
