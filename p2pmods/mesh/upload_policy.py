@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
-from p2pmods.mesh.discovery.interfaces import POWER, InterfaceKind, batteries, read_word
+from p2pmods.mesh.discovery.interfaces import POWER, InterfaceKind, batteries, read_word, system_battery
 from p2pmods.upstream.process import Overrun, run_bounded
 
 if TYPE_CHECKING:
@@ -121,7 +121,11 @@ def why_not_give(limit: UploadLimit, charge: int | None, *, metered: bool) -> st
 
 def battery(power: Path = POWER) -> int | None:
     """Charge in per cent of the battery that the machine runs on; None on mains, or when unknown."""
-    discharging = [supply for supply in batteries(power) or () if read_word(supply / "status") == "Discharging"]
+    supplies = batteries(power)
+    if supplies is None:
+        is_plugged_in, charge = system_battery() or (True, None)
+        return None if is_plugged_in else charge
+    discharging = [supply for supply in supplies if read_word(supply / "status") == "Discharging"]
     charges = [int(text) for supply in discharging if (text := read_word(supply / "capacity")).isdigit()]
     return max(charges, default=None)
 

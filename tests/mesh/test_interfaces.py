@@ -152,6 +152,7 @@ def test_machine_without_battery_is_on_mains(tmp_path: Path, monkeypatch: pytest
     monkeypatch.setattr("sys.platform", "linux")
     assert on_mains(tmp_path / "none") is True
     monkeypatch.setattr("sys.platform", "darwin")
+    monkeypatch.setattr("psutil.sensors_battery", lambda: None)
     assert on_mains(tmp_path) is None
 
 

@@ -1,8 +1,10 @@
-"""What Windows says of its network adapters, beyond the names and addresses that ifaddr reads."""
+"""Read what Windows and macOS know about network adapters, beyond the names and addresses that ifaddr reads."""
 
 from __future__ import annotations
 
 import ctypes
+import os
+import socket
 import struct
 import sys
 from dataclasses import dataclass
@@ -14,6 +16,8 @@ _ROW: Final = struct.Struct("<8x I 1044x I 32s 36x I 20x B3x I 192x")
 _COUNT: Final = struct.Struct("<I4x")
 _HARDWARE: Final = 0b101  # HardwareInterface, which drivers of VPNs claim too, and ConnectorPresent
 _DOWN: Final = (2, 5, 6, 7)  # IfOperStatusDown, Dormant, NotPresent, LowerLayerDown
+_GET_FUNCTIONAL_TYPE: Final = 0xC02069AD  # SIOCGIFFUNCTIONALTYPE in macOS's sys/sockio.h: _IOWR('i', 173, ifreq)
+_IFREQ: Final = struct.Struct("=16s I 12x")  # struct ifreq: ifr_name and ifr_functional_type
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,3 +44,18 @@ def windows_adapters() -> dict[int, Adapter]:
         index: Adapter(if_type, mac[:length], flags & _HARDWARE == _HARDWARE, status not in _DOWN)
         for index, length, mac, if_type, flags, status in _ROW.iter_unpack(rows)
     }
+
+
+def macos_functional_type(name: str) -> int | None:
+    """Return the interface's IFRTYPE_FUNCTIONAL_* value (net/if.h), or None on other systems or after an error."""
+    system: str = sys.platform
+    if system != "darwin":
+        return None
+    import fcntl
+
+    try:
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+            answer = fcntl.ioctl(probe, _GET_FUNCTIONAL_TYPE, _IFREQ.pack(os.fsencode(name), 0))
+    except OSError:
+        return None
+    return int(_IFREQ.unpack(answer)[1])

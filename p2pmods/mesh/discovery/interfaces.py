@@ -11,10 +11,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import ifaddr
+import psutil
 
 from p2pmods.config.values import Address
 from p2pmods.files import reading
-from p2pmods.mesh.discovery.adapters import Adapter, windows_adapters
+from p2pmods.mesh.discovery.adapters import Adapter, macos_functional_type, windows_adapters
 from p2pmods.protocol.identity.records import MAINS, MAX_ENDPOINTS, WIRED, Endpoint
 
 if TYPE_CHECKING:
@@ -32,8 +33,8 @@ _INFINIBAND: Final = 32
 class InterfaceKind(StrEnum):
     """What an interface connects to.
 
-    Linux tells it in /sys/class/net, and Windows by the adapter's type. On other systems, and where /sys shows
-    another network namespace than ours, it is guessed from the name.
+    Linux tells it in /sys/class/net, and Windows and macOS by the adapter's type. On other systems, and where /sys
+    shows another network namespace than ours, it is guessed from the name.
     """
 
     WIRED = "wired"
@@ -78,6 +79,9 @@ _IF_TYPES: Final = {
     243: InterfaceKind.MOBILE,
     244: InterfaceKind.MOBILE,
 }
+
+# IFRTYPE_FUNCTIONAL_WIRED and IFRTYPE_FUNCTIONAL_WIFI_INFRA of macOS, which names both kinds en0, en1 and so on.
+_FUNCTIONAL_TYPES: Final = {2: InterfaceKind.WIRED, 3: InterfaceKind.WIFI}
 
 # The first match counts. Unix has short names, Windows the driver's description.
 _NAMES: Final = (
@@ -273,6 +277,8 @@ def read_interfaces(only: frozenset[str] | None = None, *, sysfs: Path = _SYSFS)
                 continue
             kind = kind_on_windows(adapter.nice_name, of_windows[index], of_windows.values())
         kind = kind or kind_by_name(adapter.nice_name)
+        if kind is InterfaceKind.LAN:
+            kind = _FUNCTIONAL_TYPES.get(macos_functional_type(name) or 0, kind)
         used = kind.is_ordinary if only is None else name in only or adapter.nice_name in only
         addresses = tuple(sorted(map(_ip_interface, adapter.ips), key=lambda ip: (ip.version, ip)))
         found.append(Interface(name, index, kind, addresses, used))
@@ -338,9 +344,26 @@ def _can_be_dialled(address: IPAddress) -> bool:
 
 
 def on_mains(power: Path = POWER) -> bool | None:
-    """Whether this machine does not run on battery; None where the system does not tell it cheaply."""
+    """Report whether this machine runs on mains power, or return None if that is unknown."""
     found = batteries(power)
-    return None if found is None else not any(read_word(battery / "status") == "Discharging" for battery in found)
+    if found is None:
+        state = system_battery()
+        return None if state is None else state[0]
+    return not any(read_word(battery / "status") == "Discharging" for battery in found)
+
+
+def system_battery() -> tuple[bool, int] | None:
+    """Return whether the battery is plugged in and its charge in per cent, or None if there is none or it is unknown.
+
+    This is for macOS and Windows. On Linux, psutil would mistake the battery of a mouse for the machine's.
+    """
+    try:
+        state = psutil.sensors_battery()
+    except (AttributeError, OSError, RuntimeError, NotImplementedError, psutil.Error):  # Some systems lack the call.
+        return None
+    if state is None or state.power_plugged is None:
+        return None
+    return bool(state.power_plugged), round(state.percent)
 
 
 def batteries(power: Path = POWER) -> list[Path] | None:
