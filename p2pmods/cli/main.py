@@ -112,6 +112,9 @@ def _explain_system(error: BaseException, leaf: OSError) -> int:
 
 
 def _complain(text: str, status: int) -> int:
+    problem, _, advice = text.partition("\nhint: ")
     with contextlib.suppress(OSError):  # stderr cannot be written to
-        print(shown(FailureLine(f"p2pmods: {' '.join(text.split())}"), sys.stderr), file=sys.stderr)
+        print(shown(FailureLine(f"p2pmods: {' '.join(problem.split())}"), sys.stderr), file=sys.stderr)
+        if advice:
+            print(shown(f"hint: {' '.join(advice.split())}", sys.stderr), file=sys.stderr)
     return status

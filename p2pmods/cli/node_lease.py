@@ -159,7 +159,8 @@ def _wait_for_another(data: Path) -> RunningNode | None:
 def _last_line(complaints: IO[bytes]) -> str:
     complaints.seek(0)
     lines = complaints.read(64 << 10).decode("utf-8", "replace").strip().splitlines()
-    return printable(lines[-1].removeprefix("p2pmods: "), 500) if lines else "it said nothing"
+    advice = f"\n{printable(lines.pop(), 500)}" if len(lines) > 1 and lines[-1].startswith("hint: ") else ""
+    return printable(lines[-1].removeprefix("p2pmods: "), 500) + advice if lines else "it said nothing"
 
 
 def _stop(data: Path, process: subprocess.Popen[bytes], limits: CommandLimits = LIMITS) -> None:

@@ -9,6 +9,7 @@ import shlex
 import stat
 from typing import TYPE_CHECKING
 
+from p2pmods.errors import StoreError
 from p2pmods.files import write_whole
 
 if TYPE_CHECKING:
@@ -16,11 +17,28 @@ if TYPE_CHECKING:
 
 
 def make_data_directory(data: Path) -> None:
-    """Create it, if it is not there, for its owner alone. Raises OSError."""
+    """Create it, if it is not there, for its owner alone. Raises OSError and StoreError."""
+    check_link(data)
     data.mkdir(mode=0o700, parents=True, exist_ok=True)
     with contextlib.suppress(OSError):
         if next(data.iterdir(), None) is None:
             hide_from_git(data)
+
+
+def check_link(data: Path) -> None:
+    """Refuse a data directory that is a dangling link, or a link that another user could redirect."""
+    if not data.is_symlink():
+        return
+    if hasattr(os, "geteuid") and (owner := data.lstat().st_uid) not in (os.geteuid(), 0):
+        raise StoreError(
+            f"{data} is a symbolic link that belongs to user {owner}."
+            "\nhint: create the link yourself, or choose another directory with --data"
+        )
+    if not data.exists():
+        raise StoreError(
+            f"{data} is a symbolic link to {data.readlink()}, which does not exist."
+            "\nhint: mount the disk or create that directory"
+        )
 
 
 def hide_from_git(data: Path) -> None:

@@ -16,9 +16,10 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import filelock
 
-from p2pmods.config.ownfile import hide_from_git
+from p2pmods.config.ownfile import check_link, hide_from_git
 from p2pmods.errors import StoreError, StoreInUse, printable
 from p2pmods.files import reading
+from p2pmods.hints import command_line
 from p2pmods.store import fs
 from p2pmods.store.layout import Layout
 
@@ -59,7 +60,7 @@ def take(data: Path) -> Lock:
         return _lock_without_writing(data)
     try:
         with suppress(OSError):  # some file systems cannot lock directories
-            _DescriptorLock(data).release()
+            _DescriptorLock(data.resolve()).release()
     except LockTaken:
         held.release()
         raise
@@ -84,7 +85,7 @@ def _lock_without_writing(data: Path) -> Lock:
     try:
         return _DescriptorLock(data / FILE_NAME)
     except FileNotFoundError:
-        return _DescriptorLock(data)
+        return _DescriptorLock(data.resolve())
 
 
 class _DescriptorLock:
@@ -118,12 +119,12 @@ class _DescriptorLock:
 _OWNER: Final = "lock.pid"  # beside the lock: Windows lets nobody read a locked file
 _OURS: Final = re.compile(  # docs/reference.md says what each is
     "modules|pinned|sumdb|evidence|quarantine|leases|members|swarms|tmp|lock"
-    r"|index\..*|audit(\.old)?\.jsonl|config\.toml|\.?identity\.key(\.[0-9a-f]{16})?|lock\.pid|peer\.port|service\.log"
+    r"|index\..*|audit(\.old)?\.jsonl|config\.toml|\.?identity\.key(\.[0-9a-f]{16})?|lock\.pid|service\.log"
     r"|\.?(build-cache|go-private|names|node|private|projects|publish|seed|service|setup|swarms)\.json(\.[0-9a-f]{16})?"
-    r"|node\.([0-9]+|leaving)|compiled\.sqlite(-journal)?|home|\.gitignore"
+    r"|node\.([0-9]+|leaving)|compiled\.sqlite(-journal)?|home|\.gitignore|peer\.port|\.?listen\.port(\.[0-9a-f]{16})?"
 )
 _NO_CHANCE: Final = re.compile(  # what no other program's directory has beside nothing but names of _OURS
-    r"leases|identity\.key|index\.sqlite|audit\.jsonl|peer\.port|(build-cache|go-private|setup|swarms)\.json"
+    r"leases|identity\.key|index\.sqlite|audit\.jsonl|(peer|listen)\.port|(build-cache|go-private|setup|swarms)\.json"
 )
 MAX_NODE_JSON: Final = 64 << 10
 
@@ -131,8 +132,9 @@ MAX_NODE_JSON: Final = 64 << 10
 def prepare(layout: Layout) -> None:
     """Create and check the directories. Raises StoreError."""
     try:
+        check_link(layout.data)
         layout.data.mkdir(mode=0o700, parents=True, exist_ok=True)
-        _check_directory(layout.data)
+        _check_directory(layout.data.resolve())
         # Other users may need access to foreign files here; then only our own subdirectories are made private.
         if all(map(_OURS.fullmatch, os.listdir(layout.data))):  # noqa: PTH208
             _make_private(layout.data)
@@ -167,9 +169,9 @@ def _make(directory: Path) -> bool:
 def _check_directory(path: Path) -> None:
     status = os.lstat(path)
     if stat.S_ISLNK(status.st_mode):
-        target = os.path.realpath(path)
         raise StoreError(
-            f"{path} is a symbolic link: name the directory itself (--data {target}), or remove the link"
+            f"{path} is a symbolic link, which is not allowed inside the data directory."
+            f"\nhint: remove the link; to use another disk, make {path.parent} itself a link"
         )
     if not stat.S_ISDIR(status.st_mode):
         raise StoreError(f"{path} is not a directory: remove it, or choose another --data directory")
@@ -233,7 +235,8 @@ def _pid_of_node(layout: Layout) -> int:
 def why_not_own(data: Path) -> str | None:
     """Why `data` may not be deleted: it is no directory that p2pmods made for itself alone. None when it is."""
     if data.is_symlink():
-        return "for it is a symbolic link"
+        command = command_line("p2pmods", "uninstall", "--data", os.path.realpath(data))
+        return f"because it is a symbolic link; to delete the directory behind it, run `{command}`"
     names = sorted(os.listdir(data))  # noqa: PTH208
     is_used = any(map(_NO_CHANCE.fullmatch, names))
     if foreign := [name for name in names if not _OURS.fullmatch(name)]:

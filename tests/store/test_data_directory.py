@@ -18,7 +18,7 @@ import trio
 
 from p2pmods.config.publish_token import make_publish_token
 from p2pmods.errors import StoreError, Tombstoned
-from p2pmods.store import fs
+from p2pmods.store import data_directory, fs
 from p2pmods.store.database import application_id
 from p2pmods.store.leases import NodeLease
 from p2pmods.store.store import Store
@@ -34,6 +34,7 @@ posix = pytest.mark.posix("POSIX permissions and links")
 HOLDER = """
 import sys
 from pathlib import Path
+from p2pmods.store import data_directory
 from p2pmods.store.store import Store
 store = Store.open(Path(sys.argv[1]))
 print("open", flush=True)
@@ -156,18 +157,44 @@ def test_a_newer_store_is_left_alone(data: Path) -> None:
 
 
 @posix
-@pytest.mark.parametrize("name", ["", "modules", "tmp", "quarantine", "evidence"])
+@pytest.mark.parametrize("name", ["modules", "tmp", "quarantine", "evidence"])
 def test_a_symbolic_link_is_not_followed(data: Path, tmp_path: Path, name: str) -> None:
     elsewhere = tmp_path / "elsewhere"
     elsewhere.mkdir()
-    if name:
-        data.mkdir()
-        (data / name).symlink_to(elsewhere)
-    else:
-        data.symlink_to(elsewhere)
-    with pytest.raises(StoreError, match="is a symbolic link: name the directory itself"):
+    data.mkdir()
+    (data / name).symlink_to(elsewhere)
+    with pytest.raises(StoreError, match="is a symbolic link, which is not allowed inside"):
         Store.open(data)
     assert not list(elsewhere.iterdir())
+
+
+@posix
+def test_the_data_directory_may_be_a_symbolic_link(data: Path, tmp_path: Path) -> None:
+    disk = tmp_path / "disk"
+    data.symlink_to(disk)
+    with pytest.raises(StoreError, match="which does not exist"):
+        Store.open(data)
+    disk.mkdir()
+    assert not data_directory.is_locked(data)
+    store = Store.open(data)
+    try:
+        assert put(store, key("mod")).path.resolve().is_relative_to(disk)
+        with pytest.raises(StoreError, match="is in use"):
+            Store.open(disk)
+    finally:
+        store.close()
+
+
+@pytest.mark.skipif(not hasattr(os, "geteuid") or os.geteuid() != 0, reason="needs another user")
+@pytest.mark.parametrize("foreign", ["link", "target"])
+def test_a_linked_data_directory_of_another_user_is_refused(data: Path, tmp_path: Path, foreign: str) -> None:
+    disk = tmp_path / "disk"
+    disk.mkdir()
+    data.symlink_to(disk)
+    os.lchown(data if foreign == "link" else disk, 65534, -1)
+    with pytest.raises(StoreError, match="belongs to user 65534"):
+        Store.open(data)
+    assert not list(disk.iterdir())
 
 
 @posix
