@@ -11,10 +11,11 @@ from typing import TYPE_CHECKING, Any, Final
 from p2pmods.config.gosettings import GoSettings
 from p2pmods.config.ownself import OwnAddresses, without_own
 from p2pmods.config.private_lists import GO_NAMES, KEYS, PrivateLists, lists_of_go, problems_of_go
+from p2pmods.config.saved_port import LISTEN_PORT_FILE, read_port
 from p2pmods.config.settings import BY_KEY, DERIVED, SETTINGS, Config
 from p2pmods.config.setup_record import read_setup_record
-from p2pmods.config.sources import Given, collect, default_data, parse_given
-from p2pmods.config.values import AUTO_LIMIT, AUTO_SEED_LIMIT, Address, SwarmSetting
+from p2pmods.config.sources import Given, collect, data_path, default_data, parse_given
+from p2pmods.config.values import AUTO_LIMIT, AUTO_SEED_LIMIT, DEFAULT_HOST, Address, SwarmSetting, unit_warning
 from p2pmods.errors import UsageError, UserError
 from p2pmods.gomod.goproxy import ProxyStep
 from p2pmods.gomod.gosumdb import SumdbSetting, format_gosumdb
@@ -87,6 +88,8 @@ class _Loader:
     def config(self) -> Config:
         if self.environ.get("CI"):  # other machines on a CI network may belong to anybody
             self.given.setdefault("mdns", Given(False, "environment CI"))
+        if port := read_port(data_path(self.given["data"]) / LISTEN_PORT_FILE):
+            self.given.setdefault("listen", Given(f"{DEFAULT_HOST}:{port}", LISTEN_PORT_FILE))
         for key, default in ((one.key, one.default) for one in SETTINGS if one.default is not DERIVED):
             if key not in self.given and (default is None or isinstance(default, tuple)):
                 self._put(key, default, "default", "")
@@ -95,6 +98,7 @@ class _Loader:
         self._take("data", self.given["data"])
         if self.values["seed"] and self.values["disk_limit"] == AUTO_LIMIT:
             self.values["disk_limit"] = AUTO_SEED_LIMIT
+        self._check_units()
         self._check_listen()
         self._check_signers()
         record = read_setup_record(self.values["data"])
@@ -132,6 +136,12 @@ class _Loader:
                 self.notices.append(f"{error}. Go's settings are taken from its files")
                 self._go_values = self._go_files.like_go_env()
         return None if self._go_values is None else self._go_values.get(name, "")
+
+    def _check_units(self) -> None:
+        for key in ("upload_limit", "disk_limit"):
+            text = self.texts[key].strip()
+            if warning := unit_warning(text, is_rate=key == "upload_limit"):
+                self.notices.append(f"{key} ({self.origins[key]}): {text!r} {warning}")
 
     def _check_listen(self) -> None:
         listen: Address = self.values["listen"]

@@ -114,9 +114,10 @@ class Config:
     listen: Address = setting(
         values.parse_address,
         "HOST:PORT, such as 127.0.0.1:3070; port 0 takes a free one",
-        default="127.0.0.1:3070",
+        default=f"{values.DEFAULT_HOST}:{values.DEFAULT_PORT}",
         option=Flag("--listen", "HOST:PORT", "Where the Go API listens."),
-        unset="`127.0.0.1:3070`; of a node that `run` or `get` starts, a free port",
+        unset="`127.0.0.1:3070`. If that port is in use, `up` and `setup` pick a free one and keep it in "
+        "`DATA/listen.port`. A node that `run` or `get` starts takes any free port",
         meaning="`HOST:PORT` for go; port 0 takes a free one",
     )
     data: Path = setting(
@@ -257,8 +258,9 @@ class Config:
         option=Flag("--upload-limit", "RATE", "Most that goes to peers a second: 50Mbit, 6MB, off."),
         unset="`auto`: none on a cable, 50 Mbit/s on Wi-Fi; nothing from a battery below 50 %, on a metered "
         "connection, or over a VPN that `peer_listen` does not name",
-        meaning="`off` (no limit), or a rate a second from 64 kB, `50Mbit` or `6MB`; then also on battery, "
-        "metered and over VPNs",
+        meaning="`off` (no limit), or a rate a second from 64 kB: bits as `50Mbit`, `50Mb` or `50Mbps`, bytes as "
+        "`6MB`. An ambiguous `6mb` is read as bytes, with a warning. A set rate also applies on battery, on a "
+        "metered connection and over VPNs",
     )
     metered: bool | None = setting(  # None: the system decides
         values.parse_bool_or_auto,

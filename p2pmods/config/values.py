@@ -17,6 +17,8 @@ from p2pmods.hints import hint
 
 MAX_VALUE: Final = 64 << 10  # characters; a GOPROXY list or a pattern list is some hundred
 MAX_LIST: Final = 1000
+DEFAULT_HOST: Final = "127.0.0.1"
+DEFAULT_PORT: Final = 3070
 PEER_PORT: Final = 3071  # where nodes listen for each other; the Go API has 3070
 MIN_RATE: Final = 64e3  # bytes a second: below this floor a transfer counts as broken
 MIN_SIZE: Final = 10**9  # bytes: two of the largest zips
@@ -27,7 +29,7 @@ _TRUE: Final = frozenset({"true", "on", "1", "yes"})
 _FALSE: Final = frozenset({"false", "off", "0", "no"})
 _HOST: Final = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,251}[A-Za-z0-9])?")
 _TOKEN: Final = re.compile(r"[A-Za-z0-9_-]{8,128}")
-_RATE: Final = re.compile(r"([0-9]{1,6}(?:\.[0-9]{1,3})?) ?([kmg])(b|bit)(?:/s|ps)?")
+_RATE: Final = re.compile(r"([0-9]{1,6}(?:\.[0-9]{1,3})?) ?([kmg])(b|bit)(/s|ps)?", re.IGNORECASE | re.ASCII)
 _SCALES: Final = {"k": 1e3, "m": 1e6, "g": 1e9}
 _SIZE: Final = re.compile(r"([0-9]{1,6}(?:\.[0-9]{1,3})?) ?([mgt])b")
 _SIZES: Final = {"m": 1e6, "g": 1e9, "t": 1e12}
@@ -259,17 +261,43 @@ def parse_name(raw: object) -> str | None:
 
 
 def parse_upload_limit(raw: object) -> UploadLimit:
-    """`auto`, `off` (TOML: also `false`), or a number with a unit: bits (`50Mbit`) or bytes (`6MB`) a second."""
-    text = "off" if raw is False else parse_text(raw).strip().lower()
-    if text in ("auto", "off"):
-        return UploadLimit(None, is_automatic=text == "auto")
+    """`auto`, `off` (TOML: also `false`), or a number with a unit: bits (`50Mb`) or bytes (`6MB`) a second."""
+    text = "off" if raw is False else parse_text(raw).strip()
+    if text.lower() in ("auto", "off"):
+        return UploadLimit(None, is_automatic=text.lower() == "auto")
     found = _RATE.fullmatch(text)
     if found is None:
         raise ValueError("it has another form")
-    rate = float(found[1]) * _SCALES[found[2]] * (1 if found[3] == "b" else 1 / 8)
-    if rate < MIN_RATE:
+    amount = float(found[1]) * _SCALES[found[2].lower()]
+    rate = amount / 8 if _means_bits(found) else amount
+    # Earlier versions read every `b` as bytes. A value that they accepted is raised to the minimum, not refused.
+    if (amount if len(found[3]) == 1 else rate) < MIN_RATE:
         raise ValueError(f"so little is of no use to anybody: {hint('pause')} gives nothing")
-    return UploadLimit(rate, is_automatic=False)
+    return UploadLimit(max(rate, MIN_RATE), is_automatic=False)
+
+
+def _means_bits(rate: re.Match[str]) -> bool:
+    """`Mbit`, `Mb` and `mbps` are bits. `MB` is bytes, and so is `mb`, whose case says nothing."""
+    _, prefix, unit, per_second = rate.groups()
+    return unit.lower() == "bit" or (unit == "b" and (prefix.isupper() or per_second == "ps"))
+
+
+def unit_warning(text: str, *, is_rate: bool) -> str | None:
+    """Return a warning if a valid rate or size may not mean what its author intended, and None otherwise."""
+    if not is_rate:
+        size = re.fullmatch(r"([0-9.]+) ?([MGT])b", text)
+        return size and f"is read as bytes, not bits. Write {size[1]}{size[2]}B to confirm this."
+    found = _RATE.fullmatch(text)
+    if found is None:
+        return None
+    number, prefix, unit, per_second = found.groups()
+    if _means_bits(found):
+        is_raised = float(number) * _SCALES[prefix.lower()] / 8 < MIN_RATE
+        return "is below the minimum, so 512kbit applies. Write at least that." if is_raised else None
+    if unit == "b" or per_second == "PS":
+        scaled = number + prefix.upper()
+        return f"is ambiguous and is read as bytes per second. Write {scaled}B for bytes or {scaled}bit for bits."
+    return None
 
 
 def parse_size(raw: object) -> int:

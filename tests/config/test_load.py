@@ -156,6 +156,29 @@ def test_an_upload_limit_is_in_bits_or_bytes_a_second(text: str, rate: float | N
     assert load(environ={"P2PMODS_UPLOAD_LIMIT": text}).upload_limit == UploadLimit(rate, is_automatic=False)
 
 
+@pytest.mark.parametrize(
+    ("text", "rate", "warning"),
+    [
+        *((text, 6.25e6, "") for text in ("50Mb", "50 Mb/s", "50Mbps", "50mbps", "50MBit/s", "50MBIT")),
+        *((text, 50e6, "") for text in ("50MB", "50MB/s", "50MBps")),
+        *((text, 50e6, "is ambiguous") for text in ("50mb", "50mb/s", "50MBPS")),
+        ("1Gb", 1.25e8, ""),
+        ("100kbps", 64e3, "is below the minimum"),
+    ],
+)
+def test_the_case_of_a_unit_tells_bits_from_bytes(text: str, rate: float, warning: str) -> None:
+    config = load(environ={"P2PMODS_UPLOAD_LIMIT": text})
+    assert config.upload_limit.rate == rate
+    assert [warning in notice for notice in config.notices] == ([True] if warning else [])
+
+
+def test_a_disk_limit_in_bits_is_read_as_bytes_with_a_warning() -> None:
+    config = load(environ={"P2PMODS_DISK_LIMIT": "20Gb"})
+    assert config.disk_limit == DiskLimit(20 * 10**9, None)
+    assert "Write 20GB" in config.notices[0]
+    assert not load(environ={"P2PMODS_DISK_LIMIT": "20gb"}).notices
+
+
 def test_an_upload_limit_is_automatic_unless_it_is_set() -> None:
     config = load()
     assert config.upload_limit == UploadLimit(None, is_automatic=True)

@@ -8,6 +8,7 @@ import socket
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.config.saved_port import read_port
 from p2pmods.config.values import PEER_PORT, Address
 from p2pmods.errors import UserError
 from p2pmods.store import fs
@@ -50,7 +51,7 @@ def open_sockets(listen: Address | None, data: Path, ports: Sequence[int] = (PEE
         return _open(listen.host, listen.port)
     host = listen.host if listen is not None else ""
     with contextlib.suppress(CannotListenForPeers):
-        if saved := _saved_port(data):
+        if saved := read_port(data / PORT_FILE):
             return _open(host, saved)
     for port in ports if listen is None else ():
         with contextlib.suppress(CannotListenForPeers):
@@ -123,14 +124,6 @@ def _is_literal(host: str) -> bool:
     except ValueError:
         return False
     return True
-
-
-def _saved_port(data: Path) -> int | None:
-    try:
-        port = int((data / PORT_FILE).read_bytes()[:6])
-    except (OSError, ValueError):
-        return None
-    return port if 0 < port < 65536 else None
 
 
 def _save_port(data: Path, port: int) -> None:

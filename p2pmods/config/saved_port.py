@@ -1,0 +1,22 @@
+"""Read the ports that a node saves in its data directory in order to reuse them after a restart."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from p2pmods.files import reading
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+LISTEN_PORT_FILE: Final = "listen.port"  # It exists only if the default port was once in use.
+
+
+def read_port(file: Path) -> int | None:
+    """Return the port in `file`, or None if the file is missing or damaged."""
+    try:
+        with reading(file) as opened:
+            port = int(opened.read(6))
+    except (OSError, ValueError):
+        return None
+    return port if 0 < port < 65536 else None
