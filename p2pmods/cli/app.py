@@ -69,7 +69,9 @@ def up(flags: Flags, with_parent: bool, service_file: Path | None) -> int:
         flags = enter_service(service_file)
     with paused_gc():
         from p2pmods.cli.commands.up import up
+        from p2pmods.cli.listen_port import keep_free_port
 
+    keep_free_port(flags)
     return up(flags, with_parent=with_parent)
 
 

@@ -5,6 +5,7 @@ Changes are made with `go env -w` and `go env -u`, and checked with `go env`.
 
 from __future__ import annotations
 
+import os
 import re
 import secrets
 from dataclasses import dataclass
@@ -12,6 +13,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.config.ownself import OwnAddresses, without_own
+from p2pmods.config.pattern_text import BY_NODE
+from p2pmods.config.private_lists import GO_NAMES
 from p2pmods.config.setup_record import FILE_NAME, SetupRecord
 from p2pmods.errors import MalformedData, UserError
 from p2pmods.files import reading
@@ -30,11 +33,16 @@ _STRICT_TOKEN: Final = re.compile(r"/[0-9a-f]{32}(?=[,|]|\Z)")
 
 @dataclass(frozen=True, slots=True)
 class GoProxySetting:
-    """GOPROXY: `in_force` is what `go env` reports, `in_file` the value in go's env file, or None."""
+    """GOPROXY: `in_force` is what `go env` reports, and `file` holds all settings in Go's env file."""
 
     go: Path
     in_force: str
-    in_file: str | None
+    file: Mapping[str, str]
+
+    @property
+    def in_file(self) -> str | None:
+        """GOPROXY in the env file, or None if it is absent."""
+        return self.file.get("GOPROXY")
 
 
 def read_setting(environ: Mapping[str, str]) -> GoProxySetting:
@@ -46,7 +54,7 @@ def read_setting(environ: Mapping[str, str]) -> GoProxySetting:
     file = values.get("GOENV", "")
     if file in ("", "off"):
         raise UserError("go keeps no settings here (GOENV=off): put the node into the GOPROXY variable yourself")
-    return GoProxySetting(go, values.get("GOPROXY", ""), read_env_file(Path(file)).get("GOPROXY"))
+    return GoProxySetting(go, values.get("GOPROXY", ""), read_env_file(Path(file)))
 
 
 def read_env_file(path: Path) -> dict[str, str]:
@@ -120,9 +128,38 @@ def shown_command(value: str | None, config: Config) -> str:
     return command_line("go", *go_arguments(None if value is None else shown_value(value, config)))
 
 
-def way_back(record: SetupRecord, config: Config) -> str:
-    """The line that undoes setup without p2pmods, and where to find the secrets that it lacks."""
-    line = shown_command(record.before, config)
+def private_settings_to_restore(
+    before: GoProxySetting, now: GoProxySetting, *, strict: bool
+) -> dict[str, str | None]:
+    """Return the private-path settings that undoing the setup must restore. None means that a setting was absent.
+
+    A strict setup also sets GONOPROXY when the user joins a team later, so it is listed even if it is still unset.
+    """
+    changed = {name: before.file.get(name) for name in GO_NAMES if before.file.get(name) != now.file.get(name)}
+    if changed.get("GONOPROXY") == BY_NODE:  # An earlier strict setup wrote this value, not the user.
+        del changed["GONOPROXY"]
+    if strict and now.file.get("GONOPROXY", "") in ("", BY_NODE):
+        changed["GONOPROXY"] = "" if before.file.get("GONOPROXY") == "" else None
+    return changed
+
+
+def restore_commands(values: Mapping[str, str | None]) -> list[list[str]]:
+    """Return the `go` commands that write these values to the env file and remove those that are None."""
+    removed = [name for name, value in values.items() if value is None]
+    written = [f"{name}={value}" for name, value in values.items() if value is not None]
+    return [["go", "env", flag, *words] for flag, words in (("-u", removed), ("-w", written)) if words]
+
+
+def way_back(record: SetupRecord, config: Config, private: Mapping[str, str | None]) -> str:
+    """Return the command line that undoes the setup without p2pmods, and where to find the secrets that it omits.
+
+    `private` is the result of `private_settings_to_restore`.
+    """
+    values = {"GOPROXY": record.before and shown_value(record.before, config), **private}
+    if os.name == "nt" and len(restore_commands(values)) > 1:
+        # cmd and Windows PowerShell share no command separator. An empty value means "unset" to `go`.
+        values = {name: value or "" for name, value in values.items()}
+    line = " && ".join(command_line(*command) for command in restore_commands(values))
     if record.before is None or shown_value(record.before, config) == record.before:
         return line
     return f"{line}   (… stands for what {config.data / FILE_NAME} keeps)"

@@ -27,6 +27,7 @@ class SetupRecord:
     before: str | None
     upstream: str
     token: str | None
+    team_patterns: str = ""  # Joining a team had added these to GOPRIVATE before the setup, so an undo keeps them.
 
     @property
     def strict(self) -> bool:
@@ -55,7 +56,7 @@ def _from_json(table: dict[str, object]) -> SetupRecord:
     if not (before is None or isinstance(before, str)) or not (token is None or isinstance(token, str)):
         raise TypeError("before and token are texts or null")
     node, written, upstream = (str(table[name]) for name in ("node", "written", "upstream"))
-    return SetupRecord(node, written, before, upstream, token)
+    return SetupRecord(node, written, before, upstream, token, str(table.get("team_patterns", "")))
 
 
 def write_setup_record(data: Path, record: SetupRecord) -> None:

@@ -12,6 +12,7 @@ import pytest
 
 from p2pmods.cli.client import RunningNode
 from p2pmods.cli.commands import setup as setupcmd
+from p2pmods.cli.go_private import add_to_go, route_private
 from p2pmods.cli.goproxy_setting import read_env_file
 from p2pmods.config import load_config
 from p2pmods.config.own_swarms import OwnSwarm, new_secret, write_own_swarms
@@ -36,6 +37,7 @@ def data(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, go_command: Path) -> P
     monkeypatch.setenv("P2PMODS_DATA", str(tmp_path / "data"))
     monkeypatch.setenv("GOENV", str(tmp_path / "goenv"))
     monkeypatch.setenv("GOFLAGS", "")
+    monkeypatch.setattr("p2pmods.cli.listen_port.is_free", lambda _port: True)  # The developer may run a node.
     return tmp_path / "data"
 
 
@@ -307,3 +309,37 @@ def test_gos_env_file_may_come_from_notepad(tmp_path: Path) -> None:
         done = p2pmods_here(*command, env={"GOENV": str(file)})
         assert (done.status, COMPANY in done.out, "\\r" in done.out) == (0, True, False), done
     assert f"GOPROXY={COMPANY}" in file.read_text().splitlines()
+
+
+@pytest.mark.posix("a POSIX shell")
+@pytest.mark.parametrize("joins", ["before", "after"])
+@pytest.mark.parametrize("before", ["", f"GOPROXY={COMPANY}\nGOPRIVATE=mine.example\n", "GONOPROXY=mine.example\n"])
+def test_the_printed_undo_command_restores_all_settings(data: Path, env_file: Path, before: str, joins: str) -> None:
+    env_file.write_text(before)
+    expected, team = read_env_file(env_file), OwnSwarm("office", new_secret(), patterns=Patterns("*.corp.example"))
+    data.mkdir()
+    write_own_swarms(data, [team] if joins == "before" else [])
+    printed = p2pmods_here("setup", "--strict").out
+    write_own_swarms(data, [team])
+    route_private(data, os.environ, is_alone=True)
+    subprocess.run(printed.partition("without p2pmods:")[2].splitlines()[0], shell=True, check=True)
+    assert read_env_file(env_file) == expected
+
+
+def test_print_shows_the_complete_undo_of_a_strict_setup(env_file: Path) -> None:
+    assert "go env -u GOPROXY GONOPROXY\n" in p2pmods_here("setup", "--strict", "--print").out
+    env_file.write_text(f"GOPROXY={COMPANY}\n")
+    undo = json.loads(p2pmods_here("setup", "--strict", "--print", "--json").out)["undo"]
+    assert undo[:3] == ["p2pmods", "setup", "--undo"], "No single `go` command can both write and remove."
+
+
+def test_undo_keeps_the_private_paths_that_were_there_before_the_setup(data: Path, env_file: Path) -> None:
+    team = OwnSwarm("office", new_secret(), patterns=Patterns("*.corp.example"))
+    data.mkdir()
+    write_own_swarms(data, [team])
+    add_to_go(data, team.patterns, os.environ)
+    for command in (["setup", "--strict"], ["setup", "--strict"], ["setup", "--undo"]):
+        assert p2pmods_here(*command).status == 0
+    assert read_env_file(env_file) == {"GOPRIVATE": "*.corp.example"}
+    assert p2pmods_here("setup").status == p2pmods_here("uninstall", "--yes").status == 0
+    assert read_env_file(env_file) == {}

@@ -22,6 +22,7 @@ from p2pmods.config.gosettings import GoSettings
 from p2pmods.config.load import GO_KEYS, load_config
 from p2pmods.config.pattern_text import BY_NODE, problem_of_gos, understand
 from p2pmods.config.private_lists import GO_NAMES
+from p2pmods.config.saved_port import LISTEN_PORT_FILE
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.config.swarm_patterns import why_too_wide
 from p2pmods.errors import P2pmodsError, UserError, printable
@@ -108,6 +109,8 @@ def check_port(config: Config, node: RunningNode | None) -> Finding:
     if node is not None:
         return fine("port", f"a node answers at {node.api}")
     holder = find_listener(config.listen.host, config.listen.port) if config.listen.port else None
+    if holder is not None and config.origins["listen"] in ("default", LISTEN_PORT_FILE):
+        return fine("port", f"{config.listen} is in use by {holder}; your node will pick a free port")
     if holder is not None:
         other = f"{str(config.listen).rpartition(':')[0]}:{config.listen.port - 1}"
         cure = f"stop that, or export P2PMODS_LISTEN={other}"
@@ -129,7 +132,7 @@ def check_goproxy(config: Config, go: Mapping[str, str], node: RunningNode | Non
         return wrong("GOPROXY", f"go asks {shown}, and not the node", hint("setup"))
     if node is None:
         start = f"{hint('up')}, or for each login: {hint('service install')}"
-        return wrong("GOPROXY", f"go asks {record.node} first, where no node runs", start)
+        return wrong("GOPROXY", f"`go` uses {record.node} first, but your node is not running", start)
     if urlsplit(node.api).port != urlsplit(record.node).port:
         is_set_up = config.listen.port == urlsplit(record.node).port
         cure = f"{hint('stop')}, then start it again" if is_set_up else hint("setup")

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.client import find_node
 from p2pmods.cli.context import data_directory, load, speak_of
+from p2pmods.cli.listen_port import keep_free_port
 from p2pmods.cli.output import date, duration, say, say_json, table
 from p2pmods.cli.service_manager import service_manager, start_without_window
 from p2pmods.cli.service_settings import (
@@ -47,6 +48,7 @@ def install(flags: Mapping[str, object]) -> None:
     config = load(flags)
     manager, program = service_manager(), lasting_program(sys.executable, install_directory())
     manager.check()
+    keep_free_port(flags)  # The node would do this too, but its message would only reach the log.
     node = find_node(config.data)
     if node is not None and is_leased(config.data):
         raise UserError("a p2pmods run or get uses the node now: run this again when that has ended")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 from dataclasses import replace
+from itertools import chain
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
@@ -13,9 +14,10 @@ from p2pmods.cli.context import load
 from p2pmods.cli.finding import set_go
 from p2pmods.cli.go_private import add_to_go, read_added, remove_from_go, route_private, shared_paths
 from p2pmods.cli.goproxy_setting import (
-    go_arguments,
     plan,
+    private_settings_to_restore,
     read_setting,
+    restore_commands,
     shown_command,
     shown_value,
     value_to_restore,
@@ -23,6 +25,7 @@ from p2pmods.cli.goproxy_setting import (
     winning_variable,
     write,
 )
+from p2pmods.cli.listen_port import keep_free_port, replacement_port
 from p2pmods.cli.output import say, say_json
 from p2pmods.cli.port_holder import find_listener
 from p2pmods.config.gosettings import GoSettings
@@ -47,6 +50,7 @@ MAX_LINE: Final = 4096  # characters; a swarm has 2000 of patterns
 
 def setup(flags: Mapping[str, object], *, strict: bool) -> None:
     """Put the node in front of GOPROXY and record the old value."""
+    keep_free_port(flags)
     config = load(flags, show_notices=False)
     setting, record = read_setting(os.environ), read_setup_record(config.data)
     wanted = _plan(config, setting, record, strict=strict)
@@ -67,9 +71,13 @@ def setup(flags: Mapping[str, object], *, strict: bool) -> None:
             raise
         say(f"GOPROXY was  {shown_value(setting.in_force, config)}")
         say(f"GOPROXY is   {shown_value(wanted.written, config)}")
-    say(f"to undo      {hint('setup --undo')}   or, without p2pmods:  {way_back(wanted, config)}")
-    private += add_to_go(config.data, shared_paths(config.data), os.environ)
-    private += route_private(config.data, os.environ, is_alone=strict)
+    try:
+        private += add_to_go(config.data, shared_paths(config.data), os.environ)
+        private += route_private(config.data, os.environ, is_alone=strict)
+    finally:
+        now = read_setting(os.environ)
+        manual = way_back(wanted, config, private_settings_to_restore(setting, now, strict=strict))
+        say(f"to undo      {hint('setup --undo')}   or, without p2pmods:  {manual}")
     for line in [*private, *node_lines(config), *sharing_lines(config)]:
         say(printable(line, MAX_LINE))
 
@@ -111,7 +119,7 @@ def _write_and_check(setting: GoProxySetting, wanted: SetupRecord, config: Confi
     if now != wanted.written:
         raise UserError(
             f"go env GOPROXY still says {shown_value(now, config)}: something wins over go's settings; "
-            f"to undo: {way_back(wanted, config)}"
+            f"to undo: {way_back(wanted, config, {})}"
         )
 
 
@@ -126,15 +134,22 @@ def _restore_record(data: Path, setting: GoProxySetting, record: SetupRecord | N
             write_setup_record(data, record)
 
 
-def undo(flags: Mapping[str, object]) -> None:
-    """Remove the node from GOPROXY, and the private paths of swarms from GOPRIVATE and the like."""
+def undo(flags: Mapping[str, object], *, everything: bool = False) -> None:
+    """Remove the node from GOPROXY, and the teams' private paths from GOPRIVATE, GONOPROXY and GONOSUMDB.
+
+    Paths that were there before the setup stay, unless `everything` is set.
+    """
     config = load(flags, show_notices=False)
+    kept = NO_PATTERNS
+    with contextlib.suppress(UserError):  # `_undo_goproxy` reports a damaged record.
+        if not everything and (record := read_setup_record(config.data)) is not None:
+            kept = Patterns(record.team_patterns)
     for line in route_private(config.data, os.environ, is_alone=False):
         say(line)
     try:
         _undo_goproxy(config)
     finally:
-        removed = remove_from_go(config.data, NO_PATTERNS, os.environ)
+        removed = remove_from_go(config.data, kept, os.environ)
         known = GoSettings(os.environ).get("GOPRIVATE")
         if removed and (paths := without(shared_paths(config.data), Patterns(known))):
             private = f"{known},{paths}".lstrip(",")
@@ -178,10 +193,13 @@ def _undo_goproxy(config: Config) -> None:
 def show(flags: Mapping[str, object], *, strict: bool, as_json: bool) -> None:
     """Print what setup would do, without changing anything."""
     config = load(flags, show_notices=False)
+    if (moved := replacement_port(flags)) is not None:
+        config = replace(config, listen=replace(config.listen, port=moved))
     setting, record = read_setting(os.environ), read_setup_record(config.data)
     wanted = _plan(config, setting, record, strict=strict)
     if wanted.token and (record is None or record.token is None):
         wanted = replace(wanted, written=f"{wanted.node}/TOKEN")  # the real run creates another token
+    private = private_settings_to_restore(setting, setting, strict=strict)
     if as_json:
         again = ["--data", str(config.data), "--listen", str(config.listen)]
         say_json(
@@ -190,24 +208,28 @@ def show(flags: Mapping[str, object], *, strict: bool, as_json: bool) -> None:
                 "in_go_env_file": setting.in_file and shown_value(setting.in_file, config),
                 "set_up": record is not None,
                 "would_be": shown_value(wanted.written, config),
-                "command": _command(wanted.written, config, ["setup", *["--strict"] * strict, *again]),
-                "undo": _command(wanted.before, config, ["setup", "--undo", *again]),
+                "command": _command(wanted.written, {}, config, ["setup", *["--strict"] * strict, *again]),
+                "undo": _command(wanted.before, private, config, ["setup", "--undo", *again]),
             }
         )
         return
     is_done = _is_done(setting, record, wanted)
     say(f"GOPROXY is        {shown_value(setting.in_force, config)}")
     say(f"setup would run   {'nothing: that is done' if is_done else shown_command(wanted.written, config)}")
-    say(f"and undo          {shown_command(wanted.before, config)}")
+    say(f"and undo          {way_back(wanted, config, private)}")
     if (variable := winning_variable(wanted.written, os.environ)) is not None:
         shown = shown_value(variable, config)
         say(f"but               GOPROXY={shown} in the environment wins: setup refuses until that is unset")
 
 
-def _command(value: str | None, config: Config, own: list[str]) -> list[str]:
-    """That of go which writes `value`; of p2pmods, with the arguments `own`, where go's would show a secret."""
+def _command(value: str | None, others: Mapping[str, str | None], config: Config, own: list[str]) -> list[str]:
+    """Return the `go` command that sets GOPROXY to `value` and writes `others`.
+
+    If that would show a secret or take two commands, return the p2pmods command with the arguments `own`.
+    """
     is_open = value is None or shown_value(value, config) == value
-    return ["go", *go_arguments(value)] if is_open else ["p2pmods", *own]
+    first, *more = restore_commands({"GOPROXY": value, **others})
+    return first if is_open and not more else ["p2pmods", *own]
 
 
 def _is_done(setting: GoProxySetting, record: SetupRecord | None, wanted: SetupRecord) -> bool:
@@ -217,7 +239,11 @@ def _is_done(setting: GoProxySetting, record: SetupRecord | None, wanted: SetupR
 def _plan(config: Config, setting: GoProxySetting, record: SetupRecord | None, *, strict: bool) -> SetupRecord:
     url = node_url(config)
     shared = f"{url}/{config.api_token}" if config.api_token else url
-    return plan(setting, record, (url, shared), _own(config, record), strict=strict)
+    team_patterns = (
+        record.team_patterns if record else ",".join(dict.fromkeys(chain(*read_added(config.data).values())))
+    )
+    wanted = plan(setting, record, (url, shared), _own(config, record), strict=strict)
+    return replace(wanted, team_patterns=team_patterns)
 
 
 def node_url(config: Config) -> str:

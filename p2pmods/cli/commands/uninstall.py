@@ -83,7 +83,7 @@ def _running(directories: Iterable[Path]) -> Iterator[_Part]:
 def _settings_of_go(directories: Iterable[Path]) -> Iterator[_Part]:
     for directory in directories:
         if setupcmd.is_in_go_settings(directory):
-            undo = partial(setupcmd.undo, {"data": str(directory)})
+            undo = partial(setupcmd.undo, {"data": str(directory)}, everything=True)
             by_hand = f"look at go env; {_shown(directory / SETUP_RECORD)} may have the old GOPROXY, and stays too"
             yield _Part("go's settings", "GOPROXY and GOPRIVATE become what they were", undo, by_hand)
         if is_on(directory):

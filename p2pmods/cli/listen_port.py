@@ -1,0 +1,111 @@
+"""Choose another HTTP port when the default is in use, typically by the node of another user on this machine.
+
+The port is saved in the data directory, because GOPROXY contains it. A configured `listen` address is never changed.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import socket
+import zlib
+from contextlib import suppress
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
+from urllib.parse import urlsplit
+
+from p2pmods.cli.client import find_node
+from p2pmods.cli.context import data_directory_of_flags
+from p2pmods.cli.goproxy_setting import read_setting, write
+from p2pmods.cli.output import note
+from p2pmods.config.ownfile import make_data_directory
+from p2pmods.config.saved_port import LISTEN_PORT_FILE, read_port
+from p2pmods.config.setup_record import read_setup_record, write_setup_record
+from p2pmods.config.sources import collect
+from p2pmods.config.values import DEFAULT_HOST, DEFAULT_PORT
+from p2pmods.errors import UserError
+from p2pmods.files import write_whole
+from p2pmods.hints import hint
+from p2pmods.store.data_directory import is_locked
+from p2pmods.store.leases import is_leased
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from pathlib import Path
+
+SPARE_PORTS: Final = range(13070, 18070)  # Systems do not assign these to outgoing connections.
+
+
+def keep_free_port(flags: Mapping[str, object]) -> None:
+    """If the node's port is in use by another program, save a free one and update the GOPROXY that `setup` wrote."""
+    port = replacement_port(flags)
+    if port is None:
+        return
+    data = data_directory_of_flags(flags)
+    taken = _current_port(data)
+    try:
+        make_data_directory(data)
+        write_whole(data / LISTEN_PORT_FILE, f"{port}\n".encode())
+    except OSError:
+        return  # The command itself reports the unusable directory or the port.
+    note(f"p2pmods: port {taken} is in use by another user or program, so your node uses port {port} from now on.")
+    try:
+        _move_goproxy(data, taken, port)
+    except UserError as error:
+        note(f"p2pmods: GOPROXY still points to port {taken}: {error}")
+        note(f"hint: run `{hint('setup')}` again")
+
+
+def replacement_port(flags: Mapping[str, object]) -> int | None:
+    """Return the port that the node should move to, or None if it should stay. This changes nothing."""
+    data = data_directory_of_flags(flags)
+    current = _current_port(data)
+    if "listen" in collect(flags, os.environ)[0] or is_free(current):
+        return None
+    if is_locked(data):
+        node = None
+        with suppress(UserError):
+            node = find_node(data)
+        running = None if node is None else urlsplit(node.api).port
+        if running in (None, current):  # The port is, or may be, held by this user's own node.
+            return None
+        if not is_leased(data):  # The user started the node with --listen.
+            return running
+    # Each data directory starts at its own offset, so that users rarely take the port of a stopped node.
+    start = zlib.crc32(os.fsencode(data)) % len(SPARE_PORTS)
+    return next(filter(is_free, (*SPARE_PORTS[start:], *SPARE_PORTS[:start])), None)
+
+
+def is_free(port: int) -> bool:
+    """Report whether a node could bind this port. Windows answers EACCES for exclusive and reserved ports."""
+    with socket.socket() as probe:
+        if os.name != "nt":
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        try:
+            probe.bind((DEFAULT_HOST, port))
+        except OSError as error:
+            return error.errno not in (errno.EADDRINUSE, errno.EACCES)
+    return True
+
+
+def _current_port(data: Path) -> int:
+    return read_port(data / LISTEN_PORT_FILE) or DEFAULT_PORT
+
+
+def _move_goproxy(data: Path, old_port: int, new_port: int) -> None:
+    """Point GOPROXY at the new port, unless the user has changed it since `setup`. Raises UserError."""
+    record = read_setup_record(data)
+    if record is None or record.node != f"http://{DEFAULT_HOST}:{old_port}":
+        return
+    setting = read_setting(os.environ)
+    if setting.in_file != record.written:
+        return
+    node = f"http://{DEFAULT_HOST}:{new_port}"
+    moved = replace(record, node=node, written=node + record.written.removeprefix(record.node))
+    write_setup_record(data, moved)
+    try:
+        write(setting, moved.written, os.environ)
+    except UserError:
+        write_setup_record(data, record)
+        raise
+    note(f"p2pmods: GOPROXY now points to {node}.")
