@@ -12,6 +12,8 @@ from weakref import WeakKeyDictionary, WeakValueDictionary
 
 import trio
 
+from p2pmods.api.prefix_searches import PrefixSearches
+from p2pmods.api.project_reader import ProjectReader
 from p2pmods.api.sessions import Access, Session
 from p2pmods.api.tally import Tally
 from p2pmods.api.who_asks import GoProcesses, command_of, editor_of, find_heir, is_alive
@@ -80,6 +82,8 @@ class GoSessions:
         self._processes = GoProcesses()
         self._searching = trio.CapacityLimiter(1)
         self._reading = trio.CapacityLimiter(16)  # not the threads of the store, as a directory may hang
+        self._project_reader = ProjectReader(limits)
+        self.searches = PrefixSearches()
         self._askers: WeakKeyDictionary[Ends, Asker] = WeakKeyDictionary()
         self._sessions: WeakValueDictionary[tuple[Process, Session | None], Session] = WeakValueDictionary()
         self._opening: Singleflight[Session | None] = Singleflight(nursery, ())
@@ -129,36 +133,43 @@ class GoSessions:
 
     async def _open(self, process: Process, run: Session | None) -> Session | None:
         """`run` is the session of the `p2pmods run` that started it."""
-        in_thread = partial(trio.to_thread.run_sync, limiter=self._reading, abandon_on_cancel=True)
-        found = await in_thread(self._read, process, run)
+        found = await trio.to_thread.run_sync(self._read, process, run, limiter=self._reading, abandon_on_cancel=True)
         if found is None:
             return None
-        session, command, files, editor = found
+        session, command, editor = found
         await self._tokens.end_finished(lambda other: other.private not in ((), session.private))
         self._tokens.add(session)
         if session.private:
             await trio.to_thread.run_sync(self._privacy.remember, session.private)
         self._list(session, command, editor)
-        self._sessions[process, run] = session  # only now may its other connections ask
-        plan = Plan(session.pins, session.tally.record_ahead)
+        plan, has_go_sum = Plan(on_fetched=session.tally.record_ahead), trio.Event()
         session.ahead = None if session.is_offline else plan
-        needs = partial(self._needs, files if command.loads_project else None)
-
-        async def read_project() -> None:
-            with trio.move_on_after(self._limits.look):  # while it misses nothing, only the page wants to know
-                await plan.is_wanted.wait()
-            plan.expect(await in_thread(needs))
-
-        self._nursery.start_soon(read_project)
+        self.searches.add(session, command)
+        self._nursery.start_soon(self._read_project, session, command, plan, has_go_sum)
+        await self._project_reader.wait_briefly(command.directory, has_go_sum)
+        self._sessions[process, run] = session  # only now may its other connections ask
         return session
 
-    def _read(
-        self, process: Process, run: Session | None
-    ) -> tuple[Session, GoCommand, GoFiles | None, str | None] | None:
-        """What no request can do without: environment and go.sum. None for the node's own go commands. Blocks."""
+    async def _read_project(self, session: Session, command: GoCommand, plan: Plan, has_go_sum: trio.Event) -> None:
+        """Give the session its go.sum, even if that arrives after its first requests, and then plan the prefetch."""
+        read = partial(self._project_reader.read, command.directory)
+        try:
+            files, pins = await read(partial(_read_go_sum, command)) or (None, None)
+            if files is not None and pins is not None:
+                session.pins, session.origin = pins, os.fsencode(files.sums[0]).decode(errors="replace")
+                plan.h1_to_ask_by = pins.h1_to_ask_by
+        finally:
+            has_go_sum.set()
+        with trio.move_on_after(self._limits.look):  # while it misses nothing, only the page wants to know
+            await plan.is_wanted.wait()
+        plan.expect(await read(partial(self._needs, files if command.loads_project else None)) or [])
+
+    def _read(self, process: Process, run: Session | None) -> tuple[Session, GoCommand, str | None] | None:
+        """Read the environment, which says what is private. Return None for the node's own `go` commands. Blocks."""
         told = run.shell.environ if run is not None and run.shell is not None else self._environ
         command = command_of(process, told)
-        if command is None or command.directory.resolve().is_relative_to(self._config.data.resolve() / "tmp"):
+        scratch = (self._config.data / "tmp", self._config.data.resolve() / "tmp")
+        if command is None or any(map(command.directory.is_relative_to, scratch)):
             return None
         session = Session(lives=partial(is_alive, process))
         settings = dict(command.settings)
@@ -173,14 +184,7 @@ class GoSessions:
                 logins = {name: self._environ[name] for name in ("NETRC", "GOAUTH") if name in self._environ}
                 environ = command.environment if run else {**logins, **command.environment}
                 session.shell = CommandShell(environ, partial(self._privacy.is_private_to, said=session.private))
-        files = None
-        with suppress(P2pmodsError, OSError):  # go says what is wrong with them
-            files = command.find_files()
-            if files is not None and files.sums:
-                lines = read_sums(files.sums).hashes.items()  # another command may be in the midst of the last one
-                session.pins = GoSum({name: h1 for name, h1 in lines if h1.endswith("=")})
-                session.origin = os.fsencode(files.sums[0]).decode(errors="replace")
-        return session, command, files, editor_of(process)
+        return session, command, editor_of(process)
 
     def _needs(self, files: GoFiles | None) -> list[FileKey]:
         """What the project takes; nothing without its whole go.mod, which may replace private modules. Blocks."""
@@ -223,3 +227,14 @@ class GoSessions:
 
         run.lives, run.tells_why = lives, False
         return True
+
+
+def _read_go_sum(command: GoCommand) -> tuple[GoFiles | None, GoSum | None]:
+    """Find the command's project files and read their go.sum. This may block indefinitely."""
+    files = None
+    with suppress(P2pmodsError, OSError):  # go says what is wrong with them
+        files = command.find_files()
+        if files is not None and files.sums:
+            lines = read_sums(files.sums).hashes.items()  # another command may be in the midst of the last one
+            return files, GoSum({name: h1 for name, h1 in lines if h1.endswith("=")})
+    return files, None

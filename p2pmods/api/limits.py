@@ -17,7 +17,9 @@ class ApiLimits:
     abandoned: float = 3600.0  # without a request, after which a command that named no process counts as ended
     look: float = 0.5  # between two looks at which commands have ended; their logins are kept so much longer
     unknown_client: float = 0.008  # that what is proven waits until its client is known; later it counts for nobody
-    hung_client: float = 10.0  # the same for all else: the client's directory may be on a server that is gone
+    hung_client: float = 10.0  # the same for all else: Go's env file may be on a server that is gone
+    project_read_timeout: float = 0.5  # that requests wait for go.sum; opening it can block, as on a macOS prompt
+    project_threads: int = 64  # that read project files, including those that are blocked
     listed: int = 20  # go commands in `status` and on the page, each with a line for every file that it got
 
     link: float = 300.0  # for which a link of `open` is good: somebody may have to forward a port first

@@ -28,6 +28,7 @@ from p2pmods.upstream.file_url import fetch_from_directory
 from p2pmods.upstream.limits import WANTS, Want
 from p2pmods.upstream.offline import is_in_haste
 from p2pmods.upstream.policy import Availability, PolicyClient
+from p2pmods.upstream.prefix_search import LIST, current_probe
 from p2pmods.upstream.sink import SILENT, BytesSink, Sink, TransferListener
 from p2pmods.upstream.sumdb_route import SumdbAccess
 
@@ -120,7 +121,7 @@ class Upstream:
 
         self._fetched[key] = math.inf
         try:
-            return (await self._walk(key.module.path, from_proxy, from_vcs))[0]
+            return (await self._search(key.module.path, key.url_path, from_proxy, from_vcs))[0]
         finally:
             self._fetched[key] = trio.current_time()
 
@@ -137,19 +138,19 @@ class Upstream:
         """The body of `@v/list`. Raises UpstreamFailed, InvalidPath."""
         url = f"{escape_path(path)}/@v/list"
         ask = partial(self._get, path=url, want=Want.LIST, shell=shell_for(path))
-        return await self._walk(path, ask, lambda vcs: vcs.versions(path))
+        return await self._search(path, url, ask, lambda vcs: vcs.versions(path))
 
     async def fetch_latest(self, path: str) -> tuple[bytes, Source]:
         """The `.info` of `@latest`. Raises NotFound if the upstream has none; then use the list."""
         url = f"{escape_path(path)}/@latest"
         ask = partial(self._get, path=url, want=Want.INFO, shell=shell_for(path))
-        return await self._walk(path, ask, lambda vcs: vcs.query(path, "latest"))
+        return await self._search(path, url, ask, lambda vcs: vcs.query(path, "latest"))
 
     async def fetch_query(self, path: str, query: str) -> tuple[bytes, Source]:
         """The `.info` for a branch, a tag or a commit hash. Raises UpstreamFailed, InvalidVersion."""
         url = f"{escape_path(path)}/@v/{escape_version(query)}.info"
         ask = partial(self._get, path=url, want=Want.INFO, shell=shell_for(path))
-        return await self._walk(path, ask, lambda vcs: vcs.query(path, query))
+        return await self._search(path, url, ask, lambda vcs: vcs.query(path, query))
 
     async def fetch_sumdb(
         self, name: str, endpoint: str, *, url: str | None = None, anonymous: bool = False
@@ -216,6 +217,26 @@ class Upstream:
             ),
             not self._offline.is_untried,
         )
+
+    async def _search(
+        self,
+        path: str,
+        url: str,
+        from_proxy: Callable[[ProxyStep], Awaitable[T]],
+        from_vcs: Callable[[VersionControl], Awaitable[T]],
+    ) -> tuple[T, Source]:
+        """Walk the upstream list for `url`. A prefix probe stops where `go` would; see prefix_search.py."""
+        probe, steps = current_probe(url), [step for step in self._steps if step.kind != "off"]
+        if probe is None or len(steps) < 2:
+            return await self._walk(path, from_proxy, from_vcs)
+
+        async def request(step: ProxyStep, other: str) -> bytes:
+            if self._no_proxy.matches(other):
+                raise UpstreamNotFound(step.redacted, "a private path is not sent to a proxy")
+            want = Want.LIST if probe.endpoint == LIST else Want.INFO
+            return await self._get(step, f"{escape_path(other)}/{probe.endpoint}", want, shell=shell_for(other))
+
+        return await probe.walk(lambda step: self._walk(path, step, from_vcs), from_proxy, request, steps[-1])
 
     async def _walk(
         self,

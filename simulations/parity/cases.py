@@ -200,6 +200,41 @@ SETTINGS: Final = (
     ParityCase("go.work", (f"go work init . && {GET} && go list -m all",)),
 )
 
+_IMPORTS: Final = 'package project\n\nimport _ "example.org/greet/inner"\n'
+
+
+def _firewalled(name: str, *steps: Step, goproxy: str = "{proxy},direct") -> ParityCase:
+    """Only the first proxy answers; every other connection hangs."""
+    go = {"GOPROXY": goproxy, "GOVCS": "*:git"}
+    return ParityCase(name, steps, go=go, shell={"HTTPS_PROXY": "{firewall}"}, files={"project/a.go": _IMPORTS})
+
+
+def _partly_mirrored(name: str, mirrored: str, step: str, goproxy: str = "{proxy},direct") -> ParityCase:
+    """The proxy has the module `mirrored`, and only version control has the other modules of that repository."""
+    module = ModuleVersion(f"{CODE}/acme/{mirrored}", "v0.1.0")
+    both = f'package project\n\nimport _ "{CODE}/acme/widget"\nimport _ "{CODE}/acme/widget/sub"\n'
+    return ParityCase(
+        name,
+        (lambda world: world.release(module), f"{step} && cat go.*"),
+        go={"GOPROXY": goproxy, "GONOSUMDB": CODE, "GOVCS": "*:git"},
+        files={".gitconfig": "[safe]\n\tdirectory = *\n", "project/a.go": both},
+    )
+
+
+PREFIXES: Final = (
+    _firewalled("firewall: a module", NEWEST),
+    _firewalled("firewall: a package at a version", f"go get example.org/greet/inner@v1.0.0{_SHOW}"),
+    _firewalled("firewall: the same again", GET, f"go get example.org/greet/inner@v1.0.0{_SHOW}"),
+    _firewalled("firewall: go mod tidy", f"go mod tidy{_SHOW}"),
+    _firewalled("firewall: A|direct", f"go get example.org/greet/inner{_SHOW}", goproxy="{proxy}|direct"),
+    _firewalled("firewall: A,B", f"go get example.org/greet/inner{_SHOW}", goproxy="{proxy},{firewall}"),
+    _partly_mirrored("parent only in git: get", "widget/sub", f"go get {CODE}/acme/widget {CODE}/acme/widget/sub"),
+    _partly_mirrored("parent only in git: tidy", "widget/sub", "go mod tidy"),
+    _partly_mirrored("child only in git: get", "widget", f"go get {CODE}/acme/widget/sub"),
+    _partly_mirrored("child only in git: A|direct", "widget", f"go get {CODE}/acme/widget/sub", "{proxy}|direct"),
+    _partly_mirrored("child only in git: list -m", "widget", f"go list -m {CODE}/acme/widget/sub@latest"),
+)
+
 _SWARM: Final = "p2pmods swarm create team >/dev/null"  # which shares what GOPRIVATE names
 _IN_A_SWARM: Final = {"P2PMODS_MESH": "on", "P2PMODS_MDNS": "off"}
 _ASK: Final = "#!/bin/sh\ncase $1 in User*) echo me;; *) echo $TOKEN;; esac\n"
@@ -317,6 +352,7 @@ SAID: Final = (
 SECTIONS: Final = {
     "a slow or failing outside": OUTSIDE,
     "go's settings": SETTINGS,
+    "prefix search": PREFIXES,
     "private modules": PRIVATE,
     "zips as people upload them": tuple(_uploaded(file.stem, file.read_bytes()) for file in _ZIPS),
     "check, get and status": SAID,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import ssl
 from contextlib import asynccontextmanager, suppress
 from functools import partial
@@ -51,6 +52,7 @@ class ParityWorld:
         self.secure = FakeUpstream(sumdb=self.log.answer, tls=server_context(authority, "127.0.0.1"))
         self.spare = FakeUpstream(sumdb=self.log.answer)
         self._socks_port = 0
+        self._firewall_port = 0
         self.project.mkdir(parents=True)
         (self.project / "go.mod").write_bytes(go_mod("example.org/project"))
         (home / "certificates").mkdir()
@@ -61,10 +63,10 @@ class ParityWorld:
         self.release(SPARE, self.spare)
 
     def release(self, module: ModuleVersion, *servers: FakeUpstream, data: bytes | None = None) -> None:
-        """A version with one package, or this zip, in the database and on these servers, by default on all."""
+        """A version with two packages, or this zip, in the database and on these servers, by default on all."""
         mod = go_mod(module.path)
         code = f'package code\n\nconst Version = "{module.version}"\n'.encode()
-        data = data or make_module_zip(module, {"go.mod": mod, "code.go": code})
+        data = data or make_module_zip(module, {"go.mod": mod, "code.go": code, "inner/code.go": code})
         h1 = check_module_zip(module, len(data), lambda offset, length: data[offset : offset + length]).h1
         self.log.add(module, h1, hash_go_mod(mod))
         for server in servers or (self.proxy, self.secure, self.spare):
@@ -88,6 +90,7 @@ class ParityWorld:
             "spare": self.spare.url,
             "port": str(self.secure.port),
             "socks": f"127.0.0.1:{self._socks_port}",
+            "firewall": f"http://127.0.0.1:{self._firewall_port}",  # It never answers.
             "home": str(self.home),
             "outside": str(self.home.parent),
             "sumdb": self.log.verifier_key,
@@ -101,7 +104,9 @@ class ParityWorld:
         async with self.proxy.running(), self.secure.running(), self.spare.running(), trio.open_nursery() as nursery:
             (listener,) = await nursery.start(partial(trio.serve_tcp, self._socks, 0, host="127.0.0.1"))
             self._socks_port = listener.socket.getsockname()[1]
-            yield
+            with socket.create_server(("127.0.0.1", 0)) as firewall:
+                self._firewall_port = firewall.getsockname()[1]
+                yield
             nursery.cancel_scope.cancel()
 
     async def _socks(self, client: trio.SocketStream) -> None:

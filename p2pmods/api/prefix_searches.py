@@ -1,0 +1,75 @@
+"""Assign each request to the prefix search of its client. upstream/prefix_search.py explains why."""
+
+from __future__ import annotations
+
+import re
+import weakref
+from contextlib import nullcontext
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from p2pmods.api.routes import FileRoute, ListRoute, QueryRoute
+from p2pmods.bounded_dict import BoundedDict
+from p2pmods.gomod.module import FileKind, escape_version
+from p2pmods.upstream.prefix_search import LATEST, LIST, PrefixSearch
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+    from contextlib import AbstractContextManager
+
+    from p2pmods.api.sessions import Session
+    from p2pmods.project.command import GoCommand
+
+    ModuleRoute = FileRoute | ListRoute | QueryRoute
+
+MAX_UNIDENTIFIED: Final = 32  # client addresses, such as those of containers
+
+
+class PrefixSearches:
+    """Holds one search for each `go` command, and one for each address whose commands the node cannot see."""
+
+    def __init__(self) -> None:
+        self._of_command: weakref.WeakKeyDictionary[Session, PrefixSearch] = weakref.WeakKeyDictionary()
+        self._of_address: BoundedDict[str, PrefixSearch] = BoundedDict(MAX_UNIDENTIFIED)
+
+    def add(self, session: Session, command: GoCommand) -> None:
+        """Start the search of a command. It is dropped together with the session."""
+        self._of_command[session] = PrefixSearch(
+            command.targets if command.name in ("get", "install", "run") else (),
+            has_fallback=re.search(r"[,|]\s*(?!off\b)[^\s,|]", command.settings.get("GOPROXY", "")) is not None,
+            is_listed=partial(_is_listed, weakref.ref(session)),
+        )
+
+    def handling(
+        self,
+        route: ModuleRoute,
+        session: Session | None,
+        client: str,
+        is_package: Callable[[ModuleRoute], Awaitable[bool]],
+    ) -> AbstractContextManager[None]:
+        """Return the context in which to answer `route`. `is_package` is described at `PrefixSearch.probing`."""
+        search = None if session is None else self._of_command.get(session)
+        if search is None:
+            search = self._of_address[client] = self._of_address.get(client) or PrefixSearch()
+        match route:
+            case FileRoute(key) if key.kind is not FileKind.INFO:
+                if key.kind is FileKind.MOD:
+                    search.note_module(key.module.path, key.module.version)
+                return nullcontext()
+            case FileRoute(key):
+                path, version = key.module.path, key.module.version
+            case QueryRoute(path, str() as version):
+                pass
+            case _:
+                endpoint = LIST if isinstance(route, ListRoute) else LATEST
+                return search.probing(route.path, endpoint, None, partial(is_package, route))
+        return search.probing(path, f"@v/{escape_version(version)}.info", version, partial(is_package, route))
+
+
+def _is_listed(reference: weakref.ref[Session], path: str, version: str | None) -> bool:
+    session = reference()
+    if session is None or session.pins is None:
+        return False
+    if version is not None:
+        return (path, f"{version}/go.mod") in session.pins.hashes
+    return any(listed == path for listed, _ in session.pins.hashes)

@@ -1,0 +1,49 @@
+"""A project file whose read blocks does not delay requests."""
+
+from __future__ import annotations
+
+import threading
+
+import pytest
+import trio
+
+from p2pmods.api import go_sessions
+from p2pmods.api.limits import ApiLimits
+from p2pmods.project.command import GoCommand
+from p2pmods.project.files import GoFiles
+from tests.api.test_go_sessions import LIE, ask, commands, on_linux, project, until
+from tests.world import WIDGET
+
+pytestmark = [on_linux, pytest.mark.limits(api=ApiLimits(hung_client=600, project_threads=2, look=0.01))]
+
+
+@pytest.mark.parametrize(
+    ("owner", "name"), [(go_sessions, "read_sums"), (GoCommand, "find_files"), (GoFiles, "read")]
+)
+async def test_a_blocked_project_takes_one_thread_and_delays_no_request(world, monkeypatch, owner, name):
+    released, blocked, original = threading.Event(), [], getattr(owner, name)
+
+    def read(*arguments):
+        if "Documents" in str(getattr(arguments[0], "directory", arguments[0])):
+            blocked.append(arguments)
+            released.wait(120)
+        return original(*arguments)
+
+    monkeypatch.setattr(owner, name, read)
+    monkeypatch.setattr("p2pmods.api.download.DownloadApi.is_settled", lambda _self, _route: False)
+    documents, other = project(world, [world.publish()], "Documents"), project(world, [WIDGET], "other", go_sum=LIE)
+    async with world.node() as node:
+        try:
+            with trio.fail_after(60):
+                for _ in range(3):
+                    assert await ask(node, documents) == 200
+                    await until(lambda: blocked)
+                assert len(blocked) == 1
+                assert len(await commands(node)) == 3, "The commands still get their sessions."
+                assert await ask(node, other) == 403, "The go.sum of another project is still read."
+        finally:
+            released.set()
+        (documents / "go.sum").write_text(LIE)
+        with trio.fail_after(60):
+            while await ask(node, documents) != 403:
+                pass
