@@ -4,7 +4,7 @@ A version looks like `0.1.20261226072154+g51da7b7c01`: the series, the commit ti
 hash. It follows PEP 440, later commits sort higher, and it fits the 32 characters that peers accept. A commit count
 would not work, because shallow clones and archives have no history.
 
-The build imports this module before any dependency is installed, so it may only use the standard library.
+The build imports this module before any dependency is installed, so it must not import one.
 """
 
 from __future__ import annotations
@@ -16,6 +16,8 @@ from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from typing import Final
+
+from p2pmods.programs import invocation  # The build can import the package only while it loads this module.
 
 SERIES: Final = "0.1"
 STAMP_FILE: Final = "VERSION"  # The build writes it into the package.
@@ -66,8 +68,6 @@ def _read_head(root: Path) -> str:
     if not (root / ARCHIVE_FILE).is_file() or not (root / ".git").exists():
         return ""
     import subprocess
-
-    from p2pmods.programs import invocation
 
     # Inside a Git hook, GIT_* variables describe another repository.
     environ = {name: value for name, value in os.environ.items() if not name.startswith("GIT_")}
