@@ -126,9 +126,11 @@ class App:
             case _:
                 if not access.is_early:
                     self._note_asked(route.key.module.path if isinstance(route, FileRoute) else route.path)
-                return await self._download.answer(
-                    route, access, only_held=only_held, client=request.client, target=path
-                )
+                searches = self._go_sessions.searches
+                with searches.handling(route, access.session, request.client, self._download.is_no_module):
+                    return await self._download.answer(
+                        route, access, only_held=only_held, client=request.client, target=path
+                    )
 
     def _split(self, path: str) -> tuple[Access | None, str]:
         """The access that the path's token gives (None: it is required and missing), and the path without the token.

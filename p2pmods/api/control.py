@@ -103,6 +103,7 @@ class ControlApi:
         self._importer = importer
         self._share = share
         self._projects = projects
+        self._project_thread = trio.CapacityLimiter(1)  # A blocked project directory must not use up the others.
         self._config = config
         self._page_keys = PageKeys(monotonic, limits)
         self._prefetch = prefetch
@@ -199,7 +200,8 @@ class ControlApi:
         return _json({**self._commands.live(), "commands": self._go_sessions.report()})
 
     async def _report_projects(self, _request: Request, _rest: str) -> Response:
-        return _json(await trio.to_thread.run_sync(self._projects.report))
+        report = trio.to_thread.run_sync(self._projects.report, limiter=self._project_thread, abandon_on_cancel=True)
+        return _json(await report)
 
     async def _settings(self, _request: Request, _rest: str) -> Response:
         return _json(self._config.to_json())

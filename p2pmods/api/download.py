@@ -79,7 +79,7 @@ class DownloadApi:
         try:
             return await self._answer(route, access, only_held, client, target)
         except FetchFailed as failure:
-            if access.strict and failure.verdict is FailureVerdict.UNAVAILABLE and await self._is_no_module(route):
+            if access.strict and failure.verdict is FailureVerdict.UNAVAILABLE and await self.is_no_module(route):
                 return failure_answer(failure, alone=False)
             is_told = False
             if access.session is not None:
@@ -96,7 +96,7 @@ class DownloadApi:
             )
             return failure_answer(trouble, alone=access.strict)
 
-    async def _is_no_module(self, route: FileRoute | ListRoute | QueryRoute) -> bool:
+    async def is_no_module(self, route: FileRoute | ListRoute | QueryRoute) -> bool:
         """Whether the path is a directory inside a held module, and so most likely not a module itself."""
         try:
             if isinstance(route, FileRoute):

@@ -34,8 +34,9 @@ class GoCommand:
         self.environment = environment
         self.settings = GoSettings(environment).current()[0]
         with suppress(KeyError, OSError):  # os.Getwd: go.work is looked for above a link, not above where it leads
-            if Path(environment["PWD"]).is_absolute() and directory.samefile(environment["PWD"]):
-                self.directory = Path(environment["PWD"])
+            named = Path(environment["PWD"])
+            if named != directory and named.is_absolute() and directory.samefile(named):  # A stat can block.
+                self.directory = named
         self.name = ""
         self.flags = dict(map(split_flag, split_goflags(self.settings.get("GOFLAGS", ""))))
         self.targets: list[str] = []
