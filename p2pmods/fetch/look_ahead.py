@@ -82,6 +82,7 @@ class Plan:
         self.on_fetched = on_fetched
         self.at_once = MAX_AHEAD
         self.running = 0
+        self.wakeups = 0  # how often a request or a downloaded go.mod has restarted its workers
         self.has_missed = False  # it asked for something that was not here, or whose verdict had expired
         self.is_wanted = trio.Event()  # that file has come, or had its HEAD_START
         self.is_ready = trio.Event()
@@ -239,20 +240,28 @@ class LookAhead:
             self._start(plan, partial(self._fetch_ahead, plan), self._nursery)
 
     def _start(self, plan: Plan, fetch: Fetch, tasks: Tasks) -> None:
+        plan.wakeups += 1
         while plan.running < plan.at_once and (key := plan.next()) is not None:
             plan.running += 1
             tasks.start_soon(self._work, plan, key, fetch)
 
     async def _work(self, plan: Plan, key: FileKey | None, fetch: Fetch) -> None:
-        """Fetch one file after the other, until the plan has no more for now."""
+        """Fetch one file after the other, until the plan has no more for now.
+
+        A worker that finds the upstream unreachable stops until the next wake-up. If one came while it was still
+        waiting for its connection, it tries again, because that may have been the last.
+        """
         try:
             while key is not None:
-                async with self._places:
-                    await fetch(key)
+                wakeups = plan.wakeups
+                try:
+                    async with self._places:
+                        await fetch(key)
+                except Silent:
+                    plan.give_back(key, again=True)
+                    if plan.wakeups == wakeups:
+                        return
                 key = plan.next() if plan.running <= plan.at_once else None
-        except Silent:  # the line may only be slow
-            assert key is not None
-            plan.give_back(key, again=True)
         except StoreError:
             plan.stop()
         finally:
