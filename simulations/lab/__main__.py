@@ -270,8 +270,9 @@ def _parser() -> argparse.ArgumentParser:
 
 def _table(storms: Sequence[Storm]) -> str:
     alone = {storm.mirror: storm.seconds for storm in storms if storm.way == "one node alone"}
-    heads = "way", "upstream", "swarm", "last has all", "/ alone", "/ bound", "upstream requests", "zip copies"
-    rows = [(*heads, "small copies", "upstream MB", "CPU", "")]
+    direct = {storm.mirror: storm.requests for storm in storms if storm.way == "everyone direct"}
+    heads = "way", "upstream", "swarm", "last has all", "/ alone", "/ bound", "upstream requests", "/ direct"
+    rows = [(*heads, "zip copies", "small copies", "upstream MB", "CPU", "")]
     for storm in storms:
         ratio = f"{storm.seconds / alone[storm.mirror]:.2f}" if storm.mirror in alone else ""
         megabytes = f"{(storm.zip_bytes + storm.small_bytes) / 1e6:.1f}"
@@ -286,6 +287,7 @@ def _table(storms: Sequence[Storm]) -> str:
             ratio,
             f"{storm.seconds / storm.bound:.2f}",
             str(storm.requests),
+            f"{storm.requests / direct[storm.mirror]:.2f}" if storm.mirror in direct else "",
             f"{storm.copies:.3f}",
             f"{storm.small_copies:.2f}",
         )

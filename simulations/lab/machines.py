@@ -202,10 +202,11 @@ def running_upstream(
     port: int = PORT,
     captives: Sequence[str] = (),
     login: Sequence[str] = (),
+    has_ranges: bool = True,
 ) -> Iterator[RunningUpstream]:
     """Serves the directory; `captives` are addresses that get a login page for everything. `login`: the file of a
     certificate, and the NAME:PASSWORD that it wants."""
-    wants = ["--login", *login] if login else []
+    wants = ([] if has_ranges else ["--no-ranges"]) + (["--login", *login] if login else [])
     arguments = python("-m", "simulations.lab.upstream", *wants, str(modules), str(port), *captives)
     with Child(lab.upstream.command(*arguments), directory=ROOT, environ=environ, deadline=LIFE) as child:
         child.read_line("ready")

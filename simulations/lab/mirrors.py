@@ -26,18 +26,19 @@ class Mirror:
     url: str
     certificate: Path | None = None
     environ: Mapping[str, str] = field(default_factory=dict)
+    has_ranges: bool = True  # False: it answers a range request with the whole file
 
 
 OUTSIDE: Final = Mirror("outside", UPSTREAM_URL)
-MIRRORS: Final = ("outside", "inside", "password")
+MIRRORS: Final = ("outside", "inside", "no-ranges", "password")
 
 
 def mirror_named(name: str, directory: Path) -> Mirror:
     """One of MIRRORS; the certificate of the one with a password goes to the directory."""
     if name == "outside":
         return OUTSIDE
-    if name == "inside":
-        return Mirror(name, f"http://{INSIDE}:{PORT}")
+    if name in ("inside", "no-ranges"):
+        return Mirror(name, f"http://{INSIDE}:{PORT}", has_ranges=name == "inside")
     directory.mkdir(parents=True, exist_ok=True)
     authority, trusted, certificate = trustme.CA(), directory / "ca.pem", directory / "mirror.pem"
     authority.cert_pem.write_to_path(str(trusted))

@@ -158,7 +158,8 @@ class Room:
     def _burst(self, way: str, machines: list[Machine], proxies: list[str], nodes: list[Machine]) -> Storm:
         certificate = self._mirror.certificate
         login = (str(certificate), LOGIN) if certificate is not None else ()
-        with running_upstream(self._lab, self._project.modules, self._environ, login=login) as upstream:
+        modules, has_ranges = self._project.modules, self._mirror.has_ranges
+        with running_upstream(self._lab, modules, self._environ, login=login, has_ranges=has_ranges) as upstream:
             time.sleep(SETTLE)
             with processors() as cpu:
                 downloads = download_all(machines, self._project, proxies)

@@ -2,10 +2,11 @@
 
 `python -m simulations.lab.upstream DIRECTORY PORT [CLIENT …]` prints `ready` and serves until it is stopped. The
 clients, by IP address, get the login page of a captive portal for everything. With `--login CERTIFICATE USER:WORD`
-in front it speaks https, and wants that. Each line on its standard input is a question, answered by one line of JSON:
-`tally` says how many requests there were for each path, and how many bytes of bodies were handed to the network for
-them, those of answers that were broken off included; `under way` lists the bodies that are being sent, each with
-`client`, `path` and `sent`.
+in front it speaks https and requires that login. With `--no-ranges` as the first argument it ignores Range headers.
+
+Each line on its standard input is a query, answered by one line of JSON. `tally` returns the number of requests for
+each path and the body bytes sent for them, including interrupted responses. `under way` lists the bodies that are
+being sent, each with `client`, `path` and `sent`.
 """
 
 from __future__ import annotations
@@ -58,10 +59,11 @@ class ServedBody:
 class LabUpstream:
     """Serves the files below `root` as they lie; a tile is served at any width up to the one that is held."""
 
-    def __init__(self, root: Path, captives: frozenset[str], login: str = "") -> None:
+    def __init__(self, root: Path, captives: frozenset[str], login: str = "", *, has_ranges: bool = True) -> None:
         """`captives` are the clients behind the portal; `login` is NAME:PASSWORD if it wants one."""
         self._root = root
         self._captives = captives
+        self._has_ranges = has_ranges
         self._authorization = b"Authorization: Basic " + b64encode(login.encode()) if login else b""
         self._tallies: dict[str, Tally] = {}
         self._under_way: list[ServedBody] = []
@@ -104,7 +106,7 @@ class LabUpstream:
                 head, _, buffer = buffer.partition(b"\r\n\r\n")
                 path = unquote(head.split(b" ")[1].decode("latin-1")).partition("?")[0]
                 if self._authorization in head:
-                    await self._answer(stream, client, path, _RANGE.search(head))
+                    await self._answer(stream, client, path, head)
                 else:
                     await stream.send_all(_head(401, 0))
         except (trio.BrokenResourceError, trio.ClosedResourceError, IndexError):
@@ -112,15 +114,17 @@ class LabUpstream:
         finally:
             await trio.aclose_forcefully(stream)
 
-    async def _answer(self, stream: Stream, client: str, path: str, part: re.Match[bytes] | None) -> None:
+    async def _answer(self, stream: Stream, client: str, path: str, request: bytes) -> None:
+        part = _RANGE.search(request) if self._has_ranges else None
+        has_body = not request.startswith(b"HEAD ")
         if client in self._captives:
-            await stream.send_all(_head(200, len(_LOGIN), b"text/html") + _LOGIN)
+            await stream.send_all(_head(200, len(_LOGIN), b"text/html") + _LOGIN * has_body)
             return
         tally = self._tallies.setdefault(path, Tally())
         tally.requests += 1
         found = self._find(path)
         if found is None:
-            await stream.send_all(_head(404, 10, b"text/plain; charset=utf-8") + b"not found\n")
+            await stream.send_all(_head(404, 10, b"text/plain; charset=utf-8") + b"not found\n" * has_body)
             return
         descriptor, size = found
         start, end = (0, size) if part is None else (int(part[1]), min(int(part[2] or size) + 1, size))
@@ -128,8 +132,9 @@ class LabUpstream:
             with self._sending(client, path) as body:
                 length = max(end - start, 0)
                 where = b"" if part is None else b"Content-Range: bytes %d-%d/%d\r\n" % (start, end - 1, size)
-                await stream.send_all(_head(200 if part is None else 206, length, more=where))
-                while body.sent < length:
+                ranges = b"Accept-Ranges: bytes\r\n" * self._has_ranges
+                await stream.send_all(_head(200 if part is None else 206, length, more=ranges + where))
+                while has_body and body.sent < length:
                     piece = os.pread(descriptor, min(_PIECE, length - body.sent), start + body.sent)
                     await stream.send_all(piece)
                     tally.bytes += len(piece)
@@ -173,7 +178,11 @@ def _head(status: int, length: int, kind: bytes = b"application/octet-stream", m
 
 if __name__ == "__main__":
     certificate, login, arguments = "", "", sys.argv[1:]
+    if not (has_ranges := arguments[0] != "--no-ranges"):
+        del arguments[0]
     if arguments[0] == "--login":
         _, certificate, login, *arguments = arguments
     directory, port, *captives = arguments
-    trio.run(LabUpstream(Path(directory), frozenset(captives), login).serve, int(port), certificate)
+    trio.run(
+        LabUpstream(Path(directory), frozenset(captives), login, has_ranges=has_ranges).serve, int(port), certificate
+    )
