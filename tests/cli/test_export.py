@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import os
+import sqlite3
+from contextlib import closing
 from typing import TYPE_CHECKING, Self
 
 import pytest
@@ -18,6 +20,7 @@ from p2pmods.testing.modzips import make_module_zip
 from p2pmods.trust.manifest import Manifest, sign_manifest
 from tests.cli.module_files import contents
 from tests.cli.world import COLOUR, GREET, NEWER, World
+from tests.fetch.test_policy_check import MALWARE
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -96,6 +99,20 @@ async def test_go_builds_elsewhere_with_the_line_in_the_note(
     await elsewhere.build(go_command, project, line.partition(":  ")[2], stick)
     assert (project / "go.sum").read_text() == world.sums[GREET]
     assert len(world.upstream.requests) == asked
+
+
+@pytest.mark.go
+async def test_a_cached_zip_is_not_exported_after_the_upstream_has_withdrawn_it(world: World, stick: Path) -> None:
+    project = world.project(GREET, COLOUR)
+    assert (await world.p2pmods("get", cwd=project)).status == 0
+    with closing(sqlite3.connect(world.data / "index.sqlite")) as index, index:
+        assert index.execute("UPDATE verdicts SET at = at - 25 * 3600").rowcount == 2
+    world.upstream.fault(f"{GREET.path}/@v/{GREET.version}.zip", MALWARE)
+    done = await world.p2pmods("export", stick, cwd=project)
+    assert done.status == 1
+    assert f"has withdrawn {GREET} as malware" in done.err
+    assert not (stick / FileKey(GREET, FileKind.ZIP).url_path).exists()
+    assert (stick / FileKey(COLOUR, FileKind.ZIP).url_path).exists()
 
 
 @pytest.mark.go

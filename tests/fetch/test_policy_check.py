@@ -20,6 +20,7 @@ from p2pmods.mesh.messages import WithdrawalReport
 from p2pmods.store.limits import StoreLimits
 from p2pmods.testing import upstream_faults as faults
 from tests.api.test_go_sessions import go, project
+from tests.api.test_publishing import put
 from tests.fetch.test_look_ahead import sums
 from tests.world import WIDGET, noise, open_room, wait_met, wait_offered
 
@@ -404,6 +405,14 @@ async def test_no_probe_is_sent(world, why):
     settings = {"private": {"private": WIDGET.path, "no_proxy": ""}, "offline": {"offline": True}}[why]
     async with world.node(**settings) as node:
         let_a_day_pass(node)
+        assert (await node.file(WIDGET, "zip")).status_code == 200
+    assert world.upstream.questions == []
+
+
+async def test_a_zip_that_was_published_here_is_not_probed(world):
+    world.publish()
+    async with world.node() as node:
+        assert (await put(node, world.zips[WIDGET], query="?public=yes")).status_code == 201
         assert (await node.file(WIDGET, "zip")).status_code == 200
     assert world.upstream.questions == []
 

@@ -89,7 +89,8 @@ async def test_a_file_that_a_host_refuses_for_good_fails_soon_and_slows_no_other
                 await client.get(fake.url, "x/@v/v1.0.0.mod", Want.MOD)
             assert next(others, None) is not None  # others are still being served
     (host,) = client._hosts.values()
-    assert host.load.allowed == UpstreamLimits().small + UpstreamLimits().zips
+    limits = UpstreamLimits()
+    assert host.load.allowed == limits.small + limits.zips + limits.zip_probes
     client.close()
 
 

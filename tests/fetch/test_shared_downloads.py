@@ -1,0 +1,48 @@
+"""Clients that request the same zip at the same time share one download, whatever they know about its hash."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+import trio.testing
+
+from p2pmods.fetch.fetcher import Fetcher
+from p2pmods.testing import upstream_faults as faults
+from tests.fetch.test_policy_check import OF_WIDGET, open_session, until
+from tests.world import WIDGET
+
+
+@pytest.mark.usefixtures("only_asked")
+@pytest.mark.parametrize("go_sum_first", [True, False])
+@pytest.mark.parametrize("has_mesh", [True, False])
+async def test_clients_with_and_without_a_go_sum_line_share_one_download(world, monkeypatch, go_sum_first, has_mesh):
+    world.publish()
+    release, bodies, searches = trio.Event(), [], []
+    search = Fetcher._search_outside
+
+    async def counted(fetcher, key, h1):
+        searches.append(h1)
+        return await search(fetcher, key, h1)
+
+    monkeypatch.setattr(Fetcher, "_search_outside", counted)
+
+    async def held_back(exchange):
+        await release.wait()
+        await faults.send(exchange)
+
+    async def request(path):
+        bodies.append((await node.get(path)).raise_for_status().content)
+
+    world.upstream.fault(OF_WIDGET + "zip", held_back)
+    async with world.node(**(world.meshed() if has_mesh else {})) as node:
+        paths = [f"/{await open_session(world, node, WIDGET)}/{OF_WIDGET}zip", f"/{OF_WIDGET}zip"]
+        first, second = paths if go_sum_first else reversed(paths)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(request, first)
+            await until(lambda: world.asked(OF_WIDGET + "zip"))
+            nursery.start_soon(request, second)
+            await until(lambda: len(searches) == 2)
+            await trio.testing.wait_all_tasks_blocked()
+            release.set()
+    assert bodies == [world.zips[WIDGET]] * 2
+    assert world.asked(OF_WIDGET + "zip") == 1
