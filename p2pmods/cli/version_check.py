@@ -6,11 +6,11 @@ import json
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from p2pmods.cli.client import MAX_NODE_FILE, NODE_FILE, find_node
 from p2pmods.cli.output import note
 from p2pmods.errors import UserError, printable
+from p2pmods.files import reading
 from p2pmods.hints import hint
-from p2pmods.store.fs import stream_regular
+from p2pmods.store.layout import MAX_NODE_FILE, NODE_FILE
 from p2pmods.version import installed_version, is_older
 
 if TYPE_CHECKING:
@@ -20,9 +20,15 @@ if TYPE_CHECKING:
 def warn_if_node_differs(data: Path) -> None:
     """Print a warning if a node of another version runs on `data`. A current node costs no request."""
     with suppress(OSError, ValueError, AttributeError, RecursionError, UserError):  # The command reports these.
-        with stream_regular(data / NODE_FILE) as file:
+        if not (data / NODE_FILE).is_file():
+            return
+        with reading(data / NODE_FILE) as file:
             running = str(json.loads(file.read(MAX_NODE_FILE)).get("version", "0.1.0"))
-        if running != installed_version() and find_node(data) is not None:
+        if running == installed_version():
+            return
+        from p2pmods.cli.client import find_node  # Importing the HTTP client would slow down every command.
+
+        if find_node(data) is not None:
             note(f"p2pmods: {describe_mismatch(running)}.")
             note(f"hint: {restart_hint()}")
 

@@ -4,7 +4,7 @@ Start with `running.py`, from start to stop; `assembly.py` connects all parts, a
 """
 
 from p2pmods.node.node import Node
-from p2pmods.node.node_file import NODE_FILE
 from p2pmods.node.running import run_node
+from p2pmods.store.layout import NODE_FILE
 
 __all__ = ["NODE_FILE", "Node", "run_node"]

@@ -6,15 +6,14 @@ import json
 import os
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from p2pmods import __version__
 from p2pmods.store import fs
+from p2pmods.store.layout import NODE_FILE
 
 if TYPE_CHECKING:
     from pathlib import Path
-
-NODE_FILE: Final = "node.json"
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,7 +21,7 @@ from p2pmods.errors import StoreError, StoreInUse, printable
 from p2pmods.files import reading
 from p2pmods.hints import command_line
 from p2pmods.store import fs
-from p2pmods.store.layout import Layout
+from p2pmods.store.layout import MAX_NODE_FILE, NODE_FILE, Layout
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -126,7 +126,6 @@ _OURS: Final = re.compile(  # docs/reference.md says what each is
 _NO_CHANCE: Final = re.compile(  # what no other program's directory has beside nothing but names of _OURS
     r"leases|identity\.key|index\.sqlite|audit\.jsonl|(peer|listen)\.port|(build-cache|go-private|setup|swarms)\.json"
 )
-MAX_NODE_JSON: Final = 64 << 10
 
 
 def prepare(layout: Layout) -> None:
@@ -228,8 +227,8 @@ def _pid_of_lock(layout: Layout) -> int:
 
 
 def _pid_of_node(layout: Layout) -> int:
-    with reading(layout.data / "node.json") as stream:
-        return int(json.loads(stream.read(MAX_NODE_JSON))["pid"])
+    with reading(layout.data / NODE_FILE) as stream:
+        return int(json.loads(stream.read(MAX_NODE_FILE))["pid"])
 
 
 def why_not_own(data: Path) -> str | None:

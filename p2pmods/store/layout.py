@@ -17,6 +17,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
 VERSIONS: Final = "@v"
+NODE_FILE: Final = "node.json"
+MAX_NODE_FILE: Final = 64 << 10  # bytes
 _KINDS: Final = {kind.value: kind for kind in FileKind}
 
 
