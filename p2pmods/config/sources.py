@@ -5,6 +5,7 @@ from __future__ import annotations
 import codecs
 import difflib
 import os
+import re
 import tomllib
 from dataclasses import dataclass
 from pathlib import Path
@@ -120,11 +121,22 @@ def read_config_file(path: Path) -> dict[str, Given] | None:
         )
         raise UsageError(f"{path} is {kind}: save it as UTF-8") from error
     except (ValueError, RecursionError) as error:  # of its text, its TOML, or a number with thousands of digits
-        raise UsageError(f"{path}: {printable(str(error))}") from error
+        raise UsageError(f"{path}: {printable(str(error))}{_syntax_hint(data, error)}") from error
     for key in table:
         if key not in BY_KEY:
             raise UsageError(f"{path}: unknown key {printable(key)}{closest(key, list(BY_KEY))}")
     return {key: Given(raw, str(path)) for key, raw in table.items()}
+
+
+def _syntax_hint(data: bytes, error: Exception) -> str:
+    """Return a hint line for a TOML syntax error, or "". It never quotes the line, which may contain a secret."""
+    place = re.search(r"\(at line ([0-9]+), column ([0-9]+)\)\Z", str(error))
+    if place is None:
+        return ""
+    character = data.decode("utf-8-sig").split("\n")[int(place[1]) - 1][int(place[2]) - 1 :][:1]
+    if not character.isascii():  # Typically a no-break space or a curly quote, copied from a web page.
+        return f"\nhint: replace the character U+{ord(character):04X} there with a plain space or a straight quote"
+    return '\nhint: write one setting per line and put text in quotes, as in upload_limit = "50Mbit"'
 
 
 def collect(flags: Mapping[str, object], environ: Mapping[str, str]) -> tuple[dict[str, Given], list[str]]:

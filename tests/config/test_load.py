@@ -288,6 +288,22 @@ def test_a_broken_file_is_one_error_that_names_it(config_home: Path, text: str) 
         load()
 
 
+@pytest.mark.parametrize(
+    ("line", "advice"),
+    [
+        ('api_token =\u00a0"1secret12"', "U+00A0"),
+        ("api_token = \u201c1secret12\u201d", "U+201C"),
+        ("api_token = 1secret12", "put text in quotes"),
+    ],
+)
+def test_a_syntax_error_names_its_cause_but_not_the_value(config_home: Path, line: str, advice: str) -> None:
+    (config_home / "config.toml").write_bytes(f"\ufeff# Settings\r\n{line}\r\n".encode())
+    with pytest.raises(UsageError, match="line 2") as raised:
+        load()
+    assert advice in str(raised.value).partition("\nhint: ")[2]
+    assert "1secret12" not in str(raised.value)
+
+
 def test_lists_in_a_file_may_be_arrays_or_texts(config_home: Path) -> None:
     (config_home / "config.toml").write_text(
         'private = ["corp.example/*", "*.internal.example"]\n'
