@@ -29,7 +29,7 @@ from p2pmods.gomod.module import escape_path
 from p2pmods.upstream.failure import UpstreamFailed
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable, Iterator
+    from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 
     from p2pmods.gomod.goproxy import ProxyStep
 
@@ -41,7 +41,7 @@ R = TypeVar("R")
 LIST: Final = "@v/list"
 LATEST: Final = "@latest"
 AMBIGUOUS_TIMEOUT: Final = 1.5  # seconds
-FIRST_RECHECK_DELAY: Final = 0.1  # seconds; the other probes of a search may arrive a little later
+ARRIVAL_SPREAD: Final = 0.1  # seconds by which the other probes of a search may arrive later
 BURST_WINDOW: Final = 1.0  # seconds within which the requests of an unidentified client count as one command
 MAX_REMEMBERED: Final = 2048  # requests of one command
 MAX_DEPTH: Final = 32  # elements of an import path; longer paths are not treated as probes
@@ -136,13 +136,14 @@ class Probe:
         walk: Callable[[Callable[[ProxyStep], Awaitable[T]]], Awaitable[R]],
         from_proxy: Callable[[ProxyStep], Awaitable[T]],
         request: Request,
-        last_step: ProxyStep,
+        steps: Sequence[ProxyStep],
     ) -> R:
-        """Run `walk(from_proxy)` over the upstream list, but raise a proxy's "not found" where `go` would stop.
+        """Run `walk(from_proxy)` over `steps`, but raise a proxy's "not found" where `go` would stop.
 
         `request` is used for the other prefixes that no request of the client has brought to that proxy.
         """
         error: Exception | None = None
+        all_arrived = trio.current_time() + ARRIVAL_SPREAD
 
         async def stop_if_unneeded(step: ProxyStep, not_found: UpstreamFailed, waited: float) -> None:
             nonlocal error
@@ -152,7 +153,7 @@ class Probe:
                 await trio.lowlevel.checkpoint()
 
         async def recheck(step: ProxyStep, not_found: UpstreamFailed) -> None:
-            started, delay = trio.current_time(), FIRST_RECHECK_DELAY
+            started, delay = trio.current_time(), ARRIVAL_SPREAD
             while True:
                 await trio.sleep(delay)
                 await stop_if_unneeded(step, not_found, trio.current_time() - started)
@@ -162,8 +163,11 @@ class Probe:
             try:
                 return await self._record(step, self.path, partial(from_proxy, step))
             except UpstreamFailed as failure:
-                if isinstance(failure, NotFound) and step is not last_step:
+                if isinstance(failure, NotFound) and step is not steps[-1]:
                     await stop_if_unneeded(step, failure, 0)
+                    if steps[steps.index(step) + 1].kind == "direct":  # Starting Git can prompt for a login.
+                        await trio.sleep_until(all_arrived)
+                        await stop_if_unneeded(step, failure, 0)
                     nursery.start_soon(recheck, step, failure)
                 raise
 

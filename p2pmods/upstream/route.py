@@ -236,7 +236,7 @@ class Upstream:
             want = Want.LIST if probe.endpoint == LIST else Want.INFO
             return await self._get(step, f"{escape_path(other)}/{probe.endpoint}", want, shell=shell_for(other))
 
-        return await probe.walk(lambda step: self._walk(path, step, from_vcs), from_proxy, request, steps[-1])
+        return await probe.walk(lambda step: self._walk(path, step, from_vcs), from_proxy, request, steps)
 
     async def _walk(
         self,

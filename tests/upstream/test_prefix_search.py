@@ -1,0 +1,44 @@
+"""The probes of one prefix search do not arrive at the same instant."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import pytest
+import trio
+
+from p2pmods.gomod.goproxy import parse_goproxy
+from p2pmods.upstream.failure import UpstreamNotFound
+from p2pmods.upstream.prefix_search import ARRIVAL_SPREAD, LIST, PrefixSearch, Probe
+
+STEPS = parse_goproxy("https://mirror.example,direct")
+MODULE = "example.org/lib"
+
+
+@pytest.mark.usefixtures("autojump_clock")
+async def test_a_probe_that_overtakes_the_others_does_not_start_version_control():
+    search, sources = PrefixSearch((), has_fallback=True), {}
+
+    async def request(_step, path):
+        if path != MODULE:
+            raise UpstreamNotFound("mirror", "not found")
+
+    async def no():
+        return False
+
+    async def handle(path):
+        async def walk(from_proxy):
+            try:
+                await from_proxy(STEPS[0])
+                sources[path] = "mirror"
+            except UpstreamNotFound:
+                sources[path] = "version control"
+
+        with search.probing(path, LIST, None, no), suppress(UpstreamNotFound):
+            await Probe(search, path, LIST, None, no).walk(walk, lambda step: request(step, path), request, STEPS)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(handle, "example.org")
+        await trio.sleep(ARRIVAL_SPREAD / 2)
+        nursery.start_soon(handle, MODULE)
+    assert sources == {MODULE: "mirror"}
