@@ -35,6 +35,8 @@ pre{{font-size:1.1em;padding:.6em;border:1px solid #8888;border-radius:.3em;over
 <p>Type the line of your shell, and then use <code>go</code> in the same terminal as always.</p>
 {lines}
 <p>To undo it, close the terminal. Nothing else was changed.</p>
+<p>This connection is not encrypted, so <code>go</code> has to verify each download. Go before 1.25.13 and 1.26.6
+can be tricked into skipping that check. With those versions, use this page only on a network that you trust.</p>
 <h2>If go says: initializing sumdb.Client, or checking tree</h2>
 <p>It knows a state of the checksum database that cannot be compared with the one here without the internet.
 Let it begin anew, in this terminal only:</p>
