@@ -16,11 +16,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
 PATIENCE: Final = 2.0  # seconds for a virus scanner or an indexer to let go of a file, as in go's robustio
 _HELD: Final = (5, 32)  # ERROR_ACCESS_DENIED, ERROR_SHARING_VIOLATION
-_REMOTE: Final = re.compile(r"nfs\d*|cifs|smb\w*|9p|afs|ceph|lustre|beegfs|fuse\.(sshfs|s3fs|rclone|glusterfs)")
+_REMOTE: Final = re.compile(
+    r"nfs\d*|cifs|smb\w*|9p|afs|afpfs|webdav|ceph|lustre|beegfs|fuse\.(sshfs|s3fs|rclone|glusterfs)"
+)
 _OCTAL: Final = re.compile(r"\\([0-7]{3})")
 
 if sys.platform == "win32":
@@ -256,14 +258,27 @@ def remote_kind(directory: Path, mounts: Path = Path("/proc/self/mountinfo")) ->
     path = directory.resolve()
     if str(path).startswith("\\\\"):
         return "a Windows share"
+    deepest, kind = Path(), ""
+    for point, point_kind in _mount_points(mounts):
+        if path.is_relative_to(point) and len(point.parts) >= len(deepest.parts):
+            deepest, kind = point, point_kind
+    return kind if _REMOTE.fullmatch(kind) else None
+
+
+def _mount_points(mounts: Path) -> Iterator[tuple[Path, str]]:
+    """Yield each mount point with its file system type: from the table `mounts` on Linux, else from psutil."""
     try:
         lines = mounts.read_text("utf-8", "surrogateescape").splitlines()
     except OSError:
-        return None
-    deepest, kind = Path(), ""
+        import psutil
+
+        with suppress(OSError):
+            # On Windows, psutil queries every drive, and `resolve` has already turned a mapped drive into its share.
+            for partition in () if psutil.WINDOWS else psutil.disk_partitions(all=True):
+                # macOS mounts a share at /home or /Users/x below the data volume, and links to it from the root.
+                point = re.sub(r"^/System/Volumes/Data(?=/)", "", partition.mountpoint)
+                yield from ((Path(name), partition.fstype) for name in {partition.mountpoint, point})
+        return
     for line in lines:  # proc(5): ID, parent, device, root, mount point, options, …, -, type, source, options
         fields, _, rest = line.partition(" - ")
-        point = Path(_OCTAL.sub(lambda match: chr(int(match[1], 8)), fields.split(" ")[4]))
-        if path.is_relative_to(point) and len(point.parts) >= len(deepest.parts):
-            deepest, kind = point, rest.split(" ")[0]
-    return kind if _REMOTE.fullmatch(kind) else None
+        yield Path(_OCTAL.sub(lambda match: chr(int(match[1], 8)), fields.split(" ")[4])), rest.split(" ")[0]
