@@ -1,30 +1,44 @@
-"""Finds this node's go commands that compile, for `compiled`. They may need no module, and so never connect."""
+"""Watches the user's `go` commands that compile. They may need no module, and so never connect to the node.
+
+Every such command is recorded in the build history, which decides what the node may sign. Packages are downloaded
+and offered only for the commands that use this node as their proxy.
+"""
 
 from __future__ import annotations
 
+import math
+import os
 import re
+import time
+from contextlib import closing
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import structlog
 import trio
 
-from p2pmods.api.who_asks import NewGoProcesses, command_of, is_alive, program_of
-from p2pmods.compiled.builds import NoCache, compiles, describe
+from p2pmods.api.build_processes import BuildScanner, caches_in_use, temporary_directory, wait_for_exit
+from p2pmods.api.who_asks import is_alive
+from p2pmods.api.work_directories import open_watcher
+from p2pmods.compiled.build_cache import Activity
+from p2pmods.compiled.builds import NoCache, NotShared, describe
+from p2pmods.compiled.provenance import Period
+from p2pmods.config.gosettings import GoSettings
 from p2pmods.config.private_lists import lists_of_go
 from p2pmods.errors import StoreError, UserError, leaves
 from p2pmods.project.command import GoCommand
-from p2pmods.supervision import open_tasks
+from p2pmods.supervision import open_tasks, supervised
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping
+    from collections.abc import Awaitable, Callable, Mapping, Sequence
     from pathlib import Path
 
-    from psutil import Process
-
+    from p2pmods.api.build_processes import RunningBuild
     from p2pmods.compiled.build_cache import BuildCache
     from p2pmods.compiled.builds import Build
     from p2pmods.config.ownself import OwnAddresses
     from p2pmods.config.privacy import Privacy
+    from p2pmods.supervision import Tasks
 
 log = structlog.get_logger()
 
@@ -41,54 +55,115 @@ class GoBuilds:
         self._addresses = addresses
         self._environ = environ
         self._last_busy = trio.current_time()
+        self._tracked: set[trio.Event] = set()  # Each running build has an event that is set when it finishes.
+        cache.caches_in_use = caches_in_use
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Until cancelled. While build-cache is off it looks at no process."""
-        processes = NewGoProcesses()
         async with open_tasks() as tasks:
+            tasks.start_soon(supervised, "build cache cleanup", self._cache.clean_up)
             task_status.started()
             while True:
-                await trio.sleep(self._limits.look if self._cache.is_on() else self._limits.look_off)
-                if not self._cache.is_on():
-                    continue
-                for process in await trio.to_thread.run_sync(processes.look):
-                    tasks.start_soon(_logged, self._follow, process)
+                if self._cache.is_on():
+                    await self._watch(tasks)
+                    self._cache.request_cleanup()
+                await trio.sleep(self._limits.look_off)
+
+    async def _watch(self, tasks: Tasks) -> None:
+        """Start a task for each new build, until build-cache is switched off."""
+        scanner, was_busy, last_scan = BuildScanner(self._environ), False, time.time_ns()
+        created: list[Path] = []
+        settings = await trio.to_thread.run_sync(lambda: GoSettings(self._environ).current()[0])
+        defaults = temporary_directory({}, {}), temporary_directory(settings, self._environ)
+        with closing(open_watcher(self._limits.look)) as watcher:
+            while self._cache.is_on():
+                for directory in defaults:
+                    watcher.watch(directory)
+                scan_start = time.time_ns()
+                builds, has_missed = await trio.to_thread.run_sync(_scan, scanner, created)
+                now = time.time_ns()
+                if has_missed or (was_busy and now - last_scan > self._limits.max_scan_gap * 1e9):
+                    self._cache.history.add(Period(None, is_ordinary=False, start=last_scan, end=now))
+                last_scan = scan_start
+                for build, is_ordinary in builds:
+                    watcher.watch(temporary_directory(build.command.settings, build.command.environment))
+                    self._start(build, is_ordinary, tasks)
                 if trio.current_time() > self._last_busy + self._limits.quiet:
                     self._last_busy = trio.current_time()
                     tasks.start_soon(_logged, self._cache.compile_again)
+                was_busy = bool(self._tracked)
+                created = await watcher.wait(self._limits.look if was_busy else self._limits.scan_interval)
+
+    def _start(self, build: RunningBuild, is_ordinary: bool, tasks: Tasks) -> None:
+        finished = trio.Event()
+        self._tracked.add(finished)
+        tasks.start_soon(self._track, build, is_ordinary, finished)
+        proxies = re.split("[,|]", build.command.settings.get("GOPROXY", ""))
+        if build.is_local and any(map(self._addresses.matches, proxies)):
+            tasks.start_soon(_logged, self._follow, build, finished)
+
+    async def _track(self, build: RunningBuild, is_ordinary: bool, finished: trio.Event) -> None:
+        """Record the build's period in the history, and set `finished` when it no longer compiles."""
+        if is_ordinary:
+            period = Period(build.cache, is_ordinary=True, start=build.seen_at, end=build.seen_at)
+        else:
+            period = Period(build.cache, is_ordinary=False, start=build.earliest_start, end=math.inf)
+        self._cache.history.add(period)
+        try:
+            while self._cache.is_on():
+                self._last_busy = trio.current_time()
+                if await wait_for_exit(build.process, self._limits.look):
+                    period.end = time.time_ns()
+                    break
+                checked_at = time.time_ns()
+                if not await trio.to_thread.run_sync(build.is_compiling):
+                    break
+                period.end = max(period.end, checked_at)
+        finally:
+            period.end = min(period.end, time.time_ns())
+            self._tracked.remove(finished)
+            finished.set()
 
     async def bring(self, go: Path, directory: Path, environ: Mapping[str, str]) -> dict[str, Any]:
         """What the builds and tests of the project in `directory` take. Raises UserError, StoreError."""
         command = await trio.to_thread.run_sync(GoCommand, directory, ["test", "./..."], environ)
-        return await self._cache.bring(await self._describe(go, command))
+        try:
+            build = await self._describe(go, command)
+        except NotShared as error:
+            log.warning("a build's compiled packages are not shared", reason=str(error))
+            return {"taken": 0, "bytes": 0}
+        return await self._cache.bring(build)
 
-    async def _follow(self, process: Process) -> None:
-        command = await trio.to_thread.run_sync(command_of, process, self._environ, abandon_on_cancel=True)
-        if command is None or not compiles(command):
-            return
-        if not any(map(self._addresses.matches, re.split("[,|]", command.settings.get("GOPROXY", "")))):
-            return
-
-        async def wait_ended() -> None:
-            while is_alive(process) and self._cache.is_on():
-                self._last_busy = trio.current_time()
-                await trio.sleep(self._limits.look)
-
-        self._last_busy, build = trio.current_time(), None
-        while build is None and (go := program_of(process)) is not None:
+    async def _follow(self, running: RunningBuild, finished: trio.Event) -> None:
+        build = None
+        while build is None:
             try:
-                build = await self._describe(go, command)
-            except NoCache:
+                build = await self._describe(running.program, running.command)
+            except (NoCache, NotShared):
                 raise
-            except UserError:
-                await trio.sleep(self._limits.asking)  # it may still be downloading its toolchain
-        if build is not None:
-            await self._cache.follow(build, wait_ended)
+            except UserError:  # It may still be downloading its toolchain.
+                with trio.move_on_after(self._limits.asking):
+                    await finished.wait()
+                    return
+        await self._cache.follow(
+            build, Activity(running.earliest_start, partial(is_alive, running.process), finished)
+        )
 
     async def _describe(self, go: Path, command: GoCommand) -> Build:
         if lists := lists_of_go(command.settings):  # before a member is asked for any module, or told of one
             await trio.to_thread.run_sync(self._privacy.remember, [lists])
-        return await describe(go, command, self._limits)
+        return await describe(go, command, self._cache.scratch, self._limits)
+
+
+def _scan(scanner: BuildScanner, created: Sequence[Path]) -> tuple[list[tuple[RunningBuild, bool]], bool]:
+    """Return the new builds, whether each is ordinary, and whether one may have been missed.
+
+    `created` are the new work directories. If a work directory still exists after the scan, its command was
+    running during the whole scan and was found.
+    """
+    builds = scanner.scan(is_full=bool(created))
+    has_missed = not all(map(os.path.exists, created))
+    return [(build, build.is_ordinary()) for build in builds], has_missed
 
 
 async def _logged(work: Callable[..., Awaitable[None]], *arguments: object) -> None:

@@ -10,6 +10,7 @@ import psutil
 
 from p2pmods.cli.client import exchange
 from p2pmods.errors import printable
+from p2pmods.upstream.process import EXITING_PROCESS_ERRORS
 
 HEALTH_DEADLINE: Final = 1.0
 _ANY: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 - compared, not bound
@@ -37,7 +38,7 @@ def who_listens(host: str, port: int) -> str:
 
 def process_on(host: str, port: int) -> str | None:
     """`process PID (name)` that listens there; None where the system does not tell, as of another user's."""
-    with contextlib.suppress(OSError, psutil.Error):
+    with contextlib.suppress(psutil.Error, *EXITING_PROCESS_ERRORS):
         address = host if ":" in host else socket.gethostbyname(host)
         for one in psutil.net_connections("tcp"):
             is_there = one.laddr and one.laddr.port == port and len({address, one.laddr.ip} - _ANY) <= 1

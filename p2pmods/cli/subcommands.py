@@ -96,12 +96,13 @@ def build_cache(ctx: click.Context) -> None:
 
 @build_cache.command(name="on")
 @click.option("--trimpath/--no-trimpath", default=None, help="Write -trimpath into GOFLAGS, which modules need.")
+@click.option("--yes", "is_sure", is_flag=True, help="Do not ask.")
 @data_option
-def build_cache_on(trimpath: bool | None, data: Path | None) -> None:
+def build_cache_on(trimpath: bool | None, is_sure: bool, data: Path | None) -> None:
     """Share compiled packages with the members of your own swarms."""
     from p2pmods.cli.commands.build_cache import on
 
-    on(data, trimpath=trimpath)
+    on(data, trimpath=trimpath, is_sure=is_sure)
 
 
 @build_cache.command(name="off")

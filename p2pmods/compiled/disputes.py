@@ -30,11 +30,14 @@ if TYPE_CHECKING:
     from p2pmods.compiled.limits import CompiledLimits
     from p2pmods.compiled.members import Member
     from p2pmods.fetch.alarms import Alarms
-    from p2pmods.protocol.compiled import Word
+    from p2pmods.protocol.compiled import Compiled, Word
 
 
 class Disputes:
-    """`members` gives all that can be asked now, by their ids. `distrusted` is as of the last `look`."""
+    """`members` gives all that can be asked now, by their ids. `distrusted` is as of the last `look`.
+
+    `evict` removes the packages of distrusted members from the caches.
+    """
 
     def __init__(
         self,
@@ -42,6 +45,7 @@ class Disputes:
         alarms: Alarms,
         key: Callable[[], Ed25519PrivateKey],
         members: Callable[[], Awaitable[dict[str, Member]]],
+        evict: Callable[[], Awaitable[None]],
         limits: CompiledLimits,
     ) -> None:
         self.distrusted: set[str] = set()
@@ -49,6 +53,7 @@ class Disputes:
         self._alarms = alarms
         self._key = key
         self._members = members
+        self._evict = evict
         self._limits = limits
         self._turn = trio.Lock()
         self._notices = PeerLimits(limits.notices, limits.all_notices)
@@ -65,14 +70,12 @@ class Disputes:
         self.distrusted |= nodes
         return standing
 
-    async def compare(self, words: Iterable[Word], cache: GoCache) -> None:
-        """Hold what others say against what was compiled here.
+    async def compare(self, words: Iterable[Word], checked: Iterable[Compiled], cache: GoCache) -> None:
+        """Compare what teammates signed with the `checked` packages, which were compiled here and are in `cache`.
 
-        Only against what the index has: a word about the project's own code must not make this node speak of it.
+        A mismatch is signed and published, so `checked` may contain only packages that are eligible for sharing.
         """
-        words = list(words)
-        rows = await trio.to_thread.run_sync(self._index.own, {word.compiled.action for word in words})
-        own = {row.compiled.action: row.compiled for row in rows}
+        own = {compiled.action: compiled for compiled in checked}
         for word in words:
             compiled = own.get(word.compiled.action)
             if compiled is not None and compiled.output != word.compiled.output and word.node not in self.distrusted:
@@ -95,16 +98,13 @@ class Disputes:
                 async with open_tasks() as tasks:
                     for word in both:
                         tasks.start_soon(self._get, word, members.get(word.node), cache, files)
-            await trio.to_thread.run_sync(self._raise, difference, files)
+            await self._evict()
+            await trio.to_thread.run_sync(self._alarms.compiled_otherwise, difference, files)
         paths = [word.compiled.module.partition("@")[0] for word in both if word.compiled.module != STANDARD]
         async with open_tasks() as tasks:
             for member in members.values():
                 if member.node != peer and all(map(member.mesh.policy.may_ask, paths)):
                     tasks.start_soon(member.mesh.links.notify, member.node, difference)
-
-    def _raise(self, difference: WordsDiffer, files: dict[bytes, bytes]) -> None:
-        self._index.tidy(self._limits.taken, self.distrusted)
-        self._alarms.compiled_otherwise(difference, files)
 
     async def _get(self, word: Word, member: Member | None, cache: GoCache | None, files: dict[bytes, bytes]) -> None:
         """Put the file of this word into `files`, by its hash, if it is here or its signer gives it."""
@@ -116,7 +116,7 @@ class Disputes:
         ways: list[Callable[[], Awaitable[bytes]]] = [
             partial(trio.to_thread.run_sync, one.read, compiled) for one in caches
         ]
-        if member is not None:
+        if member is not None and not member.mesh.policy.is_metered:
             ways.append(partial(member.package, compiled))
         for way in ways:
             with suppress(OSError, PeerError):

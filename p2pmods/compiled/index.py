@@ -15,13 +15,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from p2pmods.compiled.builds import Source
 from p2pmods.compiled.gocache import GoCache
 from p2pmods.errors import MalformedData, StoreError
 from p2pmods.protocol.compiled import STANDARD, Compiled, Word, join_words, split_words, tag_of
 from p2pmods.store import fs
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Sequence
+    from collections.abc import Callable, Collection, Iterable, Sequence
 
     from p2pmods.compiled.builds import Package
 
@@ -40,21 +41,33 @@ _ROWS: Final = (
 )
 _PUT: Final = "REPLACE INTO packages VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
 _DROP: Final = "DELETE FROM packages WHERE action = ? AND cache = ? AND variant = ?"
-_OWN, _TAKEN = "words = x''", "words != x''"
+# `paths` has this header, then the go.sum line of each source. Earlier releases wrote no header. They did not check
+# how a package had been compiled, so their rows are not offered.
+_SOURCES_HEADER: Final = "#"
+_COMPILED_HERE, _TAKEN = "words = x''", "words != x''"
+_OWN: Final = f"{_COMPILED_HERE} AND paths GLOB '{_SOURCES_HEADER}*'"
 
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """`paths` as of Package; `words` are empty for what was compiled here."""
+    """`sources` as of Package; `words` are empty for what was compiled here."""
 
     compiled: Compiled
     cache: GoCache
-    paths: list[str]
+    sources: list[Source]
     words: list[Word]
     at: float
 
     def is_there(self) -> bool:
         return self.cache.has(self.compiled, is_taken=bool(self.words))
+
+
+@dataclass(frozen=True, slots=True)
+class Tidied:
+    """The result of `tidy`: how many packages it evicted, and the busy caches in which archives remain."""
+
+    evicted: int
+    busy: set[GoCache]
 
 
 class CompiledIndex:
@@ -67,14 +80,16 @@ class CompiledIndex:
     def note_own(self, cache: GoCache, packages: Sequence[Package], most: int) -> None:
         """Those that were compiled here. Of all of them the newest `most` stay."""
         rows = [
-            _row(one.compiled, cache, one.paths, (), place) for place, one in enumerate(packages) if not one.is_taken
+            _row(one.compiled, cache, one.sources, (), place)
+            for place, one in enumerate(packages)
+            if not one.is_taken
         ]
         self._do(_PUT, rows)
         names = [(one.compiled.module, one.compiled.package, one.compiled.action) for one in packages if one.is_taken]
         self._do(
             "UPDATE packages SET module = ?, package = ? WHERE action = ?", names
         )  # a liar may have named others
-        oldest = f"SELECT rowid FROM packages WHERE {_OWN} ORDER BY at DESC LIMIT -1 OFFSET ?"  # noqa: S608
+        oldest = f"SELECT rowid FROM packages WHERE {_COMPILED_HERE} ORDER BY at DESC LIMIT -1 OFFSET ?"  # noqa: S608
         self._do(f"DELETE FROM packages WHERE rowid IN ({oldest})", [(most,)])  # noqa: S608
 
     def note_taken(self, cache: GoCache, words: Iterable[Sequence[Word]]) -> None:
@@ -96,7 +111,9 @@ class CompiledIndex:
 
     def named(self, name: str) -> list[Row]:
         """Of this package, or this PATH@VERSION."""
-        rows = _there(self._do(f"{_ROWS}package = ?1 OR module = ?1 ORDER BY package, at", [(name,)]))
+        rows = _there(
+            self._do(f"{_ROWS}(package = ?1 OR module = ?1) AND ({_OWN} OR {_TAKEN}) ORDER BY package, at", [(name,)])
+        )
         return list({(row.compiled.action, row.cache): row for row in rows}.values())  # one may be of two variants
 
     def count(self) -> dict[str, dict[str, int]]:
@@ -107,19 +124,39 @@ class CompiledIndex:
         }
         return {name: {"packages": count, "bytes": int(size)} for name, ((count, size),) in found.items()}
 
-    def tidy(self, most: int, distrusted: Collection[str] = ()) -> int:
-        """Keep the newest `most` bytes that were taken of others than these. Returns how many left their caches."""
-        gone, removed = [], 0
+    def tidy(
+        self,
+        most: int,
+        in_use: Callable[[set[GoCache]], set[GoCache]],
+        *,
+        distrusted: Collection[str] = (),
+        withdrawn: Collection[str] = (),
+    ) -> Tidied:
+        """Evict downloaded packages: the oldest beyond `most` bytes, and those of `distrusted` nodes or `withdrawn`
+        module versions.
+
+        `in_use` selects the caches that a build is using. There the archives and their rows stay for a later call.
+        It is called after the entries are gone, so a build that starts later cannot find the archives.
+        """
+        gone, evicted = [], 0
         for row in _read(self._do(f"{_ROWS}{_TAKEN} ORDER BY at DESC", [()])):
-            if is_there := row.is_there():
+            if row.is_there():
                 most -= row.compiled.size
-                if most >= 0 and not any(word.node in distrusted for word in row.words):
+                is_banned = row.compiled.module in withdrawn or any(word.node in distrusted for word in row.words)
+                if most >= 0 and not is_banned:
                     continue
                 row.cache.forget(row.compiled)
-            removed += is_there
-            gone.append((row.compiled.action, _name(row.cache), row.compiled.variant))
-        self._do(f"{_DROP} AND {_TAKEN}", gone)
-        return removed
+                evicted += 1
+            gone.append(row)
+        with_orphans = {row.cache for row in gone if row.cache.has_orphan(row.compiled)}
+        busy = in_use(with_orphans) if with_orphans else set()
+        for row in gone:
+            if row.cache in with_orphans - busy:
+                row.cache.delete_orphan(row.compiled)
+        done = [row for row in gone if row.cache not in busy or not row.cache.has_orphan(row.compiled)]
+        keys = [(row.compiled.action, _name(row.cache), row.compiled.variant) for row in done]
+        self._do(f"{_DROP} AND {_TAKEN}", keys)
+        return Tidied(evicted, busy)
 
     def _do(self, statement: str, arguments: Sequence[tuple[object, ...]]) -> list[Any]:
         """Once for each of the arguments, in one transaction."""
@@ -143,10 +180,11 @@ def _name(cache: GoCache) -> bytes:
 
 
 def _row(
-    one: Compiled, cache: GoCache, paths: Iterable[str], words: Iterable[Word], place: int
+    one: Compiled, cache: GoCache, sources: Iterable[Source], words: Iterable[Word], place: int
 ) -> tuple[object, ...]:
     fields = one.variant, one.module, one.package, one.action, one.output, one.size
-    return *fields, _name(cache), " ".join(paths), join_words(words), tag_of(one.module), place, time.time()
+    paths = "\n".join([_SOURCES_HEADER, *map(" ".join, sources)])
+    return *fields, _name(cache), paths, join_words(words), tag_of(one.module), place, time.time()
 
 
 def _read(rows: Iterable[Any]) -> list[Row]:
@@ -154,7 +192,8 @@ def _read(rows: Iterable[Any]) -> list[Row]:
     for row in rows:
         with suppress(ValueError, TypeError, MalformedData):  # damaged
             cache = GoCache(Path(os.fsdecode(row[6])))
-            found.append(Row(Compiled(*row[:6]), cache, row[7].split(), split_words(row[8]), row[9]))
+            sources = [Source(*line.split()) for line in row[7].split("\n")[1:]]
+            found.append(Row(Compiled(*row[:6]), cache, sources, split_words(row[8]), row[9]))
     return found
 
 

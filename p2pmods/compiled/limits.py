@@ -7,11 +7,15 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CompiledLimits:
-    look: float = 0.2  # between two looks for go commands: one compiles alone for so long at most
-    look_off: float = 1.0  # the same while build-cache is off, for whether it is on now
+    look: float = 0.2  # between two checks of a running build
+    look_off: float = 1.0  # between two checks of whether build-cache is on
+    scan_interval: float = 3.0  # between two searches for builds that use an unwatched temporary directory
+    max_scan_gap: float = 1.0  # after a longer pause between two checks, a whole build may have been missed
+    cleanup_delay: float = 2.0  # before evicting packages after a build, and between attempts to delete their files
     go: float = 120.0  # for `go env` and `go list`, which compile nothing and take a second
+    compile_timeout: float = 1800.0  # for compiling packages again in order to check them
     listed: int = 64 << 20  # of their output: 20,000 packages
-    fresh: float = 600.0  # for which a build that was listed whole costs nothing; a new import is shared so late
+    fresh: float = 600.0  # for which teammates are not asked again about a build that lacked nothing
     words: int = 8 << 20  # of one member's answer: 30,000 packages
     asking: float = 3.0  # for the first answers that are enough, …
     others: float = 0.25  # … and for the others after that: what a silent member costs

@@ -16,6 +16,7 @@ from p2pmods.protocol.compiled import (
     CompiledFollows,
     GetCompiled,
     WhatCompiled,
+    source_tag,
     split_words,
     tag_of,
 )
@@ -39,7 +40,9 @@ class Member:
         """What it says that it compiled itself of the modules of this build."""
         allowed = [name for name in sorted(build.modules) if self.mesh.policy.may_ask(name.partition("@")[0])]
         modules = [STANDARD, *allowed][:MAX_MODULES]
-        body = await self._ask(WhatCompiled(build.variant, b"".join(map(tag_of, modules))), self.limits.words)
+        known = [source_tag(self.mesh.node_id, name, build.hashes[name]) for name in allowed if name in build.hashes]
+        tags = [*map(tag_of, modules), *known][:MAX_MODULES]
+        body = await self._ask(WhatCompiled(build.variant, b"".join(tags)), self.limits.words)
         try:
             words = await trio.to_thread.run_sync(split_words, body, abandon_on_cancel=True)
         except MalformedData as error:

@@ -17,7 +17,7 @@ from p2pmods.protocol.compiled import STANDARD, WordsDiffer
 from p2pmods.supervision import open_tasks
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Mapping, Sequence
+    from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
     from p2pmods.compiled.builds import Build
     from p2pmods.compiled.members import Member
@@ -85,24 +85,28 @@ def choose(said: Iterable[Sequence[Word]], build: Build, need: int) -> tuple[lis
 
 @dataclass(slots=True)
 class Taking:
-    """One who fails or sends what is wrong is not asked again for this build. `words` are all that members said."""
+    """One who fails or sends what is wrong is not asked again for this build. `words` are all that members said.
+
+    Nothing is written once `may_write` returns False. It is called from worker threads.
+    """
 
     build: Build
+    may_write: Callable[[], bool]
     members: Mapping[str, Member] = field(default_factory=dict)
     words: list[Word] = field(default_factory=list)
     taken: list[Wanted] = field(default_factory=list)
     _failed: set[str] = field(default_factory=set)
     _under_way: Counter[str] = field(default_factory=Counter)
 
-    async def run(self, wanted: Iterable[Wanted], distrusted: Collection[str]) -> None:
-        """`distrusted` may grow meanwhile."""
+    async def run(self, wanted: Iterable[Wanted], is_allowed: Callable[[Wanted], bool]) -> None:
+        """Download the packages in order. `is_allowed` is called for each when its turn comes."""
         queue = deque(wanted)
 
         async def work() -> None:
             while queue:
                 one = queue.popleft()
                 try:
-                    if not any(word.node in distrusted for word in one.words):
+                    if is_allowed(one):
                         await self._take(one)
                 except OSError as error:  # as after `go clean -cache`
                     log.warning(
@@ -122,14 +126,15 @@ class Taking:
             self._under_way[node] += 1
             try:
                 content = await self.members[node].package(compiled)
-                await trio.to_thread.run_sync(partial(cache.put, compiled, content, free=self.build.limits.free))
+                put = partial(cache.put, compiled, content, free=self.build.limits.free, may_write=self.may_write)
+                is_cached = await trio.to_thread.run_sync(put)
             except PeerRefused:
                 continue  # its go has trimmed this one, or it is busy
             except (PeerError, MalformedData) as error:
                 log.warning("a member's compiled package was not taken", peer=node, reason=str(error))
                 self._failed.add(node)
             else:
-                self.taken.append(wanted)
+                self.taken += [wanted] if is_cached else []
                 return
             finally:
                 self._under_way[node] -= 1

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import json
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from dataclasses import asdict, dataclass
+from typing import TYPE_CHECKING, Any, Final
 
+from p2pmods.config.gosettings import MAX_FILE
 from p2pmods.config.ownfile import make_data_directory, write_own
 from p2pmods.files import reading
 
@@ -13,6 +15,19 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 FILE_NAME: Final = "build-cache.json"
+
+
+@dataclass(frozen=True, slots=True)
+class GoflagsEdit:
+    """A change to the GOFLAGS line of the Go env file `file`. `before` is None if there was no such line."""
+
+    file: str
+    before: str | None
+    after: str
+
+    def __post_init__(self) -> None:
+        if not all(isinstance(text, str) for text in (self.file, self.before or "", self.after)):
+            raise TypeError("the fields of a GOFLAGS edit must be strings")
 
 
 def is_on(data: Path) -> bool:
@@ -23,15 +38,26 @@ def is_on(data: Path) -> bool:
 
 def wrote_trimpath(data: Path) -> bool:
     """Whether `build-cache on` put -trimpath into go's settings."""
-    with suppress(OSError, ValueError, TypeError, KeyError), reading(data / FILE_NAME) as file:
-        return json.loads(file.read(1 << 10))["trimpath"] is True
-    return False
+    return _recorded(data, "trimpath") is True
 
 
-def switch_on(data: Path, *, trimpath: bool) -> None:
+def goflags_edit(data: Path) -> GoflagsEdit | None:
+    """Return the edit by which `build-cache on` added -trimpath, if one was recorded."""
+    with suppress(TypeError):
+        return GoflagsEdit(**_recorded(data, "goflags"))
+    return None
+
+
+def _recorded(data: Path, key: str) -> Any:
+    with suppress(OSError, ValueError, TypeError, KeyError, RecursionError), reading(data / FILE_NAME) as file:
+        return json.loads(file.read(MAX_FILE))[key]
+    return None
+
+
+def switch_on(data: Path, *, trimpath: bool, edit: GoflagsEdit | None = None) -> None:
     """Raises OSError."""
     make_data_directory(data)
-    write_own(data / FILE_NAME, {"trimpath": trimpath})
+    write_own(data / FILE_NAME, {"trimpath": trimpath, "goflags": edit and asdict(edit)})
 
 
 def switch_off(data: Path) -> None:

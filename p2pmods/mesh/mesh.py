@@ -126,6 +126,7 @@ class Mesh:
         # One mesh of a node tells its directory what the store holds; members of the others ask by hashes.
         self.is_first = trio.Event()
         self._settings = settings
+        self._store = store
         self.context = context
         self.sockets = open_sockets(settings.peer_listen, settings.data, start.ports)
         self.links = Links(
@@ -298,6 +299,10 @@ class Mesh:
     async def _advertise(self) -> None:
         await self.is_first.wait()
         await supervised("telling the directory what is held", self.offers.run)
+
+    def withdrawn_modules(self) -> set[str]:
+        """Return the versions (PATH@VERSION) whose zips must not be served. May be called in any thread."""
+        return {str(mark.module) for mark in self._store.all_marks()}
 
     def pardon_all(self) -> None:
         """See Penalties."""

@@ -37,6 +37,14 @@ def tag_of(text: str) -> bytes:
     return hashlib.sha256(text.encode(errors="replace")).digest()[:TAG]
 
 
+def source_tag(node: str, module: str, h1: str) -> bytes:
+    """Return the tag by which `node` shows that it knows the hash of the zip of `module` (PATH@VERSION).
+
+    The tag does not reveal the hash, and it is of no use to any other node.
+    """
+    return tag_of(f"{node} {module} {h1}")
+
+
 @part
 class Compiled:
     """go compiled `package` of `module` (PATH@VERSION or STANDARD) to `size` bytes whose hash is `output`.

@@ -21,6 +21,9 @@ if TYPE_CHECKING:
 
 _READ_SIZE: Final = 64 << 10
 _PIPE_PATIENCE: Final = 2.0  # seconds to wait for more output after the program has ended
+_LOWEST_PRIORITY: Final = 19
+# Besides its own errors, psutil raises these for a process that is exiting, especially on macOS.
+EXITING_PROCESS_ERRORS: Final = (OSError, SystemError, RuntimeError)
 
 
 class Overrun(Exception):
@@ -45,12 +48,15 @@ async def run_bounded(
     max_output: int,
     stdin: bytes = b"",
     may_leave_some: bool = False,
+    in_background: bool = False,
 ) -> Completed:
     """Run `command` for at most `deadline` seconds, or as long as a client waits for it.
 
     `cwd` None means the current directory. At most `max_output` bytes are read from each of stdout and stderr.
     Afterwards, also after a cancellation, no process of the group is left, unless the command ended by itself and
     `may_leave_some` is set. Raises Overrun, and OSError when the command cannot be started.
+
+    With `in_background`, the command runs at the lowest CPU priority.
     """
     process = await trio.lowlevel.open_process(
         invocation(command, env),
@@ -63,6 +69,8 @@ async def run_bounded(
     )
     outputs = (bytearray(), bytearray())
     try:
+        if in_background:
+            _lower_priority(process.pid)
         with patience(deadline) as scope:
             await _converse(process, stdin, outputs, max_output)
         if scope.cancelled_caught:
@@ -116,17 +124,34 @@ async def kill_tree(process: trio.Process) -> None:
     """Kill the process and its group, and reap it. Does nothing when all have ended."""
     if sys.platform == "win32":
         if process.returncode is None:
-            import psutil
-
-            with contextlib.suppress(psutil.Error):  # it has ended
-                for child in psutil.Process(process.pid).children(recursive=True):
-                    with contextlib.suppress(psutil.Error):
-                        child.kill()
+            with trio.CancelScope(shield=True):
+                await trio.to_thread.run_sync(kill_descendants, process.pid)
             process.kill()
     else:
         with contextlib.suppress(ProcessLookupError, PermissionError):  # all ended; the latter on macOS, for zombies
             os.killpg(process.pid, signal.SIGKILL)
     await process.wait()
+
+
+def kill_descendants(pid: int) -> None:
+    """Kill all descendants of a process. This blocks, because it lists every process on the machine."""
+    import psutil
+
+    with contextlib.suppress(psutil.Error, *EXITING_PROCESS_ERRORS):
+        for child in psutil.Process(pid).children(recursive=True):
+            with contextlib.suppress(psutil.Error, *EXITING_PROCESS_ERRORS):
+                child.kill()
+
+
+def _lower_priority(pid: int) -> None:
+    """Give the process group that `pid` leads the lowest CPU priority."""
+    import psutil
+
+    with contextlib.suppress(psutil.Error, *EXITING_PROCESS_ERRORS):
+        if sys.platform == "win32":
+            psutil.Process(pid).nice(psutil.IDLE_PRIORITY_CLASS)
+        else:
+            os.setpriority(os.PRIO_PGRP, pid, _LOWEST_PRIORITY)
 
 
 def _own_group() -> dict[str, Any]:

@@ -6,14 +6,16 @@ import base64
 import hashlib
 import os
 import re
+import sqlite3
 import time
+from contextlib import closing
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 import trio
 
 from p2pmods.compiled.gocache import GoCache
-from p2pmods.compiled.index import CompiledIndex
+from p2pmods.compiled.index import FILE_NAME, CompiledIndex
 from p2pmods.config.build_cache import switch_on
 from p2pmods.goenv import find_go_itself
 from p2pmods.gomod.h1 import hash_go_mod
@@ -104,13 +106,15 @@ class Machine:
         return any(text in path.read_bytes() for path in self.cache.directory.glob("*/*-d") if path.is_file())
 
     async def forge(self, package: str = HIGH.path, *, with_true_id: bool = True) -> None:
-        """Its go has compiled something else under the package's action."""
+        """Make this machine sign another archive for the package's action, bypassing its node's checks."""
         honest = self.compiled(package)
         content = forged(self.cache.read(honest), with_true_id=with_true_id)
         output, action = hashlib.sha256(content).hexdigest(), honest.action.hex()
         (self.cache.directory / output[:2] / f"{output}-d").write_bytes(content)
         line = f"v1 {action} {output} {len(content):20} {time.time_ns():20}\n"
         (self.cache.directory / action[:2] / f"{action}-a").write_bytes(line.encode())
+        with closing(sqlite3.connect(self.client.node.config.data / FILE_NAME)) as index, index:
+            index.execute("UPDATE packages SET output = ? WHERE action = ?", (bytes.fromhex(output), honest.action))
         await self.bring()
 
 

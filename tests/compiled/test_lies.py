@@ -94,7 +94,7 @@ async def test_a_quiet_machine_finds_the_lie_by_itself_though_the_liar_has_gone(
     await until(bob.alarms)
     [alarm] = await bob.alarms()
     assert len(list((bob.client.node.config.data / "evidence" / alarm["evidence"]).glob("*.a"))) == 2
-    assert await bob.by(HIGH.path) == [[]]
+    assert await bob.by(HIGH.path) == []
 
 
 async def test_a_forgery_under_the_honest_build_id_is_refused(office, ann):

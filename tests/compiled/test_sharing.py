@@ -13,11 +13,12 @@ from functools import partial
 import pytest
 import trio
 
-from p2pmods.api.who_asks import NewGoProcesses
+from p2pmods.api.build_processes import BuildScanner, caches_in_use
 from p2pmods.compiled import gocache
 from p2pmods.compiled.builds import Build
 from p2pmods.compiled.limits import CompiledLimits
 from p2pmods.compiled.members import Member
+from p2pmods.compiled.source_checks import SourceChecker, Verdict
 from p2pmods.config.build_cache import switch_off
 from p2pmods.errors import MalformedData, PeerRefused
 from p2pmods.mesh.links.sockets import SecureSocket
@@ -52,6 +53,7 @@ async def build_seen(machine, has_had_its_turn, *, is_killed=False):
     async def run():
         said.append(await machine.go("build", "-v", "./..."))
 
+    await machine.go("list", "errors")  # This creates the cache.
     fetcher.get = late
     async with trio.open_nursery() as nursery:
         nursery.start_soon(run)
@@ -98,8 +100,8 @@ async def test_strangers_are_neither_asked_nor_answered(office, ann):
     mesh = bob.client.node.mesh
     mesh.policy.is_public = True
     assert (await bob.bring())["taken"] == 0
-    for serve in bob.client.node.swarms._parts.services:
-        serve(mesh)  # for one of the user's own a second handler would raise
+    [serve] = [one for one in bob.client.node.swarms._parts.services if one.__qualname__ == "BuildCache.serve"]
+    serve(mesh)  # In a team, registering the handlers a second time would raise.
 
 
 async def test_what_was_taken_is_neither_signed_nor_given_on(office, ann):
@@ -152,7 +154,7 @@ async def test_the_build_passes_and_nothing_stays_when_the_user_clears_up_in_the
         async with done:
             if what == "off":
                 switch_off(bob.client.node.config.data)
-                bob.index.tidy(0)
+                bob.index.tidy(0, caches_in_use)
             elif (bob.cache.directory / "00").exists():
                 await bob.go("clean", "-cache")
         return await package(member, compiled)
@@ -255,32 +257,33 @@ async def test_a_build_of_another_proxy_is_left_alone(office, ann):
     other = await office.machine("other", is_on=False)
     bob = await office.machine("bob")
     other.env["GOCACHE"] = bob.env["GOCACHE"]
-    looks, look = [], NewGoProcesses.look
+    looks, scan = [], BuildScanner.scan
 
     async def has_looked_often():
         await trio.lowlevel.checkpoint()
-        return len(looks) > 20
+        return len(looks) > 10
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(NewGoProcesses, "look", lambda self: looks.append(self) or look(self))
+        patch.setattr(BuildScanner, "scan", lambda self, **how: looks.append(self) or scan(self, **how))
         assert await build_seen(other, has_looked_often) == SHARED
 
 
 def test_cgo_packages_and_programs_stay_out_and_what_imports_cgo_does_not(tmp_path, monkeypatch):
-    def listed(name, **more):
-        return (
-            json.dumps({"ImportPath": name, "Standard": True, "Export": "", "BuildID": "", **more}, indent="\t")
-            + "\n"
-        )
-
-    monkeypatch.setattr(gocache.GoCache, "find", lambda *_: gocache.Entry(bytes(32), bytes(32), 1, is_taken=False))
-    build = Build(tmp_path, tmp_path, (), (), {}, CompiledLimits(), variant=bytes(16))
-    text = (
-        listed("net", CgoFiles=["cgo.go"], Imports=["C"])
-        + listed("net/http", Imports=["net"])
-        + listed("cmd/go", Name="main")
+    packages = {
+        "net": {"CgoFiles": ["cgo.go"], "Imports": ["C"]},
+        "net/http": {"Imports": ["net"]},
+        "cmd/go": {"Name": "main"},
+    }
+    text = "".join(
+        json.dumps({"ImportPath": name, "Standard": True, **fields}, indent="\t") + "\n"
+        for name, fields in packages.items()
     )
-    assert [one.compiled.package for one in build._read(text).packages] == ["net/http"]
+    monkeypatch.setattr(gocache.GoCache, "find", lambda *_: gocache.Entry(bytes(32), bytes(32), 1, written=1))
+    monkeypatch.setattr(gocache.GoCache, "read", lambda *_: b"!")
+    build = Build(tmp_path, tmp_path, (), (), {}, CompiledLimits(), tmp_path, variant=bytes(16))
+    checker, listing = SourceChecker(build, build.cache), build._read(text, dict.fromkeys(packages, ""))
+    verdicts = {one.name: checker.check(one) for one in listing.packages}
+    assert verdicts == {"net": Verdict.MACHINE_SPECIFIC, "net/http": Verdict.PORTABLE}
 
 
 async def test_what_go_has_trimmed_is_not_offered(office, ann):
@@ -305,9 +308,9 @@ async def test_beyond_the_bound_the_oldest_that_was_taken_goes(office, ann):
     bob = await office.machine("bob")
     await bob.bring()
     bob.index.note_taken(bob.cache, [bob.index.named(module.path)[0].words for module in (LOW, HIGH)])  # the newest
-    assert bob.index.tidy(bob.compiled(LOW.path).size + bob.compiled(HIGH.path).size) == 1
+    assert bob.index.tidy(bob.compiled(LOW.path).size + bob.compiled(HIGH.path).size, caches_in_use).evicted == 1
     assert await bob.build() == {"unicode/utf8"}
-    assert bob.index.tidy(0) == 2
+    assert bob.index.tidy(0, caches_in_use).evicted == 2
     assert await bob.build() == {LOW.path, HIGH.path}
 
 

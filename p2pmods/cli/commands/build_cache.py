@@ -4,17 +4,22 @@ from __future__ import annotations
 
 import os
 import sys
+from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.context import data_directory
-from p2pmods.cli.goproxy_setting import read_env_file
+from p2pmods.cli.goflags_setting import add_trimpath, plan_trimpath, remove_trimpath
 from p2pmods.cli.output import confirmed, plural, say
-from p2pmods.config.build_cache import is_on, switch_off, switch_on, wrote_trimpath
+from p2pmods.config.build_cache import goflags_edit, is_on, switch_off, switch_on, wrote_trimpath
 from p2pmods.errors import UserError, words
-from p2pmods.goenv import find_go, read_go_env, run_go
 from p2pmods.hints import hint
-from p2pmods.project.command import GoCommand, split_flag, split_goflags
+from p2pmods.project.command import GoCommand
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from p2pmods.config.build_cache import GoflagsEdit
 
 TAKING: Final = (
     "Your builds will contain code that members of your own swarms compiled, and no go.sum covers it: whoever may "
@@ -23,29 +28,32 @@ TAKING: Final = (
 GIVING: Final = "They get what you compile of the standard library and of module versions, never your project's code."
 TRIMPATH: Final = (
     "Modules are shared only with -trimpath. Programs then name their sources by module paths: a debugger needs a "
-    "rule to find them, and tests that look for their data by runtime.Caller fail."
+    "rule to find them, tests that look for their data by runtime.Caller fail, and runtime.GOROOT() returns an "
+    "empty string unless GOROOT is set in the environment."
 )
 
 
-def on(data: Path | None, *, trimpath: bool | None) -> None:
-    """`trimpath`: whether to write it into go's settings; None asks, on a terminal."""
-    directory, has_written = data_directory(data), False
+def on(data: Path | None, *, trimpath: bool | None, is_sure: bool = False) -> None:
+    """Enable sharing. On a terminal, ask for consent first unless `is_sure`.
+
+    `trimpath` says whether to add -trimpath to Go's env file. If it is None, that is a second question.
+    """
+    directory, may_ask = data_directory(data), sys.stdin.isatty() and not is_sure
     say(TAKING)
     say(GIVING)
-    if not _is_trimmed():
+    if may_ask and not is_on(directory) and not confirmed("Enable the shared build cache?"):
+        raise UserError("The shared build cache was not enabled.")
+    wants_trimpath = False
+    if not _is_trimmed(os.environ):
         say(TRIMPATH)
-        if trimpath is None:
-            trimpath = sys.stdin.isatty() and confirmed("write -trimpath into GOFLAGS?")
-        has_written = trimpath
-    try:
-        switch_on(directory, trimpath=has_written or wrote_trimpath(directory))  # first, so that `off` knows
-    except OSError as error:
-        raise UserError(f"cannot write into {directory}: {words(error)}") from error
-    if has_written:
-        _write_trimpath(is_wanted=True)
-    if _is_trimmed():
+        wants_trimpath = may_ask and confirmed("Add -trimpath to GOFLAGS?") if trimpath is None else trimpath
+    if wants_trimpath and not _is_trimmed({**os.environ, "GOFLAGS": ""}):
+        _enable_with_trimpath(directory)
+    elif not is_on(directory):
+        _record(directory, None)
+    if _is_trimmed(os.environ):
         say(f"build-cache is on, for the standard library and modules; {hint('build-cache off')} takes it back")
-    elif has_written:
+    elif wants_trimpath:
         say("build-cache is on, for the standard library alone until -trimpath is in the GOFLAGS of your shell too")
     else:
         say(f"build-cache is on, for the standard library alone: {hint('build-cache on --trimpath')} adds modules")
@@ -57,31 +65,42 @@ def off(data: Path | None) -> None:
 
 def undo(data: Path) -> str:
     """Take back all that `on` led to, and say what that was. Raises UserError, StoreError."""
+    from p2pmods.api.build_processes import caches_in_use
     from p2pmods.compiled.index import CompiledIndex
 
     if had_written := wrote_trimpath(data):
-        _write_trimpath(is_wanted=False)
+        remove_trimpath(goflags_edit(data), os.environ)
     try:
         switch_off(data)
     except OSError as error:
         raise UserError(f"cannot write into {data}: {words(error)}") from error
-    removed = f"{plural(CompiledIndex(data).tidy(0), 'package')} of others left go's cache"
+    evicted = CompiledIndex(data).tidy(0, caches_in_use).evicted
+    removed = f"{plural(evicted, 'package')} of others left go's cache"
     return f"{removed}, and -trimpath its settings" if had_written else removed
 
 
-def _is_trimmed() -> bool:
-    return GoCommand(Path(), (), os.environ).is_set("trimpath")
+def _enable_with_trimpath(data: Path) -> None:
+    """Enable sharing and edit GOFLAGS. If the edit fails, leave both as they were."""
+    was_on, edit = is_on(data), plan_trimpath(os.environ)
+    _record(data, edit)  # Record the edit first, so that `off` can undo it even after a crash.
+    try:
+        add_trimpath(edit, os.environ)
+    except UserError:
+        with suppress(UserError):
+            remove_trimpath(edit, os.environ)
+        if was_on:
+            _record(data, None)
+        else:
+            switch_off(data)
+        raise
 
 
-def _write_trimpath(*, is_wanted: bool) -> None:
-    """Into go's env file, or out of it; other flags there stay."""
-    go = find_go(os.environ)
-    file = read_go_env(go, ["GOENV"], os.environ).get("GOENV") if go else None
-    if go is None or file in (None, "", "off"):
-        if is_wanted:
-            raise UserError("there is no go that keeps settings: put -trimpath into the variable GOFLAGS yourself")
-        return
-    flags = split_goflags(read_env_file(Path(str(file))).get("GOFLAGS", ""))
-    flags = [f"'{flag}'" if " " in flag else flag for flag in flags if split_flag(flag)[0] != "trimpath"]
-    value = " ".join([*flags, *["-trimpath"] * is_wanted])
-    run_go(go, ["env", "-w", f"GOFLAGS={value}"] if value else ["env", "-u", "GOFLAGS"], os.environ)
+def _record(data: Path, edit: GoflagsEdit | None) -> None:
+    try:
+        switch_on(data, trimpath=edit is not None, edit=edit)
+    except OSError as error:
+        raise UserError(f"cannot write into {data}: {words(error)}") from error
+
+
+def _is_trimmed(environ: Mapping[str, str]) -> bool:
+    return GoCommand(Path(), (), environ).is_set("trimpath")

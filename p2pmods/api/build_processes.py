@@ -1,0 +1,188 @@
+"""Finds the running `go` commands that compile, and tells when they have finished. Most of this blocks."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+import time
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import psutil
+import trio
+
+from p2pmods.api.who_asks import PROCESS_ERRORS, command_of, is_alive, is_ours, name_of, program_of
+from p2pmods.compiled.builds import OWN_FORMAT, compiles
+from p2pmods.compiled.eligibility import find_tools, is_stock_toolchain, why_not_ordinary
+from p2pmods.project.command import GO
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+    from p2pmods.compiled.gocache import GoCache
+    from p2pmods.project.command import GoCommand
+
+_TOOL: Final = re.compile(r"(compile|asm|cgo|link|vet)(\.exe)?")
+_BUILT_PROGRAM: Final = re.compile(r"go-build\d+[/\\]b\d+[/\\]exe[/\\]|[0-9a-f]{64}-d[/\\]")
+# A process's creation time is derived from the boot time, which is rounded to seconds, as some file times are.
+_CLOCK_ERROR: Final = 2.0  # seconds
+
+
+@dataclass(frozen=True, slots=True)
+class RunningBuild:
+    """A `go` command of this user that compiles.
+
+    `cache` is the real path of its GOCACHE, or None if that is unknown. `is_local` is False in a container or
+    sandbox. It started after `earliest_start` and before `seen_at`, both in nanoseconds since the epoch.
+    """
+
+    process: psutil.Process
+    program: Path
+    command: GoCommand
+    cache: str | None
+    is_local: bool
+    earliest_start: int
+    seen_at: int
+
+    def is_ordinary(self) -> bool:
+        """Report whether its archives can be trusted. They cannot if its environment or its files are hidden."""
+        tools = find_tools(self.program, self.command.settings)
+        return (
+            self.cache is not None and why_not_ordinary(self.command) is None and any(map(is_stock_toolchain, tools))
+        )
+
+    def is_compiling(self) -> bool:
+        """Report whether it still needs its cache. `go run` and `go tool` do not once their program has started."""
+        if program_of(self.process) != self.program:  # It has exited, or switched to another toolchain.
+            return False
+        return self.command.name not in ("run", "tool") or not self._has_started_program(self.process)
+
+    def _has_started_program(self, parent: psutil.Process) -> bool:
+        tool = self.command.targets[:1] if self.command.name == "tool" else []
+        with suppress(*PROCESS_ERRORS):
+            for child in parent.children():
+                arguments, program = child.cmdline(), Path(child.exe())
+                is_built = any(map(_BUILT_PROGRAM.search, [str(program), *arguments]))
+                if (is_built and "-importcfg" not in arguments) or [program.stem] == tool:  # The linker names it too.
+                    return True
+                if GO.fullmatch(program.name) and self._has_started_program(child):  # Windows has no exec.
+                    return True
+        return False
+
+
+class BuildScanner:
+    """Reports each build once. `environ` stands in for hidden environments. For one thread at a time."""
+
+    def __init__(self, environ: Mapping[str, str]) -> None:
+        self._environ = environ
+        self._pids: set[int] = set()
+        self._reported: set[tuple[psutil.Process, Path]] = set()
+
+    def scan(self, *, is_full: bool) -> list[RunningBuild]:
+        """Return the builds that have not been reported yet.
+
+        A full scan reads the name of every process. Otherwise only new processes are examined, and the ancestors of
+        new compilers, since an old process can become `go` by exec.
+        """
+        pids = set(psutil.pids())
+        candidates, self._pids = pids if is_full else pids - self._pids, pids
+        self._reported = {(process, program) for process, program in self._reported if process.pid in pids}
+        found = []
+        for process in _go_processes(sorted(candidates, reverse=True), through_tools=not is_full):
+            with suppress(*PROCESS_ERRORS):
+                program = program_of(process)
+                if program is None or (process, program) in self._reported or _is_fork(process):
+                    continue
+                if (build := _inspect(process, program, self._environ)) is not None:
+                    found.append(build)
+                    self._reported.add((process, program))
+        return found
+
+
+def caches_in_use(caches: set[GoCache]) -> set[GoCache]:
+    """Return those of `caches` that a running `go` command, of any user, may be reading."""
+    busy: set[str | None] = set()
+    for process in _go_processes(psutil.pids(), through_tools=False):
+        program = program_of(process)
+        if program is None or not _is_same_user(process):
+            if is_alive(process):  # Its environment cannot be read, so it may be using any cache.
+                return caches
+            continue
+        with suppress(*PROCESS_ERRORS):
+            if (build := _inspect(process, program, {})) is not None and build.is_compiling():
+                busy.add(build.cache)
+    return {cache for cache in caches if busy & {None, os.path.realpath(cache.directory)}}
+
+
+async def wait_for_exit(process: psutil.Process, timeout: float) -> bool:
+    """Wait up to `timeout` seconds, and return True at the moment that the process exits.
+
+    Only Linux reports that moment. Other systems always wait for the timeout and return False.
+    """
+    with trio.move_on_after(timeout):
+        if sys.platform == "linux":
+            with suppress(OSError, AttributeError):  # The kernel or Python is too old.
+                with suppress(ProcessLookupError), os.fdopen(os.pidfd_open(process.pid), "rb", 0) as pidfd:
+                    await trio.lowlevel.wait_readable(pidfd)
+                return True
+        await trio.sleep_forever()
+    return False
+
+
+def temporary_directory(settings: Mapping[str, str], environ: Mapping[str, str]) -> Path:
+    """Return where `go` creates its work directories: GOTMPDIR, or else the result of os.TempDir."""
+    names = ("TMP", "TEMP", "USERPROFILE") if sys.platform == "win32" else ("TMPDIR",)
+    return Path(settings.get("GOTMPDIR") or next(filter(None, map(environ.get, names)), "/tmp"))  # noqa: S108
+
+
+def _go_processes(pids: list[int], *, through_tools: bool) -> Iterator[psutil.Process]:
+    for pid in pids:
+        with suppress(*PROCESS_ERRORS):
+            if GO.fullmatch(name := name_of(pid)):
+                yield psutil.Process(pid)
+            elif through_tools and _TOOL.fullmatch(name):
+                yield from (parent for parent in psutil.Process(pid).parents() if GO.fullmatch(name_of(parent.pid)))
+
+
+def _inspect(process: psutil.Process, program: Path, environ: Mapping[str, str]) -> RunningBuild | None:
+    """Return None for a command that compiles nothing, and for one of another user or of the node itself."""
+    seen_at = time.time_ns()
+    if not _is_same_user(process):
+        return None
+    is_local, earliest_start = is_ours(process), int((process.create_time() - _CLOCK_ERROR) * 1e9)
+    has_same_files = sys.platform != "linux" or Path(f"/proc/{process.pid}/root").samefile("/")
+    command = command_of(process, environ)
+    if command is None or not compiles(command) or command.flags.get("f") == OWN_FORMAT:
+        return None
+    if has_same_files and not find_tools(program, command.settings):  # A launcher; the real `go` is its child.
+        return None
+    cache = _cache_of(command) if has_same_files and command.environment is not environ else None
+    return RunningBuild(process, program, command, cache, is_local, earliest_start, seen_at)
+
+
+def _cache_of(command: GoCommand) -> str:
+    """Return the real path of the command's GOCACHE, whose default follows os.UserCacheDir."""
+    environ, system = command.environment, str(sys.platform)
+    if system == "win32":
+        base = Path(environ.get("LOCALAPPDATA", ""))
+    elif system == "darwin":
+        base = Path(environ.get("HOME", ""), "Library", "Caches")
+    else:
+        base = Path(environ.get("XDG_CACHE_HOME") or Path(environ.get("HOME", ""), ".cache"))
+    return os.path.realpath(command.settings.get("GOCACHE") or base / "go-build")
+
+
+def _is_same_user(process: psutil.Process) -> bool:
+    with suppress(*PROCESS_ERRORS):
+        return is_ours(process) if sys.platform == "win32" else process.uids().effective == os.geteuid()
+    return False
+
+
+def _is_fork(process: psutil.Process) -> bool:
+    """Whether it is about to become the compiler, or another program that go starts."""
+    with suppress(*PROCESS_ERRORS):
+        return psutil.Process(process.ppid()).cmdline() == process.cmdline()
+    return False
