@@ -35,7 +35,7 @@ LAYERS = (
     ("sumdb",),
     ("project",),
     ("config", "goenv", "logs", "race", "stalls", "supervision"),  # settings are parsed by gomod's rules
-    ("gomod", "version"),
+    ("gomod", "version", "backoff"),
     ("errors", "files", "programs", "macos", "hints", "url_secrets", "token_bucket", "bounded_dict", "onefile"),
 )
 SANS_IO = ("trust", "protocol", "sumdb", "gomod", "url_secrets", "token_bucket", "bounded_dict")

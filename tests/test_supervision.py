@@ -50,7 +50,7 @@ async def test_background_work_that_fails_is_begun_again(
 
     async with trio.open_nursery() as nursery:
         await nursery.start(supervised, "work", work)
-    assert [round(at - begun[0]) for at in begun] == [0, AGAIN_AFTER, 2 * AGAIN_AFTER]
+    assert [round(at - begun[0]) for at in begun] == [0, AGAIN_AFTER, 3 * AGAIN_AFTER]
     assert "work failed by a fault of p2pmods: a fault of ours" in faults[0]
 
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
-from p2pmods.backoff import FailureLog
+from p2pmods.backoff import Backoff, FailureLog, Retry
 from p2pmods.errors import InvalidPath, InvalidVersion, PeerError, SourceError, StoreError, SumdbError, words
 from p2pmods.fetch.intake import take_peer_small, take_peer_zip
 from p2pmods.fetch.spool import Spool
@@ -89,6 +89,7 @@ class Replicator:
         self._problem: str | None = None
         self._copy_log = FailureLog("failed to copy a module to this seed; will retry")
         self._is_saved = True
+        self._save_retry = Retry("save the seed's copy queue", Backoff(self._limits.save))
         self._changed = trio.lowlevel.ParkingLot()
         self._mesh: Mesh
 
@@ -250,15 +251,20 @@ class Replicator:
     async def _save_now_and_then(self) -> None:
         while True:
             await trio.sleep(self._limits.save)
-            if not self._is_saved:
+            if not self._is_saved and self._save_retry.is_due:
                 self._is_saved = True
-                await trio.to_thread.run_sync(self._write, self._copied, self._queue.entries())
+                problem = await trio.to_thread.run_sync(self._write, self._copied, self._queue.entries())
+                self._is_saved &= problem is None
+                self._save_retry.record(problem)
 
     def _save(self) -> None:
-        self._write(self._copied, self._queue.entries())
+        if (problem := self._write(self._copied, self._queue.entries())) is not None:
+            log.warning("failed to save the seed's copy queue", reason=problem)
 
-    def _write(self, copied: int, entries: list[tuple[FileKey, float]]) -> None:
+    def _write(self, copied: int, entries: list[tuple[FileKey, float]]) -> str | None:
+        """Save the queue. Return the error message if that fails."""
         try:
             self._file.write(copied, entries)
         except StoreError as error:
-            log.warning("what is still to be copied is not kept", reason=str(error))
+            return str(error)
+        return None

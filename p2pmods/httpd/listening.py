@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from p2pmods.backoff import FailureLog
 from p2pmods.errors import P2pmodsError
 from p2pmods.supervision import border
 
@@ -80,6 +81,7 @@ async def accept_from(
 
     When the process is out of file descriptors or memory, call `make_room` and try again after `pause` seconds.
     """
+    failure_log = FailureLog("failed to accept a connection; will retry")
     while True:
         await trio.lowlevel.wait_readable(listener)
         try:
@@ -99,6 +101,7 @@ async def accept_from(
         except OSError as error:
             if error.errno in _LISTENER_GONE:
                 raise
+            failure_log.failed(str(error))
             make_room()
             await trio.sleep(pause)
 

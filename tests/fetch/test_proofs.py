@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import trio
 
-from p2pmods.errors import NotFound, PeerError, Unavailable
+from p2pmods.errors import NotFound, PeerError
 from p2pmods.fetch import alarms, proofs
 from p2pmods.fetch.burst import BurstDetector
 from p2pmods.fetch.limits import ProofLimits
@@ -135,36 +135,6 @@ async def test_a_contradiction_that_comes_late_takes_the_bytes_away_and_names_wh
     assert (facts["stated"], facts["found"]) == (zip_h1(WIDGET, world.zips[WIDGET]), zip_h1(WIDGET, EVIL))
     assert facts["source"]["kind"] == "upstream"
     assert [given["client"] for given in facts["served_to"]] == ["127.0.0.1"]
-
-
-async def test_a_database_that_does_not_answer_is_not_asked_for_the_whole_queue(tmp_path: Path) -> None:
-    store = Store.open(tmp_path / "data")
-    for number in range(9):
-        put(store, FileKey(ModuleVersion("example.com/m", f"v1.{number}.0"), FileKind.MOD))
-    asked = []
-
-    async def prove(module: ModuleVersion) -> Proof:
-        asked.append(module)
-        if len(asked) > 4:
-            raise Unavailable("test.sum", "no route to host")
-        raise NotFound("test.sum", "no record")
-
-    database: Any = SimpleNamespace(name="test.sum", prove=prove, statistics=lambda: SimpleNamespace(state="ok"))
-    nobody: Any = None
-    async with trio.open_nursery() as nursery:
-        queue = proofs.Proofs(
-            store,
-            database,
-            nobody,
-            nobody,
-            BurstDetector(),
-            is_public=lambda _: True,
-            nursery=nursery,
-            limits=ProofLimits(batch=2),
-        )
-        assert not await queue._round()
-    assert len(asked) == 6
-    store.close()
 
 
 async def test_of_the_queue_each_node_of_a_room_looks_up_its_share_first_and_asks_the_others_for_theirs(

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 import pytest
 import trio
 import trio.testing
+from structlog.testing import capture_logs
 
 from p2pmods.httpd import server as server_module
 from p2pmods.httpd.listening import CannotListen, listen, url_of
@@ -282,13 +283,14 @@ async def test_out_of_descriptors_it_waits_and_goes_on() -> None:
     listener = Exhausted(fileno=plain.detach())
     listener.setblocking(False)
     server = Server(hello, limits=ServerLimits(accept_pause=0.001))
-    with trio.fail_after(10):
+    with trio.fail_after(10), capture_logs() as events:
         async with trio.open_nursery() as nursery:
             await nursery.start(partial(server.run, [listener]))
             async with await trio.open_tcp_stream(*listener.getsockname()) as stream:
                 assert (await Client(stream).get("/")).status == 200
             assert listener.failures == 0
             nursery.cancel_scope.cancel()
+    assert [event["event"] for event in events] == ["failed to accept a connection; will retry"]
 
 
 async def test_a_connection_that_cannot_be_begun_costs_itself_alone(monkeypatch: pytest.MonkeyPatch) -> None:
