@@ -16,13 +16,12 @@ from p2pmods.cli.limits import LIMITS, CommandLimits
 from p2pmods.errors import UserError, printable, words
 from p2pmods.gomod.urls import parse_url
 from p2pmods.store.fs import elsewhere, is_ours, stream_regular
+from p2pmods.store.layout import MAX_NODE_FILE, NODE_FILE
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
     from pathlib import Path
 
-NODE_FILE: Final = "node.json"
-MAX_NODE_FILE: Final = 64 << 10
 MAX_ANSWER: Final = 256 << 20  # bytes; `check` for a hundred thousand modules needs far less
 BLOCK: Final = 256 << 10  # bytes of an upload that are sent at once
 MAX_PID: Final = 2**31 - 1  # C's int, as kill(2) takes it

@@ -1,4 +1,4 @@
-"""A node that is told to stop gives what it is giving for two seconds, says that it goes, and ends."""
+"""A node that is told to stop uploads to its peers for two more seconds, releases its leases, and exits."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ async def ask_in_vain(node: Client) -> None:
         await node.file(WIDGET, "zip")
 
 
-async def test_answers_that_cannot_be_finished_keep_it_for_two_seconds(
+async def test_a_download_whose_client_is_gone_is_abandoned_and_its_lease_released(
     mock_clock: MockClock, world: World, room: Room, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     mock_clock.rate = 1.0
@@ -63,7 +63,7 @@ async def test_answers_that_cannot_be_finished_keep_it_for_two_seconds(
         mock_clock.autojump_threshold = STILL
         began = trio.current_time()
         await room.stop(ann)
-        assert 2.0 <= trio.current_time() - began <= 2.5
+        assert trio.current_time() - began <= 2.5
         mock_clock.autojump_threshold = float("inf")
         mock_clock.rate = 1.0
     assert told == [(ann.node_id, LEFT)] * 2  # at her own home, and at bob's

@@ -5,11 +5,17 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+import trio
+
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.store import fs
+from p2pmods.store import fs, verification
 from tests.store.files import WIDGET, content_of, key, put, put_all
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    import pytest
+
     from p2pmods.store.store import Store
     from tests.store.conftest import Clock
 
@@ -81,3 +87,23 @@ async def test_a_rotten_synthesised_info_is_written_again(store: Store, clock: C
     clock.now += store.limits.scrub_age + 1
     await store.scrub()
     assert (store.modules / key("info", module).url_path).read_bytes() == before
+
+
+async def test_a_cancelled_scrub_stops_in_the_middle_of_its_walk(
+    store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    put_all(store)
+    visited = 0
+
+    def walk(_directory: object) -> Iterator[tuple[FileKey, None]]:
+        nonlocal visited
+        trio.from_thread.run_sync(scope.cancel)
+        for _ in range(1000):
+            visited += 1
+            yield key("zip"), None
+
+    monkeypatch.setattr(verification, "walk", walk)
+    with trio.CancelScope() as scope:
+        await store.scrub()
+    assert scope.cancelled_caught
+    assert visited == 1

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.cli.client import find_node
 from p2pmods.cli.context import data_directory, load, speak_of
 from p2pmods.cli.listen_port import keep_free_port
-from p2pmods.cli.output import date, duration, say, say_json, table
+from p2pmods.cli.output import date, duration, note, say, say_json, table
 from p2pmods.cli.service_manager import service_manager, start_without_window
 from p2pmods.cli.service_settings import (
     ServiceSettings,
@@ -37,7 +37,8 @@ if TYPE_CHECKING:
     from p2pmods.cli.service_manager import ServiceManager
 
 START_DEADLINE: Final = 20.0  # seconds until the service's node answers
-STOP_DEADLINE: Final = 60.0  # seconds; it finishes the answers under way
+STOP_DEADLINE: Final = 360.0  # seconds; longer than a stopping node waits for downloads (`ServerLimits.grace`)
+STOP_NOTICE_DELAY: Final = 3.0  # seconds until the user is told why stopping takes longer
 BETWEEN_LOOKS: Final = 0.1  # seconds
 BETWEEN_STARTS: Final = 10.0  # seconds, as with systemd and launchd
 _CACHES: Final = frozenset({".cache", "cache", "caches"})
@@ -181,7 +182,7 @@ def run() -> int:
 def stop(data: Path | None) -> None:
     """End the running node cleanly, and say what will start it again."""
     directory = data_directory(data)
-    node = find_node(directory)
+    node = _find_settled_node(directory)
     if node is None:
         say("no node runs")
         return
@@ -200,11 +201,36 @@ def stop(data: Path | None) -> None:
 
 def end(node: RunningNode, data: Path) -> None:
     """Have the node finish what it does, and wait until it has left `data`. UserError when it does not end."""
+    node.post("stop", {})
+    notice = f"Waiting for downloads in progress.\nhint: terminate process {node.pid} to cancel them"
+    error = f"the node has not stopped within {STOP_DEADLINE:.0f} s.\nhint: kill process {node.pid}"
+    for _ in _while_locked(data, notice, error):
+        time.sleep(BETWEEN_LOOKS)
+
+
+def _find_settled_node(data: Path) -> RunningNode | None:
+    """Like `find_node`, but wait for a node that does not accept connections because it is starting or stopping."""
+    if (node := find_node(data)) is not None:
+        return node
+    notice = f"Waiting for the p2pmods process that is using {data}."
+    error = f"a p2pmods process is using {data}, but it does not answer.\nhint: wait for it to finish, or kill it"
+    for _ in _while_locked(data, notice, error):
+        time.sleep(BETWEEN_LOOKS)
+        if (node := find_node(data)) is not None:
+            break
+    return node
+
+
+def _while_locked(data: Path, notice: str, error: str) -> Iterator[None]:
+    """Yield while a process has `data` open. Print `notice` if that takes long, and fail with `error` eventually."""
     from p2pmods.store.data_directory import is_locked
 
-    node.post("stop", {})
-    deadline = time.monotonic() + STOP_DEADLINE
+    started, is_announced = time.monotonic(), False
     while is_locked(data):
-        if time.monotonic() > deadline:
-            raise UserError(f"the node (process {node.pid}) has not ended within {STOP_DEADLINE:.0f} s")
-        time.sleep(BETWEEN_LOOKS)
+        waited = time.monotonic() - started
+        if waited > STOP_DEADLINE:
+            raise UserError(error)
+        if waited >= STOP_NOTICE_DELAY and not is_announced:
+            is_announced = True
+            note(notice)
+        yield
