@@ -133,7 +133,7 @@ class Committer:
 
     def _place_temp(self, verified: VerifiedFile, temp: TempFile, target: Path) -> None:
         if temp.trouble is not None:
-            raise temp.trouble
+            raise StoreError(str(temp.trouble))  # Raising the stored error would create a reference cycle.
         if temp.size != verified.file.size:
             raise StoreError(f"{temp.path}: {temp.size} bytes, but {verified.file.size} were verified")
         temp.sync()

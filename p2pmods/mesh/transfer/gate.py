@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
+from weakref import WeakMethod
 
 import trio
 
@@ -51,7 +52,7 @@ class Gate:
         self._closed: str | None = None
         self._has_waiter = trio.Event()
         self._changed = trio.lowlevel.ParkingLot()
-        self._watchers: list[Callable[[], None]] = []
+        self._watchers: list[WeakMethod[Callable[[], None]]] = []
 
     @classmethod
     def of_verified(cls, path: str, policy: SharingPolicy) -> Gate:
@@ -122,8 +123,11 @@ class Gate:
         self._notify()
 
     def watch(self, changed: Callable[[], None]) -> None:
-        """Call `changed` whenever the gate's state may have changed."""
-        self._watchers.append(changed)
+        """Call the method `changed` whenever the gate's state may have changed, for as long as its object exists.
+
+        A strong reference would form a cycle, which would keep that object's file open until a garbage collection.
+        """
+        self._watchers.append(WeakMethod(changed))
 
     def want(self) -> None:
         """A peer waits for the gate to open."""
@@ -142,5 +146,6 @@ class Gate:
 
     def _notify(self) -> None:
         self._changed.unpark_all()
-        for changed in self._watchers:
-            changed()
+        for watcher in self._watchers:
+            if (changed := watcher()) is not None:
+                changed()

@@ -107,6 +107,7 @@ class PieceServer:
             source.last_used = trio.current_time()
             given = offer.unfollow(call.peer, now=source.last_used)
             source.changed()
+            source.stop_if_deleted()
             if given:
                 self._sender.by_peer.add(call.peer, 0, files=1)
                 self._sender.on_given(call.peer, key, given, 1)

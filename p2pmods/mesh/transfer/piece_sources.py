@@ -61,7 +61,7 @@ class PieceSource:
         self.last_used = trio.current_time()
         self.is_needed = True  # the object is still arriving
         self.on_follower = on_follower
-        self._read_at = read_at
+        self._read_at: Callable[[int, int], bytes] | None = read_at
         self._gate = gate
         self._descriptor: int | None = None
         self._stopped: str | None = None
@@ -97,6 +97,7 @@ class PieceSource:
     def stop(self, reason: str) -> None:
         """Stop sending, and tell the followers. May be called again."""
         self._stopped = self._stopped or reason
+        self._read_at = None  # It may keep a file open.
         self.close()
         self.changed()
 
@@ -121,14 +122,23 @@ class PieceSource:
         self.check()
         if not self._gate.is_open:
             raise PieceSourceStopped("not given yet")
-        if self._descriptor is None:
-            return self._read_at(piece * PIECE, PIECE)
-        return fs.pread(self._descriptor, piece * PIECE, PIECE)
+        if self._descriptor is not None:
+            return fs.pread(self._descriptor, piece * PIECE, PIECE)
+        assert self._read_at is not None
+        return self._read_at(piece * PIECE, PIECE)
 
     def hold(self, descriptor: int | None) -> None:
         """The file is complete: read it from `descriptor`, wherever it is moved. Takes over the descriptor."""
         self.close()
         self._descriptor = descriptor
+        if self._stopped is not None:
+            self.close()
+        self.stop_if_deleted()
+
+    def stop_if_deleted(self) -> None:
+        """Stop if the file was not kept and no peer is reading it, because an open file still takes up space."""
+        if self._descriptor is not None and not self.offer.is_followed and not os.fstat(self._descriptor).st_nlink:
+            self.stop("this node did not keep the file")
 
     def close(self) -> None:
         if self._descriptor is not None:
@@ -162,6 +172,7 @@ class PieceSources:
         """Drop stopped sources, and unused ones after LINGER, or at once when there are more than MAX_SOURCES."""
         idle = trio.current_time() - LINGER
         for name, source in list(self._sources.items()):
+            source.stop_if_deleted()
             unused = not source.is_needed and not source.offer.is_followed
             if source.is_stopped or (unused and (source.last_used < idle or len(self._sources) > MAX_SOURCES)):
                 self.remove(name, "given long enough")
