@@ -69,6 +69,8 @@ class ChecksumApi:
             failure = FetchFailed(_name(checksums, route.endpoint), verdict_of([source]), [source])
             if not isinstance(source, NotFound):
                 self._failures.add(failure)
+            if not only_held:
+                self._failures.count(failure)
             # After `supported` go asks nobody else, and a 404 would say that the module has no record.
             is_told = False
             if access.session is not None and route.endpoint.startswith((_SUPPORTED, "lookup/")):

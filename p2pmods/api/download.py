@@ -81,6 +81,8 @@ class DownloadApi:
         except FetchFailed as failure:
             if access.strict and failure.verdict is FailureVerdict.UNAVAILABLE and await self.is_no_module(route):
                 return failure_answer(failure, alone=False)
+            if not only_held:
+                self._failures.count(failure)
             is_told = False
             if access.session is not None:
                 is_told = access.session.record_failure(failure)
@@ -90,10 +92,10 @@ class DownloadApi:
                     self._failures.add(failure)
             return failure_answer(failure, alone=access.strict, is_told=is_told)
         except StoreError as error:
-            log.warning("the store failed", error=str(error))
             trouble = FetchFailed(
                 target.removeprefix("/"), FailureVerdict.UNAVAILABLE, [Unavailable("store", str(error))]
             )
+            self._failures.count(trouble)
             return failure_answer(trouble, alone=access.strict)
 
     async def is_no_module(self, route: FileRoute | ListRoute | QueryRoute) -> bool:
@@ -131,6 +133,8 @@ class DownloadApi:
     async def _get(self, key: FileKey, session: Session | None, *, only_held: bool) -> tuple[Served, bool]:
         """The file, and whether the session's go.sum lists its hash. Raises FetchFailed when it lists another one."""
         plan = self._look_ahead.plan_of_unknown() if session is None else session.ahead
+        if plan is not None and plan.is_begun and self._store.shortage() is not None:
+            plan.stop()  # A prefetched file would be dropped, and then downloaded a second time.
         if only_held or plan is None:
             served = await self._fetcher.get(
                 key, only_held=only_held, h1=session.h1_to_ask_by(key) if session else None

@@ -8,6 +8,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from p2pmods.fetch.checksums.interface import ChecksumStatistics
+    from p2pmods.fetch.recent_failures import Failures
     from p2pmods.httpd.server import ServerStatistics
     from p2pmods.store.ledger import StoreStatistics
     from p2pmods.upstream.route import UpstreamStatistics
@@ -26,8 +27,12 @@ class Metrics:
         checksums: Callable[[], ChecksumStatistics],
         unproven: Callable[[], int | None],
         peers: Callable[[], dict[str, Any]],
+        failures: Failures,
+        unstored: Callable[[], int],
     ) -> None:
-        """`peers` gives what `p2pmods peers --json` prints."""
+        """`peers` gives what `p2pmods peers --json` prints. `unstored` counts files served but not cached."""
+        self._failures = failures
+        self._unstored = unstored
         self._store = store
         self._server = server
         self._upstream = upstream
@@ -58,6 +63,10 @@ class Metrics:
                 -1 if unproven is None else unproven,
             ),
             "alarms": ("Alarms that nobody acknowledged", sum(not alarm.acknowledged for alarm in held.alarms)),
+            "store_writable": (
+                "1 when new files are cached, 0 when the disk is full, nearly full or failing",
+                int(held.trouble is None),
+            ),
             "open_connections": ("Connections of local clients", server.open),
             "upstream_online": ("1 when the upstream is reached", int(upstream.state == "online")),
             "sumdb_records": ("Records of the checksum database that are held", sumdb.records),
@@ -77,7 +86,32 @@ class Metrics:
         yield from (files, size)
         yield CounterMetricFamily("p2pmods_requests", "Requests answered", server.handled + server.ready_made)
         yield CounterMetricFamily("p2pmods_request_errors", "Requests that failed by a fault of ours", server.errors)
+        yield from self._of_failures(upstream)
         yield from self._of_mesh(held)
+
+    def _of_failures(self, upstream: UpstreamStatistics) -> Iterator[Any]:
+        from prometheus_client.core import CounterMetricFamily
+
+        # There is no label for the host, because the metrics can be read without a token.
+        counters = {
+            "upstream_requests": (
+                "Requests to upstream proxies and the checksum database",
+                sum(host.requests for host in upstream.hosts),
+            ),
+            "upstream_errors": (
+                "Upstream requests that failed, except with 404 or 410",
+                sum(host.errors for host in upstream.hosts),
+            ),
+            "uncached_files": ("Files that were served but could not be cached", self._unstored()),
+        }
+        for name, (text, value) in counters.items():
+            yield CounterMetricFamily(f"p2pmods_{name}", text, value)
+        failed = CounterMetricFamily(
+            "p2pmods_failed_requests", "Requests that no source could serve", labels=["reason"]
+        )
+        for verdict, count in self._failures.totals.items():
+            failed.add_metric([verdict.name.lower()], count)
+        yield failed
 
     def _of_mesh(self, held: StoreStatistics) -> Iterator[Any]:
         from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily

@@ -87,7 +87,7 @@ class PublishApi:
         if not is_same_origin(headers):
             return Refusal(403, "refused: this request comes from a page of another origin")
         try:
-            return ZipUpload(self._store.temp())
+            return ZipUpload(self._store.temp(use_reserve=True))
         except StoreError as error:
             return Refusal(507, str(error))
 

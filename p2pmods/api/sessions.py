@@ -113,7 +113,7 @@ class Tokens:
         self._sessions: dict[str, Access] = {}
         self._running: set[Session] = set()
         self._strict = Access(strict=True)
-        self._fixed: dict[str, Access] = {} if api is None else {api: Access()}
+        self._fixed: dict[str, Access] = {} if api is None else {api: self._strict}
         self.is_required = api is not None
 
     def open(self, pins: GoSum | None, origin: str, **more: Any) -> Session:

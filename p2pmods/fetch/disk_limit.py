@@ -1,4 +1,7 @@
-"""Keeps the store within `disk_limit`: checks its size now and then, and evicts the zips that nobody uses."""
+"""Keeps the store within `disk_limit`: checks its size now and then, and evicts the zips that nobody uses.
+
+When the disk is low on space, it also evicts zips that Go's module cache has too, whether or not they are in use.
+"""
 
 from __future__ import annotations
 
@@ -21,6 +24,7 @@ if TYPE_CHECKING:
 
     from p2pmods.config.values import DiskLimit
     from p2pmods.gomod.module import FileKey
+    from p2pmods.store.module_cache import ModuleCache
     from p2pmods.store.store import Store
     from p2pmods.store.stored import HeldZip
     from p2pmods.upstream.route import UpstreamStatistics
@@ -63,7 +67,10 @@ class DiskLimiter:
         wait_calm: Callable[[], Awaitable[None]],
         clock: Callable[[], float],
         limits: UpkeepLimits | None = None,
+        module_cache: ModuleCache | None = None,
     ) -> None:
+        self._module_cache = module_cache
+        self._woken = trio.Event()
         self._limits = limits or UpkeepLimits()
         self._store = store
         self._limit = limit
@@ -76,6 +83,8 @@ class DiskLimiter:
 
     def why_full(self, more: int = 0) -> str | None:
         """Why the store should not take `more` bytes that no client here asked for; None when it may."""
+        if (shortage := self._store.shortage()) is not None:
+            return shortage
         limit, held = self._limit(), self._store.statistics().bytes
         if limit is None or not (held + more >= limit or (self.is_stuck and is_above(held, limit))):
             return None
@@ -112,7 +121,7 @@ class DiskLimiter:
         """Check until cancelled; after a disk error, try again later."""
         retry = Retry("keep the cache within disk_limit", Backoff(self._limits.look))
         try:
-            await trio.sleep(self._limits.first_look)
+            await self._wait(self._limits.first_look)
             while True:
                 try:
                     await self.check()
@@ -120,12 +129,24 @@ class DiskLimiter:
                     await trio.sleep(retry.failed(str(error)))
                     continue
                 retry.succeeded()
-                await trio.sleep(self._limits.look_stuck if self.is_stuck else self._limits.look)
+                is_stuck = self.is_stuck or self._store.shortage() is not None
+                await self._wait(self._limits.look_stuck if is_stuck else self._limits.look)
         finally:
             self._evict(list(self._of_others.values()), WHY_OTHERS)  # after a restart they would count as the user's
 
+    def wake(self) -> None:
+        """Check now, because the disk has become low on space."""
+        self._woken.set()
+
+    async def _wait(self, seconds: float) -> None:
+        with trio.move_on_after(seconds):
+            await self._woken.wait()
+        self._woken = trio.Event()
+
     async def check(self) -> None:
         """Check the size once and evict what is too much. Raises StoreError when the index cannot be used."""
+        if self._module_cache is not None and self._store.shortage() is not None:
+            await trio.to_thread.run_sync(self._evict_duplicates, self._module_cache)
         limit = self._limit()
         held = await self._held()
         if limit is not None and is_above(held, limit):
@@ -133,6 +154,28 @@ class DiskLimiter:
             await self._evict_surplus(held, limit)
             held = await self._held()
         self.is_stuck = limit is not None and is_above(held, limit)
+
+    def _evict_duplicates(self, module_cache: ModuleCache) -> None:
+        """Evict copies of zips in the module cache until there is enough space. The node can still serve them."""
+        freed: list[int] = []
+        for one in sorted(self._all_zips(), key=lambda one: -one.size):
+            stop_if_cancelled()
+            if self._store.shortage() is None:
+                break
+            # The index may not know about the module cache's copy yet. Evicting a hard link would free nothing.
+            stored, other = self._store.held(one.key)[:1], module_cache.find(one.key)
+            with suppress(OSError):
+                if (
+                    stored
+                    and other
+                    and not other.samefile(stored[0].path)
+                    and module_cache.h1_of(one.key) == stored[0].h1
+                ):
+                    freed += self._evict([one], "the disk is low on space, and the module cache has a copy")
+        if freed:
+            log.warning(
+                "low disk space; evicted zips that are also in Go's module cache", files=len(freed), bytes=sum(freed)
+            )
 
     async def _held(self) -> int:
         held = (await trio.to_thread.run_sync(self._store.statistics)).bytes
@@ -171,6 +214,11 @@ class DiskLimiter:
 
     def _evictable(self) -> list[HeldZip]:
         """The zips that may be evicted, in that order. Blocks."""
+        own = (one for one in self._all_zips() if one.key not in self._of_others)
+        return in_order(own, now=self._clock(), in_use=self._store.limits.in_use)
+
+    def _all_zips(self) -> list[HeldZip]:
+        """Return all zips in the store that were not published here. Blocks."""
         self._store.flush()
         page, after = self._store.zips_page(None)
         found = page
@@ -178,8 +226,7 @@ class DiskLimiter:
             stop_if_cancelled()
             page, after = self._store.zips_page(after)
             found += page
-        own = (one for one in found if one.key not in self._of_others)
-        return in_order(own, now=self._clock(), in_use=self._store.limits.in_use)
+        return found
 
     async def _held_elsewhere(self, ordered: list[HeldZip], size: int) -> set[FileKey]:
         """The zips that other nodes hold too, until `size` bytes are found. Private paths are not asked about."""

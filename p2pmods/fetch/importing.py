@@ -145,7 +145,7 @@ class Importer:
         return held is not None and (held.proven or key.kind is FileKind.INFO)
 
     async def _take_file(self, directory: Path, key: FileKey) -> Imported:
-        spool = Spool(self._store.temp)
+        spool = Spool(lambda: self._store.temp(use_reserve=True))
         source = Source(SourceKind.IMPORT, str(directory), time.time())
         try:
             await fetch_from_directory(directory.as_uri(), key.url_path, WANTS[key.kind], spool, follow_links=False)

@@ -9,6 +9,7 @@ from collections import deque
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
+from p2pmods.backoff import FailureLog
 from p2pmods.bounded_dict import BoundedDict
 from p2pmods.fetch.outcome import FailureVerdict
 
@@ -52,6 +53,14 @@ class Failures:
         self._clock = clock
         self._kept: deque[Failure] = deque(maxlen=MAX_KEPT)
         self._found: BoundedDict[str, None] = BoundedDict(MAX_FOUND)
+        self._log = FailureLog("failed to serve a request")
+        self.totals = {FailureVerdict.UNAVAILABLE: 0, FailureVerdict.REFUSED: 0}
+
+    def count(self, failed: FetchFailed) -> None:
+        """Count and log an error response. "Not found" is ignored, because `go` probes for modules all the time."""
+        if failed.verdict in self.totals:
+            self.totals[failed.verdict] += 1
+            self._log.failed(failed.hint or "; ".join(map(str, failed.tried)), request=failed.name)
 
     def add(self, failed: FetchFailed) -> None:
         """Record a failure. Only the newest of each name is kept, as go repeats its requests."""

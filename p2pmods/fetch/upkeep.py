@@ -91,7 +91,7 @@ class Upkeep:
         while True:
             trouble = await trio.to_thread.run_sync(self._store.look_at_disk)
             if trouble != before and trouble is not None:
-                log.warning("what is held is served, and nothing new is kept", reason=trouble)
+                log.warning("cannot cache new files; serving them without keeping a copy", reason=trouble)
             elif trouble != before:
                 log.info("the disk takes new files again")
             before = trouble

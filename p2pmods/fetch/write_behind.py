@@ -2,7 +2,7 @@
 
 Until then the file is found here, so it is not fetched twice. If a commit fails, only the stored copy is lost: the
 client got verified bytes. During a burst of fetches commits wait, until it ends or the queue is half full, to leave
-processor and disk to the build.
+processor and disk to the build. While the disk is low on space, files are served without being queued.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 import structlog
 import trio
 
+from p2pmods.backoff import FailureLog
 from p2pmods.errors import HashMismatch, Poisoned, StoreError, Tombstoned, words
 from p2pmods.fetch.limits import CommitLimits
 from p2pmods.fetch.outcome import Served
@@ -51,7 +52,11 @@ class _Item:
 
 
 class WriteBehind:
-    """The queue. `on_committed` is called for each file once it is in the store."""
+    """The queue. `on_committed` is called for each file once it is in the store.
+
+    `on_shortage` is called when the disk has become too low on space to store files. `unstored` counts the files that
+    were served but not stored.
+    """
 
     def __init__(
         self,
@@ -61,7 +66,12 @@ class WriteBehind:
         on_committed: Callable[[VerifiedFile], None],
         *,
         limits: CommitLimits | None = None,
+        on_shortage: Callable[[], None] = lambda: None,
     ) -> None:
+        self.unstored = 0
+        self._on_shortage = on_shortage
+        self._had_shortage = False
+        self._failure_log = FailureLog("served a file but did not cache it", "caching new files again")
         self._limits = limits or CommitLimits()
         self._store = store
         self._nursery = nursery
@@ -110,6 +120,11 @@ class WriteBehind:
             error = await trio.to_thread.run_sync(self._commit, verified, content, limiter=self._writers)
             self._report(verified, error)
             return served
+        if verified.source.kind is not SourceKind.IMPORT and (shortage := self._check_space()) is not None:
+            if isinstance(content, TempFile):
+                content.discard()
+            self._report(verified, StoreError(shortage))
+            return served
         while self._is_filled(1):
             self._flush_wanted.set()
             await self._batch_done.wait()
@@ -129,6 +144,14 @@ class WriteBehind:
         now = set(self._pending)
         while not now.isdisjoint(self._pending):
             await self._batch_done.wait()
+
+    def _check_space(self) -> str | None:
+        """Return the store's shortage of space, if any, and call `on_shortage` if it is new."""
+        shortage = self._store.shortage()
+        if shortage is not None and not self._had_shortage:
+            self._on_shortage()
+        self._had_shortage = shortage is not None
+        return shortage
 
     def _is_filled(self, parts: int) -> bool:
         """Whether the queue has reached 1/`parts` of one of its bounds."""
@@ -186,6 +209,8 @@ class WriteBehind:
         pin = self._pins.pop(verified.key, None)
         try:
             self._store.commit(verified if pin is None else pinned(verified, pin), content)
+        except StoreError as error:
+            return StoreError(str(error))  # The original's traceback would keep the served file open.
         except Exception as error:  # the border between one commit and the node
             return error
         finally:
@@ -195,11 +220,16 @@ class WriteBehind:
 
     def _report(self, verified: VerifiedFile, error: Exception | None) -> None:
         if error is None:
+            if verified.source.kind is not SourceKind.MODULE_CACHE:  # A hard link succeeds even without free space.
+                self._failure_log.succeeded()
             try:
                 self._on_committed(verified)
             except Exception as fault:  # the border between one commit and the node
                 error = fault
-        if isinstance(error, (StoreError, HashMismatch, Poisoned, Tombstoned)):
+        if isinstance(error, StoreError):
+            self.unstored += 1
+            self._failure_log.failed(str(error), file=str(verified.key))
+        elif isinstance(error, (HashMismatch, Poisoned, Tombstoned)):
             log.warning("a file was passed on but not kept", file=str(verified.key), error=str(error))
         elif error is not None:
             log_fault("a commit", error, file=str(verified.key))

@@ -5,7 +5,6 @@ from __future__ import annotations
 import secrets
 import signal
 import time
-from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -35,10 +34,8 @@ from p2pmods.fetch.burst import BurstDetector
 from p2pmods.fetch.colleagues import Colleagues
 from p2pmods.fetch.control_commands import ControlCommands
 from p2pmods.fetch.cooldown import Cooldown
-from p2pmods.fetch.disk_limit import DiskLimiter, is_cut_off, limit_on
 from p2pmods.fetch.fetcher import Fetcher
 from p2pmods.fetch.gate_proofs import GateProofs
-from p2pmods.fetch.holdings import HeldVersions
 from p2pmods.fetch.importing import Importer
 from p2pmods.fetch.intake import Intake
 from p2pmods.fetch.listings import Listings, no_neighbours
@@ -52,11 +49,9 @@ from p2pmods.fetch.proofs import Proofs
 from p2pmods.fetch.publishing import Publisher
 from p2pmods.fetch.recent_failures import Failures
 from p2pmods.fetch.small_files_for_peers import SmallFilesForPeers
-from p2pmods.fetch.upkeep import Upkeep
 from p2pmods.fetch.vouching import Vouching
 from p2pmods.fetch.withdrawal_reports import WithdrawalReports
 from p2pmods.fetch.withdrawals import Withdrawals
-from p2pmods.fetch.write_behind import WriteBehind
 from p2pmods.httpd.guard import allowed_hosts
 from p2pmods.httpd.listening import url_of
 from p2pmods.httpd.server import Server
@@ -68,11 +63,11 @@ from p2pmods.node.health import CheckedClock, health_report
 from p2pmods.node.node import Node
 from p2pmods.node.node_file import NodeFile, remove_node_file, write_node_file
 from p2pmods.node.outside import Outside
+from p2pmods.node.storage import Storage
 from p2pmods.node.swarm_entry import MeshParts, NodeKey
 from p2pmods.node.swarms import Swarms, in_only_swarm
 from p2pmods.protocol.identity.key import SEED_SIZE
 from p2pmods.store.identity_file import load_or_create
-from p2pmods.store.module_cache import ModuleCache
 from p2pmods.supervision import border, log_fault, supervised
 from p2pmods.trust.manifest import Signers
 
@@ -143,21 +138,9 @@ class Assembly:
             nursery=background,
             limits=self._limits.proofs,
         )
-        self._files = openfiles.raise_limit()
-        commits = replace(limits.commits, temporary=openfiles.commits_for(self._files, limits.commits.temporary))
-        self._write_behind = WriteBehind(store, background, burst, self._proofs.committed, limits=commits)
-        self._module_cache = ModuleCache(config.module_cache) if config.module_cache else None
-        self._disk_limiter = DiskLimiter(
-            store,
-            self._disk_limit,
-            is_cut_off=lambda: is_cut_off(self._upstream.statistics(), now=time.time()),
-            locate=self._swarms.neighbours.locate,
-            wait_calm=self._proofs.wait_calm,
-            clock=time.time,
-            limits=self._limits.upkeep,
-        )
-        self._upkeep = Upkeep(store, self._module_cache, self._proofs, self._disk_limiter, limits=self._limits.upkeep)
-        self._holdings = HeldVersions(store, self._module_cache)
+        storage = Storage(config, store, self._proofs, burst, self._upstream, self._swarms, background, limits)
+        self._storage, self._module_cache, self._holdings = storage, storage.module_cache, storage.holdings
+        self._write_behind, self._disk_limiter = storage.write_behind, storage.disk_limiter
         setup = partial(strict_token, config.data)  # read anew each time: it may come while the node runs
         self._tokens = Tokens(setup=setup, api=config.api_token, monotonic=time.monotonic, limits=limits.api)
         self._privacy.sessions = self._tokens.private
@@ -193,13 +176,10 @@ class Assembly:
             write_behind=self._write_behind,
             neighbours=self._swarms.neighbours,
             about=self._about,
-            is_scanned=lambda: self._upkeep.is_scanned,
-            limit=self._disk_limit,
+            is_scanned=lambda: storage.upkeep.is_scanned,
+            limit=storage.disk_limit,
         )
         self._upstream.when_lost(lambda: log.info(self._commands.outage()))
-
-    def _disk_limit(self) -> int | None:
-        return limit_on(self._config.disk_limit, self._config.data)
 
     def _is_public(self, path: str) -> bool:
         """Whether the checksum database may be told of this module path."""
@@ -219,7 +199,7 @@ class Assembly:
         server = self._build_server(
             allowed_hosts(port, (*config.allowed_hosts, listeners[0].getsockname()[0])), go_builds
         )
-        await self._background.start(self._upkeep.run)
+        await self._background.start(self._storage.upkeep.run)
         await self._outside.start(self._background)
         await self._background.start(supervised, "checksum database", self._checksums.run)
         await self._swarms.start()
@@ -437,7 +417,7 @@ class Assembly:
         )
         server = Server(
             app.handle,
-            limits=openfiles.limits_for(self._files),
+            limits=openfiles.limits_for(self._storage.max_open_files),
             fast=app.fast,
             admit=app.admit,
             body_limit=app.body_limit,
@@ -452,6 +432,8 @@ class Assembly:
             self._checksums.statistics,
             self._commands.unproven,
             self._swarms.neighbours.peers,
+            self._failures,
+            lambda: self._write_behind.unstored,
         )
         return server
 

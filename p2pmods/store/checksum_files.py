@@ -2,7 +2,8 @@
 
 `DATA/modules/sumdb/<name>/` is public, also for `GOPROXY=file://DATA/modules`: `supported`, `latest`, `lookup/`,
 `tile/`. A lookup file carries the tree head that was newest when it was written, and is never rewritten. So the set H
-of tree heads only grows, and the right-edge tiles of every head in H stay on disk for ever.
+of tree heads only grows, and the right-edge tiles of every head in H must stay available. A partial tile is removed
+once its full tile is on disk, because the `go` command then uses the start of the full tile instead.
 
 `DATA/sumdb/<name>/` is private to the node: `heads.json` holds H and is the commit point of every update;
 `growth.json` tells how large the newest head was on each day; `frozen.json` exists once the database was caught
@@ -10,8 +11,8 @@ signing two different logs. No code removes `frozen.json`: a person who has read
 runs.
 
 Every file is written under a temporary name and renamed, tiles before the lookups and heads that need them, so a kill
-between two writes leaves the old state or the new one. What a full disk does not take is kept in memory and written
-with the next update.
+between two writes leaves the old state or the new one. While the disk is full or low on space, files are kept in
+memory and written with a later update.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ import hashlib
 import json
 import os
 import re
+import shutil
 import threading
 import time
 from dataclasses import dataclass
@@ -32,11 +34,12 @@ from typing import TYPE_CHECKING, Any, Final
 from p2pmods.errors import MalformedData, StoreError, SumdbSecurityError, printable
 from p2pmods.files import sync_directory, write_whole
 from p2pmods.store import fs
+from p2pmods.store.space import is_low_on_space
 from p2pmods.sumdb.growth import MAX_GROWTH, LogGrowth, format_growth, parse_growth
 from p2pmods.sumdb.note import MAX_NOTE, Verifier
 from p2pmods.sumdb.records import MAX_LOOKUP, lookup_path
 from p2pmods.sumdb.tiles import FULL, Tile
-from p2pmods.sumdb.tlog import TreeHead, open_head
+from p2pmods.sumdb.tlog import HASH_SIZE, TreeHead, open_head
 from p2pmods.supervision import stop_if_cancelled
 
 if TYPE_CHECKING:
@@ -168,6 +171,7 @@ class ChecksumFiles(SumdbDirectory):
         if not _NAME.fullmatch(name):
             raise StoreError(f"a checksum database cannot be called {printable(name)!r}")
         super().__init__(data / "modules" / "sumdb" / name)
+        self._data = data
         self._private = data / "sumdb" / name
         self._evidence = data / "evidence"
         self._temporary = data / "tmp"
@@ -191,9 +195,27 @@ class ChecksumFiles(SumdbDirectory):
         return [heads[size] for size in sorted(heads)]
 
     def save_tiles(self, tiles: Mapping[Tile, bytes]) -> None:
-        """Write proven tiles; those that are there already are left alone."""
-        wanted = {self.tile_path(tile): data for tile, data in tiles.items()}
-        self._save({path: data for path, data in wanted.items() if self.read(path, len(data)) != data})
+        """Write verified tiles that are not there yet, and remove the partial tiles that they replace."""
+        self._save({self.tile_path(tile): data for tile, data in tiles.items() if not self._has_tile(tile, data)})
+        for tile in tiles:
+            if tile.is_full:
+                _remove_partial_tiles(self.tile_path(tile))
+
+    def _has_tile(self, tile: Tile, data: bytes) -> bool:
+        """Whether the hashes `data` are stored, as this tile or as the start of its full tile."""
+        for candidate in dict.fromkeys((tile, tile.full)):
+            stored = self.read(self.tile_path(candidate), candidate.size)
+            if stored is not None and len(stored) == candidate.size and stored.startswith(data):
+                return True
+        return False
+
+    def remove_replaced_tiles(self) -> None:
+        """Remove all partial tiles whose full tile is on disk. A crash or an earlier release may have left some."""
+        for directory, below, _ in os.walk(self.root / "tile"):
+            stop_if_cancelled()
+            for name in [name for name in below if name.endswith(".p")]:
+                below.remove(name)
+                _remove_partial_tiles(Path(directory, name.removesuffix(".p")))
 
     def save_heads(self, heads: Sequence[TreeHead]) -> None:
         """Commit H, sorted by size; the last head becomes `latest`. Its tiles must have been saved before."""
@@ -282,17 +304,34 @@ class ChecksumFiles(SumdbDirectory):
     def _save(self, files: Mapping[Path, bytes]) -> None:
         """Write in order; from the first failure on, keep the rest in memory. StoreError when that is full."""
         left = dict(files)
+        if self._defer(left):
+            return
         # While nothing is unsaved, threads may write concurrently: each file's dependencies were saved before.
         if not self._unsaved and self._write(left) is None:
             return
         with self._waiting:
-            for path, data in left.items():
-                self._unsaved.pop(path, None)  # moves to the end, behind the tiles that the new content needs
-                self._unsaved[path] = data
+            self._add_unsaved(left)
             error = self._write(self._unsaved)
             self.problem = f"cannot write {error.filename or self.root}: {error.strerror}" if error else None
             if error and sum(map(len, self._unsaved.values())) > MAX_UNSAVED:
                 raise StoreError(f"the checksum database: {self.problem}; make room on the disk") from error
+
+    def _defer(self, files: Mapping[Path, bytes]) -> bool:
+        """Keep `files` in memory if the disk is low on space and they fit. Evidence is never deferred."""
+        if any(path.parent == self._evidence or path.name == FROZEN for path in files):
+            return False
+        if not is_low_on_space(self._data):
+            return False
+        with self._waiting:
+            if sum(map(len, (*self._unsaved.values(), *files.values()))) > MAX_UNSAVED:
+                return False
+            self._add_unsaved(files)
+        return True
+
+    def _add_unsaved(self, files: Mapping[Path, bytes]) -> None:
+        for path, data in files.items():
+            self._unsaved.pop(path, None)  # moves to the end, behind the tiles that the new content needs
+            self._unsaved[path] = data
 
     def _write(self, files: dict[Path, bytes]) -> OSError | None:
         """Write `files` in order, removing each from the mapping; stop at the first failure and return it."""
@@ -312,3 +351,12 @@ class ChecksumFiles(SumdbDirectory):
         self._temporary.mkdir(parents=True, exist_ok=True, mode=0o700)
         path.parent.mkdir(parents=True, exist_ok=True)
         write_whole(path, data, scratch=self._temporary)
+
+
+def _remove_partial_tiles(full_tile: Path) -> None:
+    """Remove the directory with the partial versions of a tile, if the complete tile is on disk."""
+    partials = full_tile.with_name(f"{full_tile.name}.p")
+    with contextlib.suppress(OSError):
+        if partials.is_dir() and full_tile.stat().st_size == FULL * HASH_SIZE:
+            sync_directory(full_tile.parent)  # A power cut must not lose both.
+            shutil.rmtree(partials)

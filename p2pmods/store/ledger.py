@@ -13,6 +13,7 @@ from p2pmods.store import fs, quarantine
 from p2pmods.store.checksum_files import FROZEN
 from p2pmods.store.core import QUARANTINED, StoreCore
 from p2pmods.store.notes import WithdrawnState
+from p2pmods.store.space import shortage_of
 from p2pmods.store.stored import Alarm, Amount, FileTraffic, RememberedAnswer
 from p2pmods.store.verdicts import Verdicts
 from p2pmods.trust.evidence import SourceKind
@@ -209,6 +210,10 @@ class Ledger:
             self._core.trouble = str(error)
         self._flushed_at = self._core.clock()
 
+    def shortage(self) -> str | None:
+        """Return a message if the disk is so low on space that new files should not be cached, else None."""
+        return shortage_of(self._core.layout.data)
+
     def statistics(self) -> StoreStatistics:
         """Never raises: a broken index shows as `trouble`."""
         core = self._core
@@ -232,7 +237,7 @@ class Ledger:
             given=total.get(_GIVEN, FileTraffic()),
             traffic_now=self.traffic_now(),
             given_now=core.counters.now().get(_GIVEN, FileTraffic()),
-            trouble=core.trouble,
+            trouble=core.trouble or self.shortage(),
             traffic_today={name: core.counters.today(name) for name in _SOURCES},
         )
 

@@ -16,6 +16,7 @@ from p2pmods.errors import MalformedData, StoreError, ZipRefused
 from p2pmods.gomod.h1 import h1_digest
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store import fs
+from p2pmods.store.space import shortage_of
 from p2pmods.store.stored import StoredFile
 from p2pmods.store.temp import TempFile
 from p2pmods.store.verification import check_file
@@ -93,6 +94,8 @@ class PinnedFiles:
         path = None if checked.h1 is None else self._path(checked.key, checked.h1)
         if path is None or checked.h1 is None:
             raise ValueError("only a file with a hash can be pinned")
+        if verified.source.kind is not SourceKind.IMPORT and (shortage := shortage_of(self._directory.parent)):
+            raise StoreError(shortage)
         self._make_room(checked.size)
         if isinstance(content, bytes):
             with TempFile(self._tmp) as temp:

@@ -105,7 +105,7 @@ class Store(Ledger):
     def look_at_disk(self) -> str | None:
         """Blocks a little: test whether the disk takes writes (again); None if so, else the reason."""
         self._core.look_at_disk()
-        return self._core.trouble
+        return self._core.trouble or self.shortage()
 
     def rotate_log(self) -> bool:
         """Blocks: compact audit.jsonl if it is due; False when it is not. Raises StoreError."""
@@ -262,9 +262,12 @@ class Store(Ledger):
 
     # Writing
 
-    def temp(self) -> TempFile:
-        """A new temporary file to write into. Raises StoreError only when no disk of this machine takes it."""
-        return TempFile(self._core.layout.tmp)
+    def temp(self, *, use_reserve: bool = False) -> TempFile:
+        """A new temporary file to write into. Raises StoreError only when no disk of this machine takes it.
+
+        During a `shortage` the file cannot be committed, unless `use_reserve` says that the user asked to store it.
+        """
+        return TempFile(self._core.layout.tmp, None if use_reserve else self.shortage())
 
     def commit(self, verified: VerifiedFile, content: Content) -> StoredFile:
         """Blocks: store a file. `content` is a TempFile, bytes, or a path in the module cache (linked or copied).
@@ -284,7 +287,7 @@ class Store(Ledger):
         try:
             checked, _ = self.pinned.check(kept.key, kept.path)
             verified = admit(checked, kept.source, [statement])
-            with self.temp() as temp:
+            with self.temp(use_reserve=True) as temp:
                 with fs.stream_regular(kept.path) as stream:
                     while part := stream.read(fs.WINDOW):
                         temp.write(part)

@@ -7,14 +7,18 @@ import os
 import sys
 import tempfile
 import uuid
-from typing import IO, TYPE_CHECKING, Any, Self, cast
+from contextlib import suppress
+from pathlib import Path
+from typing import IO, TYPE_CHECKING, Any, Final, Self, cast
 
 from p2pmods.errors import StoreError
 from p2pmods.store import fs
+from p2pmods.store.space import is_low_on_space
 
 if TYPE_CHECKING:
-    from pathlib import Path
     from types import TracebackType
+
+MAX_IN_MEMORY: Final = 128 << 20  # bytes of one file that are kept in memory only to save disk space
 
 
 class TempFile:
@@ -23,11 +27,15 @@ class TempFile:
     When that disk is full, the file moves (spills) to the system's temporary directory, and if that is full too, to
     memory (Linux only). Then `trouble` says why; the bytes can still be verified and passed on through `pread` or
     `open`, but not committed. Leaving the `with` block discards a file that was not committed. Not thread-safe.
+
+    `shortage` is the reason why the disk should not be used although it is not full yet. The file then starts in the
+    system's temporary directory if that has plenty of space, or else in memory. It only uses a disk that is low on
+    space if it is too large for memory, or if the system has no in-memory files.
     """
 
-    __slots__ = ("_closed", "_descriptor", "_spill", "_spills", "path", "size", "synced", "trouble")
+    __slots__ = ("_closed", "_descriptor", "_max_size", "_spill", "_spills", "path", "size", "synced", "trouble")
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, shortage: str | None = None) -> None:
         self.path: Path = _name_in(directory)
         self.size = 0
         self.synced = False
@@ -36,6 +44,14 @@ class TempFile:
         self._spills = [_on_disk, _in_memory]  # places not tried yet
         self._descriptor = -1
         self._closed = False
+        self._max_size = sys.maxsize  # beyond which the file moves to the next place
+        if shortage is not None:
+            if not _has_room_in_system_temp():
+                self._spills.insert(0, _in_memory)
+                self._max_size = MAX_IN_MEMORY
+            with suppress(StoreError):  # Use the reserve if there is no other place.
+                self._go_elsewhere(StoreError(shortage))
+                return
         try:
             self._descriptor = fs.create(self.path)
         except OSError as error:
@@ -56,6 +72,10 @@ class TempFile:
     def write_at(self, offset: int, data: bytes) -> None:
         """Write at `offset`; a gap before it reads as zeros. Raises StoreError as `write` does."""
         self.synced = False
+        if self.trouble is not None and offset + len(data) > self._max_size:
+            self._max_size = sys.maxsize
+            with suppress(StoreError):  # The file stays where it is.
+                self._go_elsewhere(self.trouble)
         while True:
             try:
                 fs.pwrite(self._descriptor, offset, data)
@@ -190,6 +210,13 @@ class TempFile:
 
 def _name_in(directory: Path) -> Path:
     return directory / f"{uuid.uuid4().hex}.part"
+
+
+def _has_room_in_system_temp() -> bool:
+    try:
+        return not is_low_on_space(Path(tempfile.gettempdir()))
+    except OSError:  # No temporary directory is writable.
+        return False
 
 
 def _on_disk() -> IO[bytes]:

@@ -10,12 +10,15 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from p2pmods.backoff import FailureLog
+from p2pmods.errors import NotFound
 from p2pmods.upstream.demand import demand_check
 from p2pmods.upstream.sockets import DEAD
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
+    from p2pmods.errors import SourceError
     from p2pmods.upstream.limits import UpstreamLimits
 
 
@@ -29,7 +32,8 @@ class HostStatistics:
     """Counts of one host (`host:port`): files requested, bytes received, failures, and attempts beyond the first.
 
     `last_success` is Unix time. `last_failure`: why the last file did not come, None when it came. `clock_error`:
-    seconds by which this machine's clock is ahead of the host's, None until it told the time.
+    seconds by which this machine's clock is ahead of the host's, None until it told the time. `errors` counts the
+    failures other than "not found".
     """
 
     host: str
@@ -40,6 +44,7 @@ class HostStatistics:
     last_failure: str | None
     last_success: float | None
     clock_error: float | None = None
+    errors: int = 0
 
 
 class RequestSlots:
@@ -163,6 +168,8 @@ class UpstreamHost:
         self._authority = authority
         self._successes = 0
         self._failures = 0
+        self._errors = 0
+        self._log = FailureLog("upstream request failed", "upstream requests succeed again")
         self._last_failure: str | None = None
         self._last_success: float | None = None
         self._clock_error: float | None = None
@@ -179,6 +186,7 @@ class UpstreamHost:
         self._successes += 1
         self._last_success = at
         self._last_failure = None
+        self._log.succeeded(upstream=self._authority)
 
     def told(self, headers: Mapping[str, str], *, at: float) -> None:
         """It answered at Unix time `at`. A cache leaves the Date of its copy, and adds the Age (RFC 9111, 4.2.3)."""
@@ -187,10 +195,13 @@ class UpstreamHost:
             served = parsedate_to_datetime(headers.get("date", "")).timestamp()
             self._clock_error = at - served - (int(age) if age.isascii() and age.isdigit() and len(age) < 10 else 0)
 
-    def failed(self, reason: str) -> None:
+    def failed(self, error: SourceError) -> None:
         """A file was not delivered."""
         self._failures += 1
-        self._last_failure = reason
+        self._last_failure = error.reason
+        if not isinstance(error, NotFound):
+            self._errors += 1
+            self._log.failed(error.reason, upstream=self._authority)
 
     def statistics(self) -> HostStatistics:
         """Frozen figures."""
@@ -203,4 +214,5 @@ class UpstreamHost:
             self._last_failure,
             self._last_success,
             self._clock_error,
+            self._errors,
         )

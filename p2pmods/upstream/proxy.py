@@ -27,7 +27,7 @@ from p2pmods.upstream.answer import (
     raise_for_status,
     refusal_type,
 )
-from p2pmods.upstream.connections import Connections, proxy_authorization
+from p2pmods.upstream.connections import Connections
 from p2pmods.upstream.contact import NoAnswer
 from p2pmods.upstream.demand import is_awaited, patience
 from p2pmods.upstream.failure import (
@@ -271,7 +271,7 @@ class ProxyClient:
         authority, now = request.origin.authority, trio.current_time()
         if isinstance(error, Unreachable):
             if request.anonymous:  # another node could choose a request that times out, to make this host look dead
-                request.host.failed(error.reason)
+                request.host.failed(error)
                 return
             if isinstance(error, CaptivePortal):
                 self.offline.met_portal(now=now)
@@ -284,7 +284,7 @@ class ProxyClient:
             self.offline.delivered()
             request.host.succeeded(at=self._clock())
         else:
-            request.host.failed(error.reason)
+            request.host.failed(error)
 
     async def _fetch_with_retries(self, request: Request) -> None:
         """Retry with backoff until the file is complete, the attempts are used up, or the deadline has passed."""
@@ -420,7 +420,8 @@ class ProxyClient:
     async def _ask(self, request: Request, origin: Origin) -> tuple[UpstreamConnection, ResponseHead]:
         """The head of the answer, and the connection from which to read the rest; return that with `put_back`."""
         request.head, request.is_logged = None, False
-        data, contact = self._request_bytes(origin, request.transfer), self._contact(request, origin)
+        data = request.encode(origin, self._connections.web_proxy_for(origin))
+        contact = self._contact(request, origin)
         taken = await self._connections.take(origin, contact)
         with self._deadline(request, self.limits.answer):
             connection, request.head = await self._connections.ask(taken, origin, data, contact, request.host)
@@ -480,20 +481,6 @@ class ProxyClient:
             had_credentials=bool(request.origin.credentials),
             refusal=refusal_type(head, text, request.path, request.redirect_target),
         )
-
-    def _request_bytes(self, origin: Origin, transfer: Transfer) -> bytes:
-        host = origin.host_header.encode("ascii")
-        target = origin.target.encode("ascii")
-        lines = [b"Host: %b\r\nAccept-Encoding: identity\r\n" % host]
-        lines += [b"%b: %b\r\n" % header for header in transfer.request_headers()]
-        lines += [f"{name}: {value}\r\n".encode("latin-1") for name, value in origin.credentials]
-        if all(name.lower() != "user-agent" for name, _ in origin.credentials):
-            lines.append(b"User-Agent: p2pmods\r\n")
-        via = self._connections.web_proxy_for(origin)
-        if via is not None:
-            target = b"http://%b%b" % (host, target)
-            lines.append(proxy_authorization(via))
-        return b"%b %b HTTP/1.1\r\n%b\r\n" % (transfer.method, target, b"".join(lines))
 
 
 def _check_reach(origin: Origin, wait: float) -> None:

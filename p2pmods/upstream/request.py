@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from p2pmods.upstream.answer import TOO_MANY
+from p2pmods.upstream.connections import proxy_authorization
 from p2pmods.upstream.failure import Unreachable
 
 if TYPE_CHECKING:
@@ -51,3 +52,17 @@ class Request:
     def is_hosts_fault(self, error: UpstreamFailed) -> bool:
         """Whether the host failed (no connection, or a status such as 503), not just a body or its resumption."""
         return isinstance(error, Unreachable) or error.attempts[-1].status not in (None, 206, 416)
+
+    def encode(self, origin: Origin, via: str | None) -> bytes:
+        """Return the HTTP request for `origin`, which may be a redirect's target, to send through the proxy `via`."""
+        host = origin.host_header.encode("ascii")
+        target = origin.target.encode("ascii")
+        lines = [b"Host: %b\r\nAccept-Encoding: identity\r\n" % host]
+        lines += [b"%b: %b\r\n" % header for header in self.transfer.request_headers()]
+        lines += [f"{name}: {value}\r\n".encode("latin-1") for name, value in origin.credentials]
+        if all(name.lower() != "user-agent" for name, _ in origin.credentials):
+            lines.append(b"User-Agent: p2pmods\r\n")
+        if via is not None:
+            target = b"http://%b%b" % (host, target)
+            lines.append(proxy_authorization(via))
+        return b"%b %b HTTP/1.1\r\n%b\r\n" % (self.transfer.method, target, b"".join(lines))

@@ -18,7 +18,7 @@ from p2pmods.fetch import store_state
 from p2pmods.fetch.disk_limit import DiskLimiter, is_cut_off, limit_on
 from p2pmods.fetch.limits import UpkeepLimits
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.node import assembly
+from p2pmods.node import storage
 from p2pmods.store.limits import StoreLimits
 from p2pmods.store.store import Store
 from p2pmods.upstream.route import UpstreamStatistics
@@ -249,7 +249,7 @@ async def test_one_that_cannot_be_removed_does_not_keep_the_others(
     assert [line.get("files") for line in lines] == [None, 1]
 
 
-async def test_a_failing_index_makes_it_try_again(
+async def test_a_failing_index_is_retried_with_a_back_off(
     scene: Scene, monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
 ) -> None:
     calls = 0
@@ -260,9 +260,9 @@ async def test_a_failing_index_makes_it_try_again(
         raise StoreError("the disk is full")
 
     monkeypatch.setattr(scene.disk_limiter, "check", check)
-    with trio.move_on_after(UpkeepLimits().first_look + 2.5 * UpkeepLimits().look):
+    with trio.move_on_after(UpkeepLimits().first_look + 10 * UpkeepLimits().look):
         await scene.disk_limiter.run()
-    assert calls == 3
+    assert calls == 4  # after 0, 1, 3 and 7 intervals
 
 
 @pytest.mark.parametrize(
@@ -387,7 +387,7 @@ async def test_a_node_that_is_cut_off_lets_go_first_what_a_neighbour_has_and_nam
         for module in (MODULES[0], MODULES[1], ModuleVersion("private.example/plan", "v1.0.0"))
     )
     limits: list[int] = []
-    monkeypatch.setattr(assembly, "limit_on", lambda _limit, _data: limits[0] if limits else None)
+    monkeypatch.setattr(storage, "limit_on", lambda _limit, _data: limits[0] if limits else None)
     async with open_room(world) as room:
         bob = await room.start("bob")
         ann = await room.start("ann", bob, private="private.example", no_proxy="")

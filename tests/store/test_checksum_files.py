@@ -135,6 +135,32 @@ def test_only_the_newest_heads_are_listed_but_all_tiles_stay(tmp_path: Path) -> 
     assert (again.root / "tile" / "8" / "0" / "000.p" / "10").read_bytes() == LOG.tile(Tile(0, 0, 10))
 
 
+async def test_full_tiles_replace_partial_tiles_and_old_records_still_verify(tmp_path: Path) -> None:
+    log = LOG.fork(700)
+    tiles = ChecksumFiles(tmp_path, LOG.name).root / "tile" / "8" / "0"
+    async with open_node(tmp_path, LogSource(log)) as node:
+        await node.prove(NEW)
+        assert (tiles / "002.p").is_dir()
+        log.grow(100)
+        await node.prove(OLD)
+        assert not (tiles / "002.p").exists()
+        assert (tiles / "003.p").is_dir()
+    async with open_node(tmp_path, LogSource(log)) as node:
+        assert await go_client(node, log.verifier_key).lookup(lookup_path(NEW))
+    assert await file_client(tmp_path, log).lookup(lookup_path(NEW))
+
+
+@pytest.mark.parametrize("is_intact", [True, False])
+def test_partial_tiles_of_an_earlier_run_are_removed_if_the_full_tile_is_intact(
+    tmp_path: Path, is_intact: bool
+) -> None:
+    files, partial, full = ChecksumFiles(tmp_path, LOG.name), Tile(0, 0, 10), Tile(0, 0, 256)
+    files.save_tiles({partial: LOG.tile(partial)})
+    files.tile_path(full).write_bytes(LOG.tile(full) if is_intact else b"")
+    files.remove_replaced_tiles()
+    assert files.tile_path(partial).exists() != is_intact
+
+
 def test_heads_by_another_key_are_not_loaded(tmp_path: Path) -> None:
     files = ChecksumFiles(tmp_path, LOG.name)
     files.save_heads([open_head(LOG.head(10), VERIFIER)])

@@ -30,6 +30,7 @@ from p2pmods.gomod.modfile import parse_go_mod
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.semver import is_pseudo_version, is_valid
 from p2pmods.project.files import find_go_files, load_go_sum
+from p2pmods.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -169,6 +170,8 @@ def get(flags: Mapping[str, object], targets: list[str], *, build: bool = False,
         with waiting("waiting for the last proofs"):
             report = found.session.end()
         failed, unproven = found.failed, found.unproven
+        if _has_downloaded(report) and (trouble := found.node.get("status").get("trouble")):
+            failed = {**failed, "cache": f"{printable(trouble, 500)}\nhint: free some disk space and try again"}
         if unproven is not None:
             report["unproven"] = min(report["unproven"], unproven)  # some got their proof since they were served
         if as_json:
@@ -182,6 +185,11 @@ def get(flags: Mapping[str, object], targets: list[str], *, build: bool = False,
         note_failures({} if as_json else failed)
         sys.stdout.flush()  # before the node ends, which takes a while
     return FAILED if failed else 0
+
+
+def _has_downloaded(report: Mapping[str, Any]) -> bool:
+    """Whether the session got any module that was not on this machine already."""
+    return bool(report["sources"].keys() - {SourceKind.STORE, SourceKind.MODULE_CACHE})
 
 
 def _compiled(found: Fetched) -> Counter[str]:

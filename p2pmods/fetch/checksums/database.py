@@ -179,6 +179,7 @@ class DatabaseChecksums:
         await self._records.count_held()
         await self._heads.follow_clients(local_only=True)
         task_status.started()
+        await trio.to_thread.run_sync(self._files.remove_replaced_tiles)
         backoff = Backoff(self.limits.again)
         clients = Retry("check the local go command's tree head of the checksum database", backoff)
         peers = Retry("check new tree heads of the checksum database", backoff)

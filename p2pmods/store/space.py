@@ -1,0 +1,47 @@
+"""Decides when the disk is too short of space for the node to keep copies of files.
+
+The `go` command needs room for its own copy of each zip, for the extracted source and for the build cache, usually on
+the same disk as the node. The node's copy is optional, so it must never be the reason that a build runs out of space.
+The node therefore leaves a reserve free, and serves new files without caching them when less than that is left.
+"""
+
+from __future__ import annotations
+
+import os
+from shutil import disk_usage
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+RESERVE: Final = 1 << 30  # bytes; enough for a toolchain and a large build
+DEDICATED_RESERVE_SHARE: Final = 0.1  # of a file system that contains nothing else, if that is less than RESERVE
+
+
+def is_low_on_space(directory: Path) -> bool:
+    """Whether the disk of `directory` has less free space than the reserve. False if that cannot be determined."""
+    try:
+        disk = disk_usage(directory)
+        if disk.free >= RESERVE:
+            return False
+        return disk.free < disk.total * DEDICATED_RESERVE_SHARE or not _has_own_file_system(directory)
+    except OSError:
+        return False
+
+
+def shortage_of(data: Path) -> str | None:
+    """Return a message for the user if the disk of the data directory is low on space, else None."""
+    return f"the disk of {data} is low on space, so new files are not cached" if is_low_on_space(data) else None
+
+
+def _has_own_file_system(directory: Path) -> bool:
+    """Whether `directory` is all that its file system contains, so that no build competes for the space."""
+    level = directory.resolve()
+    while level != level.parent and not os.path.ismount(level):
+        try:
+            if any(entry.name not in (level.name, "lost+found") for entry in level.parent.iterdir()):
+                return False
+        except OSError:
+            return False
+        level = level.parent
+    return True
