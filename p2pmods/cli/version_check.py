@@ -7,10 +7,10 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from p2pmods.cli.output import note
+from p2pmods.config.ownfile import MAX_NODE_FILE, NODE_FILE
 from p2pmods.errors import UserError, printable
 from p2pmods.files import reading
 from p2pmods.hints import hint
-from p2pmods.store.layout import MAX_NODE_FILE, NODE_FILE
 from p2pmods.version import installed_version, is_older
 
 if TYPE_CHECKING:

@@ -7,13 +7,16 @@ import json
 import os
 import shlex
 import stat
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from p2pmods.errors import StoreError
 from p2pmods.files import write_whole
 
 if TYPE_CHECKING:
     from pathlib import Path
+
+NODE_FILE: Final = "node.json"
+MAX_NODE_FILE: Final = 64 << 10  # bytes
 
 
 def make_data_directory(data: Path) -> None:

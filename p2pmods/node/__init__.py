@@ -3,8 +3,8 @@
 Start with `running.py`, from start to stop; `assembly.py` connects all parts, and `swarms.py` those of the meshes.
 """
 
+from p2pmods.config.ownfile import NODE_FILE
 from p2pmods.node.node import Node
 from p2pmods.node.running import run_node
-from p2pmods.store.layout import NODE_FILE
 
 __all__ = ["NODE_FILE", "Node", "run_node"]

@@ -16,12 +16,12 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import filelock
 
-from p2pmods.config.ownfile import check_link, hide_from_git
+from p2pmods.config.ownfile import MAX_NODE_FILE, NODE_FILE, check_link, hide_from_git
 from p2pmods.errors import StoreError, StoreInUse, printable
 from p2pmods.files import reading
 from p2pmods.hints import command_line
 from p2pmods.store import fs
-from p2pmods.store.layout import MAX_NODE_FILE, NODE_FILE, Layout
+from p2pmods.store.layout import Layout
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -10,6 +10,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.config.ownfile import MAX_NODE_FILE as MAX_NODE_FILE
+from p2pmods.config.ownfile import NODE_FILE as NODE_FILE
 from p2pmods.errors import InvalidPath, InvalidVersion
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion, escape_path, unescape_path, unescape_version
 
@@ -17,8 +19,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
 VERSIONS: Final = "@v"
-NODE_FILE: Final = "node.json"
-MAX_NODE_FILE: Final = 64 << 10  # bytes
 _KINDS: Final = {kind.value: kind for kind in FileKind}
 
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.cli.client import read_node_file
-from p2pmods.store.layout import NODE_FILE
+from p2pmods.config.ownfile import NODE_FILE
 from simulations.bench.children import BenchFailed, Child
 from simulations.bench.workshop import ROOT, Proxy, Workshop, python
 

@@ -40,11 +40,12 @@ async def test_commands_warn_once_about_an_outdated_node(home: Path, monkeypatch
     assert (await world.p2pmods("status")).err == "", "A node that has exited needs no restart."
 
 
-def test_a_current_node_costs_no_import_of_the_http_client(tmp_path: Path) -> None:
+def test_a_current_node_costs_no_slow_imports(tmp_path: Path) -> None:
     (tmp_path / "node.json").write_text(json.dumps({"version": __version__}))
     code = (
         "import pathlib, sys; from p2pmods.cli.version_check import warn_if_node_differs;"
-        "warn_if_node_differs(pathlib.Path(sys.argv[1])); sys.exit('http.client' in sys.modules)"
+        "warn_if_node_differs(pathlib.Path(sys.argv[1])); "
+        "sys.exit('http.client' in sys.modules or 'p2pmods.store' in sys.modules)"
     )
     assert subprocess.run([sys.executable, "-c", code, str(tmp_path)], check=False).returncode == 0
 
