@@ -13,10 +13,10 @@ from typing import IO, TYPE_CHECKING, Any, Final
 from urllib.parse import quote, urlencode, urlsplit
 
 from p2pmods.cli.limits import LIMITS, CommandLimits
+from p2pmods.config.ownfile import MAX_NODE_FILE, NODE_FILE
 from p2pmods.errors import UserError, printable, words
 from p2pmods.gomod.urls import parse_url
 from p2pmods.store.fs import elsewhere, is_ours, stream_regular
-from p2pmods.store.layout import MAX_NODE_FILE, NODE_FILE
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping

@@ -10,8 +10,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.config.ownfile import MAX_NODE_FILE as MAX_NODE_FILE
-from p2pmods.config.ownfile import NODE_FILE as NODE_FILE
 from p2pmods.errors import InvalidPath, InvalidVersion
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion, escape_path, unescape_path, unescape_version
 
