@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-import structlog
-
 from p2pmods.api.response_cache import Ready, ResponseCache
 from p2pmods.api.responses import failure_answer, file_answer, listing_answer
 from p2pmods.api.routes import FileRoute, ListRoute, QueryRoute
+from p2pmods.backoff import FailureLog
 from p2pmods.errors import HashMismatch, Refused, StoreChanged, StoreError, Unavailable, ZipRefused
 from p2pmods.fetch.holdings import settled_file
 from p2pmods.fetch.listings import list_name, query_name
@@ -29,8 +28,6 @@ if TYPE_CHECKING:
     from p2pmods.gomod.module import FileKey
     from p2pmods.httpd.message import Response
     from p2pmods.store.store import Store
-
-log = structlog.get_logger()
 
 
 class DownloadApi:
@@ -56,6 +53,7 @@ class DownloadApi:
         self._failures = failures
         self._look_ahead = look_ahead
         self._is_proof_wanted = is_proof_wanted
+        self._pin_log = FailureLog("failed to record that a go.sum file lists a cached file")
         self._small = ResponseCache(lambda: store.generation)
 
     def ready(self, target: str, session: Session | None) -> bytes | None:
@@ -167,7 +165,7 @@ class DownloadApi:
                 if held.h1 == served.h1:
                     self._store.add_evidence(held, pin)
         except StoreError as error:
-            log.warning("a go.sum's word could not be recorded", file=str(served.key), error=str(error))
+            self._pin_log.failed(str(error), file=str(served.key))
 
     def _file_answer(self, served: Served, target: str) -> Response:
         response = file_answer(served)

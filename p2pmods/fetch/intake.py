@@ -120,7 +120,7 @@ class Intake:
         try:
             await trio.to_thread.run_sync(self._store.pinned.keep, verified, content)
         except (StoreError, OSError) as error:
-            log.warning("a file was passed on but not kept", file=str(key), error=str(error))
+            self._write_behind.record_unstored(key, str(error))
             if isinstance(content, TempFile):
                 content.discard()
         return replace(served, lasting=False)

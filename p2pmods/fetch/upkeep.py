@@ -93,7 +93,7 @@ class Upkeep:
             if trouble != before and trouble is not None:
                 log.warning("cannot cache new files; serving them without keeping a copy", reason=trouble)
             elif trouble != before:
-                log.info("the disk takes new files again")
+                log.info("the disk has space for new files again")
             before = trouble
             await trio.sleep(self._limits.look_unwritable if trouble else self._limits.look)
 

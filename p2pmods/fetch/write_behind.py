@@ -145,6 +145,11 @@ class WriteBehind:
         while not now.isdisjoint(self._pending):
             await self._batch_done.wait()
 
+    def record_unstored(self, key: FileKey, reason: str) -> None:
+        """Count and log a file that was served but could not be written to the disk."""
+        self.unstored += 1
+        self._failure_log.failed(reason, file=str(key))
+
     def _check_space(self) -> str | None:
         """Return the store's shortage of space, if any, and call `on_shortage` if it is new."""
         shortage = self._store.shortage()
@@ -227,8 +232,7 @@ class WriteBehind:
             except Exception as fault:  # the border between one commit and the node
                 error = fault
         if isinstance(error, StoreError):
-            self.unstored += 1
-            self._failure_log.failed(str(error), file=str(verified.key))
+            self.record_unstored(verified.key, str(error))
         elif isinstance(error, (HashMismatch, Poisoned, Tombstoned)):
             log.warning("a file was passed on but not kept", file=str(verified.key), error=str(error))
         elif error is not None:

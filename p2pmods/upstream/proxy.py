@@ -283,7 +283,7 @@ class ProxyClient:
         if error is None:
             self.offline.delivered()
             request.host.succeeded(at=self._clock())
-        else:
+        elif request.transfer.method != b"HEAD":  # Many proxies lack HEAD, so a GET follows and is counted instead.
             request.host.failed(error)
 
     async def _fetch_with_retries(self, request: Request) -> None:

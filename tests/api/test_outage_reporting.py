@@ -7,8 +7,12 @@ from typing import TYPE_CHECKING
 import pytest
 from structlog.testing import capture_logs
 
+from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.testing import upstream_faults as faults
+from p2pmods.upstream.failure import UpstreamFailed
 from p2pmods.upstream.limits import UpstreamLimits
+from p2pmods.upstream.offline import OfflineState
+from p2pmods.upstream.proxy import ProxyClient
 from tests.world import WIDGET
 
 if TYPE_CHECKING:
@@ -45,3 +49,13 @@ async def test_a_missing_module_is_a_404_and_no_error(world: World) -> None:
             assert await metric(node, "upstream_requests_total") >= len(PATHS)
             assert await metric(node, "upstream_errors_total") == 0
     assert not [event for event in events if event["log_level"] == "warning"]
+
+
+async def test_a_proxy_without_head_requests_causes_no_error(world: World) -> None:
+    world.publish()
+    world.upstream.fault(".zip", faults.only_if(lambda request: request.method != "HEAD", faults.status(501)))
+    client = ProxyClient(OfflineState(), environ={})
+    with pytest.raises(UpstreamFailed, match="501"):
+        await client.probe_zip(world.upstream.url, FileKey(WIDGET, FileKind.ZIP).url_path, b"HEAD", None)
+    client.close()
+    assert [host.errors for host in client.statistics()] == [0]

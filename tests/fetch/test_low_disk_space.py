@@ -19,6 +19,7 @@ from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store import fs, space
 from p2pmods.sumdb.records import lookup_path
 from p2pmods.testing.modzips import make_module_zip
+from tests.cli.runner import p2pmods_here
 from tests.mesh.test_pieces import received
 from tests.mesh.test_two_nodes import download
 from tests.world import WIDGET, Client, World, noise, open_room, wait_met, wait_offered, zip_h1
@@ -105,6 +106,16 @@ async def test_files_are_served_but_not_kept_until_there_is_space_again(world: W
     messages = [event["event"] for event in events]
     assert messages.count("served a file but did not cache it") == 1
     assert messages.count("caching new files again") == 1
+
+
+async def test_get_fails_because_it_cannot_prepare_an_offline_build(world: World, disk: Disk) -> None:
+    world.publish()
+    data = world.directory / "node"
+    disk.low.add(data)
+    async with world.node():
+        done = await trio.to_thread.run_sync(p2pmods_here, "get", "--data", data, str(WIDGET))
+    assert done.status == 1
+    assert "new files are not cached" in done.err
 
 
 async def test_a_tampered_zip_is_still_refused(world: World, disk: Disk) -> None:

@@ -171,7 +171,8 @@ def get(flags: Mapping[str, object], targets: list[str], *, build: bool = False,
             report = found.session.end()
         failed, unproven = found.failed, found.unproven
         if _has_downloaded(report) and (trouble := found.node.get("status").get("trouble")):
-            failed = {**failed, "cache": f"{printable(trouble, 500)}\nhint: free some disk space and try again"}
+            advice = "hint: run this again once the data directory is writable and has free space"
+            failed = {**failed, "cache": f"{printable(trouble, 500)}\n{advice}"}
         if unproven is not None:
             report["unproven"] = min(report["unproven"], unproven)  # some got their proof since they were served
         if as_json:
