@@ -12,6 +12,7 @@ from p2pmods.api.sessions import Access, Tokens
 from p2pmods.errors import MalformedData
 from p2pmods.httpd.guard import decode_path, is_host_allowed, is_read, is_same_origin
 from p2pmods.httpd.message import Response, Upload, text
+from p2pmods.store.space import using_reserve
 from p2pmods.upstream.command_shell import command_shell
 from p2pmods.upstream.demand import client_waits
 from p2pmods.upstream.offline import offline_command
@@ -110,6 +111,7 @@ class App:
         with (
             client_waits(),
             offline_command(access.is_offline),
+            using_reserve(access.uses_reserve),
             command_shell(access.shell),
             access.awaiting(wanted_by(route)),
         ):

@@ -40,6 +40,7 @@ from p2pmods.httpd.guard import is_read, is_same_origin
 from p2pmods.httpd.message import Response, text
 from p2pmods.httpd.socket_table import client_socket
 from p2pmods.store.leases import is_leased
+from p2pmods.store.space import using_reserve
 from p2pmods.upstream.command_shell import CommandShell, parse_environ
 from p2pmods.upstream.offline import offline_command
 
@@ -326,6 +327,7 @@ class ControlApi:
             str(origin or ""),
             private=private,
             is_offline=is_offline,
+            uses_reserve=body.get("uses_reserve") is True,
             shell=shell,
             is_launcher=body.get("launcher") is True,
             lives=partial(is_leased, self._config.data, process) if isinstance(process, int) else None,
@@ -371,6 +373,9 @@ class ControlApi:
 
     async def _report(self, session: Session, now: float, givers: Mapping[str, int] | None = None) -> Response:
         report = await trio.to_thread.run_sync(session.tally.report, self._commands.is_public)
+        if session.uses_reserve:  # Its command needs to know if the files could not be stored even so.
+            with using_reserve():
+                report["trouble"] = await trio.to_thread.run_sync(self._commands.disk_trouble)
         return _json({**report, "givers": givers, "elapsed_s": round(now - session.started, 3)})
 
 

@@ -10,6 +10,7 @@ import trio
 
 from p2pmods.api.routes import FileRoute
 from p2pmods.httpd.parser import ServerLimits
+from p2pmods.store.space import using_reserve
 from p2pmods.supervision import border, internal_error
 from p2pmods.upstream.command_shell import command_shell
 from p2pmods.upstream.demand import client_waits
@@ -64,8 +65,15 @@ class Prefetch:
         self._scope.cancel()
 
     async def _run(self, look_ahead: LookAhead, files: Collection[FileKey]) -> None:
-        is_offline, shell = self._access.is_offline, self._access.shell
-        with self._scope, self._lines, client_waits(), offline_command(is_offline), command_shell(shell):
+        access = self._access
+        with (
+            self._scope,
+            self._lines,
+            client_waits(),
+            offline_command(access.is_offline),
+            using_reserve(access.uses_reserve),
+            command_shell(access.shell),
+        ):
             await look_ahead.fetch_all(files, self._fetch)
 
     async def _fetch(self, key: FileKey) -> None:

@@ -22,6 +22,7 @@ from p2pmods.hints import hint
 from p2pmods.httpd.guard import is_same_origin
 from p2pmods.httpd.message import Response, text
 from p2pmods.httpd.parser import Refusal
+from p2pmods.store.space import using_reserve
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -87,7 +88,8 @@ class PublishApi:
         if not is_same_origin(headers):
             return Refusal(403, "refused: this request comes from a page of another origin")
         try:
-            return ZipUpload(self._store.temp(use_reserve=True))
+            with using_reserve():
+                return ZipUpload(self._store.temp())
         except StoreError as error:
             return Refusal(507, str(error))
 

@@ -38,6 +38,7 @@ class Session:
     origin: str = ""  # the name of that go.sum
     private: tuple[PrivateLists, ...] = ()  # the patterns of its shell
     is_offline: bool = False  # for this command the node behaves as if it were set to be offline
+    uses_reserve: bool = False  # its files are cached even when the disk is low on space
     shell: CommandShell | None = None  # nothing else keeps it
     ahead: Plan | None = None
     lives: Callable[[], bool] | None = None  # whether the command still runs; blocks
@@ -90,6 +91,10 @@ class Access:
     @property
     def is_offline(self) -> bool:
         return self.session is not None and self.session.is_offline
+
+    @property
+    def uses_reserve(self) -> bool:
+        return self.session is not None and self.session.uses_reserve
 
     def awaiting(self, name: str) -> AbstractContextManager[None]:
         """As Tally.awaiting, if there is a session."""

@@ -94,6 +94,7 @@ def open_session(
     project: Project | None = None,
     is_launcher: bool = False,
     tells_why: bool = False,
+    uses_reserve: bool = False,
 ) -> ProxySession:
     """Open a session, pinned to the hashes in `go_sum` (of the file `origin`) unless that is None.
 
@@ -101,6 +102,7 @@ def open_session(
     the session. `environ`: the environment in which it fetches private modules. Its page lists `project`.
     `is_launcher`: go commands get sessions of their own; for those that it cannot see, `project` is fetched ahead.
     `tells_why`: the command is told only that something failed, as its last line will say why.
+    `uses_reserve`: the node caches its files even when the disk is low on space.
     """
     private = tuple(private)
     answer = node.post(
@@ -117,6 +119,7 @@ def open_session(
             "build": list(map(str, project.required)) if project and is_launcher else [],
             "launcher": is_launcher,
             "tells_why": tells_why,
+            "uses_reserve": uses_reserve,
             "project": project and project.directory,
             "selected": list(map(str, project.selected)) if project else [],
         },

@@ -76,6 +76,10 @@ class ControlCommands(StoreState):
         with trio.move_on_after(within):
             await self._write_behind.wait_empty()
 
+    def disk_trouble(self) -> str | None:
+        """Return the reason why new files cannot be cached, if there is one. Blocks."""
+        return self.store.look_at_disk()
+
     def status(self) -> dict[str, Any]:
         """`status --json` of the running node."""
         report = super().status()

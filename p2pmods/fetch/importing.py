@@ -22,6 +22,7 @@ from p2pmods.gomod.info import format_info, parse_info, version_and_time
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.gomod.paths import is_toolchain
 from p2pmods.store.manifest_files import read_manifest
+from p2pmods.store.space import using_reserve
 from p2pmods.trust.evidence import Signed, Source, SourceKind
 from p2pmods.trust.files import Statement
 from p2pmods.upstream.file_url import fetch_from_directory
@@ -105,7 +106,8 @@ class Importer:
 
         async def take(module: ModuleVersion, keys: list[FileKey]) -> None:
             async with limiter:
-                found.extend(await self._take_module(directory, log, module, keys))
+                with using_reserve():
+                    found.extend(await self._take_module(directory, log, module, keys))
 
         async with trio.open_nursery() as nursery:
             for module, of_module in by_module.items():
@@ -145,7 +147,7 @@ class Importer:
         return held is not None and (held.proven or key.kind is FileKind.INFO)
 
     async def _take_file(self, directory: Path, key: FileKey) -> Imported:
-        spool = Spool(lambda: self._store.temp(use_reserve=True))
+        spool = Spool(self._store.temp)
         source = Source(SourceKind.IMPORT, str(directory), time.time())
         try:
             await fetch_from_directory(directory.as_uri(), key.url_path, WANTS[key.kind], spool, follow_links=False)

@@ -120,7 +120,7 @@ class WriteBehind:
             error = await trio.to_thread.run_sync(self._commit, verified, content, limiter=self._writers)
             self._report(verified, error)
             return served
-        if verified.source.kind is not SourceKind.IMPORT and (shortage := self._check_space()) is not None:
+        if (shortage := self._check_space()) is not None:
             if isinstance(content, TempFile):
                 content.discard()
             self._report(verified, StoreError(shortage))

@@ -94,7 +94,7 @@ class PinnedFiles:
         path = None if checked.h1 is None else self._path(checked.key, checked.h1)
         if path is None or checked.h1 is None:
             raise ValueError("only a file with a hash can be pinned")
-        if verified.source.kind is not SourceKind.IMPORT and (shortage := shortage_of(self._directory.parent)):
+        if shortage := shortage_of(self._directory.parent):
             raise StoreError(shortage)
         self._make_room(checked.size)
         if isinstance(content, bytes):

@@ -3,19 +3,35 @@
 The `go` command needs room for its own copy of each zip, for the extracted source and for the build cache, usually on
 the same disk as the node. The node's copy is optional, so it must never be the reason that a build runs out of space.
 The node therefore leaves a reserve free, and serves new files without caching them when less than that is left.
+Commands whose purpose is to store files, such as `p2pmods get`, may use the reserve.
 """
 
 from __future__ import annotations
 
 import os
+from contextlib import contextmanager
+from contextvars import ContextVar
 from shutil import disk_usage
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
     from pathlib import Path
 
 RESERVE: Final = 1 << 30  # bytes; enough for a toolchain and a large build
 DEDICATED_RESERVE_SHARE: Final = 0.1  # of a file system that contains nothing else, if that is less than RESERVE
+
+_USES_RESERVE: Final = ContextVar("uses_reserve", default=False)
+
+
+@contextmanager
+def using_reserve(is_allowed: bool = True) -> Iterator[None]:
+    """Report no shortage in this block, or in tasks started there, because the user wants the files stored."""
+    before = _USES_RESERVE.set(is_allowed)
+    try:
+        yield
+    finally:
+        _USES_RESERVE.reset(before)
 
 
 def is_low_on_space(directory: Path) -> bool:
@@ -31,7 +47,9 @@ def is_low_on_space(directory: Path) -> bool:
 
 def shortage_of(data: Path) -> str | None:
     """Return a message for the user if the disk of the data directory is low on space, else None."""
-    return f"the disk of {data} is low on space, so new files are not cached" if is_low_on_space(data) else None
+    if _USES_RESERVE.get() or not is_low_on_space(data):
+        return None
+    return f"the disk of {data} is low on space, so new files are not cached"
 
 
 def _has_own_file_system(directory: Path) -> bool:

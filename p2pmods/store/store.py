@@ -29,6 +29,7 @@ from p2pmods.store.manifest_files import ManifestFiles
 from p2pmods.store.module_cache import ModuleCache, ModuleCacheScanner
 from p2pmods.store.notes import Mark, WithdrawnState
 from p2pmods.store.pinned import PinnedFiles
+from p2pmods.store.space import using_reserve
 from p2pmods.store.stored import Alarm, HeldVersion, HeldZip, RefusedBytes, RemoveReport, StoredFile, rank
 from p2pmods.store.temp import TempFile
 from p2pmods.store.verification import FileVerifier, Scrubber, ScrubReport
@@ -262,12 +263,12 @@ class Store(Ledger):
 
     # Writing
 
-    def temp(self, *, use_reserve: bool = False) -> TempFile:
+    def temp(self) -> TempFile:
         """A new temporary file to write into. Raises StoreError only when no disk of this machine takes it.
 
-        During a `shortage` the file cannot be committed, unless `use_reserve` says that the user asked to store it.
+        During a `shortage` the file cannot be committed.
         """
-        return TempFile(self._core.layout.tmp, None if use_reserve else self.shortage())
+        return TempFile(self._core.layout.tmp, self.shortage())
 
     def commit(self, verified: VerifiedFile, content: Content) -> StoredFile:
         """Blocks: store a file. `content` is a TempFile, bytes, or a path in the module cache (linked or copied).
@@ -287,7 +288,7 @@ class Store(Ledger):
         try:
             checked, _ = self.pinned.check(kept.key, kept.path)
             verified = admit(checked, kept.source, [statement])
-            with self.temp(use_reserve=True) as temp:
+            with using_reserve(), self.temp() as temp:
                 with fs.stream_regular(kept.path) as stream:
                     while part := stream.read(fs.WINDOW):
                         temp.write(part)

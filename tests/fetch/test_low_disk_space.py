@@ -108,14 +108,29 @@ async def test_files_are_served_but_not_kept_until_there_is_space_again(world: W
     assert messages.count("caching new files again") == 1
 
 
-async def test_get_fails_because_it_cannot_prepare_an_offline_build(world: World, disk: Disk) -> None:
+async def test_get_uses_the_reserve_to_prepare_an_offline_build(world: World, disk: Disk) -> None:
     world.publish()
     data = world.directory / "node"
     disk.low.add(data)
-    async with world.node():
+    async with world.node() as node:
         done = await trio.to_thread.run_sync(p2pmods_here, "get", "--data", data, str(WIDGET))
+        assert done.status == 0, done.err
+        await until(lambda: node.node.store.held(ZIP))
+        assert "new files are not cached" in (await node.status())["trouble"]
+
+
+async def test_get_fails_when_the_disk_takes_no_writes(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    def full(*_arguments: object, **_options: object) -> None:
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    world.publish()
+    async with world.node() as node:
+        monkeypatch.setattr(fs, "create", full)
+        monkeypatch.setattr(fs, "write_whole", full)
+        done = await trio.to_thread.run_sync(p2pmods_here, "get", "--data", node.node.config.data, str(WIDGET))
+        monkeypatch.undo()
     assert done.status == 1
-    assert "new files are not cached" in done.err
+    assert "hint: run this again once the data directory is writable" in done.err
 
 
 async def test_a_tampered_zip_is_still_refused(world: World, disk: Disk) -> None:

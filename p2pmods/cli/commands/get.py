@@ -170,7 +170,7 @@ def get(flags: Mapping[str, object], targets: list[str], *, build: bool = False,
         with waiting("waiting for the last proofs"):
             report = found.session.end()
         failed, unproven = found.failed, found.unproven
-        if _has_downloaded(report) and (trouble := found.node.get("status").get("trouble")):
+        if _has_downloaded(report) and (trouble := report.get("trouble")):
             advice = "hint: run this again once the data directory is writable and has free space"
             failed = {**failed, "cache": f"{printable(trouble, 500)}\n{advice}"}
         if unproven is not None:
@@ -225,6 +225,7 @@ def fetched(flags: Mapping[str, object], targets: list[str], *, must_prove: bool
             is_offline=is_offline,
             environ=os.environ,
             project=only.read() if only else None,
+            uses_reserve=True,
         )
         allow = lambda modules: node.post("allow", {"modules": [str(module) for module in modules]})  # noqa: E731
         with outage_noted(session):
