@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import re
 import sys
-import time
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -36,7 +35,7 @@ class RunningBuild:
     """A `go` command of this user that compiles.
 
     `cache` is the real path of its GOCACHE, or None if that is unknown. `is_local` is False in a container or
-    sandbox. It started after `earliest_start` and before `seen_at`, both in nanoseconds since the epoch.
+    sandbox. It started after `earliest_start`, in nanoseconds since the epoch.
     """
 
     process: psutil.Process
@@ -45,7 +44,6 @@ class RunningBuild:
     cache: str | None
     is_local: bool
     earliest_start: int
-    seen_at: int
 
     def is_ordinary(self) -> bool:
         """Report whether its archives can be trusted. They cannot if its environment or its files are hidden."""
@@ -149,7 +147,6 @@ def _go_processes(pids: list[int], *, through_tools: bool) -> Iterator[psutil.Pr
 
 def _inspect(process: psutil.Process, program: Path, environ: Mapping[str, str]) -> RunningBuild | None:
     """Return None for a command that compiles nothing, and for one of another user or of the node itself."""
-    seen_at = time.time_ns()
     if not _is_same_user(process):
         return None
     is_local, earliest_start = is_ours(process), int((process.create_time() - _CLOCK_ERROR) * 1e9)
@@ -160,7 +157,7 @@ def _inspect(process: psutil.Process, program: Path, environ: Mapping[str, str])
     if has_same_files and not find_tools(program, command.settings):  # A launcher; the real `go` is its child.
         return None
     cache = _cache_of(command) if has_same_files and command.environment is not environ else None
-    return RunningBuild(process, program, command, cache, is_local, earliest_start, seen_at)
+    return RunningBuild(process, program, command, cache, is_local, earliest_start)
 
 
 def _cache_of(command: GoCommand) -> str:

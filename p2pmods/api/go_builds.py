@@ -19,7 +19,7 @@ import trio
 
 from p2pmods.api.build_processes import BuildScanner, caches_in_use, temporary_directory, wait_for_exit
 from p2pmods.api.who_asks import is_alive
-from p2pmods.api.work_directories import open_watcher
+from p2pmods.api.work_directories import Created, open_watcher
 from p2pmods.compiled.build_cache import Activity
 from p2pmods.compiled.builds import NoCache, NotShared, describe
 from p2pmods.compiled.provenance import Period
@@ -72,7 +72,7 @@ class GoBuilds:
     async def _watch(self, tasks: Tasks) -> None:
         """Start a task for each new build, until build-cache is switched off."""
         scanner, was_busy, last_scan = BuildScanner(self._environ), False, time.time_ns()
-        created: list[Path] = []
+        created = Created([], last_scan)
         settings = await trio.to_thread.run_sync(lambda: GoSettings(self._environ).current()[0])
         defaults = temporary_directory({}, {}), temporary_directory(settings, self._environ)
         with closing(open_watcher(self._limits.look)) as watcher:
@@ -80,35 +80,35 @@ class GoBuilds:
                 for directory in defaults:
                     watcher.watch(directory)
                 scan_start = time.time_ns()
-                builds, has_missed = await trio.to_thread.run_sync(_scan, scanner, created)
+                builds, has_missed = await trio.to_thread.run_sync(_scan, scanner, created.directories)
                 now = time.time_ns()
-                if has_missed or (was_busy and now - last_scan > self._limits.max_scan_gap * 1e9):
-                    self._cache.history.add(Period(None, is_ordinary=False, start=last_scan, end=now))
+                is_late = was_busy and now - last_scan > self._limits.max_scan_gap * 1e9
+                if has_missed or is_late:
+                    start = last_scan if is_late else created.after
+                    self._cache.history.add(Period(None, is_ordinary=False, start=start, end=now))
                 last_scan = scan_start
                 for build, is_ordinary in builds:
                     watcher.watch(temporary_directory(build.command.settings, build.command.environment))
-                    self._start(build, is_ordinary, tasks)
+                    start, end = (scan_start, scan_start) if is_ordinary else (build.earliest_start, math.inf)
+                    self._start(build, Period(build.cache, is_ordinary, start, end), tasks)
                 if trio.current_time() > self._last_busy + self._limits.quiet:
                     self._last_busy = trio.current_time()
                     tasks.start_soon(_logged, self._cache.compile_again)
                 was_busy = bool(self._tracked)
-                created = await watcher.wait(self._limits.look if was_busy else self._limits.scan_interval)
+                timeout = self._limits.look if was_busy else self._limits.scan_interval
+                created = await watcher.wait(timeout, is_precise=was_busy)
 
-    def _start(self, build: RunningBuild, is_ordinary: bool, tasks: Tasks) -> None:
+    def _start(self, build: RunningBuild, period: Period, tasks: Tasks) -> None:
         finished = trio.Event()
         self._tracked.add(finished)
-        tasks.start_soon(self._track, build, is_ordinary, finished)
+        self._cache.history.add(period)
+        tasks.start_soon(self._track, build, period, finished)
         proxies = re.split("[,|]", build.command.settings.get("GOPROXY", ""))
         if build.is_local and any(map(self._addresses.matches, proxies)):
             tasks.start_soon(_logged, self._follow, build, finished)
 
-    async def _track(self, build: RunningBuild, is_ordinary: bool, finished: trio.Event) -> None:
-        """Record the build's period in the history, and set `finished` when it no longer compiles."""
-        if is_ordinary:
-            period = Period(build.cache, is_ordinary=True, start=build.seen_at, end=build.seen_at)
-        else:
-            period = Period(build.cache, is_ordinary=False, start=build.earliest_start, end=math.inf)
-        self._cache.history.add(period)
+    async def _track(self, build: RunningBuild, period: Period, finished: trio.Event) -> None:
+        """Extend the build's period while it compiles, then set `finished`."""
         try:
             while self._cache.is_on():
                 self._last_busy = trio.current_time()
@@ -158,11 +158,13 @@ class GoBuilds:
 def _scan(scanner: BuildScanner, created: Sequence[Path]) -> tuple[list[tuple[RunningBuild, bool]], bool]:
     """Return the new builds, whether each is ordinary, and whether one may have been missed.
 
-    `created` are the new work directories. If a work directory still exists after the scan, its command was
-    running during the whole scan and was found.
+    `created` are the new work directories. Usually each belongs to a new process, so that no full scan is needed.
+    If a directory still exists after a full scan, its command ran during the whole scan and was examined.
     """
-    builds = scanner.scan(is_full=bool(created))
-    has_missed = not all(map(os.path.exists, created))
+    builds = scanner.scan(is_full=False)
+    if len(builds) < len(created):
+        builds += scanner.scan(is_full=True)
+    has_missed = len(builds) < len(created) and not all(map(os.path.exists, created))
     return [(build, build.is_ordinary()) for build in builds], has_missed
 
 

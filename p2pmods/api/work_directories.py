@@ -11,8 +11,9 @@ import ctypes
 import os
 import struct
 import sys
+import time
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import trio
 
@@ -26,7 +27,14 @@ _PREFIX: Final = "go-build"
 _IN_CREATE: Final = 0x100
 _EVENT: Final = struct.Struct("iIII")  # struct inotify_event: watch, mask, cookie, length of the name that follows
 _READ_SIZE: Final = 64 << 10
-_BATCH_INTERVAL: Final = 0.01  # seconds between reads while other programs create many temporary files
+_READ_INTERVAL: Final = 0.01  # seconds
+
+
+class Created(NamedTuple):
+    """Work directories that were created `after` a time, in nanoseconds since the epoch."""
+
+    directories: list[Path]
+    after: int
 
 
 class PollingWatcher:
@@ -34,19 +42,24 @@ class PollingWatcher:
 
     def __init__(self, interval: float) -> None:
         self._interval = interval
+        self._polled_at = time.time_ns()
         self._watched: BoundedDict[Path, tuple[int, set[str]]] = BoundedDict(MAX_WATCHED)
 
     def watch(self, directory: Path) -> None:
         """Watch a temporary directory. Beyond MAX_WATCHED, the one that was named longest ago is dropped."""
         self._watched[directory] = self._watched.get(directory, (0, set()))
 
-    async def wait(self, timeout: float) -> list[Path]:
-        """Return the work directories created since the last call, or an empty list after about `timeout` seconds."""
+    async def wait(self, timeout: float, *, is_precise: bool = False) -> Created:
+        """Return the work directories created since the last call, or none after about `timeout` seconds.
+
+        With `is_precise`, a watcher that can do so cheaply narrows down the time of their creation.
+        """
         deadline = trio.current_time() + timeout
         while True:
             await trio.sleep(self._interval)
+            after, self._polled_at = self._polled_at, time.time_ns()
             if (created := await trio.to_thread.run_sync(self._poll)) or trio.current_time() >= deadline:
-                return created
+                return Created(created, after)
 
     def _poll(self) -> list[Path]:
         created = []
@@ -73,6 +86,7 @@ class InotifyWatcher:
         os.set_inheritable(self._descriptor, False)
         os.set_blocking(self._descriptor, False)
         self._watched: dict[int, Path] = {}
+        self._read_at = time.time_ns()
 
     def watch(self, directory: Path) -> None:
         if (number := self._libc.inotify_add_watch(self._descriptor, os.fsencode(directory), _IN_CREATE)) >= 0:
@@ -82,14 +96,17 @@ class InotifyWatcher:
             del self._watched[oldest := next(iter(self._watched))]
             self._libc.inotify_rm_watch(self._descriptor, oldest)
 
-    async def wait(self, timeout: float) -> list[Path]:
-        with trio.move_on_after(timeout):
-            while True:
+    async def wait(self, timeout: float, *, is_precise: bool = False) -> Created:
+        deadline = trio.current_time() + timeout
+        while True:
+            # Events have no timestamps, so only a read that finds none tells when they had not happened yet.
+            with trio.move_on_at(min(deadline, trio.current_time() + _READ_INTERVAL) if is_precise else deadline):
                 await trio.lowlevel.wait_readable(self._descriptor)
-                if created := self._read():
-                    return created
-                await trio.sleep(_BATCH_INTERVAL)
-        return self._read()
+            after, self._read_at = self._read_at, time.time_ns()
+            if (created := self._read()) or trio.current_time() >= deadline:
+                return Created(created, after)
+            if not is_precise:
+                await trio.sleep(_READ_INTERVAL)  # Other programs may be creating many temporary files.
 
     def _read(self) -> list[Path]:
         created, offset = [], 0

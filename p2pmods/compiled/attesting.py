@@ -49,13 +49,15 @@ class Attester:
         signed = {row.compiled.output for row in rows}
         was_seen = self._history.witness(build.cache)
         new = [one for one in listing.packages if not one.is_taken and one.compiled.output not in signed]
-        unseen = await trio.to_thread.run_sync(lambda: {one.name for one in new if not was_seen(one.entry)})
-        recent = [one for one in new if one.entry.written >= since or one.name not in unseen]
-        doubtful = [one for one in listing.with_dependencies(recent) if one.name in unseen]
+        unobserved = await trio.to_thread.run_sync(lambda: {one.name for one in new if not was_seen(one.entry)})
+        recent = [one for one in new if one.entry.written >= since or one.name not in unobserved]
+        doubtful = [one for one in listing.with_dependencies(recent) if one.name in unobserved]
         if doubtful and may_recompile:
             async with self._recompiling:
                 await self._reproduce(build, listing, doubtful, in_background=in_background)
-        unknown = {one.name for one in new if one.name in unseen and not self._is_reproducible.get(one.entry.output)}
+        unknown = {
+            one.name for one in new if one.name in unobserved and not self._is_reproducible.get(one.entry.output)
+        }
         return await trio.to_thread.run_sync(_eligible, build, listing, signed, unknown)
 
     async def _reproduce(

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 _READ_SIZE: Final = 64 << 10
 _PIPE_PATIENCE: Final = 2.0  # seconds to wait for more output after the program has ended
-_LOWEST_PRIORITY: Final = 19
+_BACKGROUND_NICENESS: Final = 10  # At 19, a command hardly advances on a busy machine.
 # Besides its own errors, psutil raises these for a process that is exiting, especially on macOS.
 EXITING_PROCESS_ERRORS: Final = (OSError, SystemError, RuntimeError)
 
@@ -56,7 +56,7 @@ async def run_bounded(
     Afterwards, also after a cancellation, no process of the group is left, unless the command ended by itself and
     `may_leave_some` is set. Raises Overrun, and OSError when the command cannot be started.
 
-    With `in_background`, the command runs at the lowest CPU priority.
+    With `in_background`, the command runs at a low CPU priority.
     """
     process = await trio.lowlevel.open_process(
         invocation(command, env),
@@ -144,14 +144,14 @@ def kill_descendants(pid: int) -> None:
 
 
 def _lower_priority(pid: int) -> None:
-    """Give the process group that `pid` leads the lowest CPU priority."""
+    """Give the process group that `pid` leads a low CPU priority."""
     import psutil
 
     with contextlib.suppress(psutil.Error, *EXITING_PROCESS_ERRORS):
         if sys.platform == "win32":
-            psutil.Process(pid).nice(psutil.IDLE_PRIORITY_CLASS)
+            psutil.Process(pid).nice(psutil.BELOW_NORMAL_PRIORITY_CLASS)
         else:
-            os.setpriority(os.PRIO_PGRP, pid, _LOWEST_PRIORITY)
+            os.setpriority(os.PRIO_PGRP, pid, _BACKGROUND_NICENESS)
 
 
 def _own_group() -> dict[str, Any]:
