@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import io
 import json
+import os
+import subprocess
+import sys
+from types import SimpleNamespace
 
 import pytest
 import trio
 
 from p2pmods.config.build_cache import is_on
 from tests.cli.runner import p2pmods, p2pmods_here
-from tests.compiled.office import HIGH, SHARED, Office, until
+from tests.compiled.office import GO, HIGH, SHARED, Office, until
 from tests.world import open_room, open_world
 
 pytestmark = pytest.mark.go
@@ -20,12 +25,22 @@ def env(tmp_path):
     return {"GOENV": str(tmp_path / "env"), "GOFLAGS": "", "P2PMODS_DATA": str(tmp_path / "data")}
 
 
-@pytest.mark.parametrize("before", ["", "GOFLAGS=-mod=mod '-ldflags=-s -w'\n"])
+@pytest.mark.parametrize(
+    "before",
+    [
+        "",
+        "GOFLAGS=-mod=mod '-ldflags=-s -w'\n",
+        "# A comment\nGOSUMDB=off\nGOFLAGS=\"-ldflags=-X 'main.who=Example Team'\"\n",
+        "GOFLAGS=-trimpath=false  -v",
+    ],
+)
 def test_off_takes_back_the_trimpath_that_on_wrote(tmp_path, env, before):
     (tmp_path / "env").write_text(before)
     said = p2pmods_here("build-cache", "on", "--trimpath", env=env).out
     assert "can run programs as you" in said
     assert "runtime.Caller" in said
+    assert "runtime.GOROOT()" in said
+    subprocess.run([GO, "list", "errors"], env=os.environ | env, cwd=tmp_path, capture_output=True, check=True)
     assert "standard library and modules" in said
     assert (tmp_path / "env").read_text().rstrip().endswith("-trimpath")
     assert "runtime.Caller" not in p2pmods_here("build-cache", "on", env=env).out
@@ -33,6 +48,42 @@ def test_off_takes_back_the_trimpath_that_on_wrote(tmp_path, env, before):
     assert "-trimpath" in p2pmods_here("build-cache", "off", env=env).out
     assert (tmp_path / "env").read_text() == before
     assert not is_on(tmp_path / "data")
+
+
+def test_off_keeps_flags_that_the_user_added_meanwhile(tmp_path, env):
+    p2pmods_here("build-cache", "on", "--trimpath", env=env)
+    (tmp_path / "env").write_text("GOFLAGS=-trimpath '-ldflags=-s -w'\n")
+    p2pmods_here("build-cache", "off", env=env)
+    assert (tmp_path / "env").read_text() == "GOFLAGS='-ldflags=-s -w'\n"
+
+
+def test_nothing_changes_if_go_would_not_accept_the_new_flags(tmp_path, env):
+    (tmp_path / "env").write_text("GOFLAGS='-ldflags=-s\n")
+    assert p2pmods_here("build-cache", "on", "--trimpath", env=env).status != 0
+    assert (tmp_path / "env").read_text() == "GOFLAGS='-ldflags=-s\n"
+    assert not is_on(tmp_path / "data")
+
+
+@pytest.mark.parametrize(
+    ("flags", "answers", "is_enabled", "has_trimpath"),
+    [
+        ([], "n\n", False, False),
+        ([], "\n", False, False),
+        ([], "", False, False),
+        (["--trimpath"], "n\n", False, False),
+        ([], "y\nn\n", True, False),
+        ([], "y\ny\n", True, True),
+        (["--yes"], "", True, False),
+    ],
+)
+def test_on_a_terminal_only_a_yes_enables_it(tmp_path, env, monkeypatch, flags, answers, is_enabled, has_trimpath):
+    monkeypatch.setattr(sys, "stdin", SimpleNamespace(isatty=lambda: True, readline=io.StringIO(answers).readline))
+    status = p2pmods_here("build-cache", "on", *flags, env=env).status
+    assert (status == 0, is_on(tmp_path / "data"), (tmp_path / "env").exists()) == (
+        is_enabled,
+        is_enabled,
+        has_trimpath,
+    )
 
 
 def test_a_trimpath_of_the_user_stays(tmp_path, env):

@@ -23,6 +23,7 @@ from p2pmods.gomod.module import ModuleVersion
 from tests.world import Client, Room, wait_met, zip_h1
 
 if TYPE_CHECKING:
+    from collections.abc import Collection
     from pathlib import Path
 
     from p2pmods.protocol.compiled import Compiled
@@ -44,10 +45,20 @@ async def until(condition: Any) -> None:
 
 
 @dataclass
+class NodeActivity:
+    """What the nodes of a test have done so far. The `office` fixture fills it in."""
+
+    scans: int = 0
+    followed: set[GoCache] = field(default_factory=set)
+
+
+@dataclass
 class Machine:
     client: Client
     home: Path
     env: dict[str, str]
+    activity: NodeActivity
+    first_scan: int | None = None
 
     @property
     def id(self) -> str:
@@ -78,6 +89,45 @@ class Machine:
         return set((await self.go("build", "-v", *flags, "./...", GOPROXY="off", **env)).split()) - {
             "example.org/app"
         }
+
+    def hold_downloads(self) -> trio.Event:
+        """Make `go` wait for its modules until the returned event is set."""
+        go_on, fetcher = trio.Event(), self.client.node.swarms._parts.fetcher
+        get = fetcher.get
+
+        async def late(*arguments: Any, **more: Any) -> Any:
+            await go_on.wait()
+            return await get(*arguments, **more)
+
+        fetcher.get = late
+        return go_on
+
+    async def build_seen(self, condition: Any, *, is_killed: bool = False) -> set[str]:
+        """Run a build that waits for its modules until `condition` holds. Return the packages that it compiled."""
+        await self.go("list", "errors")  # This creates the cache.
+        said, go_on = [], self.hold_downloads()
+
+        async def run() -> None:
+            said.append(await self.go("build", "-v", "./..."))
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(run)
+            await until(condition)
+            if is_killed:
+                nursery.cancel_scope.cancel()
+            go_on.set()
+        return set("".join(said).splitlines()) & SHARED
+
+    async def is_following(self) -> bool:
+        """Report whether a node has begun to follow a build of this machine."""
+        await trio.lowlevel.checkpoint()
+        return self.cache in self.activity.followed
+
+    async def has_scanned(self, times: int) -> bool:
+        """Report whether the nodes have searched for builds that often since the first call."""
+        await trio.lowlevel.checkpoint()
+        self.first_scan = self.activity.scans if self.first_scan is None else self.first_scan
+        return self.activity.scans >= self.first_scan + times
 
     async def bring(self, **env: str) -> Any:
         """As `p2pmods get --build`."""
@@ -129,11 +179,13 @@ class Office:
     room: Room
     machines: list[Machine] = field(default_factory=list)
     sums: str = ""
+    unrecorded: Collection[ModuleVersion] = ()  # missing from the checksum database
+    activity: NodeActivity = field(default_factory=NodeActivity)
 
     def __post_init__(self) -> None:
         for module, source in SOURCES.items():
             mod = f"module {module.path}\n\ngo 1.21\n".encode()
-            self.room.world.publish(module, source.encode(), mod=mod)
+            self.room.world.publish(module, source.encode(), mod=mod, recorded=module not in self.unrecorded)
             self.sums += f"{module.path} v1.0.0 {zip_h1(module, self.room.world.zips[module])}\n"
             self.sums += f"{module.path} v1.0.0/go.mod {hash_go_mod(mod)}\n"
 
@@ -153,6 +205,6 @@ class Office:
         env |= {"GOPROXY": client.node.url, "GOCACHE": str(home / "cache"), "GOPATH": str(home / "go")}
         if is_on:
             switch_on(client.node.config.data, trimpath=False)
-        self.machines.append(Machine(client, home, env))
+        self.machines.append(Machine(client, home, env, self.activity))
         await wait_met(*(one.client for one in self.machines))
         return self.machines[-1]

@@ -13,7 +13,7 @@ from functools import partial
 import pytest
 import trio
 
-from p2pmods.api.build_processes import BuildScanner, caches_in_use
+from p2pmods.api.build_processes import caches_in_use
 from p2pmods.compiled import gocache
 from p2pmods.compiled.builds import Build
 from p2pmods.compiled.limits import CompiledLimits
@@ -40,49 +40,17 @@ async def test_go_compiles_only_its_own_package_after_a_colleague(office, ann):
     assert (counts["own"]["packages"], counts["taken"]["packages"]) == (0, 3)
 
 
-async def build_seen(machine, has_had_its_turn, *, is_killed=False):
-    """A plain go, which waits for its modules until the node has had its turn. Returns what it compiled."""
-    said, go_on = [], trio.Event()
-    fetcher = machine.client.node.swarms._parts.fetcher
-    get = fetcher.get
-
-    async def late(*arguments, **more):
-        await go_on.wait()
-        return await get(*arguments, **more)
-
-    async def run():
-        said.append(await machine.go("build", "-v", "./..."))
-
-    await machine.go("list", "errors")  # This creates the cache.
-    fetcher.get = late
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(run)
-        await until(has_had_its_turn)
-        if is_killed:
-            nursery.cancel_scope.cancel()
-        go_on.set()
-    return set("".join(said).splitlines()) & SHARED
-
-
 async def test_plain_go_gives_and_takes_without_a_command_of_p2pmods(office):
     ann, bob = await office.machine("ann"), await office.machine("bob")
-
-    async def has_asked():
-        await trio.lowlevel.checkpoint()
-        return asked
-
-    asked, words = [], Member.words
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Member, "words", lambda *both: asked.append(both) or words(*both))
-        assert await build_seen(ann, has_asked) == SHARED
+    assert await ann.build_seen(ann.is_following) == SHARED
     await until(partial(ann.by, HIGH.path))
-    assert await build_seen(bob, partial(bob.has_all, SHARED)) == set()
+    assert await bob.build_seen(partial(bob.has_all, SHARED)) == set()
     assert (await ann.client.status())["build_cache"]["taken"]["packages"] == 0
 
 
 async def test_a_go_that_is_killed_leaves_a_cache_that_builds(office, ann):
     bob = await office.machine("bob")
-    await build_seen(bob, partial(bob.by, "unicode/utf8"), is_killed=True)
+    await bob.build_seen(partial(bob.by, "unicode/utf8"), is_killed=True)
     assert "unicode/utf8" not in await bob.build()
 
 
@@ -257,15 +225,8 @@ async def test_a_build_of_another_proxy_is_left_alone(office, ann):
     other = await office.machine("other", is_on=False)
     bob = await office.machine("bob")
     other.env["GOCACHE"] = bob.env["GOCACHE"]
-    looks, scan = [], BuildScanner.scan
-
-    async def has_looked_often():
-        await trio.lowlevel.checkpoint()
-        return len(looks) > 10
-
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(BuildScanner, "scan", lambda self, **how: looks.append(self) or scan(self, **how))
-        assert await build_seen(other, has_looked_often) == SHARED
+    assert await other.build_seen(partial(bob.has_scanned, 10)) == SHARED
+    assert not await bob.is_following()
 
 
 def test_cgo_packages_and_programs_stay_out_and_what_imports_cgo_does_not(tmp_path, monkeypatch):
