@@ -38,20 +38,17 @@ class Attester:
         self._recompiling = trio.Lock()
 
     async def select(
-        self, build: Build, listing: Listing, *, since: float, may_recompile: bool, in_background: bool
+        self, build: Build, listing: Listing, *, may_recompile: bool, in_background: bool
     ) -> list[Package]:
-        """Return the packages that may be signed. Raises StoreError.
-
-        A package of unknown origin is compiled again only if it was written after `since` (in nanoseconds since the
-        epoch), or if such a package or one of known origin depends on it.
-        """
+        """Return the packages that may be signed. Raises StoreError."""
         rows = await trio.to_thread.run_sync(self._index.own, [one.compiled.action for one in listing.packages])
         signed = {row.compiled.output for row in rows}
         was_seen = self._history.witness(build.cache)
         new = [one for one in listing.packages if not one.is_taken and one.compiled.output not in signed]
         unobserved = await trio.to_thread.run_sync(lambda: {one.name for one in new if not was_seen(one.entry)})
-        recent = [one for one in new if one.entry.written >= since or one.name not in unobserved]
-        doubtful = [one for one in listing.with_dependencies(recent) if one.name in unobserved]
+        # A cgo package is never signed, so it is compiled again only for the sake of an importer.
+        needed = listing.with_dependencies([one for one in new if not one.uses_cgo])
+        doubtful = [one for one in needed if one.name in unobserved]
         if doubtful and may_recompile:
             async with self._recompiling:
                 await self._reproduce(build, listing, doubtful, in_background=in_background)

@@ -126,7 +126,10 @@ class BuildCache:
             await trio.sleep(self.limits.look)
             is_new = not is_fresh or await in_thread(build.cache.has_changed_since, activity.earliest_start)
             if is_new and self.is_on() and await in_thread(build.is_intact):
-                await self._learn(found, since=activity.earliest_start, in_background=True)
+                await self._learn(found, in_background=True)
+        except* UserError:
+            if await in_thread(build.is_intact):  # Otherwise the user has deleted it, which needs no warning.
+                raise
         finally:
             if found.words:
                 self.request_cleanup()
@@ -142,7 +145,7 @@ class BuildCache:
             await self._take(found, only=(await build.listing()).missing if await self._is_metered() else None)
             await self._note_taken(found)
             if await trio.to_thread.run_sync(build.cache.exists):
-                await self._learn(found, since=0, in_background=False)
+                await self._learn(found, in_background=False)
         finally:
             async with self._turn:
                 await self._evict()
@@ -213,8 +216,8 @@ class BuildCache:
             self.request_cleanup()
 
     def _may_spend_power(self) -> bool:
-        """Report whether background compilation is acceptable. It is not while paused, or on a weak battery."""
-        return any(mesh.policy.gives for mesh in self._meshes())
+        """Report whether background compilation is worthwhile. It is not without a team, or while not uploading."""
+        return any(mesh.policy.gives and not mesh.policy.is_public for mesh in self._meshes())
 
     async def _members(self) -> dict[str, Member]:
         found: dict[str, Member] = {}
@@ -265,14 +268,12 @@ class BuildCache:
         """An alarm or `build-cache off` may have tidied up while packages were still being written."""
         await trio.to_thread.run_sync(self._index.note_taken, found.build.cache, [one.words for one in found.taken])
 
-    async def _learn(self, found: Taking, *, since: int, in_background: bool) -> None:
+    async def _learn(self, found: Taking, *, in_background: bool) -> None:
         """Record the packages that may be signed, and compare them with what teammates have signed."""
         build, in_thread = found.build, trio.to_thread.run_sync
         listing = await build.listing(in_background=in_background and build in self._listed)
         may_recompile = not in_background or self._may_spend_power()
-        own = await self._attester.select(
-            build, listing, since=since, may_recompile=may_recompile, in_background=in_background
-        )
+        own = await self._attester.select(build, listing, may_recompile=may_recompile, in_background=in_background)
         taken = [one for one in listing.packages if one.is_taken]
         before = await in_thread(self._index.said_of, [one.compiled.action for one in own])
         await in_thread(self._index.note_own, build.cache, [*own, *taken], self.limits.own)

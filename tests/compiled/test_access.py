@@ -14,21 +14,21 @@ from tests.world import open_room, zip_h1
 pytestmark = pytest.mark.go
 
 
-async def request(asker, giver, message):
+async def request(machine, server, message):
     """Return the body of the answer, or nothing if the request is refused."""
     try:
-        answer = await asker.client.node.mesh.links.request(giver.id, message, deadline=trio.current_time() + 30)
+        answer = await machine.client.node.mesh.links.request(server.id, message, deadline=trio.current_time() + 30)
     except PeerRefused:
         return b""
     return b"".join([part async for part in answer])
 
 
-async def obtainable(asker, giver, *tags):
-    """Return the packages that `giver` lists for a request with these extra tags. It must serve no others."""
-    packages = [giver.compiled(name) for name in SHARED]
+async def obtainable(machine, server, *tags):
+    """Return the packages that `server` lists for a request with these extra tags. It must serve no others."""
+    packages = [server.compiled(name) for name in SHARED]
     modules = b"".join([*(tag_of(one.module) for one in packages), *tags])
-    words = split_words(await request(asker, giver, WhatCompiled(packages[0].variant, modules)))
-    served = {one.package for one in packages if await request(asker, giver, GetCompiled(one.action, one.output))}
+    words = split_words(await request(machine, server, WhatCompiled(packages[0].variant, modules)))
+    served = {one.package for one in packages if await request(machine, server, GetCompiled(one.action, one.output))}
     assert {word.compiled.package for word in words} == served
     return served
 

@@ -7,6 +7,7 @@ import json
 import shlex
 import shutil
 import zipfile
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -20,7 +21,7 @@ from p2pmods.compiled.source_checks import SourceChecker, Verdict
 from p2pmods.config.build_cache import switch_on
 from p2pmods.project.command import GoCommand
 from p2pmods.protocol.compiled import Compiled
-from tests.compiled.office import GO, HIGH, LOW, SHARED
+from tests.compiled.office import GO, HIGH, LOW, SHARED, until
 
 
 async def offered(machine):
@@ -42,6 +43,17 @@ async def test_code_injected_by_toolexec_is_not_signed_and_neither_are_its_impor
     await ann.bring()
     assert ann.holds(b"injected secret")
     assert await offered(ann) == {"unicode/utf8"}
+
+
+@pytest.mark.go
+@pytest.mark.limits(compiled=CompiledLimits(look_off=0.05))
+async def test_packages_compiled_before_sharing_was_enabled_are_offered_after_the_next_build(office):
+    ann = await office.machine("ann", is_on=False)
+    await ann.build()
+    await ann.go("clean", "-modcache")
+    switch_on(ann.client.node.config.data, trimpath=False)
+    assert await ann.build_seen(ann.is_following) == set()
+    await until(partial(ann.has_all, SHARED))
 
 
 @pytest.mark.go
