@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from p2pmods.testing import upstream_faults as faults
+from tests.fetch.test_policy_check import let_a_day_pass
 from tests.mesh.test_by_hash import command, fill_module_cache, go_sum
 from tests.mesh.test_manifests import LIB, TEAM, start, take
 from tests.mesh.test_own_swarms import join, wait_members
@@ -61,6 +62,7 @@ async def test_what_the_company_refuses_comes_from_no_colleague_for_a_go_sum_eit
     assert await take(bob) == {200}
     await connect(bob, ann)
     get = await command(bob, sums)
+    let_a_day_pass(bob)  # Its own download is a verdict until then.
     world.upstream.fault(f"{LIB.path}/@v/", faults.status(403))
     assert (await get(LIB, "zip")).status_code == 403
     world.upstream.behave()

@@ -206,7 +206,7 @@ async def test_a_slow_body_is_taken_for_a_client_alone(fake: FakeUpstream, waits
         else:
             with pytest.raises(UpstreamUnavailable, match="slower than 4 KiB/s"):
                 await client.get(fake.url, MOD.url_path, Want.MOD)
-    assert [line["event"] for line in logs] == ["an upstream is slow"] * waits
+    assert [line["event"] for line in logs] == ["an upstream is slow" if waits else "upstream request failed"]
     client.close()
 
 

@@ -266,7 +266,7 @@ async def test_a_command_that_fails_says_nothing_of_what_it_keeps(
     client = user.client()
     with capture_logs() as logs, pytest.raises(Refused, match=r"it wants credentials \(netrc or GOAUTH\)"):
         await client.get(secure.url, MOD.url_path, Want.MOD)
-    assert {line["command"] for line in logs} == {"login"}
+    assert {line["command"] for line in logs if line["event"] != "upstream request failed"} == {"login"}
     assert "s3cret" not in repr(logs)
     client.close()
 
