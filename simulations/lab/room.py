@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import time
+from collections import Counter
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -56,6 +58,7 @@ class Storm:
     bound: float
     cpu: float
     nodes: tuple[dict[str, Any], ...]
+    requests_by_kind: dict[str, int]  # zip (downloads and probes), info, mod, lookup, tile, …
 
     @property
     def seconds(self) -> float:
@@ -168,6 +171,11 @@ class Room:
         zips = {path: row for path, row in sent.items() if path.endswith(".zip")}
         sizes = {path: (self._project.modules / path.lstrip("/")).stat().st_size for path in zips}
         small = [row["requests"] for path, row in sent.items() if path.endswith((".info", ".mod"))]
+        by_kind = Counter[str]()
+        for path, row in sent.items():
+            by_kind[path.split("/")[3] if path.startswith("/sumdb/") else re.split("[./]", path)[-1]] += row[
+                "requests"
+            ]
         return Storm(
             way,
             self._mirror.name,
@@ -181,6 +189,7 @@ class Room:
             self._lab.shortest(sum(sizes.values()), len(machines)),
             cpu[0],
             statuses,
+            dict(by_kind),
         )
 
 
