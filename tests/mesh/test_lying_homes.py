@@ -44,6 +44,7 @@ from p2pmods.protocol.directory.messages import (
 )
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.identity.records import Endpoint
+from p2pmods.protocol.pieces.limits import ReceivingLimits
 from p2pmods.protocol.pieces.messages import (
     FETCHING,
     MAX_SMALL_BODY,
@@ -279,6 +280,27 @@ async def test_slow_home_is_waited_for_as_long_as_upstream(scene: Scene, upstrea
 
     scene.eve.answers[GetSmall] = hesitate
     assert (await scene.ann.file(module, "mod")).headers["P2pmods-Source"] == source
+
+
+@pytest.mark.limits(mesh=MeshLimits(receiving=ReceivingLimits(small=1.5)))
+async def test_a_home_gets_more_time_while_other_requests_are_slow_too(scene: Scene) -> None:
+    """On a busy uplink every request is slow. Giving up on the home would send its files over the uplink twice."""
+    keys = [FileKey(scene.next_version(), FileKind.MOD) for _ in range(2)]
+    delays = {key.module.version: delay for key, delay in zip(keys, (0.7, 1.8), strict=True)}
+    found = []
+
+    async def queue(call: PeerRequest) -> None:
+        await trio.sleep(delays[call.message.version])
+        await small(SmallFiles(None, b"module m\n"))(call)
+
+    async def request(key: FileKey) -> None:
+        found.append(await scene.ann.node.mesh.peers.small(key, 20) is not None)
+
+    scene.eve.answers[GetSmall] = queue
+    async with trio.open_nursery() as nursery:
+        for key in keys:
+            nursery.start_soon(request, key)
+    assert found == [True, True]
 
 
 async def test_a_slow_home_is_waited_for_when_no_client_waits(scene: Scene) -> None:

@@ -72,6 +72,7 @@ class LastSeen:
 
 NEAR: Final = 0.02  # seconds for a round trip to a node that is asked before the upstream
 FILES_PER_ROUND: Final = 512  # files looked up in one round: about 10 ms of work
+SLOW_HOME_FACTOR: Final = 4  # a home may take so many times as long as a concurrent request that succeeded
 _REMEMBERED: Final = 256
 
 
@@ -95,6 +96,7 @@ class LookupClient:
         self._context = claim_context
         self._tree = tree
         self._turns = itertools.count()
+        self._timeouts: dict[trio.CancelScope, float] = {}  # of the requests for small files, with their start
         self._extra: BoundedDict[ModuleVersion, tuple[str, SmallFilesBody]] = BoundedDict(_REMEMBERED)
         self.small_by_peer = ByteCounts()
         self.last_seen = LastSeen(time.time)
@@ -176,14 +178,33 @@ class LookupClient:
         return None
 
     async def _ask_small(self, node: str, key: FileKey, *, held_only: bool, patience: float) -> SmallFilesBody | None:
-        """Ask one node. Raises PeerError, and counts a strike unless the node just refused."""
+        """Ask one node. Raises PeerError, and counts a strike unless the node just refused.
+
+        The timeout grows when other requests are slow too. The homes are then queueing on a busy uplink, and avoiding
+        one would only send the same files over that uplink again.
+        """
+        started, timeout = trio.current_time(), trio.move_on_after(self._limits.small)
+        self._timeouts[timeout] = started
         try:
-            return await self._request_small(node, key, held_only=held_only, patience=patience)
+            with timeout:
+                small = await self._request_small(node, key, held_only=held_only, patience=patience)
+                if small is not None:
+                    self._extend_timeouts(SLOW_HOME_FACTOR * (trio.current_time() - started))
+                return small
+            raise PeerError(node, "no answer in time")
         except PeerRefused:
             raise
         except PeerError:
             self._context.strikes.strike(node, now=trio.current_time(), is_silence=True)
             raise
+        finally:
+            del self._timeouts[timeout]
+
+    def _extend_timeouts(self, seconds: float) -> None:
+        """Give each request for small files that is in progress at least so many seconds in all."""
+        if seconds > self._limits.small:
+            for timeout, started in self._timeouts.items():
+                timeout.deadline = max(timeout.deadline, started + seconds)
 
     async def _request_small(
         self, node: str, key: FileKey, *, held_only: bool, patience: float
@@ -191,7 +212,7 @@ class LookupClient:
         tree, levels = self._tree()
         module = key.module
         question = GetSmall(module.path, module.version, KINDS.index(key.kind), held_only, tree, levels)
-        deadline = trio.current_time() + self._limits.small
+        deadline = trio.current_time() + self._limits.small_at_most
         with waiting(patience) as scope, self._directory.through.way(node, question, next(self._turns)) as way:
             answer = await self._links.request(*way, deadline=deadline)
         if scope.cancelled_caught:

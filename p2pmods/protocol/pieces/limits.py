@@ -22,6 +22,7 @@ class ReceivingLimits:
     relays: int = 3  # directors that are asked to get such a file from nodes that this one does not reach
     listing: float = 5.0  # to say which files it has: what a silent member costs `check`
     small: float = 5.0  # for small files, which a home may have to fetch: what one costs that promises and is silent
+    small_at_most: float = 20.0  # the same while other homes are slow too, as on a busy uplink
     small_held: float = 3.0  # for the first word of a provider, when the own upstream fails
     small_of_homes: float = 8.0  # for all homes together, after the providers
 
