@@ -80,7 +80,7 @@ def shared_in_a_swarm(search: Search) -> Table:
 def any_other(search: Search) -> Table:
     yield _source(search.neighbours_in_an_outage)
     yield _source(search.running_search)
-    yield _source(search.kept_for_peers, is_hasty=True)
+    yield _source(search.kept_for_peers, is_hasty=True, head_start=search.limits.upstream)
     yield _source(search.home, is_hasty=True)
     yield _source(search.upstream, is_hasty=True, head_start=search.limits.upstream)
     yield _source(search.providers, is_hasty=True)
@@ -257,6 +257,8 @@ class Fetcher:
         A file that is already held is not fetched again, even if its proof is still missing.
         """
         assert self._kept_for_peers is not None
+        if (download := self._sources.downloads.get(key)) is not None:  # for a client of this node
+            await download.wait()
         pending = self._pending(key)
         if pending is not None:
             return pending

@@ -67,6 +67,7 @@ class Sources:
     small_usually: MovingAverage  # how long the upstream takes for an `.info` or `.mod`
     limits: SearchLimits
     searches: dict[Hashable, SharedWork[Served | None]] = field(default_factory=dict)  # see `running_search`
+    downloads: dict[FileKey, SharedWork[Served | None]] = field(default_factory=dict)  # searches at the upstream
     neighbour_helped: float = -math.inf  # when one last gave by its hash what the upstream did not
     waited_in_vain: float = -math.inf  # when a wait for another node's fetch last brought nothing
 
@@ -111,8 +112,12 @@ class Search:
         return None
 
     async def kept_for_peers(self) -> Served | None:
-        """It moves into the store now that a client here wants it."""
-        if self._of.kept_for_peers is not None and (found := self._of.kept_for_peers.find(self._key)) is not None:
+        """It moves into the store now that it is wanted here. A prefetch also waits for one that is on its way."""
+        if (kept := self._of.kept_for_peers) is None:
+            return None
+        if not is_awaited():
+            await kept.wait_for(self._key)
+        if (found := kept.find(self._key)) is not None:
             with suppress(SourceError):
                 return replace(await self._of.intake.take_small(self._key, *found), source=SourceKind.STORE)
         return None
@@ -187,6 +192,8 @@ class Search:
         """Pass the result to the searches that wait for this one."""
         if self._of.searches.get(self._shared_key) is self._result:
             del self._of.searches[self._shared_key]
+        if self._of.downloads.get(self._key) is self._result:
+            del self._of.downloads[self._key]
         self._result.resolve(found)
 
     async def home(self) -> Served | None:
@@ -200,7 +207,11 @@ class Search:
         return await unharmed(peers.small(self._key, self._of.small_usually.seconds))
 
     async def upstream(self) -> Served | None:
-        return await self._download() if self._failure is None else None
+        if self._failure is not None:
+            return None
+        if self._of.searches.get(self._shared_key) is self._result:  # so `finish` will be called
+            self._of.downloads[self._key] = self._result
+        return await self._download()
 
     async def providers(self) -> Served | None:
         """An upstream's "not found" is final for them. That of `off` is nobody's word."""

@@ -99,6 +99,10 @@ class Singleflight(Generic[T]):
             self._nursery.start_soon(self._run, key, make, work)
         return work
 
+    def running(self, key: Hashable) -> SharedWork[T] | None:
+        """The work under way for `key`, if there is any."""
+        return self._works.get((key, is_command_offline(), haste()))
+
     async def get(self, key: Hashable, make: Callable[[], Awaitable[T]]) -> T:
         """Start or join the work for `key` and wait for its value."""
         return await self.start(key, make).wait()

@@ -6,6 +6,7 @@ index or its logs until a client of this node asks for the same file.
 
 from __future__ import annotations
 
+import math
 from collections import OrderedDict
 from contextlib import suppress
 from functools import partial
@@ -21,6 +22,7 @@ from p2pmods.errors import (
     PeerSilent,
     Refused,
     SourceError,
+    StoreError,
     SumdbError,
     Unavailable,
 )
@@ -97,6 +99,14 @@ class SmallFilesForPeers:
         """The same file's bytes, and their source."""
         served = self.get(key)
         return None if served is None or served.body is None else (served.body, self._files[key][1])
+
+    async def wait_for(self, key: FileKey) -> None:
+        """If the file is being fetched for other nodes, wait for it and for its checksum record."""
+        with suppress(FetchFailed, SourceError, SumdbError, StoreError), in_haste(math.inf):
+            if (work := self._singleflight.running(key)) is not None:
+                await work.wait()
+            if key in self._files and self._checksums.held_proof(key.module) is None:
+                await self._checksums.start(key.module).wait()
 
     async def fetch(self, key: FileKey, held: tuple[bytes, Source] | None = None) -> Served:
         """The file from `held`, the module cache, a node that advertised it, or an anonymous fetch from upstream.

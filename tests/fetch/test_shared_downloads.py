@@ -1,4 +1,4 @@
-"""Clients that request the same zip at the same time share one download, whatever they know about its hash."""
+"""Simultaneous requests for one file share one download, whether they come from clients, peers or the prefetcher."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import trio
 import trio.testing
 
 from p2pmods.fetch.fetcher import Fetcher
+from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.testing import upstream_faults as faults
 from tests.fetch.test_policy_check import OF_WIDGET, open_session, until
 from tests.world import WIDGET
@@ -46,3 +47,33 @@ async def test_clients_with_and_without_a_go_sum_line_share_one_download(world, 
             release.set()
     assert bodies == [world.zips[WIDGET]] * 2
     assert world.asked(OF_WIDGET + "zip") == 1
+
+
+@pytest.mark.parametrize("peer_first", [True, False])
+async def test_a_home_downloads_a_go_mod_once_for_a_peer_and_for_its_own_prefetch(world, monkeypatch, peer_first):
+    world.publish()
+    key, release, fetchers, bodies = FileKey(WIDGET, FileKind.MOD), trio.Event(), [], []
+    create = Fetcher.__init__
+
+    def remembered(fetcher, *arguments, **options):
+        create(fetcher, *arguments, **options)
+        fetchers.append(fetcher)
+
+    async def held_back(exchange):
+        await release.wait()
+        await faults.send(exchange)
+
+    async def request(get):
+        bodies.append((await get(fetchers[0], key)).body)
+
+    monkeypatch.setattr(Fetcher, "__init__", remembered)
+    world.upstream.fault(OF_WIDGET + "mod", held_back)
+    first, second = (Fetcher.get_for_peer, Fetcher.get) if peer_first else (Fetcher.get, Fetcher.get_for_peer)
+    async with world.node(**world.meshed()), trio.open_nursery() as nursery:
+        nursery.start_soon(request, first)
+        await until(lambda: world.asked(OF_WIDGET + "mod"))
+        nursery.start_soon(request, second)
+        await trio.testing.wait_all_tasks_blocked(0.05)
+        release.set()
+    assert bodies == [f"module {WIDGET.path}\n".encode()] * 2
+    assert world.asked(OF_WIDGET + "mod") == 1
