@@ -100,7 +100,7 @@ class Singleflight(Generic[T]):
         return work
 
     def running(self, key: Hashable) -> SharedWork[T] | None:
-        """The work under way for `key`, if there is any."""
+        """Return the work in progress for `key`, or None."""
         return self._works.get((key, is_command_offline(), haste()))
 
     async def get(self, key: Hashable, make: Callable[[], Awaitable[T]]) -> T:

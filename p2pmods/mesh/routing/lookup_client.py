@@ -96,7 +96,7 @@ class LookupClient:
         self._context = claim_context
         self._tree = tree
         self._turns = itertools.count()
-        self._timeouts: dict[trio.CancelScope, float] = {}  # of the requests for small files, with their start
+        self._timeouts: dict[trio.CancelScope, float] = {}  # of metadata requests, with their start times
         self._extra: BoundedDict[ModuleVersion, tuple[str, SmallFilesBody]] = BoundedDict(_REMEMBERED)
         self.small_by_peer = ByteCounts()
         self.last_seen = LastSeen(time.time)
@@ -201,7 +201,7 @@ class LookupClient:
             del self._timeouts[timeout]
 
     def _extend_timeouts(self, seconds: float) -> None:
-        """Give each request for small files that is in progress at least so many seconds in all."""
+        """Extend the timeout of each metadata request in progress to at least `seconds` from its start."""
         if seconds > self._limits.small:
             for timeout, started in self._timeouts.items():
                 timeout.deadline = max(timeout.deadline, started + seconds)
