@@ -32,17 +32,21 @@ LOG_VARIABLE: Final = "P2PMODS_LOG"  # not a setting: `debug` makes the log of `
 
 @dataclass(frozen=True, slots=True)
 class Flag:
-    """Without a `metavar` it takes no value, and has a twin `--no-…`."""
+    """A setting's command-line flag. Without a `metavar` it takes no value, and has a twin `--no-…`.
+
+    `default` is the short description of the default that `--help` shows.
+    """
 
     name: str
     metavar: str
     help: str
+    default: str
     is_repeated: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """`allowed` is for errors; `unset` and `meaning` are for the reference.
+    """`allowed` completes the hint "use …" of an error; `unset` and `meaning` are Markdown for the reference.
 
     `default` is parsed as if it were given; None and () stand as they are; `load.py` finds one that is DERIVED.
     `may_be_empty`: an empty text is a value and does not mean unset.
@@ -99,8 +103,8 @@ def _reworded(parse: Callable[[str], object], text: str) -> object:
         raise ValueError(str(error)) from error
 
 
-_BOOL: Final = "true or false (also on/off, 1/0, yes/no)"
-_LIST_OF_PATTERNS: Final = "module path patterns with commas between them, as in GOPRIVATE"
+_BOOL: Final = "true or false (or on/off, 1/0, yes/no)"
+_LIST_OF_PATTERNS: Final = "a comma-separated list of module path patterns, as in GOPRIVATE"
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,226 +117,271 @@ class Config:
 
     listen: Address = setting(
         values.parse_address,
-        "HOST:PORT, such as 127.0.0.1:3070; port 0 takes a free one",
+        "HOST:PORT, such as 127.0.0.1:3070 (port 0 picks a free port)",
         default=f"{values.DEFAULT_HOST}:{values.DEFAULT_PORT}",
-        option=Flag("--listen", "HOST:PORT", "Where the Go API listens."),
-        unset="`127.0.0.1:3070`. If that port is in use, `up` and `setup` pick a free one and keep it in "
-        "`DATA/listen.port`. A node that `run` or `get` starts takes any free port",
-        meaning="`HOST:PORT` for go; port 0 takes a free one",
+        option=Flag("--listen", "HOST:PORT", "Serve the module proxy on this address.", "127.0.0.1:3070"),
+        unset="`127.0.0.1:3070`. If that port is in use, `up`, `setup` and `service install` pick a free port and "
+        "save it in `DATA/listen.port`. A temporary node that `run` or `get` starts uses any free port",
+        meaning="The node serves the module proxy and the dashboard on this `HOST:PORT`. Port 0 picks a free port. "
+        "An address other than loopback requires `allow_remote` and `api_token`.",
     )
     data: Path = setting(
         values.parse_path,
-        "a directory",
-        option=Flag("--data", "DIR", ""),  # most commands have it: `data_option`
-        unset="Linux `~/.local/share/p2pmods`, macOS and Windows as above",
-        meaning="the data directory",
+        "a directory path",
+        option=Flag("--data", "DIR", "", ""),  # most commands have it: `data_option`
+        unset="`~/.local/share/p2pmods` on Linux, `~/Library/Application Support/p2pmods` on macOS, "
+        "`%LOCALAPPDATA%\\p2pmods` on Windows",
+        meaning="The node keeps its cache, keys and other [files](files.md) in this directory. Commands use it to "
+        "find the running node.",
     )
     upstream: tuple[ProxyStep, ...] = setting(
         _parse_goproxy,
-        "GOPROXY syntax: http, https or file URLs, direct, off",
-        option=Flag("--upstream", "LIST", "Proxies to ask, GOPROXY syntax."),
-        unset="what `setup` recorded, else `go env GOPROXY`; `off` without a go command",
-        meaning="GOPROXY syntax: `http`, `https`, `file` URLs, `direct`, `off`, with `,` or `\\|`",
+        "GOPROXY syntax (a list of http, https or file URLs, direct or off)",
+        option=Flag("--upstream", "LIST", "Download from these proxies, in GOPROXY syntax.", "your GOPROXY"),
+        unset="the GOPROXY from before `p2pmods setup`, otherwise `go env GOPROXY`; `off` if Go is not installed",
+        meaning="The node downloads from these proxies when neither its cache nor a peer has a module. The syntax is "
+        "that of GOPROXY: `http`, `https` or `file` URLs, `direct` and `off`, separated by commas or pipes.",
     )
     sumdb: SumdbSetting | None = setting(  # None: off
         _parse_gosumdb,
-        "GOSUMDB syntax: a name, name+hash+key, either with a URL, or off",
-        option=Flag("--sumdb", "DB", "Checksum database, GOSUMDB syntax."),
-        unset="`go env GOSUMDB`, else `sum.golang.org`",
-        meaning="GOSUMDB syntax: a name or `name+hash+key`, either with a URL after a space, or `off`",
+        "GOSUMDB syntax (NAME or NAME+HASH+KEY, optionally followed by a URL) or off",
+        option=Flag("--sumdb", "DB", "Use this checksum database, in GOSUMDB syntax.", "your GOSUMDB"),
+        unset="`go env GOSUMDB`, otherwise `sum.golang.org`",
+        meaning="The node verifies public modules against this checksum database. The syntax is that of GOSUMDB: a "
+        "name or `name+hash+key`, optionally followed by a space and a URL. With `off`, the node does not use peers.",
     )
     private: Patterns = setting(
         _parse_patterns,
         _LIST_OF_PATTERNS,
-        option=Flag("--private", "LIST", "Patterns never named to a peer."),
+        option=Flag(
+            "--private",
+            "LIST",
+            "Never send module paths that match these patterns to a peer.",
+            "your GOPRIVATE, GONOPROXY and GONOSUMDB",
+        ),
         may_be_empty=True,
-        unset="GOPRIVATE, GONOPROXY and GONOSUMDB of `go env` together, [as they are now](#private-paths)",
-        meaning="patterns: never named to peers, as are those of the next two. Their hosts may be inside your "
-        "network",
+        unset="GOPRIVATE, GONOPROXY and GONOSUMDB from `go env` combined, [including later changes](#private-paths)",
+        meaning="Module paths that match these patterns, or those of `no_proxy` or `no_sumdb`, are private and are "
+        "not sent to peers. If you set `private` explicitly, its paths are hidden even from a team that shares them. "
+        "Private modules may come from version control hosts on your internal network.",
     )
     no_proxy: Patterns = setting(
         _parse_patterns,
         _LIST_OF_PATTERNS,
         may_be_empty=True,
-        unset="`private` if set, else `go env GONOPROXY`",
-        meaning="patterns: version control only, never an upstream proxy",
+        unset="`private` if that is set, otherwise `go env GONOPROXY`",
+        meaning="The node downloads modules that match these patterns from version control, never from an upstream "
+        "proxy.",
     )
     no_sumdb: Patterns = setting(
         _parse_patterns,
         _LIST_OF_PATTERNS,
         may_be_empty=True,
-        unset="`private` if set, else `go env GONOSUMDB`",
-        meaning="patterns: never asked of the checksum database",
+        unset="`private` if that is set, otherwise `go env GONOSUMDB`",
+        meaning="The node never looks up modules that match these patterns in the checksum database.",
     )
     offline: bool = setting(
         values.parse_bool,
         _BOOL,
         default=False,
-        option=Flag("--offline", "", "Ask nothing outside: no upstream, no database."),
-        unset="false: detected",
-        meaning="true: no upstream, version control or database is asked; held files and peers serve. For one "
-        "`run`, its go asks no version control either",
+        option=Flag("--offline", "", "Use only the cache and peers.", "detect outages automatically"),
+        unset="`false` (the node detects outages automatically)",
+        meaning="If true, the node uses only its cache and its peers, and never contacts an upstream proxy, version "
+        "control or the checksum database. With `p2pmods run`, it also keeps that command's `go` from using version "
+        "control. See [working offline](../guides/offline.md).",
     )
     vcs_credentials: bool = setting(
         values.parse_bool,
         _BOOL,
         default=False,
-        unset="false",
-        meaning="true: version control may use your ssh agent, credential helpers, netrc and GOAUTH",
+        unset="`false`",
+        meaning="If true, the node may use your SSH agent, Git credential helpers, netrc file and GOAUTH when it "
+        "downloads from version control. See [private modules](../guides/private-modules.md).",
     )
     module_cache: Path | None = setting(  # None: off, or unknown
         values.parse_path_or_off,
-        "a directory, or off",
-        option=Flag("--module-cache", "DIR", "GOMODCACHE to use, or off."),
+        "a directory path or off",
+        option=Flag("--module-cache", "DIR", "Read Go's module cache from DIR, or 'off'.", "your GOMODCACHE"),
         unset="`go env GOMODCACHE`",
-        meaning="a directory that is read, never written, or `off`",
+        meaning="The node also serves modules from Go's module cache in this directory, and never writes to it. With "
+        "`off`, the node ignores Go's module cache.",
     )
     gopath: Path | None = setting(  # None: unknown
         values.parse_path,
-        "a directory",
-        unset="`go env GOPATH`",
-        meaning="where go keeps `pkg/sumdb`",
+        "a directory path",
+        unset="the first directory in `go env GOPATH`",
+        meaning="The node reads the `go` command's checksum database state from `pkg/sumdb` in this directory.",
     )
     allow_remote: bool = setting(
         values.parse_bool,
         _BOOL,
         default=False,
-        unset="false",
-        meaning="true, with `api_token`: `listen` may be no loopback address",
+        unset="`false`",
+        meaning="If true, and `api_token` is set, `listen` may be an address other than loopback. The traffic is not "
+        "encrypted. See [Docker](../guides/docker.md).",
     )
     api_token: str | None = setting(
         values.parse_token,
-        "8 to 128 letters, digits, - and _",
+        "8 to 128 letters, digits, hyphens or underscores",
         default=None,
         secret=True,
         unset="none",
-        meaning="8 to 128 letters, digits, `-`, `_`. Once set, every path needs it but `/`, `/-/healthz` and "
-        "`/-/metrics`",
+        meaning="If set, clients need this token for every [HTTP path](http.md) except `/`, `/-/healthz` and "
+        "`/-/metrics`. It consists of 8 to 128 letters, digits, hyphens or underscores.",
     )
     allowed_hosts: tuple[str, ...] = setting(
         values.parse_hosts,
-        "host names with commas between them",
+        "a comma-separated list of host names",
         default=(),
         may_be_empty=True,
         unset="none",
-        meaning="names or addresses that a request's Host may have, beside `127.0.0.1`, `[::1]`, `localhost`",
+        meaning="The node accepts these names or addresses in the `Host` header of a request, in addition to "
+        "`127.0.0.1`, `[::1]` and `localhost`.",
     )
     mesh: bool = setting(
         values.parse_bool,
         _BOOL,
         default=True,
-        option=Flag("--mesh", "", "Share with other nodes, or serve this machine alone."),
-        unset="true",
-        meaning="false: this machine alone",
+        option=Flag("--mesh", "", "Share modules with peers.", "on"),
+        unset="`true`",
+        meaning="If false, the node does not connect to peers or open a port for them. It then works as a caching "
+        "proxy for this machine only.",
     )
     peer_listen: Address | None = setting(  # None: the default
         values.parse_any_address,
-        "HOST:PORT; :PORT for all interfaces",
+        "HOST:PORT, or :PORT for all interfaces",
         default=None,
-        option=Flag("--peer-listen", "HOST:PORT", "Where peers connect, TCP and UDP; :PORT for all."),
-        unset="all interfaces; the port in `DATA/peer.port`, else 3071, else a free one",
-        meaning="`HOST:PORT` or `:PORT`, TCP and UDP; port 0 takes a free one. VPNs, bridges and container "
-        "interfaces are used only when named here",
+        option=Flag(
+            "--peer-listen",
+            "HOST:PORT",
+            "Listen for peers on this TCP and UDP address; :PORT means all interfaces.",
+            ":3071, or a free port",
+        ),
+        unset="all interfaces, on the port saved in `DATA/peer.port`, otherwise 3071, otherwise a free port",
+        meaning="The node listens for peers on this `HOST:PORT`, over TCP and UDP. `:PORT` means all interfaces, and "
+        "port 0 picks a free port. VPN, bridge and container interfaces are used only if this setting or `peers` has "
+        "an address on them.",
     )
     peers: tuple[Address, ...] = setting(
         values.parse_peers,
-        "HOST or HOST:PORT, with commas between them",
+        "HOST or HOST:PORT, with commas between peers (`p2pmods status` on a peer shows its address)",
         default=(),
-        option=Flag("--peer", "HOST", "A node to try, or HOST:PORT (may be given many times).", is_repeated=True),
+        option=Flag(
+            "--peer", "HOST", "Connect to this peer (HOST or HOST:PORT); repeatable.", "none", is_repeated=True
+        ),
         may_be_empty=True,
         unset="none",
-        meaning="`HOST` or `HOST:PORT` (else 3071) of nodes to try first",
+        meaning="The node connects to these peers at startup and learns about other peers from them. Each entry is "
+        "`HOST` or `HOST:PORT`, and the default port is 3071. Use this [where mDNS does not "
+        "reach](../guides/office.md).",
     )
     mdns: bool = setting(
         values.parse_bool,
         _BOOL,
         default=True,
-        option=Flag("--mdns", "", "Find nodes on the local network."),
-        unset="true; false where `CI` is set",
-        meaning="false: neither mDNS nor the network's SRV record is used",
+        option=Flag("--mdns", "", "Discover peers on the LAN.", "on, unless CI is set"),
+        unset="`true`, or `false` if the environment variable `CI` is set",
+        meaning="If true, the node discovers peers through mDNS and the network's DNS SRV record. If false, it uses "
+        "neither and does not announce itself.",
     )
     upload_limit: UploadLimit = setting(
         values.parse_upload_limit,
-        "auto, off, or a rate such as 50Mbit or 6MB a second",
+        "auto, off, or a rate per second such as 50Mbit or 6MB",
         default="auto",
-        option=Flag("--upload-limit", "RATE", "Most that goes to peers a second: 50Mbit, 6MB, off."),
-        unset="`auto`: none on a cable, 50 Mbit/s on Wi-Fi; nothing from a battery below 50 %, on a metered "
-        "connection, or over a VPN that `peer_listen` does not name",
-        meaning="`off` (no limit), or a rate a second from 64 kB: bits as `50Mbit`, `50Mb` or `50Mbps`, bytes as "
-        "`6MB`. An ambiguous `6mb` is read as bytes, with a warning. A set rate also applies on battery, on a "
-        "metered connection and over VPNs",
+        option=Flag(
+            "--upload-limit", "RATE", "Limit uploads to peers, per second: 50Mbit, 6MB, 'auto' or 'off'.", "auto"
+        ),
+        unset="`auto`: unlimited on a wired connection and 50 Mbit/s on Wi-Fi; no uploads on a battery below 50%, on "
+        "a metered connection, or over a VPN whose address is not in `peer_listen`",
+        meaning="This limits uploads to peers to a rate of at least 64 kB per second; `off` removes the limit. Write "
+        "bits as `50Mbit`, `50Mb` or `50Mbps` and bytes as `6MB` (the ambiguous `6mb` is read as bytes, with a "
+        "warning). With an explicit rate, the node also uploads on a low battery, on a metered connection and over "
+        "VPNs.",
     )
     metered: bool | None = setting(  # None: the system decides
         values.parse_bool_or_auto,
-        f"auto, or {_BOOL}",
+        f"auto, {_BOOL}",
         default="auto",
-        option=Flag("--metered", "YES|NO|AUTO", "Whether the connection is paid by the byte."),
-        unset="`auto`: asks NetworkManager by `busctl` on Linux, false elsewhere",
-        meaning="true: nothing is given unless `upload_limit` is set, and nothing fetched for others, or before "
-        "go asks for it",
+        option=Flag(
+            "--metered", "YES|NO|AUTO", "Treat the connection as metered: do not upload or prefetch.", "auto"
+        ),
+        unset="`auto`: as NetworkManager reports through `busctl` on Linux, and `false` on other systems",
+        meaning="If true, the node treats the connection as metered. It does not prefetch or download on behalf of "
+        "peers, and it uploads only if `upload_limit` is set.",
     )
     seed: bool = setting(
         values.parse_bool,
         _BOOL,
         default=False,
-        option=Flag("--seed", "", "Keep copies of what others fetch, for when they are gone."),
-        unset="false",
-        meaning="true: [copies what others fetch](how-to.md#keep-a-seed-in-the-office)",
+        option=Flag("--seed", "", "Cache a copy of every public module that peers download.", "off"),
+        unset="`false`",
+        meaning="If true, the node is a [seed](../guides/seed.md). It copies the verified modules that its peers "
+        "download, so that they stay available when those peers are offline.",
     )
     disk_limit: DiskLimit = setting(
         values.parse_disk_limit,
-        "auto, off, a size such as 20GB (1GB at least), or a share of the disk such as 10%",
+        "auto, off, a size of at least 1GB such as 20GB, or a percentage of the disk such as 10%",
         default="auto",
-        option=Flag("--disk-limit", "SIZE", "Most that the store may hold: 20GB, 10%, off."),
-        unset="`auto`: 10 GB, a tenth of the file system at most; of a seed 100 GB, half at most",
-        meaning="`off`, a size from `1GB`, or `1%` to `100%` of the file system. [What "
-        "leaves](how-to.md#how-much-disk-may-it-take)",
+        option=Flag(
+            "--disk-limit",
+            "SIZE",
+            "Limit the size of the cache: 20GB, 10%, 'auto' or 'off'.",
+            "auto, at most 10GB (100GB for a seed)",
+        ),
+        unset="`auto`: 10 GB or 10% of the file system, whichever is smaller; for a seed, 100 GB or 50%",
+        meaning="The node [evicts modules](../guides/disk-space.md) to keep its cache within this limit. The value "
+        "is a size of at least `1GB`, a share of the file system from `1%` to `100%`, or `off` for no limit.",
     )
     cooldown: int = setting(  # days; 0: off
         values.parse_cooldown,
-        "off, or days such as 7d, 365d at most",
+        "off, or a duration of up to 365 days such as 7d or 2w",
         default="off",
-        unset="off",
-        meaning="days, such as `7d` or `2w`, 365 at most: [lists leave out what is "
-        "younger](how-to.md#let-new-versions-age)",
+        unset="`off`",
+        meaning="The node [hides versions that are newer than this](../guides/cooldown.md) from version lists and "
+        "`@latest`. The value is a number of days or weeks, such as `7d` or `2w`, up to 365 days.",
     )
     swarm: SwarmSetting = setting(
         values.parse_swarm,
-        "public, or NAME:SECRET with 64 hex digits",
+        "public, or NAME:SECRET with a secret of 64 hex digits",
         default="public",
         option=Flag(
             "--swarm",
             "NAME:SECRET",
-            "Another swarm than public. Other users see a flag in the list of processes: use P2PMODS_SWARM.",
+            "Join this team instead of the public swarm. Prefer P2PMODS_SWARM, because other users can see flags in "
+            "the process list.",
+            "public",
         ),
         secret=True,
         unset="`public`",
-        meaning="`NAME:SECRET`: small letters, digits, `-`; 64 hex digits. Other users can see a flag in the "
-        "process list, not the variable",
+        meaning="With `NAME:SECRET`, the node joins that [team](../guides/teams.md) instead of the public swarm. The "
+        "name consists of lowercase letters, digits and hyphens, and the secret of 64 hex digits. Prefer the "
+        "environment variable or `config.toml`, because other users can see flags in the process list.",
     )
     name: str | None = setting(  # None: the host name; "": no name
         values.parse_name,
-        f'auto, off, or up to {MAX_NAME} characters in one line, without < > & " and \\',
+        f'auto, off, or one line of up to {MAX_NAME} characters without < > & " or \\',
         default="auto",
-        option=Flag("--name", "NAME", "What colleagues and this network call this machine; off."),
+        option=Flag("--name", "NAME", "Show this name to teammates and peers on your subnet, or 'off'.", "host name"),
         unset="`auto`: the host name without its domain",
-        meaning="what [colleagues and this network](trust.md#peers) call this machine: one "
-        "line, 63 characters at most; `off`: no name",
+        meaning="Teammates and peers on your subnet [see this machine under this name](../SECURITY.md). It is one "
+        "line of up to 63 characters. With `off`, the node sends no name.",
     )
     signers: tuple[str, ...] = setting(  # none: all
         values.parse_signers,
-        "whole node ids with commas between them",
+        "a comma-separated list of full node IDs (`p2pmods status` on a machine shows its ID)",
         default=(),
         may_be_empty=True,
-        unset="all members",
-        meaning="the node ids whose [signatures](trust.md#private-modules) count, also on compiled packages",
+        unset="all teammates",
+        meaning="The node trusts [signatures](../SECURITY.md) on private modules and compiled packages only from "
+        "these teammates. Each entry is a full node ID.",
     )
     need: int = setting(
         values.parse_need,
-        "a number from 1 on",
+        "a whole number from 1 to 9999",
         default=1,
-        unset="1",
-        meaning="how many of them must have signed a version, or compiled a package alike",
+        unset="`1`",
+        meaning="This many of the `signers` must have signed the same private module version, or the same compiled "
+        "package, before the node trusts it. A value above 1 requires at least that many `signers`.",
     )
 
     def to_json(self) -> dict[str, dict[str, str]]:
