@@ -53,7 +53,7 @@ class Anonymity:
         except OSError:  # the name does not exist, or only a web proxy can resolve it
             is_inside = True
         if is_inside:
-            raise UpstreamRefused(origin.name, "is inside this network, and not asked for strangers")
+            raise UpstreamRefused(origin.name, "internal hosts are not contacted on behalf of public swarm peers")
 
 
 def has_login(base: str, known: Mapping[str, Headers]) -> bool:
@@ -65,4 +65,4 @@ def has_login(base: str, known: Mapping[str, Headers]) -> bool:
 
 def credentials_refusal(origin: Origin) -> UpstreamRefused:
     """The error for a request that would carry credentials of the user."""
-    return UpstreamRefused(origin.name, "is asked for this user alone")
+    return UpstreamRefused(origin.name, "not used on behalf of peers, because it may send this user's credentials")

@@ -31,7 +31,7 @@ _TRANSIENT: Final = frozenset({408, 425, 429, 500, 502, 503, 504})
 TOO_MANY: Final = frozenset({429, 503})  # what a server answers that takes no more requests or connections
 _REFUSALS: Final = frozenset({401, 403, 451})
 _MALWARE_NOTICE: Final = b"considers this module to be malicious"  # the wording of the public mirror
-_WEB_PAGE: Final = "answered 200 with a web page: captive portal or login page?"
+_WEB_PAGE: Final = "returned an HTML page instead of the file (captive portal or login page?)"
 
 
 class TryAgain(Exception):
@@ -106,8 +106,8 @@ def raise_for_status(
     if status in (404, 410):
         raise UpstreamNotFound(source, reason, status=status)
     if status == 401:
-        wanted = "it wants credentials (netrc or GOAUTH)"
-        whose = "the credentials given were not accepted" if had_credentials else wanted
+        wanted = "credentials are required (netrc or GOAUTH)"
+        whose = "the credentials were rejected" if had_credentials else wanted
         raise UpstreamRefused(source, f"{reason}; {whose}", status=status)
     if status == http.HTTPStatus.NETWORK_AUTHENTICATION_REQUIRED:
         raise CaptivePortal(source, reason, status=status)
@@ -148,6 +148,6 @@ def check_start(source: str, want: Want, start: bytes) -> None:
     if text[:9].lower().startswith((b"<!doctype", b"<html")) or (text.startswith(b"<") and want is not Want.SUMDB):
         raise CaptivePortal(source, _WEB_PAGE, status=200)
     if want is Want.ZIP and not b"PK".startswith(start[:2]):
-        raise UpstreamUnavailable(source, "answered 200 with something that is no zip", status=200)
+        raise UpstreamUnavailable(source, "invalid response: not a zip file", status=200)
     if want is Want.INFO and text and not text.startswith(b"{"):
-        raise UpstreamUnavailable(source, "answered 200 with something that is not JSON", status=200)
+        raise UpstreamUnavailable(source, "invalid response: not JSON", status=200)

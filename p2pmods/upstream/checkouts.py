@@ -98,7 +98,9 @@ class Checkouts:
         try:
             return make_directory(self._parent)
         except OSError as error:
-            raise UpstreamUnavailable(str(self._parent), f"no place for a checkout: {error.strerror}") from error
+            raise UpstreamUnavailable(
+                str(self._parent), f"cannot create a checkout directory: {error.strerror}"
+            ) from error
 
     async def _sweep(self) -> None:
         async with self._sweeping:

@@ -62,15 +62,15 @@ class CommandShell:
 def parse_environ(table: Any) -> dict[str, str]:
     """The environment of a command as it came over the control API. Raises ValueError, which quotes none of it."""
     if not isinstance(table, dict) or not all(isinstance(value, str) for value in table.values()):
-        raise ValueError("environ must be an object of texts")
+        raise ValueError("environ must be an object with string values")
     if any(not name or "=" in name or "\0" in name or "\0" in value for name, value in table.items()):
-        raise ValueError("environ has a variable that no program can have")
+        raise ValueError("environ contains an invalid variable")
     try:
         size = sum(len(f"{name}={value}".encode("utf-8", "surrogateescape")) + 1 for name, value in table.items())
     except UnicodeEncodeError as error:
-        raise ValueError("environ has a variable that no program can have") from error
+        raise ValueError("environ contains an invalid variable") from error
     if size > MAX_ENVIRON:
-        raise ValueError(f"environ has more than {MAX_ENVIRON >> 20} MiB")
+        raise ValueError(f"environ is larger than {MAX_ENVIRON >> 20} MiB")
     return table
 
 

@@ -101,7 +101,7 @@ class Connections:
                 raise
             if answered[1].status in TOO_MANY:  # which says nothing of the other connection
                 answered[0].close()
-                raise BrokeOff(f"answered {answered[1].status}")
+                raise BrokeOff(f"server returned HTTP {answered[1].status}")
             return answered
 
         first = await race(
@@ -188,7 +188,7 @@ class Connections:
             scheme, parts = _read_proxy(via)
             host, port = split_host(parts.host)
         except ValueError as error:
-            raise UpstreamRefused(origin.name, f"HTTP_PROXY or HTTPS_PROXY: {error}") from error
+            raise UpstreamRefused(origin.name, f"invalid HTTP_PROXY or HTTPS_PROXY: {error}") from error
         stream = await self._dial(host, port or _PROXY_PORTS[scheme], contact)
         contact.answered(by_host=False)
         if scheme.startswith("socks5"):
@@ -219,7 +219,9 @@ class Connections:
             try:
                 self._context = client_context(self._environ, ["http/1.1"])
             except OSError as error:
-                raise Unreachable(name, f"SSL_CERT_FILE or SSL_CERT_DIR: {printable(str(error))}") from error
+                raise Unreachable(
+                    name, f"cannot read SSL_CERT_FILE or SSL_CERT_DIR: {printable(str(error))}"
+                ) from error
         return self._context
 
 
@@ -236,7 +238,7 @@ def _read_proxy(via: str) -> tuple[str, Url]:
     """The scheme and the other parts of a web proxy's URL. Raises ValueError."""
     scheme, _, rest = via.partition("://")
     if scheme.lower() not in _PROXY_PORTS:
-        raise ValueError("must be http, https, socks5 or socks5h")
+        raise ValueError("scheme must be http, https, socks5 or socks5h")
     return scheme.lower(), parse_url(f"http://{rest}")
 
 
@@ -259,7 +261,7 @@ async def _tunnel(stream: Stream, origin: Origin, authorization: bytes) -> None:
     try:
         head = await connection.ask(b"CONNECT %b HTTP/1.1\r\nHost: %b\r\n%b\r\n" % (target, target, authorization))
         if not 200 <= head.status < 300:
-            raise ConnectFailed(f"the web proxy answers {head.status} to CONNECT")
+            raise ConnectFailed(f"the HTTP proxy rejected CONNECT with status {head.status}")
     except BaseException:
         connection.close()
         raise

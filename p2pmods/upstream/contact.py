@@ -62,7 +62,7 @@ class Contact:
         patience = min(haste(), self._patience)
         await self._wait_unanswered(patience)
         self._offline.silent(self._host, started=self._answered or self._began, waited=patience)
-        raise NoAnswer("no connection in time")
+        raise NoAnswer("connection timed out")
 
     async def _wait_unanswered(self, seconds: float) -> None:
         while (pause := self._deadline(seconds) - trio.current_time()) > 0:

@@ -105,6 +105,6 @@ class StepFailures:
         if best is None:
             return UpstreamNotFound("upstream", "the upstream list is empty")
         if self._proxies_lack_it and isinstance(best, Unreachable):
-            reason = f"no proxy of the list has it, and there is no way to its repository: {best.reason}"
+            reason = f"not found on any proxy, and its repository is unreachable: {best.reason}"
             return ProxiesLackIt(best.source, reason, attempts=self._attempts)
         return type(best)(best.source, best.reason, attempts=self._attempts)

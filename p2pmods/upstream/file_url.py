@@ -38,14 +38,14 @@ async def fetch_from_directory(url: str, path: str, want: Want, sink: Sink, *, f
     """
     elements = path.split("/")
     if ".." in elements or "\0" in path or "\\" in path or (os.name == "nt" and ":" in path):
-        raise UpstreamNotFound(url, "not a name of the module proxy protocol")
+        raise UpstreamNotFound(url, "invalid module proxy path")
     transfer = Transfer(url, want, sink)
     try:
         with await trio.to_thread.run_sync(_open, url, path, follow_links) as file:
             while data := await trio.to_thread.run_sync(file.read, _READ_SIZE):
                 transfer.receive(data)
     except (FileNotFoundError, NotADirectoryError, IsADirectoryError) as error:
-        raise UpstreamNotFound(url, f"no file {printable(path)}") from error
+        raise UpstreamNotFound(url, f"no such file: {printable(path)}") from error
     except PermissionError as error:
         raise UpstreamRefused(url, f"permission denied: {printable(path)}") from error
     except OSError as error:

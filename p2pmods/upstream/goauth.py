@@ -130,20 +130,20 @@ def parse_goauth(text: str) -> tuple[Method, ...]:
     if all(method.kind != "off" for method in methods):
         return methods
     if len(methods) > 1:
-        raise ValueError("off cannot be combined with anything")
+        raise ValueError("off cannot be combined with other authentication methods")
     return ()
 
 
 def _parse_method(text: str) -> Method:
     kind, *rest = text.split() or [""]
     if not kind:
-        raise ValueError("one of its commands is empty")
+        raise ValueError("empty command")
     if kind in ("off", "netrc"):
         return Method(kind)
     if kind != "git":
         return Method("command", _split(text))
     if len(rest) != 1 or not Path(rest[0]).is_absolute() or not Path(rest[0]).is_dir():
-        raise ValueError("git needs the absolute path of a directory")
+        raise ValueError("git requires the absolute path of an existing directory")
     return Method(kind, (rest[0],))
 
 
@@ -152,7 +152,7 @@ def _split(text: str) -> tuple[str, ...]:
     while end < len(text):
         found = _WORD.match(text, end)
         if found is None:
-            raise ValueError("a quoted word in it does not end")
+            raise ValueError("unterminated quoted string")
         words.append(next(word for word in found.groups() if word is not None))
         end = found.end()
     return tuple(words)
@@ -163,7 +163,7 @@ def parse_credentials(output: bytes) -> dict[str, Headers]:
     empty line, and so on. Raises ValueError, whose text quotes nothing of the output."""
     *lines, rest = output.decode("latin-1").split("\n")
     if rest:
-        raise ValueError("its last line does not end")
+        raise ValueError("output does not end with a newline")
     lines.reverse()
     found: dict[str, Headers] = {}
     while lines:
@@ -179,12 +179,12 @@ def _take_block(lines: list[str]) -> list[str]:
         if not (line := lines.pop()):
             return block
         block.append(line)
-    raise ValueError("an empty line is missing")
+    raise ValueError("output is missing a blank line")
 
 
 def _parse_place(line: str) -> str:
     if not _URL.fullmatch(line):
-        raise ValueError("a line that should be a URL is none")
+        raise ValueError("output has an invalid URL line")
     return place_of(line)
 
 
@@ -196,7 +196,7 @@ def place_of(url: str) -> str:
 def _parse_header(line: str) -> tuple[str, str]:
     name, colon, value = line.partition(": ")
     if not colon or not _NAME.fullmatch(name) or _CONTROL.search(value.strip()):
-        raise ValueError("a line that should be a header is none")
+        raise ValueError("output has an invalid header line")
     return name, value.strip()
 
 
@@ -212,7 +212,7 @@ def parse_git_credential(output: bytes) -> tuple[str, str]:
     pairs = (line.strip().partition("=") for line in output.decode("utf-8", "replace").split("\n"))
     said = {key: value for key, equals, value in pairs if equals}
     if not said.get("protocol") or not said.get("host"):
-        raise ValueError("it names no URL")
+        raise ValueError("output has no protocol or host")
     path = f"/{said['path'].lstrip('/')}" if said.get("path") else ""
     value = basic_auth(said.get("username", ""), said.get("password", ""))
     return f"{said['protocol']}://{said['host']}{path}", value
@@ -326,13 +326,13 @@ class GoAuth:
         name = "git" if method.kind == "git" else printable(Path(method.words[0]).name)
         if (name, reason) not in self._logged:
             self._logged.add((name, reason))
-            log.warning("a command of GOAUTH gives no credentials", command=name, reason=reason)
+            log.warning("failed to get credentials from GOAUTH command", command=name, reason=reason)
 
     async def _ask_git(self, url: str, directory: str) -> dict[str, Headers]:
         output = await self._run(["git", "credential", "fill"], stdin=f"url={url}\n".encode(), directory=directory)
         prefix, value = parse_git_credential(output)
         if not url.startswith(prefix):
-            raise ValueError("it is for another URL")
+            raise ValueError("the credentials are for a different URL")
         self._unconfirmed[place_of(prefix)] = directory, output
         return {place_of(prefix): authorization(value)}
 
@@ -340,7 +340,7 @@ class GoAuth:
         """The output of a program with the user's environment. Raises ValueError, Overrun, OSError."""
         program = look_path(command[0], self._environ)
         if program is None:
-            raise ValueError("there is no such program")
+            raise ValueError("command not found")
         done = await run_bounded(
             [program, *command[1:]],
             cwd=None if directory is None else Path(directory),

@@ -169,7 +169,7 @@ class UpstreamHost:
         self._successes = 0
         self._failures = 0
         self._errors = 0
-        self._log = FailureLog("upstream request failed", "upstream requests succeed again")
+        self._log = FailureLog("upstream request failed", "upstream recovered")
         self._last_failure: str | None = None
         self._last_success: float | None = None
         self._clock_error: float | None = None

@@ -64,16 +64,16 @@ class _Parser:
                 self._parser.feed_data(mended)
         except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
             if not self.is_complete:
-                raise BrokeOff(f"no HTTP: {error}") from error
+                raise BrokeOff(f"invalid HTTP response: {error}") from error
             self.has_extra_bytes = True
         if self._size > MAX_HEAD or (not self.is_complete and self._fed > MAX_HEAD):
-            raise BrokeOff(f"more than {MAX_HEAD} bytes of headers")
+            raise BrokeOff(f"response headers exceed {MAX_HEAD} bytes")
 
     def end(self) -> None:
         """The connection was closed. Raises BrokeOff when the answer is incomplete."""
         framed = self.head is None or not {"content-length", "transfer-encoding"}.isdisjoint(self.head.headers)
         if not self.is_complete and framed:
-            raise BrokeOff("the connection was closed in the middle of an answer")
+            raise BrokeOff("unexpected EOF")
         self.is_complete = True
         self.keeps_alive = False
 

@@ -104,7 +104,7 @@ class OfflineState:
     @property
     def offline_reason(self) -> str:
         """Which of the two forbids requests, as an error text."""
-        return f"{'the node' if self._forced else 'this command'} is set to be offline"
+        return f"{'the node' if self._forced else 'this command'} is in offline mode"
 
     @property
     def offline(self) -> bool:

@@ -65,7 +65,7 @@ def parse_origin(url: str, path: str, known: Mapping[str, Headers]) -> Origin:
         parts = parse_url(url)
         host, port = split_host(parts.host)
     except ValueError as error:
-        raise UpstreamRefused("upstream", f"not a proxy URL: {error}") from error
+        raise UpstreamRefused("upstream", f"invalid proxy URL: {error}") from error
     if parts.scheme not in _PORTS:
         raise UpstreamRefused(parts.redacted, "not an http or https URL")
     target = f"{parts.path.rstrip('/')}/{quote(path, safe='/!:@&=+$,;~*()')}"
@@ -95,9 +95,11 @@ def redirected(origin: Origin, location: str, first: Origin) -> Origin:
         host, port = split_host(parts.host)
         query = url.query  # signed queries may have thousands of characters; the header limit bounds them
     except ValueError as error:
-        raise UpstreamUnavailable(origin.name, f"redirects to no http URL: {error}") from error
+        raise UpstreamUnavailable(origin.name, f"invalid redirect URL: {error}") from error
     if parts.scheme != origin.scheme and parts.scheme != "https":
-        raise UpstreamUnavailable(origin.name, f"redirects from {origin.scheme} to {parts.scheme}: not followed")
+        raise UpstreamUnavailable(
+            origin.name, f"refusing to follow a redirect from {origin.scheme} to {parts.scheme}"
+        )
     target = quote((parts.path or "/") + (f"?{query}" if query else ""), safe=_AS_IS)
     new = Origin(origin.name, parts.scheme, host, port or _PORTS[parts.scheme], target)
     return replace(new, credentials=origin.credentials) if _is_same_or_below(new.host, first.host) else new

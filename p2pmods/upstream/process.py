@@ -74,7 +74,7 @@ async def run_bounded(
         with patience(deadline) as scope:
             await _converse(process, stdin, outputs, max_output)
         if scope.cancelled_caught:
-            raise Overrun(f"not done after {deadline:.0f} s")
+            raise Overrun(f"timed out after {deadline:.0f} s")
     finally:
         with trio.CancelScope(shield=True):
             if process.returncode is None or not may_leave_some:
@@ -110,7 +110,7 @@ async def _converse(
         # A child that was left behind may still hold the pipes open.
         nursery.cancel_scope.deadline = trio.current_time() + _PIPE_PATIENCE
     if too_much:
-        raise Overrun(f"printed more than {max_output} bytes")
+        raise Overrun(f"output exceeds {max_output} bytes")
 
 
 async def _tell(stream: trio.abc.SendStream, data: bytes) -> None:

@@ -168,7 +168,7 @@ class ProxyClient:
         async with host.probes if isinstance(transfer, Probe) else slots:
             started = trio.current_time()
             if anonymous and self.offline.is_out(origin.authority):
-                raise Unreachable(origin.name, "out of reach")
+                raise Unreachable(origin.name, "unreachable")
             _check_reach(origin, self.offline.wait(origin.authority, now=started))
             if anonymous:
                 check = partial(self._anonymity.check_outside, origin)  # may have to resolve the name
@@ -234,7 +234,9 @@ class ProxyClient:
         now = trio.current_time()
         for request, at in self._waits.items():
             if now >= at:
-                self._log_wait(request, f"an upstream {'sends nothing' if request.head else 'takes long to answer'}")
+                self._log_wait(
+                    request, "upstream download stalled" if request.head else "upstream is slow to respond"
+                )
 
     def statistics(self) -> tuple[HostStatistics, ...]:
         """One entry for each host asked so far."""
@@ -334,7 +336,7 @@ class ProxyClient:
         except BrokeOff as error:
             if request.head is not None and isinstance(error.__cause__, TimeoutError):
                 request.lost_until = trio.current_time() + self.limits.outage
-            raise TryAgain(UpstreamUnavailable(request.origin.name, f"broke off: {_words(error)}")) from error
+            raise TryAgain(UpstreamUnavailable(request.origin.name, f"connection lost: {_words(error)}")) from error
 
     async def _exchange_logged_in(self, request: Request) -> None:
         try:
@@ -407,10 +409,10 @@ class ProxyClient:
         name, limits = request.origin.name, self.limits
         if trio.current_time() >= request.deadline:
             total = limits.total(request.want)
-            return UpstreamUnavailable(name, f"not complete after {total:.0f} s, given up")
+            return UpstreamUnavailable(name, f"download timed out after {total:.0f} s")
         if request.head is None:
-            return Unreachable(name, f"no answer in {limits.answer:.0f} s")
-        silence = UpstreamUnavailable(name, f"nothing came for {limits.silence:.0f} s, given up")
+            return Unreachable(name, f"timed out after {limits.answer:.0f} s waiting for a response")
+        silence = UpstreamUnavailable(name, f"download timed out: no data for {limits.silence:.0f} s")
         return TryAgain(silence, attempts=_TWICE)
 
     def _contact(self, request: Request, origin: Origin) -> Contact:
@@ -459,9 +461,9 @@ class ProxyClient:
     def _on_slow_body(self, request: Request) -> None:
         if request.anonymous or not is_awaited():
             floor = self.limits.floor >> 10
-            slow = UpstreamUnavailable(request.origin.name, f"slower than {floor} KiB/s, given up")
+            slow = UpstreamUnavailable(request.origin.name, f"download aborted: slower than {floor} KiB/s")
             raise TryAgain(slow, attempts=_TWICE)
-        self._log_wait(request, "an upstream is slow")
+        self._log_wait(request, "upstream download is slow")
 
     def _log_wait(self, request: Request, event: str) -> None:
         """Log, once for each answer and each body, what a client waits for."""
@@ -485,7 +487,7 @@ class ProxyClient:
 
 def _check_reach(origin: Origin, wait: float) -> None:
     if wait:
-        raise Silent(origin.name, f"out of reach, next try in {wait:.0f} s")
+        raise Silent(origin.name, f"unreachable (next attempt in {wait:.0f} s)")
 
 
 async def _or_silent(origin: Origin, work: Awaitable[T]) -> T:

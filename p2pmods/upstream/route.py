@@ -114,7 +114,9 @@ class Upstream:
 
         async def from_vcs(vcs: VersionControl) -> T:
             if anonymous:
-                raise UpstreamRefused(_VCS, "is asked for this user alone")
+                raise UpstreamRefused(
+                    _VCS, "not used on behalf of peers, because it may send this user's credentials"
+                )
             sink.restart()
             await vcs.fetch_file(key, sink)
             return await _accepted(accept, self._source(None))
@@ -232,7 +234,7 @@ class Upstream:
 
         async def request(step: ProxyStep, other: str) -> bytes:
             if self._no_proxy.matches(other):
-                raise UpstreamNotFound(step.redacted, "a private path is not sent to a proxy")
+                raise UpstreamNotFound(step.redacted, "private module paths are not sent to a proxy")
             want = Want.LIST if probe.endpoint == LIST else Want.INFO
             return await self._get(step, f"{escape_path(other)}/{probe.endpoint}", want, shell=shell_for(other))
 
@@ -269,7 +271,7 @@ class Upstream:
 
     async def _from_vcs(self, fetch: Callable[[VersionControl], Awaitable[T]]) -> tuple[T, Source]:
         if self._vcs is None:
-            raise UpstreamUnavailable(_VCS, "there is no go command to do it with")
+            raise UpstreamUnavailable(_VCS, "the `go` command is required but was not found")
         result = await fetch(self._vcs)
         return result, self._source(None)
 
@@ -315,7 +317,7 @@ class Upstream:
                     raise
                 raise await self._policy.refusal_in(error, step.url, shell) or error from error.__cause__
         elif anonymous:
-            raise UpstreamRefused(step.redacted, "is a directory of this user's")
+            raise UpstreamRefused(step.redacted, "local directories are not read on behalf of peers")
         else:
             await fetch_from_directory(step.redacted, path, want, sink)
 

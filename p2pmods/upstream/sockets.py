@@ -157,7 +157,7 @@ def cause(error: BaseException) -> str:
     if isinstance(error, BaseExceptionGroup):
         return cause(error.exceptions[0])
     if isinstance(error, ssl.SSLCertVerificationError):
-        return f"certificate not trusted: {getattr(error, 'verify_message', error)}"
+        return f"TLS certificate verification failed: {getattr(error, 'verify_message', error)}"
     return words(TimeoutError() if isinstance(error, trio.TooSlowError) else error)
 
 

@@ -15,14 +15,14 @@ _VERSION: Final = 5
 _NO_LOGIN, _PASSWORD = 0, 2
 _IPV4, _NAME, _IPV6 = 1, 3, 4
 _REFUSALS: Final = {
-    1: "it failed",
-    2: "its rules forbid it",
-    3: "no way to the network",
-    4: "no way to the host",
+    1: "general failure",
+    2: "connection not allowed by ruleset",
+    3: "network unreachable",
+    4: "host unreachable",
     5: "connection refused",
-    6: "it took too long",
-    7: "it does not do that",
-    8: "it does not know such addresses",
+    6: "timed out (TTL expired)",
+    7: "command not supported",
+    8: "address type not supported",
 }
 
 
@@ -36,13 +36,13 @@ async def connect_through(stream: Stream, host: str, port: int, login: tuple[str
     await stream.send(bytes([_VERSION, len(methods)]) + methods)
     version, method = await answers.read(2)
     if version != _VERSION:
-        raise ConnectFailed("the SOCKS proxy speaks another version")
+        raise ConnectFailed("the SOCKS proxy does not support SOCKS5")
     if method == _PASSWORD and login is not None:
         await stream.send(b"\x01" + b"".join(map(_short, login)))
         if (await answers.read(2))[1] != 0:
-            raise ConnectFailed("the SOCKS proxy does not accept the password")
+            raise ConnectFailed("the SOCKS proxy rejected the username or password")
     elif method != _NO_LOGIN:
-        raise ConnectFailed("the SOCKS proxy wants a login")
+        raise ConnectFailed("the SOCKS proxy requires authentication")
     await stream.send(bytes([_VERSION, 1, 0]) + _address(host) + struct.pack(">H", port))
     _, refusal, _, kind = await answers.read(4)
     if refusal:
@@ -50,7 +50,7 @@ async def connect_through(stream: Stream, host: str, port: int, login: tuple[str
     length = {_IPV4: 4, _IPV6: 16}.get(kind) or (await answers.read(1))[0]
     await answers.read(length + 2)
     if answers.rest:
-        raise ConnectFailed("the SOCKS proxy talks nonsense")
+        raise ConnectFailed("the SOCKS proxy sent an invalid reply")
 
 
 class _Answers:
@@ -81,5 +81,5 @@ def _address(host: str) -> bytes:
 def _short(text: str) -> bytes:
     data = text.encode()
     if not 0 < len(data) < 256:
-        raise ConnectFailed("a name or password that no SOCKS proxy takes")
+        raise ConnectFailed("SOCKS host names, usernames and passwords must be 1 to 255 bytes long")
     return bytes([len(data)]) + data

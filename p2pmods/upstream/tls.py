@@ -107,7 +107,7 @@ def _is_second_name(path: Path) -> bool:
 
 def _read_certificates(path: Path) -> dict[bytes, None]:
     if path.exists() and not path.is_file():  # opening a pipe would block
-        raise IsADirectoryError(f"{path} is no file")
+        raise IsADirectoryError(f"{path} is not a regular file")
     with reading(path) as file:
         return dict.fromkeys(_CERTIFICATE.findall(file.read(MAX_BUNDLE)))
 

@@ -73,7 +73,7 @@ class Transfer:
         encoding = head.headers.get("content-encoding", "").strip().lower()
         is_packed = encoding in ("gzip", "x-gzip")
         if not is_packed and not _PACKED.isdisjoint(re.split("[ ,]+", encoding)):
-            raise UpstreamUnavailable(self.source, "sends an answer that is encoded as nobody asked for", status=200)
+            raise UpstreamUnavailable(self.source, "invalid response: unsupported Content-Encoding", status=200)
         self._gunzip = None
         if is_packed and head.length != 0:  # some storage sends gzip unasked, and go accepts it
             self._restart()
@@ -86,7 +86,7 @@ class Transfer:
             self._validator = _validator(head)
         self._has_ranges = head.has_ranges
         if (self._total or 0) > self._want.cap:
-            raise self._too_large(f"{self._total} bytes")
+            raise self._too_large(self._total)
         self._listener.expects(self._total)
 
     def _resume(self, head: ResponseHead) -> None:
@@ -95,7 +95,7 @@ class Transfer:
         if not self._sink.size or first != self._sink.size or total != self._total:
             self._restart()
             raise TryAgain(
-                UpstreamUnavailable(self.source, "resumes with another part than was asked for", status=206)
+                UpstreamUnavailable(self.source, "cannot resume download: wrong Content-Range", status=206)
             )
 
     def _restart(self) -> None:
@@ -106,7 +106,7 @@ class Transfer:
     def refuse_range(self) -> None:
         """The server cannot send the rest (416): start over."""
         self._restart()
-        raise TryAgain(UpstreamUnavailable(self.source, "cannot resume", status=416))
+        raise TryAgain(UpstreamUnavailable(self.source, "cannot resume download: range not satisfiable", status=416))
 
     def receive(self, data: bytes) -> None:
         """Process one piece of the body."""
@@ -117,7 +117,7 @@ class Transfer:
                 for piece in self._gunzip.unpack(data):
                     self._take(piece)
             except zlib.error as error:
-                raise UpstreamUnavailable(self.source, "sends malformed gzip data", status=200) from error
+                raise UpstreamUnavailable(self.source, "invalid response: malformed gzip data", status=200) from error
 
     def _take(self, data: bytes) -> None:
         if len(self._start) < _START or self._want is Want.INFO:
@@ -125,7 +125,7 @@ class Transfer:
             check_start(self.source, self._want, bytes(self._start[:_START]))
         size = self._sink.size + len(data)
         if size > self._want.cap:
-            raise self._too_large("larger")
+            raise self._too_large(None)
         if self._total is not None and size > self._total:
             raise self._wrong_length(size)
         self._sink.write(data)
@@ -133,23 +133,24 @@ class Transfer:
     def finish(self) -> None:
         """The body has ended: check that the file is complete."""
         if self._gunzip is not None and not self._gunzip.is_complete:
-            raise TryAgain(UpstreamUnavailable(self.source, "sent the beginning of a gzip file only"))
+            raise TryAgain(UpstreamUnavailable(self.source, "invalid response: truncated gzip data"))
         if self._total is not None and self._sink.size != self._total:
             raise self._wrong_length(self._sink.size)
         if self._want is Want.ZIP and self._sink.size < 4:
-            raise UpstreamUnavailable(self.source, "answered 200 with something that is no zip", status=200)
+            raise UpstreamUnavailable(self.source, "invalid response: not a zip file", status=200)
         if self._want is Want.INFO:
             try:
                 parse_info(bytes(self._start))
             except MalformedData as error:
-                raise UpstreamUnavailable(self.source, f"answered 200 with a {error}", status=200) from error
+                raise UpstreamUnavailable(self.source, f"invalid response: {error}", status=200) from error
 
     def _wrong_length(self, size: int) -> TryAgain:
-        return TryAgain(UpstreamUnavailable(self.source, f"sent {size} bytes of {self._total}"))
+        return TryAgain(UpstreamUnavailable(self.source, f"wrong length: got {size} bytes, expected {self._total}"))
 
-    def _too_large(self, size: str) -> UpstreamFailed:
+    def _too_large(self, size: int | None) -> UpstreamFailed:
         """Refused for good beyond one of Go's own limits, as no go command would accept such a file."""
-        reason = f"a {self._want.value[0]} may have {self._want.cap} bytes, this one is {size}"
+        actual = "" if size is None else f" of {size} bytes"
+        reason = f"{self._want.value[0]} file{actual} exceeds the limit of {self._want.cap} bytes"
         kind = UpstreamRefused if self._want in (Want.ZIP, Want.MOD) else UpstreamUnavailable
         return kind(self.source, reason, status=200)
 

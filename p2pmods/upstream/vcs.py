@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 
 _MAX_OUTPUT: Final = 8 << 20  # bytes; more than the version list of the largest repository
 _READ_SIZE: Final = 1 << 20
-_NO_GO: Final = "there is no go command to do it with"
+_NO_GO: Final = "the `go` command is required but was not found"
 LONG: Final = 30.0  # seconds after which a run is logged
 
 T = TypeVar("T")
@@ -136,7 +136,7 @@ class VersionControl:
         answer = await self._ask(path, "latest", "-versions", "-retracted")
         versions = answer.get("Versions") or []
         if not isinstance(versions, list) or not all(isinstance(version, str) for version in versions):
-            raise UpstreamUnavailable(SOURCE, "the go command's answer made no sense: Versions")
+            raise UpstreamUnavailable(SOURCE, "unexpected output from `go`: invalid Versions field")
         return format_list(versions)
 
     async def query(self, path: str, query: str) -> bytes:
@@ -146,7 +146,7 @@ class VersionControl:
         try:
             return format_info(Info(str(version or ""), time, origin))
         except (MalformedData, TypeError) as error:
-            raise UpstreamUnavailable(SOURCE, f"the go command's answer made no sense: {error}") from error
+            raise UpstreamUnavailable(SOURCE, f"unexpected output from `go`: {error}") from error
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Remove expired checkouts until cancelled, then all of them."""
@@ -164,7 +164,7 @@ class VersionControl:
         for checkout, began in self._began.items():
             if trio.current_time() - began >= LONG:
                 self._began[checkout] = math.inf
-                log.info("version control takes long", module=checkout.path)
+                log.info("version control download is slow", module=checkout.path)
 
     async def aclose(self) -> None:
         """Remove all checkouts. Needed only without `run`."""
@@ -216,7 +216,7 @@ class VersionControl:
     def _check_reach(self, offline: OfflineState, path: str) -> None:
         """Raises Silent if the host of module `path` did not answer a moment ago."""
         if wait := offline.wait(_host_of(path), now=trio.current_time()):
-            raise Silent(SOURCE, f"{path.partition('/')[0]} is out of reach, next try in {wait:.0f} s")
+            raise Silent(SOURCE, f"{path.partition('/')[0]} is unreachable (next attempt in {wait:.0f} s)")
 
     async def _visit(self, path: str, work: Callable[[], Awaitable[T]]) -> T:
         """The result of `work` at the host of module `path`. Raises Silent if nobody answers there.
@@ -259,7 +259,7 @@ class VersionControl:
             )
         except Overrun as error:
             checkout.spoilt = True  # git's lock files are left there
-            raise Unreachable(SOURCE, f"the go command was killed: {error}") from error
+            raise Unreachable(SOURCE, f"the `go` command was killed: {error}") from error
         except OSError as error:
             raise UpstreamUnavailable(SOURCE, f"cannot start {go.command}: {error.strerror}") from error
         except BaseException:
@@ -319,9 +319,9 @@ class VersionControl:
 
     async def _deliver(self, file: Path, want: Want, sink: Sink) -> None:
         if not file.is_file():
-            raise UpstreamUnavailable(SOURCE, f"the go command wrote no {file.suffix[1:]}")
+            raise UpstreamUnavailable(SOURCE, f"the `go` command produced no {file.suffix} file")
         if file.stat().st_size > want.cap:
-            raise UpstreamRefused(SOURCE, f"the go command made a {file.suffix[1:]} that is too large")
+            raise UpstreamRefused(SOURCE, f"the {file.suffix} file produced by `go` is too large")
         with reading(file) as opened:
             while data := await trio.to_thread.run_sync(opened.read, _READ_SIZE):
                 sink.write(data)
@@ -342,7 +342,7 @@ def _parse(output: bytes) -> dict[str, Any]:
     try:
         answer = json.loads(output)
     except (ValueError, RecursionError) as error:
-        raise UpstreamUnavailable(SOURCE, "the go command's answer is not JSON") from error
+        raise UpstreamUnavailable(SOURCE, "unexpected output from `go`: not JSON") from error
     if not isinstance(answer, dict):
-        raise UpstreamUnavailable(SOURCE, "the go command's answer is not a JSON object")
+        raise UpstreamUnavailable(SOURCE, "unexpected output from `go`: not a JSON object")
     return answer

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 
 
 _SOURCE: Final = "version control"
+_INTERNAL_RULE: Final = "which is allowed only for modules in GOPRIVATE or GONOPROXY"
 _URL: Final = re.compile(r"(?:([a-z+]+)://)?(?:[^/]*@)?(\[[^\]]*\]|[^/:]*)", re.IGNORECASE)
 
 
@@ -67,9 +68,10 @@ class HostRule:
         go itself would need that setting too, as the checksum database knows no private module.
         """
         if self._allowed.matches(path):
-            return f"git may use your login for {hint('run -- go ...')}, or with the setting vcs_credentials: "
+            command = hint("run -- go ...")
+            return f"no access (git uses your credentials only with `{command}` or the vcs_credentials setting): "
         patterns = ",".join(filter(None, [patterns, "/".join(path.split("/")[:2])]))
-        return f"a private repository? git may use your login after go env -w GOPRIVATE={patterns}: "
+        return f"no access (for a private repository, run `go env -w GOPRIVATE={patterns}`): "
 
     async def _check_host(self, scheme: str, host: str) -> None:
         _refuse_inside(host, [host])
@@ -81,11 +83,9 @@ class HostRule:
 def _refuse_inside(host: str, addresses: Iterable[str]) -> None:
     for text in addresses:
         if is_inside_name(text):
-            raise UpstreamRefused(
-                _SOURCE, f"{host} is a name inside this network; GOPRIVATE or GONOPROXY may allow it"
-            )
+            raise UpstreamRefused(_SOURCE, f"{host} is an internal host name, {_INTERNAL_RULE}")
         if is_inside_address(text) and (text == host or not is_fake_address(text)):
-            reason = f"{host} is at {text}, inside this network; GOPRIVATE or GONOPROXY may allow it"
+            reason = f"{host} resolves to the internal address {text}, {_INTERNAL_RULE}"
             raise UpstreamRefused(_SOURCE, reason)
 
 
@@ -172,9 +172,9 @@ def explain(text: str, directory: str, login: str = "") -> UpstreamFailed:
     text = re.sub(rf" in {re.escape(directory)}[^\s:]*", "", text).replace(directory, "…")
     lines = [line.strip() for line in _BEFORE.sub("", text).split("\n")]
     told = "; ".join(line for line in dict.fromkeys(lines) if line and not line.startswith(_NOISE))
-    words = printable(told, _MAX_WORDS) or "the go command failed without a word"
+    words = printable(told, _MAX_WORDS) or "the `go` command failed with no error message"
     if _NO_GIT.search(text):
-        words = f"there is no git on this machine: {words}"
+        words = f"git is not installed: {words}"
     if login and _NO_LOGIN.search(text):
         words = login + words
     plain = _NAMES.sub(" ", text)
