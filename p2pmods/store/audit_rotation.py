@@ -40,7 +40,7 @@ def rotate_audit(core: StoreCore, *, least: int = MIN_ROTATED) -> bool:
         finally:
             os.close(descriptor)
     except OSError as error:
-        raise fs.store_error("begin anew", core.layout.audit, error) from error
+        raise fs.store_error("rotate", core.layout.audit, error) from error
     finally:
         fs.remove(fresh)
     return True

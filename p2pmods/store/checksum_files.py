@@ -169,7 +169,7 @@ class ChecksumFiles(SumdbDirectory):
 
     def __init__(self, data: Path, name: str, *, clock: Callable[[], float] = time.time) -> None:
         if not _NAME.fullmatch(name):
-            raise StoreError(f"a checksum database cannot be called {printable(name)!r}")
+            raise StoreError(f"invalid checksum database name {printable(name)!r}")
         super().__init__(data / "modules" / "sumdb" / name)
         self._data = data
         self._private = data / "sumdb" / name
@@ -259,7 +259,7 @@ class ChecksumFiles(SumdbDirectory):
             data: dict[str, Any] = json.loads(path.read_bytes())
             return DatabaseAlarm(str(data["reason"]), float(data["at"]), tuple(map(str, data["evidence"])))
         except (OSError, ValueError, KeyError, TypeError):
-            return DatabaseAlarm("frozen before; the details are no longer readable", 0.0, ())
+            return DatabaseAlarm("frozen by an earlier alarm whose details cannot be read", 0.0, ())
 
     def freeze(self, error: SumdbSecurityError, tiles: Mapping[Tile, bytes]) -> DatabaseAlarm:
         """Save both signed notes and the tiles that show the contradiction as evidence, then `frozen.json`.
@@ -314,7 +314,7 @@ class ChecksumFiles(SumdbDirectory):
             error = self._write(self._unsaved)
             self.problem = f"cannot write {error.filename or self.root}: {error.strerror}" if error else None
             if error and sum(map(len, self._unsaved.values())) > MAX_UNSAVED:
-                raise StoreError(f"the checksum database: {self.problem}; make room on the disk") from error
+                raise StoreError(f"failed to save checksum database files: {self.problem}") from error
 
     def _defer(self, files: Mapping[Path, bytes]) -> bool:
         """Keep `files` in memory if the disk is low on space and they fit. Evidence is never deferred."""

@@ -45,7 +45,7 @@ class Committer:
         """See `Store.commit`."""
         key = verified.key
         if is_toolchain(key.module.path) and key.kind is not FileKind.INFO and not verified.proven:
-            raise StoreError(f"{key}: a toolchain is never kept without a proof")
+            raise StoreError(f"{key}: refusing to cache an unverified toolchain")
         with self._core.stripe(key.module.path):
             self._core.marks.check(key, is_anew=verified.source.kind is SourceKind.PUBLISHED)
             held = self._held_instead(verified)
@@ -77,12 +77,14 @@ class Committer:
         if held.sha256 == checked.sha256 or (held.h1 is not None and held.h1 == checked.h1):
             return self.merge(held, verified.evidence)
         if rank(verified.evidence, self._core.signers) <= rank(held.evidence, self._core.signers):
-            self._core.audit.refused(verified.key, verified.source, "other bytes with better evidence are held")
+            self._core.audit.refused(
+                verified.key, verified.source, "differs from the cached copy, which is at least as well verified"
+            )
             return held
         if held.key.kind is FileKind.INFO:
             self._core.generation += 1  # no go.sum hash covers an .info, so other bytes are no contradiction
             return None
-        self._core.quarantine(held, f"other bytes with better evidence came from {verified.source.id}")
+        self._core.quarantine(held, f"replaced by a different, better verified copy from {verified.source.id}")
         return None
 
     def merge(self, held: StoredFile, evidence: tuple[Evidence, ...]) -> StoredFile | None:
@@ -135,7 +137,7 @@ class Committer:
         if temp.trouble is not None:
             raise StoreError(str(temp.trouble))  # Raising the stored error would create a reference cycle.
         if temp.size != verified.file.size:
-            raise StoreError(f"{temp.path}: {temp.size} bytes, but {verified.file.size} were verified")
+            raise StoreError(f"{temp.path}: size is {temp.size} bytes, but {verified.file.size} bytes were verified")
         temp.sync()
         temp.check_identity()
         temp.move_to(target)
@@ -159,7 +161,7 @@ class Committer:
                 os.close(descriptor)
             _check_hash(verified, found)
             if (before.st_size, before.st_mtime_ns) != (after.st_size, after.st_mtime_ns):
-                raise StoreError(f"{source} is being written to")
+                raise StoreError(f"{source} changed while it was being read")
             fs.rename(temporary, target)
         except BaseException:
             fs.remove(temporary)
@@ -172,7 +174,7 @@ def _is_same(row: StoredFile, held: StoredFile) -> bool:
 
 def _check_hash(verified: VerifiedFile, found: str) -> None:
     if found != verified.file.sha256:
-        raise HashMismatch(str(verified.key), verified.file.sha256, found, "the verification before the commit")
+        raise HashMismatch(str(verified.key), verified.file.sha256, found, "the earlier verification")
 
 
 def merged(old: tuple[Evidence, ...], new: tuple[Evidence, ...]) -> tuple[Evidence, ...]:

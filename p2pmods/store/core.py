@@ -133,9 +133,9 @@ class StoreCore:
             fs.remove(self.layout.tmp / "room")
             self.database.open_to_write()
         except OSError as error:
-            self.trouble = str(fs.store_error("keep anything in", self.layout.data, error))
+            self.trouble = str(fs.store_error("write to", self.layout.data, error))
         except StoreError as error:
-            self.trouble = str(error)
+            self.trouble = str(error).partition("\nhint: ")[0]  # reports show it on one line
         else:
             self.trouble = None
 
@@ -144,7 +144,7 @@ class StoreCore:
         try:
             self.file_proxy.update(path)
         except OSError as error:
-            self.trouble = str(fs.store_error("write the list of", self.layout.list_file(path), error))
+            self.trouble = str(fs.store_error("write the version list", self.layout.list_file(path), error))
         except StoreError as error:
             self.trouble = str(error)
 

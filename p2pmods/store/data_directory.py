@@ -146,9 +146,9 @@ def prepare(layout: Layout) -> None:
             with suppress(FileNotFoundError):
                 _make_private(path)
         if len({path.stat().st_dev for path in (layout.tmp, layout.modules) if path.exists()}) > 1:
-            raise StoreError(f"{layout.tmp} and {layout.modules} must be on one file system")
+            raise StoreError(f"{layout.tmp} and {layout.modules} must be on the same file system")
     except OSError as error:
-        cure = "; choose another directory with --data"
+        cure = "\nhint: fix the problem, or choose another directory with `--data`"
         raise StoreError(f"{fs.store_error('use the data directory', layout.data, error)}{cure}") from error
 
 
@@ -169,15 +169,15 @@ def _check_directory(path: Path) -> None:
     status = os.lstat(path)
     if stat.S_ISLNK(status.st_mode):
         raise StoreError(
-            f"{path} is a symbolic link, which is not allowed inside the data directory."
+            f"{path} is a symbolic link, which is not allowed inside the data directory"
             f"\nhint: remove the link; to use another disk, make {path.parent} itself a link"
         )
     if not stat.S_ISDIR(status.st_mode):
-        raise StoreError(f"{path} is not a directory: remove it, or choose another --data directory")
+        raise StoreError(f"{path} is not a directory\nhint: remove it, or choose another directory with `--data`")
     if hasattr(os, "geteuid") and status.st_uid != os.geteuid():
         raise StoreError(
-            f"{path} belongs to user {status.st_uid}, not to you ({os.geteuid()}):"
-            " run as that user, or choose another --data directory"
+            f"{path} is owned by user {status.st_uid}, not by you (user {os.geteuid()})"
+            "\nhint: run as that user, or choose another directory with `--data`"
         )
 
 
@@ -202,12 +202,14 @@ def lock(layout: Layout) -> Lock:
     except LockTaken:
         owner = _owner(layout)
         raise StoreInUse(
-            f"{layout.data} is in use by {owner}: stop it first, or choose another --data directory"
+            f"{layout.data} is in use by {owner}\nhint: stop that process, or choose another directory with `--data`"
         ) from None
     except OSError as error:
         raise fs.store_error("lock", layout.data, error) from error
     except NotImplementedError as error:
-        raise StoreError(f"cannot lock {layout.data}: {error}; choose a --data directory on a local disk") from error
+        raise StoreError(
+            f"cannot lock {layout.data}: {error}\nhint: choose a directory on a local disk with `--data`"
+        ) from error
     try:
         fs.write_whole(layout.data / _OWNER, f"{os.getpid()}\n".encode(), scratch=layout.tmp, is_synced=False)
     except OSError:
@@ -218,7 +220,7 @@ def lock(layout: Layout) -> Lock:
 def _owner(layout: Layout) -> str:
     for read in (_pid_of_lock, _pid_of_node):
         with suppress(OSError, ValueError, TypeError, KeyError, OverflowError, RecursionError):
-            return f"the p2pmods process {read(layout)}"
+            return f"p2pmods process {read(layout)}"
     return "another p2pmods process"
 
 
@@ -235,14 +237,14 @@ def why_not_own(data: Path) -> str | None:
     """Why `data` may not be deleted: it is no directory that p2pmods made for itself alone. None when it is."""
     if data.is_symlink():
         command = command_line("p2pmods", "uninstall", "--data", os.path.realpath(data))
-        return f"because it is a symbolic link; to delete the directory behind it, run `{command}`"
+        return f"because it is a symbolic link (`{command}` deletes its target)"
     names = sorted(os.listdir(data))  # noqa: PTH208
     is_used = any(map(_NO_CHANCE.fullmatch, names))
     if foreign := [name for name in names if not _OURS.fullmatch(name)]:
         more = f" and {len(foreign) - 3} more" if len(foreign) > 3 else ""
-        ours = f"; of p2pmods are {', '.join(filter(_OURS.fullmatch, names))}" if is_used else ""
-        return f"for it has files of others: {', '.join(map(printable, foreign[:3]))}{more}{ours}"
-    return None if is_used else "for no node ever used it"
+        ours = f"; p2pmods created only {', '.join(filter(_OURS.fullmatch, names))}" if is_used else ""
+        return f"because it contains unrelated files: {', '.join(map(printable, foreign[:3]))}{more}{ours}"
+    return None if is_used else "because no node has ever used it"
 
 
 def delete(data: Path, *, keep: str | None = None) -> None:

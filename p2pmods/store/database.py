@@ -113,11 +113,11 @@ _BUSY_AGAIN_SECONDS: Final = 0.01  # when a write tries to reopen an index that 
 _NOT_DAMAGE: Final = frozenset({3, 5, 6, 7, 8, 9, 10, 13, 14})
 _STEPS_PER_CHECK: Final = 100_000  # SQLite instructions between two checks for cancellation
 _CAUSES: Final = {
-    5: "another program has it locked: end that one",
-    8: "it is read-only: make it writable, or choose another --data directory",
-    10: "the disk reports an I/O error",
-    13: "the disk is full: free some space",
-    14: "it cannot be opened: look for a full or read-only disk",
+    5: "it is locked by another program",
+    8: "it is read-only",
+    10: "disk I/O error",
+    13: "the disk is full",
+    14: "it cannot be opened (the disk may be full or read-only)",
 }
 
 
@@ -226,7 +226,7 @@ class Database:
             connection.set_progress_handler(stop_if_cancelled, _STEPS_PER_CHECK)  # An exception aborts the query.
             try:
                 if connection.execute("PRAGMA integrity_check(1)").fetchall() != [("ok",)]:
-                    raise Damaged("the pages")
+                    raise Damaged("integrity check failed")
             finally:
                 connection.close()
                 stop_if_cancelled()
@@ -307,7 +307,7 @@ class Database:
         _check_header(self._path)
         journal = self._path.with_name(self._path.name + "-wal")
         if journal.exists() and journal.stat().st_size:
-            raise Damaged("the file without its -wal")
+            raise Damaged("the -wal file has changes that cannot be applied")
         where = f"{self._path.absolute().as_uri()}?mode=ro&immutable=1"  # nobody else writes: we hold the lock
         reader = sqlite3.connect(where, uri=True, isolation_level=None, check_same_thread=False)
         try:
@@ -406,14 +406,14 @@ def _check_written(connection: sqlite3.Connection, path: Path) -> None:
     (version,) = connection.execute("PRAGMA user_version").fetchone()
     (application,) = connection.execute("PRAGMA application_id").fetchone()
     if application != application_id(version):
-        raise Damaged("the header")
+        raise Damaged("invalid header")
     if version > VERSION:
         raise Newer(
-            f"{path} was written by a newer p2pmods (store version {version}; this one knows"
-            f" {VERSION}): update p2pmods, or choose another --data directory"
+            f"{path} was written by a newer p2pmods (store version {version}, but this release supports"
+            f" up to {VERSION})\nhint: upgrade p2pmods, or choose another directory with `--data`"
         )
     if connection.execute("PRAGMA quick_check(1)").fetchall() != [("ok",)]:
-        raise Damaged("the pages")
+        raise Damaged("integrity check failed")
 
 
 def _transaction(connection: sqlite3.Connection, work: Callable[[sqlite3.Connection], T]) -> T:
@@ -443,4 +443,4 @@ def _check_header(path: Path) -> None:
     except OSError:
         return  # connecting will report it
     if len(header) != 20 or header[18] not in (1, 2) or header[19] not in (1, 2):
-        raise Damaged("the header")
+        raise Damaged("invalid header")

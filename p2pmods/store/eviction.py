@@ -103,7 +103,7 @@ class Evictor:
             if row is None or row.source == verified.source:
                 fs.remove(core.layout.file(key))
             if row is not None and row.source == verified.source:
-                core.audit.evicted(row, "the rest of its version could not be kept")
+                core.audit.evicted(row, "the other files of this version could not be cached")
                 core.forget([row])
 
     def _is_wanted(self, found: HeldZip) -> bool:

@@ -37,15 +37,15 @@ _NO_LINK: Final = getattr(os, "O_NOFOLLOW", 0)
 _APPEND_FLAGS: Final = os.O_WRONLY | os.O_APPEND | os.O_CREAT | _NO_LINK | _NONBLOCK
 _CREATE_FLAGS: Final = os.O_RDWR | os.O_CREAT | os.O_EXCL | _NO_LINK
 _CAUSES: Final = {
-    errno.ENOSPC: "the disk is full (bytes or inodes): free some space",
-    errno.EDQUOT: "the disk quota is used up: free some space",
-    errno.EROFS: "the file system is read-only: mount it to be written, or choose another --data directory",
+    errno.ENOSPC: "the disk is full (no space or inodes left on device)",
+    errno.EDQUOT: "disk quota exceeded",
+    errno.EROFS: "read-only file system",
     errno.EACCES: "permission denied",
-    errno.EPERM: "the operation is not permitted",
-    errno.EIO: "the disk reports an I/O error",
-    errno.EMFILE: "too many open files: raise the limit (ulimit -n)",
-    errno.ENFILE: "too many open files on this machine",
-    errno.ENAMETOOLONG: "the name is too long for this file system",
+    errno.EPERM: "operation not permitted",
+    errno.EIO: "disk I/O error",
+    errno.EMFILE: "too many open files (see `ulimit -n`)",
+    errno.ENFILE: "too many open files in system",
+    errno.ENAMETOOLONG: "file name too long",
 }
 
 
@@ -127,7 +127,7 @@ def write_all(descriptor: int, data: bytes) -> None:
     while view:
         written = os.write(descriptor, view)
         if written <= 0:
-            raise OSError(errno.EIO, "the disk took no bytes")
+            raise OSError(errno.EIO, "short write")
         view = view[written:]
 
 
@@ -191,7 +191,7 @@ def make_directories(root: Path, directory: Path, *, mode: int = 0o700, is_synce
             os.mkdir(level, mode)  # noqa: PTH102
         except FileExistsError:
             if not stat.S_ISDIR(os.lstat(level).st_mode):
-                raise OSError(errno.ELOOP, "a symbolic link or file stands where a directory must be") from None
+                raise OSError(errno.ELOOP, "expected a directory, found a file or symbolic link") from None
         else:
             if is_synced:
                 sync_directory(parent)
@@ -213,7 +213,7 @@ class SharedDescriptor:
         try:
             return os.dup(self._number)
         except OSError as error:
-            raise StoreError(f"a file that others want cannot be opened: {error.strerror}") from error
+            raise StoreError(f"cannot open file for upload: {error.strerror}") from error
 
     def read(self, offset: int, length: int) -> bytes:
         """Raises OSError."""

@@ -59,4 +59,6 @@ def _read(path: Path) -> Ed25519PrivateKey:
     try:
         return parse_key(data)
     except MalformedData as error:
-        raise StoreError(f"{path} is damaged: restore it from a backup, or remove it to become a new node") from error
+        raise StoreError(
+            f"{path} is corrupt\nhint: restore it from a backup, or delete it to get a new node ID"
+        ) from error

@@ -39,7 +39,8 @@ class NodeLease:
                 self._take(elsewhere(data) / LEASES)
             except OSError:
                 raise UserError(
-                    f"cannot use the data directory {data}: {error.strerror or error}; choose another one with --data"
+                    f"cannot use the data directory {data}: {error.strerror or error}"
+                    "\nhint: choose another directory with `--data`"
                 ) from error
 
     def _take(self, directory: Path) -> None:

@@ -105,7 +105,7 @@ class Ledger:
         try:
             return self._evidence.keep(key, statement, blobs, core.clock())
         except OSError as error:
-            raise fs.store_error("keep evidence in", core.layout.evidence, error) from error
+            raise fs.store_error("save evidence in", core.layout.evidence, error) from error
 
     def read_evidence(self, name: str) -> bytes | None:
         """The file `name` below evidence/. None when it is not there, or too large to be notes or facts."""

@@ -41,7 +41,9 @@ class ModuleCache:
         try:
             os.fspath(directory).encode()
         except UnicodeEncodeError as error:
-            raise InvalidPath(repr(os.fsencode(directory)), "the module cache's name is not UTF-8") from error
+            raise InvalidPath(
+                repr(os.fsencode(directory)), "the path of Go's module cache is not valid UTF-8"
+            ) from error
         self.directory = directory
         self.download = directory / "cache" / "download"
 
@@ -168,7 +170,7 @@ class ModuleCacheScanner:
                 after = replace(row, fingerprint="changing")  # matches no file, so the next scan starts over
         except Exception as error:  # of one file, which must not keep the others from being verified
             if not isinstance(error, (MalformedData, ZipRefused, OSError)):
-                log_fault("reading a file of the module cache", error, file=str(row.path))
+                log_fault("module cache read", error, file=str(row.path))
             self._core.audit.refused(row.key, row.source, str(error))
             after = replace(row, fingerprint=fs.fingerprint(before))
         finally:

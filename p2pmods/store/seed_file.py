@@ -44,7 +44,11 @@ class SeedFile:
         except FileNotFoundError:
             return 0, []
         except (OSError, ValueError, KeyError, TypeError, RecursionError, P2pmodsError) as error:
-            log.warning("what a seed had to copy is forgotten", file=str(self.path), reason=str(error))
+            log.warning(
+                "failed to read the seed's copy queue; starting with an empty one",
+                file=str(self.path),
+                reason=str(error),
+            )
             return 0, []
 
     def write(self, copied: int, waiting: Iterable[Entry]) -> None:
@@ -59,7 +63,7 @@ class SeedFile:
 
 def _count(value: Any) -> int:
     if not isinstance(value, int) or value < 0:
-        raise ValueError("no count")
+        raise ValueError("invalid count")
     return value
 
 
@@ -67,4 +71,4 @@ def _entry(item: Any) -> Entry:
     match item:
         case [str(path), str(version), ("mod" | "zip") as kind, int() | float() as since]:
             return FileKey(ModuleVersion(path, version), FileKind(kind)), float(since)
-    raise ValueError("no entry")
+    raise ValueError("invalid entry")

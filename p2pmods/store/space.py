@@ -49,7 +49,7 @@ def shortage_of(data: Path) -> str | None:
     """Return a message for the user if the disk of the data directory is low on space, else None."""
     if _USES_RESERVE.get() or not is_low_on_space(data):
         return None
-    return f"the disk of {data} is low on space, so new files are not cached"
+    return f"the disk that holds {data} is low on space, so new files are not cached"
 
 
 def _has_own_file_system(directory: Path) -> bool:

@@ -189,7 +189,7 @@ class Store(Ledger):
         try:
             descriptor, status = fs.open_regular(stored.path)
         except (FileNotFoundError, NotADirectoryError):
-            raise StoreChanged(f"{stored.key} is gone") from None
+            raise StoreChanged(f"{stored.key} is no longer in the cache") from None
         except OSError as error:
             raise fs.store_error("open", stored.path, error) from error
         if fs.fingerprint(status) != stored.fingerprint:

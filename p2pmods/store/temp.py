@@ -118,7 +118,7 @@ class TempFile:
     def pread(self, offset: int, length: int) -> bytes:
         """Up to `length` bytes from `offset`, fewer only at the end. Raises StoreError."""
         if self._closed:
-            raise StoreError(f"{self.path} is not open any more")
+            raise StoreError(f"{self.path} is already closed")
         try:
             return fs.pread(self._descriptor, offset, length)
         except OSError as error:
@@ -134,7 +134,7 @@ class TempFile:
         try:
             length = os.fstat(self._descriptor).st_size
             if length != self.size:
-                raise StoreError(f"{self.path}: {length} bytes on disk, {self.size} written")
+                raise StoreError(f"{self.path}: size on disk is {length} bytes, but {self.size} bytes were written")
             fs.sync(self._descriptor)
         except OSError as error:
             self.discard()
@@ -144,7 +144,7 @@ class TempFile:
     def open(self) -> int:
         """A duplicate descriptor, at any file position; it outlives `discard`. Raises StoreError."""
         if self._closed:  # the descriptor's number may be reused by now
-            raise StoreError(f"{self.path} is not open any more")
+            raise StoreError(f"{self.path} is already closed")
         try:
             return os.dup(self._descriptor)
         except OSError as error:
@@ -155,9 +155,9 @@ class TempFile:
         try:
             ours, named = os.fstat(self._descriptor), os.lstat(self.path)
         except OSError as error:
-            raise fs.store_error("look at", self.path, error) from error
+            raise fs.store_error("stat", self.path, error) from error
         if (ours.st_ino, ours.st_dev) != (named.st_ino, named.st_dev) or ours.st_size != self.size:
-            raise StoreError(f"{self.path} was changed by someone else while it was received")
+            raise StoreError(f"{self.path} was modified by another process during the download")
 
     def move_to(self, target: Path) -> None:
         """Rename to `target` and close. On OSError nothing has changed."""
@@ -228,5 +228,5 @@ def _on_disk() -> IO[bytes]:
 def _in_memory() -> IO[bytes]:
     """Raises OSError."""
     if sys.platform != "linux":
-        raise OSError(errno.ENOSYS, "no files in memory")
+        raise OSError(errno.ENOSYS, "in-memory files are not supported")
     return os.fdopen(os.memfd_create("p2pmods"), "r+b", buffering=0)

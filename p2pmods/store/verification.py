@@ -101,7 +101,7 @@ class FileVerifier:
                 return None
         except StoreError as error:
             return str(error)
-        return "damaged: it is in quarantine now, and is fetched anew"
+        return "corrupt; it was quarantined and will be downloaded again when needed"
 
     def _compare(self, row: StoredFile, descriptor: int) -> StoredFile | None:
         """Check that a file has the hash of its earlier verification, and store its new fingerprint."""
@@ -112,7 +112,9 @@ class FileVerifier:
             self._core.quarantine(row, f"cannot be read: {error.strerror}")
             return None
         if found != row.sha256:
-            self._core.quarantine(row, f"sha256 is {found}, not {row.sha256} as when it was committed")
+            self._core.quarantine(
+                row, f"checksum mismatch: sha256 is {found}, but was {row.sha256} when it was cached"
+            )
             return None
         # Store the status from before the read, so that a change during it leads to another verification.
         fingerprint = fs.fingerprint(before)
@@ -138,7 +140,7 @@ class FileVerifier:
             checked = check_file(key, status.st_size, descriptor)
             verified = admit(checked, source, (), require_proof=is_toolchain(key.module.path))
         except (MalformedData, ZipRefused, NeedsProof, OSError) as error:
-            core.quarantine(found, f"found without a record of it, and refused: {error}")
+            core.quarantine(found, f"not in the index, and failed verification: {error}")
             return None
         stored = stored_file(verified, found.path, status)
         try:
@@ -241,7 +243,7 @@ class Scrubber:
         _drop_from_page_cache(stored)
         found: StoredFile | None = stored
         failure = None
-        with border("reading a stored file", file=str(stored.key)):
+        with border("cache read", file=str(stored.key)):
             try:
                 found = self._verifier.verify(stored.key, thoroughly=True)
             except StoreError as error:  # the disk's, so it concerns all files
@@ -256,7 +258,7 @@ class Scrubber:
         for key, _ in walk(core.layout.modules):
             stop_if_cancelled()
             if core.rows.get(key) is None and not core.marks.of(key):
-                with border("reading a stored file", file=str(key)), suppress(StoreError):
+                with border("cache read", file=str(key)), suppress(StoreError):
                     self._verifier.verify(key)
         for path in core.rows.paths():
             stop_if_cancelled()
