@@ -70,7 +70,7 @@ class Retry:
 
     def __init__(self, action: str, backoff: Backoff) -> None:
         self._backoff = backoff
-        self._log = FailureLog(f"failed to {action}; will retry", f"managed to {action} after earlier failures")
+        self._log = FailureLog(f"failed to {action}; will retry", f"retry succeeded: {action}")
         self._due_at = -math.inf
         self.failures = 0
 
@@ -114,6 +114,6 @@ class Restarts:
         was_stable = trio.current_time() - self._started > self._backoff.longest
         self._crashes = 1 if was_stable else self._crashes + 1
         delay = self._backoff.delay(self._crashes)
-        log.warning("a background task failed; will restart it", task=self._task, retry_in_s=delay)
+        log.warning("background task failed; will restart it", task=self._task, retry_in_s=delay)
         await trio.sleep(delay)
         self._started = trio.current_time()

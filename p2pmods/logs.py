@@ -82,5 +82,6 @@ def escape_values(_logger: object, _name: str, event: MutableMapping[str, Any]) 
         if key == "exception" and isinstance(value, str):
             event[key] = "\n".join(printable(line, MAX_VALUE) for line in value.splitlines()[:100])
         else:
-            event[key] = printable(value if isinstance(value, str) else str(value), MAX_VALUE)
+            text = value if isinstance(value, str) else str(value)
+            event[key] = printable(text.replace("\nhint: ", "; hint: "), MAX_VALUE)  # a log entry is one line
     return event

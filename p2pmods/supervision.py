@@ -56,12 +56,12 @@ def log_fault(what: str, error: BaseException, **about: object) -> None:
         return
     _seen[place] = now, 0
     again = {"times_before": since} if since else {}
-    log.error(f"{what} failed by a fault of p2pmods", reason=words(inner), at=place, **about, **again, exc_info=error)
+    log.error(f"internal error in {what}", reason=words(inner), at=place, **about, **again, exc_info=error)
 
 
 def internal_error(error: BaseException) -> str:
     """What a client is told of a fault."""
-    return f"internal error at {place_of(error)}; the node's log says more"
+    return f"internal error at {place_of(error)}; see the node's log for details"
 
 
 def _is_fault(error: BaseException) -> bool:
@@ -157,7 +157,7 @@ async def open_tasks() -> AsyncIterator[Tasks]:
 
 
 async def _run_alone(work: Callable[..., Awaitable[object]], args: tuple[object, ...]) -> None:
-    with border("a task", task=_name(work)):
+    with border("background task", task=_name(work)):
         await work(*args)
 
 
@@ -170,7 +170,7 @@ async def _start_alone(
     except BaseException:
         if not status.is_called:
             raise
-        with border("a task", task=_name(work)):
+        with border("background task", task=_name(work)):
             raise
 
 
@@ -182,7 +182,7 @@ def call_soon(
 
 
 def _call(call: Callable[..., object], *args: object) -> None:
-    with border("a callback", of=_name(call)):
+    with border("callback", of=_name(call)):
         call(*args)
 
 

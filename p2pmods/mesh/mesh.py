@@ -290,7 +290,7 @@ class Mesh:
             self._services.start_soon(self._advertise)
             for work in (self.roles, self.replication, self._upload_policy, self._identification, watch):
                 self._services.start_soon(supervised, type(work).__name__, work.run)
-            self._services.start_soon(supervised, "meeting all members", self._identification.meet_the_rest)
+            self._services.start_soon(supervised, "peer identification", self._identification.meet_the_rest)
             self._services.start_soon(supervised, "discovery", lambda: self._discovery.run(self.presence))
             if self._mdns is not None:
                 self._services.start_soon(self._mdns.run, self.presence)
@@ -298,7 +298,7 @@ class Mesh:
 
     async def _advertise(self) -> None:
         await self.is_first.wait()
-        await supervised("telling the directory what is held", self.offers.run)
+        await supervised("cache advertisement", self.offers.run)
 
     def withdrawn_modules(self) -> set[str]:
         """Return the versions (PATH@VERSION) whose zips must not be served. May be called in any thread."""

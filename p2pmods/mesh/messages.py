@@ -33,7 +33,7 @@ class FetchFor:
 
     def __attrs_post_init__(self) -> None:
         if (self.sha256 is None) is (self.token is None):
-            raise ValueError("an object or one that grows, not both")
+            raise ValueError("exactly one of sha256 and token must be set")
 
 
 @message(18)
@@ -72,12 +72,12 @@ class Introduced:
 
 def _check_version(_: object, __: object, version: str) -> None:
     if not _VERSION.fullmatch(version):
-        raise ValueError("no version")
+        raise ValueError("invalid version")
 
 
 def _check_name(_: object, __: object, name: str | None) -> None:
     if name and not is_machine_name(name):
-        raise ValueError("no name for a machine")
+        raise ValueError("invalid machine name")
 
 
 @message(30)

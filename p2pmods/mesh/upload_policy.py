@@ -53,7 +53,7 @@ async def is_metered(
     try:
         done = await run_bounded(command, cwd=None, env=os.environ, deadline=deadline, max_output=MAX_ANSWER)
     except (OSError, Overrun) as error:
-        log.debug("nobody tells whether the connection is metered", reason=str(error))
+        log.debug("failed to check whether the connection is metered", reason=str(error))
         return None
     found = _ANSWER.fullmatch(done.stdout)
     return None if found is None else _METERED.get(found[1])
@@ -115,7 +115,7 @@ def why_not_give(limit: UploadLimit, charge: int | None, *, metered: bool) -> st
     if metered:
         return "the connection is metered"
     if charge is not None and charge < WEAK:
-        return f"the battery is at {charge} %"
+        return f"the battery is at {charge}%"
     return None
 
 

@@ -96,7 +96,7 @@ class Assembly:
         try:
             config = in_only_swarm(config)
         except UserError as error:
-            log.warning("this node is in no swarm", reason=str(error))
+            log.warning("failed to load teams; not joining any swarm", reason=str(error))
         self._config = config
         self._store = store
         self._started = time.monotonic()
@@ -203,7 +203,7 @@ class Assembly:
         await self._outside.start(self._background)
         await self._background.start(supervised, "checksum database", self._checksums.run)
         await self._swarms.start()
-        await self._background.start(supervised, "private paths", self._swarms.withdraw_private)
+        await self._background.start(supervised, "private module withdrawal", self._swarms.withdraw_private)
         await self._background.start(supervised, "commands", self._tokens.run)
         await self._background.start(supervised, "builds", go_builds.run)
         node = Node(
@@ -242,7 +242,7 @@ class Assembly:
         try:
             write_node_file(self._config.data, facts)
         except OSError as error:
-            log.warning("no command finds this node: node.json cannot be written", reason=error.strerror)
+            log.warning("failed to write node.json; commands will not find this node", reason=error.strerror)
 
     def _build_server(self, hosts: frozenset[str], go_builds: GoBuilds) -> Server:
         gate_proofs = GateProofs(
@@ -476,4 +476,4 @@ class Assembly:
 
 
 def _log_error(request: Request | None, error: BaseException) -> None:
-    log_fault("a request", error, target=request and request.target)
+    log_fault("request handler", error, target=request and request.target)

@@ -64,9 +64,9 @@ class Outside:
 
     async def start(self, background: Tasks) -> None:
         await background.start(supervised, "version control", self._vcs.run)
-        await background.start(supervised, "lookout", HostProbe(self._client).run)
+        await background.start(supervised, "upstream health check", HostProbe(self._client).run)
         watch = MachineWatch(on_wake=self.upstream.network_changed, on_change=self._look_around)
-        await background.start(supervised, "network", watch.run)
+        await background.start(supervised, "network monitor", watch.run)
 
     def close(self) -> None:
         self._client.close()

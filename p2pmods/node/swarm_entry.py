@@ -72,13 +72,13 @@ def is_for_own_swarms_only(config: Config) -> bool:
 def why_no_mesh(config: Config) -> str | None:
     """Why this node is in no swarm; None when it is in one."""
     if not config.mesh:
-        return "switched off"
+        return "the mesh setting is off (--no-mesh)"
     if config.sumdb is None:
-        return "without a checksum database nothing that peers give could be proven"
+        return "the checksum database is off, so modules from peers cannot be verified"
     if config.swarm.secret is None and is_for_own_swarms_only(config):
         return (
-            "the public swarm has the public checksum database, and this node has another: "
-            f"make a swarm of your own by {hint('swarm create NAME')}"
+            "this node uses a custom checksum database, which works only in a team "
+            f"(see `{hint('swarm create NAME')}`)"
         )
     return None
 
@@ -109,10 +109,8 @@ class NodeKey:
             self.private = replace(self._data, seed)
         except StoreError as error:
             self.private = parse_key(format_key(seed))
-            log.warning("the new key could not be kept, and the next start will find the old one", reason=str(error))
-        log.warning(
-            "another running node has this node's key: it goes on under a new one", was=was, node_id=self.node_id
-        )
+            log.warning("failed to save the new node key; the next start will use the old one", reason=str(error))
+        log.warning("another node is using this node's key; switched to a new key", was=was, node_id=self.node_id)
 
 
 @dataclass(frozen=True, slots=True)
@@ -199,7 +197,7 @@ class SwarmEntry:
         try:
             with self._scope:
                 while True:
-                    with border("the mesh, which is begun anew,") as run:
+                    with border("mesh") as run:
                         await _run_until_cloned(self.mesh, status)
                     if run.fault is not None:
                         status.started()
@@ -233,7 +231,7 @@ class SwarmEntry:
         retry = Retry("restart the mesh", self._backoff)
         while True:
             reason = "internal error"
-            with border("a new mesh"):
+            with border("mesh restart"):
                 try:
                     self.mesh = self._new_mesh()
                     break

@@ -55,7 +55,7 @@ if TYPE_CHECKING:
 DIRECTORY: Final = "swarms"  # in the data directory
 PORTS: Final = range(PEER_PORT + 1, PEER_PORT + 1 + MAX_SWARMS)  # for a rule of a firewall
 LOOK: Final = 0.05  # seconds between two looks at who is there
-CHANGED: Final = "the swarm goes on under another secret"
+CHANGED: Final = "the team's secret was rotated"
 SHOWN: Final = 8  # characters of a node id
 
 log = structlog.get_logger()
@@ -73,7 +73,7 @@ def config_of(config: Config, swarm: OwnSwarm) -> Config:
     try:
         make_directories(config.data, directory / "tmp")
     except OSError as error:
-        raise UserError(f"cannot make {directory}: {error.strerror or error}") from error
+        raise UserError(f"cannot create {directory}: {error.strerror or error}") from error
     return replace(
         config,
         data=directory,
@@ -105,7 +105,7 @@ class Swarms:
         self.problem = why_no_mesh(config)
         self.neighbours = MeshCommands(self.meshes, self.problem)
         if config.mesh and self.problem is not None and is_for_own_swarms_only(config):
-            self.problem = "start the node again, and then type this again"  # see `in_only_swarm`
+            self.problem = "the node must be restarted and this command repeated"  # see `in_only_swarm`
         self.on_new_first: Callable[[], None] = lambda: None
         self._config = config
         self._parts: MeshParts | None = None  # set by `build`
@@ -118,7 +118,7 @@ class Swarms:
             self._kept = read_own_swarms(config.data)
             privacy.share(SharedPaths.of(config, self._kept.values()))  # now: no work here may name their paths
         except UserError as error:
-            log.warning("this node is in no swarm that it joined", reason=str(error))
+            log.warning("failed to load teams; not joining any of them", reason=str(error))
         self._entries: list[SwarmEntry] = []  # a swarm that changes its secret is there twice
         self._followers: dict[SwarmSetting, SwarmSetting] = {}  # by what they were before
         self._changing = trio.Lock()
@@ -182,17 +182,17 @@ class Swarms:
     async def start(self) -> None:
         """Be a member of all of them, or in none watch the connection alone."""
         if self.neighbours.replicator is not None:
-            await self._nursery.start(supervised, "copies for others", self.neighbours.replicator.run)
+            await self._nursery.start(supervised, "seed replication", self.neighbours.replicator.run)
         if self._entries:
             await self._nursery.start(self._entries[0].run)
         else:
             watch = UploadPolicy(self._config.upload_limit, self._config.metered, self._alone, lambda: None)
-            await self._nursery.start(supervised, "metered connections", watch.run)
+            await self._nursery.start(supervised, "metered connection monitor", watch.run)
         for swarm in self._kept.values():
             try:
                 await self._begin(swarm)
             except UserError as error:
-                log.warning("this node is not in a swarm that it joined", swarm=swarm.name, reason=str(error))
+                log.warning("failed to rejoin team", swarm=swarm.name, reason=str(error))
 
     async def join(self, swarm: OwnSwarm) -> list[str]:
         """Join it now and at each start; returns this node's addresses for its members. Raises UserError."""
@@ -248,7 +248,7 @@ class Swarms:
             kept = await self._read()
             old = kept.get(name)
             if old is None:
-                raise UserError(f"p2pmods swarm joined no swarm {printable(name)}: nothing was changed")
+                raise UserError(f"cannot rotate the secret: this node has not joined a team named {printable(name)}")
             mesh = self._mesh_of(old.setting)
             members = frozenset[str]() if mesh is None else mesh.links.linked() | mesh.peers.known
             out = _member(members, without) if without else None
@@ -276,17 +276,17 @@ class Swarms:
             old = self._kept.get(mesh.swarm.name)
             now = None if old is None else self._mesh_of(old.setting)
             if old is None or now is None or old.secret not in (mesh.swarm.secret, told.secret):
-                return "it left that swarm, or got another secret"
+                return "it has left the team or already has a different secret"
             if old.secret == told.secret:
                 return now
             new = replace(old, secret=told.secret, peers=())
             try:
                 await self._follow(old, new, with_own_swarm(await self._read(), new, self._config.swarm), told.out)
             except UserError as error:
-                return str(error)
+                return str(error).partition("\nhint: ")[0]  # the hint is of no use on another machine
             now = self._mesh_of(new.setting)
         assert now is not None
-        log.info("a member changed the secret of a swarm", swarm=new.name, without=printable(told.out or ""))
+        log.info("a teammate rotated the team's secret", swarm=new.name, without=printable(told.out or ""))
         self._nursery.start_soon(meet, now, sender, told.addresses)
         self._nursery.start_soon(self._pass_on, mesh, now, old, new, told.out)
         return now
@@ -301,7 +301,7 @@ class Swarms:
         members from now on, and `out` gets nothing. Raises UserError."""
         earlier = [mesh for mesh in self.meshes() if mesh.swarm.name == old.name]
         if len(earlier) >= (most := self._limits.members.secrets):
-            raise UserError(f"{old.name} has just changed its secret {most} times: try again in a minute")
+            raise UserError(f"the secret of {old.name} was just rotated {most} times\nhint: try again in a minute")
         await self._begin(new)
         self._followers[old.setting] = new.setting
         try:
@@ -457,9 +457,12 @@ def _member(members: Iterable[str], beginning: str) -> str:
     if len(found) == 1:
         return found[0]
     if found:
-        raise UserError(f"several members begin with {beginning}: type more of it; nothing was changed")
-    there = ", ".join(sorted(node[:SHOWN] for node in members)) or "nobody"
+        raise UserError(
+            f"secret not rotated: several teammates have a node ID that starts with {beginning}"
+            "\nhint: use a longer prefix"
+        )
+    there = ", ".join(sorted(node[:SHOWN] for node in members)) or "none"
     raise UserError(
-        f"no connected member begins with {printable(beginning)} (there: {there}), and who is not connected gets no "
-        "new secret anyway; nothing was changed"
+        f"secret not rotated: no connected teammate's node ID starts with {printable(beginning)} (connected: {there})"
+        "\nhint: if that machine is offline, omit `--without`; only connected teammates receive the new secret"
     )

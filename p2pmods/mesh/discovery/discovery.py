@@ -170,7 +170,7 @@ class Discovery:
 
     async def _take_hints(self, hints: trio.MemoryReceiveChannel[Hint]) -> None:
         async for hint in hints:
-            with border("a hint of mDNS"):
+            with border("mDNS announcement handler"):
                 for address in hint.addresses:
                     self._candidates.add(address, AddressSource.MDNS, hint.node_id, now=trio.current_time())
                 self._on_hint(hint.node_id)
@@ -197,7 +197,7 @@ class Discovery:
                 await self._wake.wait()
 
     async def _try(self, attempt: DialAttempt) -> None:
-        with border("looking for a node", address=str(attempt.address)) as search:
+        with border("peer discovery", address=str(attempt.address)) as search:
             try:
                 node_id, address = await self._reach(attempt)
             except (OSError, P2pmodsError, trio.TooSlowError) as error:
@@ -217,7 +217,7 @@ class Discovery:
 
     def _note_unreached(self, address: Address, reason: str) -> None:
         """Warn once when no node answers at a configured address."""
-        log.debug("nobody there", address=str(address), reason=reason)
+        log.debug("dial failed", address=str(address), reason=reason)
         if address not in self._sources.peers:
             return
         self._unreached[address] = reason
@@ -225,7 +225,7 @@ class Discovery:
         if is_due and not self._is_connected(address):
             self._warned.add(address)
             log.warning(
-                "no node answers at an address of the setting peers or of an invitation",
+                "failed to connect to a peer address from the peers setting or an invite",
                 address=str(address),
                 reason=reason,
             )
@@ -235,7 +235,7 @@ class Discovery:
         hosts = await self._resolve(attempt.address.host)
         if attempt.address in self._sources.peers:
             self._resolved[attempt.address] = hosts
-        failure: Exception = OSError("the name has no address")
+        failure: Exception = OSError("no such host")
         for host in hosts[:MAX_RESOLVED]:
             address = Address(host, attempt.address.port)
             try:
@@ -280,7 +280,7 @@ def _is_refusal(error: Exception) -> bool:
 def _reason_of(error: Exception) -> str:
     if isinstance(error, PeerError):
         return error.reason
-    return str(error) or f"no answer in {DIAL_TIME:.0f} s"
+    return str(error) or f"timed out after {DIAL_TIME:.0f} s"
 
 
 def _as_endpoints(address: Address) -> tuple[Endpoint, ...]:

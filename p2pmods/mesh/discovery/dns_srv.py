@@ -65,7 +65,7 @@ async def named_nodes(
             with trio.move_on_after(RESOLVE_TIME):
                 hosts = await names.resolve(target.host)
         except (OSError, UnicodeError) as error:
-            log.debug("a node that DNS names has no address", host=target.host, reason=str(error))
+            log.debug("failed to resolve DNS SRV target", host=target.host, reason=str(error))
         believed = [host for host in hosts if _may_be_dialled(host, here)]
         addresses.update(dict.fromkeys(Address(host, target.port) for host in believed[:MAX_ADDRESSES]))
     return tuple(addresses)
@@ -84,7 +84,7 @@ def _targets(resolver: Callable[[], Resolver], lifetime: float) -> list[Target]:
             for target in _answers(asked, from_text(SERVICE, origin=domain).to_text(), lifetime)
         ]
     except Exception as error:  # the library parses untrusted datagrams: no fault in it may reach the node
-        log.debug("no nodes from DNS", reason=str(error))
+        log.debug("DNS SRV lookup found no peers", reason=str(error))
         return []
 
 
@@ -94,7 +94,7 @@ def _answers(resolver: Resolver, name: str, lifetime: float) -> Iterable[Target]
     try:
         answer = resolver.resolve(name, "SRV", search=False, lifetime=lifetime)
     except DNSException as error:  # there usually is none
-        log.debug("no nodes from DNS", name=name, reason=str(error))
+        log.debug("DNS SRV lookup found no peers", name=name, reason=str(error))
         return []
     records = [(one.priority, -one.weight, one.target.to_text(omit_final_dot=True), one.port) for one in answer]
     return [Target(*record) for record in records if record[2] not in ("", "@", ".") and record[3]]

@@ -53,7 +53,7 @@ class KnownPeers:
     def __init__(self, data: Path, tag: str) -> None:
         """`tag` is the swarm's `discovery_tag`."""
         if not _TAG.fullmatch(tag):
-            raise ValueError(f"{tag!r} is no discovery tag")
+            raise ValueError(f"invalid discovery tag {tag!r}")
         self._layout = Layout(data)
         self._tag = tag
 
@@ -69,7 +69,7 @@ class KnownPeers:
         except FileNotFoundError:
             return ()
         except (OSError, MalformedData) as error:
-            log.warning("the members met last time are forgotten", file=str(self.path), reason=str(error))
+            log.warning("failed to read saved peer addresses; ignoring them", file=str(self.path), reason=str(error))
             return ()
 
     def write(self, members: Iterable[KnownPeer]) -> None:
@@ -87,4 +87,4 @@ def keep(remembered: KnownPeers, members: Iterable[KnownPeer]) -> None:
     try:
         remembered.write(members)
     except StoreError as error:
-        log.warning("members are not remembered", reason=str(error))
+        log.warning("failed to save peer addresses", reason=str(error))

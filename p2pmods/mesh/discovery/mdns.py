@@ -279,7 +279,7 @@ class MdnsSession:
 
 def _check_senders(zeroconf: Zeroconf, presence: Presence) -> None:
     if not zeroconf.engine.senders:
-        raise OSError("no interface takes multicast")
+        raise OSError("no network interface supports multicast")
     ipv4 = [address for address in presence.multicast if ":" not in address]
     if ipv4 and all(map(macos.is_kept_from, ipv4)):  # which zeroconf would only log
         raise OSError(macos.NO_ROUTE)
@@ -345,11 +345,11 @@ class Mdns:
         self._presence = presence
         while True:
             self._moved = trio.Event()
-            problem = "it failed by a fault of p2pmods"
+            problem = "internal error"
             with border("mDNS"):
                 problem = await self._run_session(self._presence)
             if problem and problem != self._problem:
-                log.warning("no mDNS: other nodes are found by other ways", reason=problem)
+                log.warning("mDNS is unavailable; using other discovery methods only", reason=problem)
             self._problem = problem
             with trio.move_on_after(self._limits.try_again):
                 await self._moved.wait()
@@ -359,7 +359,7 @@ class Mdns:
         if not self._looking.listens:
             return ""
         if not presence.multicast:
-            return "no interface leads to neighbours"
+            return "no network interface is connected to a LAN"
         bridge = ThreadBridge(trio.lowlevel.current_trio_token(), self._began, self._pass_on, self._count_dropped)
         try:
             session = self._session = MdnsSession(
@@ -379,7 +379,7 @@ class Mdns:
 
     def _began(self) -> None:
         if self._problem:
-            log.info("mDNS works again")
+            log.info("mDNS recovered")
         self._problem = ""
 
     def _pass_on(self, hint: Hint) -> None:

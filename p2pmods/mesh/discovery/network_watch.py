@@ -99,16 +99,16 @@ class MachineWatch:
             await trio.sleep(TICK)
             slept = self._detector.slept()
             if slept:
-                log.info("this machine slept", seconds=round(slept))
+                log.info("resumed from sleep", seconds=round(slept))
                 self._on_wake()
             try:
                 self._check_interfaces()
             except OSError as error:  # out of file descriptors, for example
-                log.debug("the interfaces cannot be read", reason=str(error))
+                log.debug("failed to list network interfaces", reason=str(error))
 
     def _check_interfaces(self) -> None:
         now = self._look()
         if now != self._seen:
-            log.debug("the network interfaces of this machine changed")
+            log.debug("network interfaces changed")
             self._on_change()
             self._seen = now

@@ -88,7 +88,8 @@ def _open(host: str, port: int) -> Sockets:
                 continue
             place = f"{one}:{port}" if port else one
             raise CannotListenForPeers(
-                f"peers: cannot listen on {place}: {error.strerror or error}; choose another with --peer-listen"
+                f"cannot listen for peers on {place}: {error.strerror or error}"
+                "\nhint: choose another address with `--peer-listen`"
             ) from error
         tcp.append(stream)
         udp.append(datagram)

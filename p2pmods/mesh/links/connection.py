@@ -106,9 +106,9 @@ class Link:
                     self._nursery.start_soon(self._keep_time)
                     while await self._read():
                         pass
-                    self.end("it closed the connection")
+                    self.end("connection closed by peer")
         finally:
-            self.reason = self.reason or "this node stops"
+            self.reason = self.reason or "this node is shutting down"
             self._close()
 
     def end(self, reason: str) -> None:
@@ -136,9 +136,9 @@ class Link:
             except PeerError as error:
                 self.end(error.reason)
         if scope.cancelled_caught:
-            self.end("no answer in time")
+            self.end("timed out")
         elif not self.mux.is_open:
-            self.end("it closed the connection; it may be of another swarm")
+            self.end("connection closed during the handshake (the peer may be in a different swarm)")
         else:
             self._owner.opened(self)
             self.opened.set()
@@ -146,9 +146,9 @@ class Link:
     def _identify(self) -> None:
         self.peer = peer_of(self.socket.tls, self.host)
         if self.peer == self._owner.node_id:
-            raise PeerError(self.peer, "this is the node itself")
+            raise PeerError(self.peer, "this is the node's own address")
         if self._expect not in (None, self.peer):
-            raise PeerError(self._expect or "", "another node is at that address")
+            raise PeerError(self._expect or "", "a different node is listening at that address")
         self._owner.admit(self)
 
     def _close(self) -> None:
@@ -177,7 +177,7 @@ class Link:
             while self.is_usable and not self.mux.is_free:
                 await self._slots.park()
             return
-        raise PeerError(self.peer, "too many requests under way")
+        raise PeerError(self.peer, "too many requests in progress")
 
     def consumed(self, request: int, amount: int) -> None:
         self.mux.consumed(request, amount)
@@ -247,7 +247,7 @@ class Link:
             with trio.move_on_after(self._owner.limits.stall) as scope:
                 await self.socket.wait_writable()
             if scope.cancelled_caught:
-                self.end("it takes nothing of what it is sent")
+                self.end("write timed out")
             self._is_blocked = False
             self.flush()
 

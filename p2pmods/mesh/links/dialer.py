@@ -66,7 +66,7 @@ class Dialler:
             await dial.done.wait()
         if dial.link is not None:
             return dial.link
-        raise dial.error or PeerError(node_id, "no link in time")
+        raise dial.error or PeerError(node_id, "connection timed out")
 
     def arrived(self, node_id: str, link: Link) -> None:
         """The node dialled us: wake those who wait for it. Our own dial goes on; LinkTable drops one of two links."""
@@ -78,7 +78,7 @@ class Dialler:
     async def _dial(self, node_id: str, dial: _Dial) -> None:
         seconds = self._timeout * self._pace.stretch(now=trio.current_time())
         try:
-            with border("a dial", peer=node_id), waiting(seconds):
+            with border("peer dial", peer=node_id), waiting(seconds):
                 await self._both_ways(node_id, dial)
         finally:
             if self._under_way.get(node_id) is dial:
@@ -113,6 +113,8 @@ class Dialler:
     async def _race(self, node_id: str) -> Link:
         endpoints = self._addresses(node_id)
         if not endpoints:
-            raise PeerError(node_id, "no address of it is known")
+            raise PeerError(node_id, "no known address")
         attempts = [Attempt(partial(self._open_link, endpoint, node_id), ROUND_TRIP) for endpoint in endpoints]
-        return await race(attempts, losing=PeerError, close=lambda link: link.retire("another address was quicker"))
+        return await race(
+            attempts, losing=PeerError, close=lambda link: link.retire("connected through a faster address")
+        )

@@ -36,18 +36,18 @@ log = structlog.get_logger()
 async def handle(call: PeerRequest, handler: Handler) -> None:
     """Run `handler`, and refuse the request if it does not answer. Raises nothing but cancellation from outside."""
     with call.scope:
-        with border("a message of a peer", partial(_report, call)):
+        with border("peer message handler", partial(_report, call)):
             await handler(call)
         if not call.is_answered:
-            await call.refuse(Code.FAILED, "no answer")
+            await call.refuse(Code.FAILED, "request failed")
 
 
 def _report(call: PeerRequest, error: BaseException) -> None:
     name = type(call.message).__name__
     if isinstance(error, P2pmodsError):
-        log.info("a peer's request failed", request=name, peer=call.peer, reason=str(error))
+        log.info("failed to handle peer request", request=name, peer=call.peer, reason=str(error))
     else:
-        log_fault("a message of a peer", error, message=name, peer=call.peer)
+        log_fault("peer message handler", error, message=name, peer=call.peer)
 
 
 class Dispatcher:
@@ -112,9 +112,9 @@ class Dispatcher:
             return
         handler = self._handler_for(type(message))
         if handler is None:
-            self._turn_down(request, Code.UNKNOWN, f"{type(message).__name__} is not handled here")
+            self._turn_down(request, Code.UNKNOWN, f"unsupported message {type(message).__name__}")
         elif len(self._calls) >= self._handlers:
-            self._turn_down(request, Code.BUSY, "too much under way")
+            self._turn_down(request, Code.BUSY, "too many requests in progress")
         else:
             self.answered += 1
             call = PeerRequest(self._link, request, message)

@@ -122,7 +122,7 @@ class Links:
     def on(self, message_class: type, handler: Handler) -> None:
         """Handle requests and notices of this class with `handler`, each in a task of its own."""
         if message_class in self._handlers:
-            raise ValueError(f"{message_class.__name__} has a handler")
+            raise ValueError(f"{message_class.__name__} already has a handler")
         self._handlers[message_class] = handler
 
     async def request(
@@ -137,7 +137,7 @@ class Links:
         for _ in range(_MAX_RETRIES):
             link = self.table.find(node_id) or await self._reach(node_id, deadline)
             if link.here in not_at:
-                raise PeerError(node_id, "is not to hear of this where the link to it ends")
+                raise PeerError(node_id, "this request is not sent over a VPN")
             try:
                 return await link.request(data, deadline=deadline)
             except RetryOnNewLink:
@@ -146,7 +146,7 @@ class Links:
                 if error.code == Code.UNKNOWN:
                     self.outdated[node_id] = None
                 raise
-        raise PeerError(node_id, "its links do not last")
+        raise PeerError(node_id, "connection keeps closing")
 
     async def ask(
         self, node_id: str, message: object, seconds: float, *, not_at: frozenset[str] = frozenset()
@@ -155,12 +155,12 @@ class Links:
 
         `seconds` grow while answers are late, and while this node is held up; then it raises PeerSilent.
         """
-        asked, pending = trio.current_time(), _Pending(PeerSilent(node_id, "no answer in time"))
+        asked, pending = trio.current_time(), _Pending(PeerSilent(node_id, "timed out"))
 
         async def request() -> None:
             """Goes on when nobody waits any more: only a late answer tells a slow network from a dead node."""
             try:
-                with border("a question", expected=PeerError, peer=node_id):
+                with border("peer request", expected=PeerError, peer=node_id):
                     answer = await self.request(node_id, message, deadline=asked + seconds + LATE, not_at=not_at)
                     self.pace.answered(asked=asked, now=trio.current_time())
                     answer.give_up()
@@ -205,13 +205,13 @@ class Links:
         """
         with trio.move_on_at(deadline):
             return (await self._open(endpoint, expect)).peer
-        raise PeerError(expect or str(endpoint), "no link in time")
+        raise PeerError(expect or str(endpoint), "connection timed out")
 
     async def dial_named(self, endpoint: Endpoint, *, expect: str | None = None, deadline: float) -> str:
         """Like `dial`, for an address that another node named, as in a record: checks first that a node is there."""
         with trio.move_on_at(deadline):
             return (await self._open_named(endpoint, expect)).peer
-        raise PeerError(expect or str(endpoint), "no link in time")
+        raise PeerError(expect or str(endpoint), "connection timed out")
 
     def linked(self) -> frozenset[str]:
         """The nodes with a usable link."""
@@ -235,7 +235,7 @@ class Links:
 
         For after a sleep or a change of network, when links may be dead without notice.
         """
-        log.info("links to other nodes end", reason=reason)
+        log.info("closing peer connections", reason=reason)
         for link in self.table:
             if not stays(link.here):
                 link.end(reason)
@@ -278,10 +278,10 @@ class Links:
 
     def admit(self, link: Link) -> None:
         if self._only is not None and link.peer not in self._only:
-            raise PeerError(link.peer, "the swarm goes on under another secret")
+            raise PeerError(link.peer, "the team's secret was rotated")
         loser = self.table.admit(link)
         if loser is not None:
-            loser.retire("another link to the same node")
+            loser.retire("duplicate connection")
 
     def opened(self, link: Link) -> None:
         self._admission.opened(link)
@@ -296,7 +296,7 @@ class Links:
 
     async def _reach(self, node_id: str, deadline: float) -> Link:
         if node_id == self.node_id:
-            raise PeerError(node_id, "this is the node itself")
+            raise PeerError(node_id, "this is the node's own address")
         return await self._dialler.reach(node_id, deadline, self._running())
 
     async def _allow_any(self, _endpoint: Endpoint) -> bool:
@@ -304,18 +304,18 @@ class Links:
         return True
 
     async def _no_introductions(self, node_id: str) -> None:
-        raise PeerError(node_id, "nobody brings it here")
+        raise PeerError(node_id, "unreachable, and no peer can broker a connection")
 
     async def _open_named(self, endpoint: Endpoint, expect: str | None) -> Link:
         if not await self.may_dial(endpoint):
-            raise PeerError(expect or str(endpoint), f"no node answers at {endpoint}, where it is said to be")
+            raise PeerError(expect or str(endpoint), f"no response at its advertised address {endpoint}")
         return await self._open(endpoint, expect)
 
     async def _open(self, endpoint: Endpoint | Address, expect: str | None) -> Link:
         """A link to the node at `endpoint`, which must be `expect` unless that is None. Raises PeerError."""
         nursery = self._running()
         if not self.table.has_room():
-            raise PeerError(expect or str(endpoint), "this node has all the links that it may have")
+            raise PeerError(expect or str(endpoint), "this node has reached its connection limit")
         try:
             sock = await connect(endpoint)
         except OSError as error:
@@ -329,7 +329,7 @@ class Links:
         try:
             await link.opened.wait()
         except trio.Cancelled:
-            link.end("the dial was given up")
+            link.end("dial canceled")
             raise
         if not link.mux.is_open:
             raise PeerError(expect or str(endpoint), link.reason)
@@ -352,16 +352,16 @@ class Links:
 
     async def _run_link(self, link: Link) -> None:
         try:
-            with border("a link", peer=link.peer or link.host):
+            with border("peer connection", peer=link.peer or link.host):
                 await link.run()
         finally:
             self._failed += not link.mux.is_open
             self.table.remove(link)
             if not link.is_dialler:
                 self._admission.left(link)
-            log.debug("a link ended", peer=link.peer or link.host, reason=link.reason)
+            log.debug("peer connection closed", peer=link.peer or link.host, reason=link.reason)
             if link.mux.is_open and self._nursery is not None and self.table.find(link.peer) is None:
-                with border("the end of a link", peer=link.peer):
+                with border("peer disconnect handler", peer=link.peer):
                     self.on_unlinked(link.peer)
 
     def _running(self) -> trio.Nursery:

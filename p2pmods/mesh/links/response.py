@@ -110,7 +110,7 @@ class PeerResponse:
         """What has arrived can still be read, unless the reader was too slow."""
         self._error = _error_of(self.node_id, failure)
         if self._head is not None and isinstance(self._error, RetryOnNewLink):
-            self._error = PeerError(self.node_id, "it gave the link up in the middle of its answer")
+            self._error = PeerError(self.node_id, "connection closed in the middle of the response")
         if failure.code == Code.TOO_SLOW:
             self._pieces.clear()
         self._arrival.unpark_all()
@@ -118,7 +118,7 @@ class PeerResponse:
     def give_up(self) -> None:
         """As `discard`, without a checkpoint."""
         self._pieces.clear()
-        self._error = self._error or PeerError(self.node_id, "the answer was discarded")
+        self._error = self._error or PeerError(self.node_id, "response discarded")
         self._link.cancel(self._request)
 
 

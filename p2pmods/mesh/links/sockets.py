@@ -77,7 +77,7 @@ def _context(protocol: ssl._SSLMethod, certificate: Certificate, file: str) -> s
 def peer_of(tls: ssl.SSLObject, address: str) -> str:
     """The peer's node id after the handshake. `address` is for errors. Raises PeerError when it is no peer."""
     if tls.selected_alpn_protocol() != ALPN:
-        raise PeerError(address, "a member of the swarm, but what it speaks is not this protocol")
+        raise PeerError(address, "it is in this swarm but uses an incompatible protocol")
     try:
         return node_id_of(tls.getpeercert(binary_form=True) or b"")
     except MalformedData as error:
@@ -87,15 +87,17 @@ def peer_of(tls: ssl.SSLObject, address: str) -> str:
 def reason_of(error: OSError) -> str:
     """Why a connection failed, in words for the user."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        return f"its certificate is not of this swarm ({error.verify_message})"
+        return f"TLS certificate verification failed: the peer is not in this swarm ({error.verify_message})"
     if isinstance(error, ConnectionRefusedError):
-        return "nobody listens there"
+        return "connection refused"
     if isinstance(error, ssl.SSLEOFError | ConnectionError):
-        return "it closed the connection"
+        return "connection closed by peer"
     if isinstance(error, ssl.SSLError) and error.reason == "WRONG_VERSION_NUMBER":
-        return "what answers speaks no TLS: that is not the port for peers, which p2pmods status calls `found at`"
+        return (
+            "not a peer port: the server does not use TLS (`p2pmods status` on that machine shows its peer address)"
+        )
     if isinstance(error, ssl.SSLError):
-        return f"TLS failed ({printable(error.reason or 'no reason given')})"
+        return f"TLS error: {printable(error.reason or 'unknown cause')}"
     return error.strerror or str(error)
 
 

@@ -112,7 +112,7 @@ class LinkTable(Generic[L]):
         """Close the link that has been idle longest; False when none is idle."""
         oldest = min(self._idle(sys.float_info.max), key=lambda link: link.idle_since, default=None)
         if oldest is not None:
-            oldest.end("room was needed")
+            oldest.end("idle connection closed at the connection limit")
         return oldest is not None
 
     def _idle(self, since: float) -> list[L]:
@@ -161,7 +161,7 @@ class Admission:
         if len(self._half_open) > self._limits.half_open:
             oldest = next(iter(self._half_open))
             self.opened(oldest)
-            oldest.end("too many connections that say nothing")
+            oldest.end("too many incomplete handshakes")
 
     def opened(self, link: Link) -> None:
         """The link is no longer half-open: the peer has proved its identity, or the link has ended."""

@@ -87,16 +87,16 @@ class Introductions:
     async def ask(self, node: str) -> None:
         """Make `node` dial this one. Raises PeerError when that fails, PeerNotReached when it tried and failed."""
         if any(strikes.has(node, now=trio.current_time()) for strikes in (self._blame.apart, self._blame.unknown)):
-            raise PeerError(node, "it was out of reach a moment ago")
+            raise PeerError(node, "unreachable on a recent attempt")
         for director in self.directors_near(node):
             outcome = await self._ask(director, node)
             if outcome == LINKED or node in self._links.linked():
                 return
             if outcome == UNREACHED:
                 self._blame.apart.strike(node, now=trio.current_time())
-                raise PeerNotReached(node, "neither of us reaches the other")
+                raise PeerNotReached(node, "unreachable in both directions")
         self._blame.unknown.strike(node, now=trio.current_time())
-        raise PeerError(node, "no director brings it here")
+        raise PeerError(node, "unreachable, and no peer can broker a connection")
 
     async def _ask(self, director: str, node: str) -> int:
         """Ask one director. NOT_HERE also when it cannot be asked."""
@@ -113,7 +113,7 @@ class Introductions:
 
     async def _dial(self, node: str, endpoints: tuple[Endpoint, ...] | list[Endpoint], deadline: float) -> None:
         if not endpoints:
-            raise PeerError(node, "no address of it is known")
+            raise PeerError(node, "no known address")
         attempts = [
             Attempt(partial(self._links.dial_named, endpoint, expect=node, deadline=deadline), ROUND_TRIP)
             for endpoint in endpoints[:MOST_DIALLED]
@@ -132,9 +132,9 @@ class Introductions:
             return
         endpoints = dialable(record, call.host)
         if record.node_id != call.peer:
-            await call.refuse(REFUSED, "not the record of who asks")
+            await call.refuse(REFUSED, "node record does not belong to the requester")
         elif not self._limits.admits(call.peer, now=trio.current_time()):
-            await call.refuse(REFUSED, "asks too often")
+            await call.refuse(REFUSED, "rate limited")
         elif asked.node == call.peer or asked.node not in self._links.linked():
             await call.reply(Introduced(NOT_HERE))
         elif not endpoints:
@@ -161,9 +161,9 @@ class Introductions:
             return
         allowed = [endpoint for endpoint in asked.endpoints if self._may_dial(endpoint, record, call.host)]
         if call.peer not in self._directors() or not allowed:
-            await call.refuse(REFUSED, "not by a director, or not to who asks")
+            await call.refuse(REFUSED, "dial-back request is not from a director, or has no allowed address")
         elif not self._limits.admits(call.peer, now=trio.current_time()):
-            await call.refuse(REFUSED, "asks too often")
+            await call.refuse(REFUSED, "rate limited")
         else:
             try:
                 await self._dial(record.node_id, allowed, trio.current_time() + DIAL_TIME)

@@ -64,7 +64,7 @@ class MachineNames:
             try:
                 await trio.to_thread.run_sync(write_own, self._data / FILE_NAME, named)
             except OSError as error:
-                log.debug("names of machines were not kept", reason=str(error))
+                log.debug("failed to save machine names", reason=str(error))
 
     def knows(self, node: str) -> bool:
         """Whether it has told its name at any time, or lately that it has none."""

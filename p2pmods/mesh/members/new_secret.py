@@ -38,7 +38,11 @@ async def hand_over(
             answer = await old.links.request(node, message, deadline=trio.current_time() + ANSWER_TIME)
             await answer.discard()
         except PeerRefused as error:
-            told[node] = "its version cannot do that" if error.code == Code.UNKNOWN else error.text
+            told[node] = (
+                "its version of p2pmods does not support secret rotation"
+                if error.code == Code.UNKNOWN
+                else error.text
+            )
         except PeerError as error:
             told[node] = error.reason
         else:
@@ -46,7 +50,7 @@ async def hand_over(
                 told[node] = None
                 nursery.start_soon(meet, new, node, answer.message.addresses)
             else:
-                told[node] = "it answers something else"
+                told[node] = "unexpected response"
 
     async with open_tasks() as telling:
         for node in nodes:

@@ -55,7 +55,7 @@ class RoleDriver:
     async def _ask(self, ask: Ask) -> None:
         message, is_understood = None, True
         try:
-            with border("asking for directors", peer=ask.node):
+            with border("director lookup", peer=ask.node):
                 try:
                     message = await self._links.ask(ask.node, ask.message, ask.timeout)
                 except PeerError as error:

@@ -123,7 +123,7 @@ class SwimDriver:
 
     def _carry_out(self) -> None:
         if events := self._machine.events():
-            with border("news of a member"):
+            with border("membership event handler"):
                 self._on_events(events)
         if self._nursery is None:
             return
@@ -141,11 +141,11 @@ class SwimDriver:
                 except BlockingIOError:
                     break
                 except OSError as error:  # on some systems the ICMP error of an earlier datagram
-                    log.debug("a datagram could not be read", reason=str(error))
+                    log.debug("failed to read datagram", reason=str(error))
                     continue
-                with border("a datagram", sender=sender[0]):
+                with border("datagram handler", sender=sender[0]):
                     self._machine.receive_datagram(data, (sender[0], sender[1]), now=trio.current_time())
-            with border("datagrams"):
+            with border("membership protocol"):
                 self.settle()
             self._heard.unpark_all()
 
@@ -196,7 +196,7 @@ class SwimDriver:
     async def _asked(self, call: PeerRequest) -> None:
         answer = self._machine.receive_request(call.peer, call.message, now=trio.current_time())
         if answer is None:
-            await call.refuse(NOT_A_DIRECTOR, "no director")
+            await call.refuse(NOT_A_DIRECTOR, "not a director")
         else:
             await call.reply(answer)
         self.settle()

@@ -111,10 +111,10 @@ class StoreAdvertiser:
                 try:
                     page, after = await trio.to_thread.run_sync(self._page, after, in_module_cache)
                 except StoreError as error:
-                    log.warning("what is held cannot be offered", error=str(error))
+                    log.warning("failed to advertise cached modules", error=str(error))
                     return
                 for count, stored in enumerate(page, 1):
-                    with border("offering a file", file=str(stored.key)):
+                    with border("file advertisement", file=str(stored.key)):
                         self._offer(stored)
                     if count % KEYS_PER_TURN == 0:
                         await trio.lowlevel.checkpoint()
@@ -130,7 +130,7 @@ class StoreAdvertiser:
         while self._dirty:
             for _ in range(min(KEYS_PER_TURN, len(self._dirty))):
                 key = self._dirty.popitem()[0]
-                with border("offering a file", file=str(key)):
+                with border("file advertisement", file=str(key)):
                     self._reconsider_one(key)
             self._nudge()
             await trio.lowlevel.checkpoint()

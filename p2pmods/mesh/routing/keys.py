@@ -27,7 +27,7 @@ def file_of_name(name: str) -> FileKey:
     stem = name.removesuffix(_MOD_SUFFIX)
     path, at, version = stem.rpartition("@")
     if not at:
-        raise InvalidVersion("", name, "no path@version")
+        raise InvalidVersion("", name, "expected path@version")
     return FileKey(ModuleVersion(path, version), FileKind.ZIP if stem == name else FileKind.MOD)
 
 

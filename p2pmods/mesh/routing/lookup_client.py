@@ -191,7 +191,7 @@ class LookupClient:
                 if small is not None:
                     self._extend_timeouts(SLOW_HOME_FACTOR * (trio.current_time() - started))
                 return small
-            raise PeerError(node, "no answer in time")
+            raise PeerError(node, "timed out")
         except PeerRefused:
             raise
         except PeerError:
@@ -226,7 +226,7 @@ class LookupClient:
         head = answer.message
         if not isinstance(head, SmallHead):
             await answer.discard()
-            raise PeerError(answer.node_id, f"answers with a {type(head).__name__} when asked for small files")
+            raise PeerError(answer.node_id, f"unexpected {type(head).__name__} response to a metadata request")
         if head.state == YOURSELF:
             await answer.discard()
             return None

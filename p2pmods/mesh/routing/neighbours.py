@@ -165,7 +165,7 @@ class MemberManifests:
         if module is not None and self._policy.owns(module.path) and self._policy.gives_over(call.here):
             found = await self._peer_files.vouch(module)
         if found is None:
-            await call.refuse(NOT_HELD, "nothing here vouches for it")
+            await call.refuse(NOT_HELD, "no signed manifest for this module")
         else:
             await call.reply(found)
 

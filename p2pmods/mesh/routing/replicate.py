@@ -149,7 +149,7 @@ class Replication:
             self._told[node] = end
             return
         self._told[node] = ends[taken - 1] if taken else told
-        raise PeerError(node, "has no room for more")
+        raise PeerError(node, "the seed's copy queue is full")
 
     async def _ask(self, node: str, names: list[str]) -> int:
         """How many of the names the seed accepted. Raises PeerError."""
@@ -158,7 +158,7 @@ class Replication:
         answer = await self._links.request(node, question, deadline=deadline, not_at=self._policy.tunnels)
         await answer.discard()
         if not isinstance(answer.message, Entrusted) or answer.message.taken > len(names):
-            raise PeerError(node, "answers with something else")
+            raise PeerError(node, "unexpected response")
         return answer.message.taken
 
     async def _check_private(self, node: str) -> None:
@@ -167,4 +167,4 @@ class Replication:
             await self._ask(node, [])  # makes a link without naming a file
         if not self._is_within(self._links.host(node) or ""):
             self._private_seeds.discard(node)
-            raise PeerError(node, "it is a stranger's")
+            raise PeerError(node, "the seed is not on a private network")

@@ -57,7 +57,7 @@ class Through:
         except MalformedData:
             question = None
         if not isinstance(question, Lookup | GetSmall) or not {home, self._links.node_id} <= directors:
-            await call.refuse(NOT_PASSED_ON, "no question for a home, or not between directors")
+            await call.refuse(NOT_PASSED_ON, "cannot forward: not a directory request between directors")
             return
         try:
             answer = await self._links.request(home, question, deadline=trio.current_time() + self._limits.small)
@@ -76,7 +76,7 @@ async def _repeat(answer: PeerResponse, call: PeerRequest) -> None:
         size = 0
         async for data in answer:
             if (size := size + len(data)) > MAX_SMALL_BODY:
-                raise PeerError(answer.node_id, f"sends more than {MAX_SMALL_BODY} bytes")
+                raise PeerError(answer.node_id, f"response exceeds {MAX_SMALL_BODY} bytes")
             await call.send(data)
     finally:
         answer.give_up()

@@ -66,7 +66,7 @@ class ClaimDriver:
         while self._next is None:
             await self._changes.park()
         source, self._next, self._scope = self._next, None, trio.CancelScope()
-        log.debug("a way to a zip", module=self._module, way=type(source).__name__, detail=_detail(source))
+        log.debug("trying zip source", module=self._module, way=type(source).__name__, detail=_detail(source))
         return source
 
     @contextmanager
@@ -80,7 +80,7 @@ class ClaimDriver:
             try:
                 yield
             except PeerError as error:
-                log.debug("a way to a zip led nowhere", module=self._module, reason=str(error))
+                log.debug("zip source failed", module=self._module, reason=str(error))
                 if not self._scope.cancel_called:  # else the machine has chosen anew, and would blame that choice
                     self._carry_out(self._machine.lost(now=trio.current_time()))
             else:
@@ -267,8 +267,8 @@ def _outcome(source: ZipSource) -> str:
 def _detail(source: ZipSource) -> str:
     match source:
         case FetchFrom(holders):
-            return f"{len(holders)} holders"
+            return f"{len(holders)} providers"
         case Relay(growing):
             return f"fetcher {growing.fetcher[:8]}"
         case GoUpstream(held_lease):
-            return "alone" if held_lease is None else f"for all, granted by {held_lease.terms.home[:8]}"
+            return "without a lease" if held_lease is None else f"lease granted by {held_lease.terms.home[:8]}"

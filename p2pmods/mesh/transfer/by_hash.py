@@ -72,10 +72,10 @@ class HashClient:
             relays = [node for node in self._candidates(but) if node in linked]
             answer = await self._ask_all(relays[: self._limits.relays], FindFor(*named))
         if answer is None:
-            raise PeerError("", "no neighbour has the file that go.sum names")
+            raise PeerError("", "no peer has a file with the hash in go.sum")
         if not isinstance(answer.message, FileHead):
             await answer.discard()
-            raise PeerError(answer.node_id, "answers something else when asked for a file by its hash")
+            raise PeerError(answer.node_id, "unexpected response to a request by hash")
         with unclaimed(self._rate, answer.node_id) as received:
             await read_file(answer, sink, self._by_peer, str(key.module), received, self._limits)
         self._last_giver = answer.node_id
@@ -121,7 +121,7 @@ class HashClient:
         return None
 
     async def _ask(self, node: str, question: GetByHash) -> PeerResponse:
-        with border("asking a neighbour", peer=node):
+        with border("request by hash", peer=node):
             try:
                 return await retry_while_busy(node, partial(self._request, node, question), self._limits)
             except PeerRefused:
@@ -135,4 +135,4 @@ class HashClient:
         with trio.move_on_after(self._limits.finding):
             return await self._links.request(node, question, deadline=deadline)
         self._blame.mute.strike(node, now=trio.current_time())
-        raise PeerError(node, "does not answer")
+        raise PeerError(node, "timed out")

@@ -65,9 +65,9 @@ class Gate:
     def refusal(self) -> str | None:
         """Why the gate is closed for good; None if it is or may become open."""
         if not self._policy.may_ask(self._path):
-            return "not given"
+            return "module is not shared"
         if None not in (self._stated, self._computed) and self._stated != self._computed:
-            return "it is not what the checksum database states"
+            return "checksum mismatch with the checksum database"
         return self._closed
 
     @property
@@ -110,7 +110,7 @@ class Gate:
             self._stated = statement.h1
             self._notify()
         else:
-            self.close("the checksum database does not state its hash")
+            self.close("no hash from the checksum database")
 
     def verified(self, h1: str | None) -> None:
         """The zip is complete and has this hash."""

@@ -155,7 +155,7 @@ class IncomingFile(TransferListener):
         if (reason := self._stopped or self.gate.refusal) is not None:
             raise FetchStopped(reason)
         if generation not in (None, self._generation):
-            raise FetchStopped("it began anew from another source")
+            raise FetchStopped("download restarted from another source")
 
     def reader(self, offset: int) -> IncomingFileReader:
         """A reader from `offset` on."""
@@ -199,7 +199,7 @@ class IncomingFileReader:
             raise StopAsyncIteration
         piece = self._read(min(WINDOW, size - self._offset))
         if not piece:
-            raise FetchStopped("the file was cut")
+            raise FetchStopped("file was truncated")
         self._offset += len(piece)
         return piece
 
@@ -225,7 +225,7 @@ class IncomingFiles:
     def close(self) -> None:
         """The node stops: end all files, so that readers turn to another source."""
         for incoming in self._files.values():
-            incoming.stop("the node stops")
+            incoming.stop("the node is shutting down")
 
     def get(self, key: FileKey, token: bytes) -> IncomingFile | None:
         """The file, if it is being received now."""
@@ -248,4 +248,4 @@ class IncomingFiles:
         finally:
             if self._files.get((key, token)) is incoming:  # a later fetch under the same lease may have replaced it
                 del self._files[key, token]
-            incoming.stop("the fetch failed")
+            incoming.stop("download failed")

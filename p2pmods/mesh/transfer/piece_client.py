@@ -58,7 +58,7 @@ async def get_pieces(
     answer = await links.request(request.node, wanted, deadline=trio.current_time() + limits.request)
     try:
         if not isinstance(answer.message, Pieces):
-            raise PeerError(request.node, "answers something else when asked for pieces")
+            raise PeerError(request.node, "unexpected response to a piece request")
         await _split(answer, request, length, put)
     finally:
         with trio.CancelScope(shield=True):
@@ -78,9 +78,9 @@ async def _split(
             piece += 1
             size = _size(piece, length)
         if piece == end and buffer:
-            raise PeerError(request.node, "sends more than was asked for")
+            raise PeerError(request.node, "sent more data than requested")
     if piece < end:
-        raise PeerError(request.node, "sends less than was asked for")
+        raise PeerError(request.node, "sent less data than requested")
 
 
 def _size(piece: int, length: int | None) -> int:
@@ -101,7 +101,7 @@ async def follow(
     answer = await retry_while_busy(node, lambda: links.request(node, wanted, deadline=deadline), limits)
     try:
         if not isinstance(answer.message, Followed):
-            raise MalformedData("answer", "not to what was asked")
+            raise MalformedData("response", "unexpected message type")
         on_begun()
         reader = NewsReader()
         async for data in answer:
@@ -124,7 +124,7 @@ async def retry_while_busy(
             if error.code != BUSY:
                 raise
         await trio.sleep(limits.busy_pause)
-    raise PeerError(node, "gives to others all the time")
+    raise PeerError(node, "too busy uploading to other peers")
 
 
 class PieceClient:
@@ -206,7 +206,7 @@ class _PieceTransfer:
                 raise self._failure
             self._finish()
         except BaseException:
-            self._source.stop("it is not gathered any more")
+            self._source.stop("download stopped")
             raise
         responsible = self._machine.responsible()
         senders = self._download.givers() or [responsible]
@@ -257,10 +257,10 @@ class _PieceTransfer:
             with self._neighbours[node]:
                 await follow(self._node.links, node, wanted, on_news, self._limits, on_begun=on_begun)
         except MalformedData as error:
-            log.info("a peer's news about pieces make no sense", peer=node, reason=str(error))
+            log.info("invalid piece announcement from peer", peer=node, reason=str(error))
             self._node.strike(node)
         except PeerError as error:
-            log.debug("a peer gives no more pieces", peer=node, reason=str(error))
+            log.debug("peer stopped serving pieces", peer=node, reason=str(error))
         except StoreError as error:
             self._fail(error)
         finally:
@@ -287,7 +287,7 @@ class _PieceTransfer:
             else:
                 self._drop_neighbour(request.node)
         except PeerError as error:
-            log.debug("a peer gave no pieces", peer=request.node, reason=str(error))
+            log.debug("piece request failed", peer=request.node, reason=str(error))
             self._drop_neighbour(request.node)
         except StoreError as error:
             self._fail(error)
@@ -300,9 +300,14 @@ class _PieceTransfer:
         try:
             useless = self._machine.arrived(node, piece, data, now=trio.current_time())
         except MalformedData as error:
-            log.warning("a peer's piece is wrong", peer=node, object=self._name.path, piece=piece)
+            log.warning(
+                "checksum mismatch in a piece from a peer; peer banned",
+                peer=node,
+                object=self._name.path,
+                piece=piece,
+            )
             self._node.strike(node)
-            raise PeerError(node, "gives a wrong piece") from error
+            raise PeerError(node, "sent a piece with a checksum mismatch") from error
         self._node.by_peer.add(node, len(data), module=f"{self._name.path}@{self._name.version}")
         for request in useless:
             self._scopes[id(request)].cancel()

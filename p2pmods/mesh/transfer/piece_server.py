@@ -75,7 +75,7 @@ class PieceServer:
         try:
             key = asked.name.key
             if open_record(asked.record).record.node_id != call.peer:
-                raise MalformedData("node record", "of another node")
+                raise MalformedData("node record", "belongs to a different node")
         except P2pmodsError as error:
             await call.refuse(NOT_HELD, str(error))
             return
@@ -83,7 +83,7 @@ class PieceServer:
             return
         source = await self._piece_lists.source_of(asked.name, key)
         if source is None:
-            await call.refuse(NOT_HELD, "not here")
+            await call.refuse(NOT_HELD, "not available")
             return
         with self._sender.busy():
             await self._serve_follower(call, source, key)
@@ -130,12 +130,12 @@ class PieceServer:
         wanted: GetPieces = call.message
         source = self._piece_lists.piece_sources.find(wanted.name)
         if source is None or not source.has_shown(call.peer, wanted):
-            await call.refuse(NOT_HELD, "not here")
+            await call.refuse(NOT_HELD, "not available")
             return
         if await self._sender.refuse_if_not_giving(call):
             return
         if not self._slots.may_enter(call.peer):
-            await call.refuse(BUSY, "gives enough already")
+            await call.refuse(BUSY, "too many uploads in progress")
             return
         try:
             async with self._slot(call.peer):
@@ -144,7 +144,7 @@ class PieceServer:
         except (PieceSourceStopped, FetchStopped, StoreError, OSError) as error:
             await call.refuse(STOPPED, str(error))
         except trio.TooSlowError:
-            await call.refuse(BUSY, "took too long")
+            await call.refuse(BUSY, "upload timed out")
 
     @asynccontextmanager
     async def _slot(self, peer: str) -> AsyncIterator[None]:
@@ -182,10 +182,10 @@ class PieceServer:
         try:
             await follow(self._links, node, wanted, hear, self._receiving)
         except MalformedData as error:
-            log.info("a peer's news about pieces make no sense", peer=node, reason=str(error))
+            log.info("invalid piece announcement from peer", peer=node, reason=str(error))
             self._strike(node)
         except PeerError as error:
-            log.debug("a peer does not say which pieces it has", peer=node, reason=str(error))
+            log.debug("failed to get piece announcements from peer", peer=node, reason=str(error))
 
 
 async def _tell(call: PeerRequest, news: list[PieceNews]) -> None:

@@ -121,7 +121,7 @@ class PieceSource:
         """One piece that is here. Raises OSError, StoreError, PieceSourceStopped."""
         self.check()
         if not self._gate.is_open:
-            raise PieceSourceStopped("not given yet")
+            raise PieceSourceStopped("not available yet")
         if self._descriptor is not None:
             return fs.pread(self._descriptor, piece * PIECE, PIECE)
         assert self._read_at is not None
@@ -138,7 +138,7 @@ class PieceSource:
     def stop_if_deleted(self) -> None:
         """Stop if the file was not kept and no peer is reading it, because an open file still takes up space."""
         if self._descriptor is not None and not self.offer.is_followed and not os.fstat(self._descriptor).st_nlink:
-            self.stop("this node did not keep the file")
+            self.stop("file is not cached")
 
     def close(self) -> None:
         if self._descriptor is not None:
@@ -158,7 +158,7 @@ class PieceSources:
 
     def add(self, source: PieceSource) -> None:
         """Add a source. Replaces one of the same name, and may drop idle ones when there are many."""
-        self.remove(source.name, "it began anew")
+        self.remove(source.name, "download restarted")
         self._sources[source.name] = source
         self.sweep()
 
@@ -175,12 +175,12 @@ class PieceSources:
             source.stop_if_deleted()
             unused = not source.is_needed and not source.offer.is_followed
             if source.is_stopped or (unused and (source.last_used < idle or len(self._sources) > MAX_SOURCES)):
-                self.remove(name, "given long enough")
+                self.remove(name, "no longer offered")
 
     def close(self) -> None:
         """The node stops."""
         for name in list(self._sources):
-            self.remove(name, "the node stops")
+            self.remove(name, "the node is shutting down")
 
 
 AHEAD: Final = 64  # pieces of a stored file hashed in one batch
@@ -302,7 +302,7 @@ class PieceLists:
 
 async def _make_list(source: PieceSource, work: Callable[[PieceSource, T], Awaitable[None]], content: T) -> None:
     """Run `work`, and stop the source if that fails: who follows it would wait for ever."""
-    with border("the list of a zip's pieces") as run:
+    with border("piece hashing") as run:
         await work(source, content)
     if run.fault is not None:
-        source.stop("it cannot be read")
+        source.stop("failed to read the file")

@@ -79,7 +79,7 @@ class ZipReceiver:
         self, key: FileKey, holders: list[Holder], buffer: PieceBuffer, received: Callable[[int], None] | None
     ) -> list[str]:
         """Download from one provider after the other, each continuing where the last broke off."""
-        failure = PeerError("", "nobody holds it")
+        failure = PeerError("", "no peer has it")
         senders: list[str] = []
         buffer.restart()
         for holder in holders:
@@ -153,7 +153,7 @@ class ZipReceiver:
         head, node = answer.message, answer.node_id
         if not isinstance(head, FileHead) or not _is_wanted(head, wanted, may_grow=node != asked):
             await answer.discard()
-            raise PeerError(node, "gives another object than was asked for")
+            raise PeerError(node, "sent a different file than requested")
         module = f"{wanted.path}@{wanted.version}"
         most = most if node == asked else math.inf
         with self._judged(received, node, is_growing=wanted.token is not None) as count:
@@ -194,7 +194,7 @@ async def read_file(
     async for piece in answer:
         if sink.size + len(piece) > cap:
             await answer.discard()
-            raise PeerError(node, f"sends more than {cap} bytes")
+            raise PeerError(node, f"response exceeds {cap} bytes")
         sink.write(piece)
         by_peer.add(node, len(piece), module=module)
         received(len(piece))
@@ -202,7 +202,7 @@ async def read_file(
             await answer.discard()
             return False
     if length is not None and sink.size != length:
-        raise PeerError(node, f"sent {sink.size} bytes of {length}")
+        raise PeerError(node, f"wrong length: got {sink.size} bytes, expected {length}")
     by_peer.add(node, 0, files=1)
     return True
 
@@ -227,5 +227,5 @@ async def read_small(answer: PeerResponse) -> bytes:
         data += piece
         if len(data) > MAX_SMALL_BODY:
             await answer.discard()
-            raise PeerError(answer.node_id, f"sends more than {MAX_SMALL_BODY} bytes of small files")
+            raise PeerError(answer.node_id, f"metadata response exceeds {MAX_SMALL_BODY} bytes")
     return data

@@ -104,7 +104,7 @@ class ZipRelay:
     async def ask(self, node: str, wanted: GetFile, *, deadline: float) -> PeerResponse:
         """Request the file of `node` through a director. Raises PeerError; PeerRefused (BUSY) if a retry may help."""
         question = FetchFor(node, wanted.path, wanted.version, wanted.offset, wanted.sha256, wanted.token)
-        failure = PeerError(node, "no director gets it from there")
+        failure = PeerError(node, "unreachable, and no peer can relay the file")
         for director in self._introductions.directors_near(node):
             try:
                 return await self._links.request(director, question, deadline=deadline)
@@ -123,11 +123,11 @@ class ZipRelay:
             await call.refuse(NOT_HELD, str(error))
             return
         if self.bring is None or not self._policy.may_look_up(key.module.path):
-            await call.refuse(NOT_HELD, "not here")
+            await call.refuse(NOT_HELD, "not available")
         elif self._is_held(key, asked.sha256):
             await self._send(call, asked, None)
         elif asked.node == call.peer or asked.node not in self._links.linked():
-            await call.refuse(NOT_HELD, "no link to that node here")
+            await call.refuse(NOT_HELD, "not connected to that node")
         else:
             await self._start_and_send(call, key, asked)
 
@@ -153,7 +153,7 @@ class ZipRelay:
     async def _start_and_send(self, call: PeerRequest, key: FileKey, asked: FetchFor) -> None:
         job = self._find_or_start(key, asked, call.peer)
         if job is None:
-            await call.refuse(BUSY, "gets enough for others already")
+            await call.refuse(BUSY, "too many relays in progress")
             return
         await job.begun.wait()
         await self._send(call, asked, job.token)
@@ -183,7 +183,7 @@ class ZipRelay:
         key, _ = name
         try:
             with (
-                border("an errand", file=str(key)),
+                border("relay", file=str(key)),
                 suppress(P2pmodsError),
                 trio.move_on_after(self._limits.relaying),
             ):
@@ -202,5 +202,5 @@ class ZipRelay:
         else:
             assert asked.token is not None
             source = BeingFetched(asked.node, asked.token, 0)
-        log.debug("gets a zip for a node that does not reach who has it", file=str(key), node=asked.node)
+        log.debug("relaying zip", file=str(key), node=asked.node)
         await self.bring(key, source, job)

@@ -85,7 +85,7 @@ class OpenFile:
             return self._body[offset : offset + length]
         piece = fs.pread(self._descriptor, offset, length)
         if len(piece) != length:
-            raise OSError("the file was cut")
+            raise OSError("file was truncated")
         return piece
 
 
@@ -187,9 +187,9 @@ class FileSender:
     async def refuse_if_not_giving(self, call: PeerRequest) -> bool:
         """Refuse the request if nothing is shared now, or not over this link. Returns whether it did."""
         if not self.policy.gives:
-            await call.refuse(BUSY, "does not give at the moment")
+            await call.refuse(BUSY, "uploads are paused")
         elif not self.policy.gives_over(call.here):
-            await call.refuse(NOT_HELD, "gives nothing over a VPN")  # not BUSY, as a retry would not help
+            await call.refuse(NOT_HELD, "uploads over a VPN are disabled")  # not BUSY, as a retry would not help
         else:
             return False
         return True
@@ -214,7 +214,7 @@ class FileSender:
             incoming = await find_incoming(self.incoming_files, self.peer_files, wanted.key, wanted.token)
             if incoming is None or not await incoming.is_large() or not wanted.in_pieces:
                 return True
-            await call.refuse(IN_PIECES, "large: follow it")
+            await call.refuse(IN_PIECES, "large file must be requested in pieces")
         except FetchStopped as error:
             await call.refuse(STOPPED, str(error))
         except P2pmodsError as error:
@@ -228,7 +228,7 @@ class FileSender:
     async def which_by_hash(self, call: PeerRequest) -> None:
         """Answer a WhichByHash, in a swarm of the user's own."""
         if self.policy.is_public or not self.policy.gives_over(call.here):
-            await call.refuse(NOT_HELD, "not here")
+            await call.refuse(NOT_HELD, "not available")
         else:
             await call.reply(await trio.to_thread.run_sync(self._which, call.message.files))
 
@@ -253,7 +253,7 @@ class FileSender:
         if await self.refuse_if_not_giving(call):
             return
         if self._uploads.total() >= self._limits.files or self._uploads[call.peer] >= self._limits.files_of_peer:
-            await call.refuse(BUSY, "gives enough already")
+            await call.refuse(BUSY, "too many uploads in progress")
             return
         self._uploads[call.peer] += 1
         try:
@@ -272,11 +272,11 @@ class FileSender:
 
     async def _send_open(self, call: PeerRequest, key: FileKey, file: OpenFile | None, start: int) -> None:
         if file is None:
-            await call.refuse(NOT_HELD, "not held")
+            await call.refuse(NOT_HELD, "not cached")
             return
         with file:
             if start > file.size:
-                await call.refuse(NOT_HELD, "not so long")
+                await call.refuse(NOT_HELD, "offset is beyond the end of the file")
                 return
             await call.reply_stream(FileHead(file.size, bytes.fromhex(file.sha256)), file.size - start)
             for offset in range(start, file.size, WINDOW):
@@ -342,7 +342,7 @@ class FileSender:
             if may and small is None:
                 self._vain_fetch = trio.current_time() - began
             if small is None:
-                await call.refuse(NOT_HELD, "its upstream did not deliver")
+                await call.refuse(NOT_HELD, "the peer's upstream request failed")
             else:
                 await self._send_small(call, None, small)
 

@@ -32,4 +32,4 @@ def unclaimed(rate: ReceiveRate, node: str, *, is_growing: bool = False) -> Iter
     with trio.move_on_at(patience.due(now=trio.current_time())) as scope:
         yield received
     if scope.cancelled_caught:
-        raise PeerError(node, "is too slow")
+        raise PeerError(node, "download too slow")
