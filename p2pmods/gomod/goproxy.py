@@ -33,7 +33,7 @@ class ProxyStep:
 
     def __post_init__(self) -> None:
         if (self.kind == "url") != (self.url is not None) or (self.fall_through_any and self.url is None):
-            raise MalformedData("GOPROXY", f"{self.kind} does not go with what was given")
+            raise MalformedData("GOPROXY", f"inconsistent fields for a {self.kind} entry")
         object.__setattr__(self, "redacted", self.kind if self.url is None else _checked_url(self.url).redacted)
 
     def __repr__(self) -> str:
@@ -98,7 +98,7 @@ def _with_scheme(url: str) -> str:
 
 def _checked_url(url: str) -> Url:
     if "," in url or "|" in url or trim_space(url) != url:
-        raise MalformedData("GOPROXY", "a URL may not hold `,` or `|`, or spaces around it")
+        raise MalformedData("GOPROXY", "a URL must not contain `,` or `|`, or have leading or trailing spaces")
     try:
         return parse_url(url)
     except ValueError as error:

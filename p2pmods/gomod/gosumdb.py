@@ -39,7 +39,7 @@ class SumdbSetting:
 
     def __post_init__(self) -> None:
         if _check_key(self.verifier_key) != self.name:
-            raise MalformedData("GOSUMDB", "the key is that of another name")
+            raise MalformedData("GOSUMDB", "the verifier key is for a different database name")
         if self.url is not None:
             _check_url(self.url)
 
@@ -60,7 +60,7 @@ def parse_gosumdb(text: str) -> SumdbSetting | None:
         return None
     parts = [PUBLIC_NAME, f"https://{_MIRROR}"] if text == _MIRROR else fields(text)
     if not parts:
-        raise MalformedData("GOSUMDB", "is empty")
+        raise MalformedData("GOSUMDB", "empty value")
     if len(parts) > 2:
         raise MalformedData("GOSUMDB", "too many fields")
     key = PUBLIC_KEY if parts[0] == PUBLIC_NAME else parts[0]
@@ -86,7 +86,7 @@ def _check_key(text: str) -> str:
     if int(found["hash"], 16).to_bytes(4, "big") != hashlib.sha256(name.encode() + b"\n" + key).digest()[:4]:
         raise MalformedData("GOSUMDB", "invalid hash in the verifier key")
     if key[0] != _ED25519:
-        raise MalformedData("GOSUMDB", "unknown algorithm of the verifier key")
+        raise MalformedData("GOSUMDB", "unknown verifier key algorithm")
     return name
 
 

@@ -102,7 +102,7 @@ def parse_go_sum(data: bytes) -> GoSum:
     Lines with another algorithm than `h1:` are skipped, as in go.
     """
     if len(data) > MAX_GO_SUM:
-        raise MalformedData("go.sum", f"{len(data)} bytes, more than {MAX_GO_SUM}")
+        raise MalformedData("go.sum", f"too large: {len(data)} bytes, more than {MAX_GO_SUM}")
     hashes: dict[tuple[str, str], str] = {}
     for number, line in enumerate(data.decode("utf-8", "surrogateescape").split("\n"), 1):
         parts = fields(line)
@@ -114,5 +114,5 @@ def parse_go_sum(data: bytes) -> GoSum:
         if not h1.startswith("h1:") or h1 == _EMPTY_GO_MOD:
             continue
         if hashes.setdefault((path, version), h1) != h1:
-            raise MalformedData("go.sum", f"line {number}: another hash for {printable(f'{path} {version}')}")
+            raise MalformedData("go.sum", f"line {number}: conflicting hash for {printable(f'{path} {version}')}")
     return GoSum(hashes)

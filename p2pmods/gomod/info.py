@@ -79,20 +79,20 @@ def parse_info(data: bytes) -> Info:
     Names are case-insensitive, as in Go. Duplicate names are refused, while Go takes the last one.
     """
     if len(data) > MAX_INFO:
-        raise MalformedData("info", f"{len(data)} bytes, more than {MAX_INFO}")
+        raise MalformedData("info", f"too large: {len(data)} bytes, more than {MAX_INFO}")
     if data.count(b"{") + data.count(b"[") > _MAX_NESTING:
         raise MalformedData("info", "nested too deeply")
     try:
         value = json.loads(data.decode("utf-8"), object_pairs_hook=_object)
         _dump(value)  # what cannot be written again (NaN, 1e999, half a surrogate pair) is refused here, not later
     except (ValueError, RecursionError) as error:
-        raise MalformedData("info", f"is not JSON: {printable(str(error))}") from error
+        raise MalformedData("info", f"invalid JSON: {printable(str(error))}") from error
     if not isinstance(value, dict):
-        raise MalformedData("info", "is not a JSON object")
+        raise MalformedData("info", "not a JSON object")
     fields = {name.casefold(): item for name, item in value.items()}
     version, time, origin = fields.get("version"), fields.get("time"), fields.get("origin")
     if not isinstance(version, str):
-        raise MalformedData("info", "has no Version")
+        raise MalformedData("info", "missing Version")
     if time is not None and not isinstance(time, str):
         raise MalformedData("info", "Time is not a string")
     return Info(version, time, _checked_origin(origin))
@@ -130,7 +130,7 @@ def version_and_time(info: Info) -> Info:
         except InvalidVersion as error:
             raise MalformedData("info", str(error)) from error
         if parse_time(info.time) != stated:
-            raise MalformedData("info", f"Time {info.time} is not that of {printable(info.version)}")
+            raise MalformedData("info", f"Time {info.time} does not match {printable(info.version)}")
     return Info(info.version, info.time)
 
 
@@ -141,7 +141,7 @@ def _dump(value: object) -> bytes:
 
 def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     if len({name.casefold() for name, _ in pairs}) != len(pairs):
-        raise ValueError("the same name twice")
+        raise ValueError("duplicate key")
     return dict(pairs)
 
 

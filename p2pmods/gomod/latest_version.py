@@ -29,7 +29,7 @@ async def latest_of_list(path: str, body: bytes, read_mod: ReadMod) -> str:
     versions = await preferred(path, [version for version, _ in parse_list(body, path)], read_mod)
     highest = latest(versions)
     if highest is None:
-        raise MalformedData("list", "it names no version")
+        raise MalformedData("list", "no versions listed")
     newest = latest(await without_retracted(path, highest, versions, read_mod))
     if newest is None:
         raise MalformedData("list", f"{highest} retracts every version")
@@ -68,9 +68,9 @@ def _matcher(query: str) -> tuple[Callable[[str], bool], str]:
     bound = query.lstrip("<>").removeprefix("=")
     how = query.removesuffix(bound)
     if how not in _SIGNS or not is_valid(bound):
-        raise MalformedData("range", "it must be like >=v1.2.0")
+        raise MalformedData("range", "must be of the form >=v1.2.0")
     if how in ("<=", ">") and _is_prefix(bound):
-        raise MalformedData("range", f"it is unclear whether {bound}.9 is in it")
+        raise MalformedData("range", f"ambiguous: {bound}.9 may or may not be included")
     if not how:
         return lambda version: version.startswith(f"{bound}.") and compare(version, bound) >= 0, bound
     return lambda version: compare(version, bound) in _SIGNS[how], bound

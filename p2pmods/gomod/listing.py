@@ -36,9 +36,11 @@ def parse_list(data: bytes, path: str) -> list[Listed]:
     """
     check_path(path)
     if len(data) > MAX_LIST or data.count(b"\n") > MAX_LINES:
-        raise MalformedData("list", f"{len(data)} bytes, more than {MAX_LIST}, or more than {MAX_LINES} lines")
+        raise MalformedData(
+            "list", f"too large: {len(data)} bytes (the limits are {MAX_LIST} bytes and {MAX_LINES} lines)"
+        )
     if data.lstrip().startswith(b"<"):
-        raise MalformedData("list", "is HTML")  # a login page; as an empty list it would hide every version
+        raise MalformedData("list", "got an HTML page")  # a login page; as an empty list it would hide every version
     found: dict[str, str | None] = {}
     for line in data.decode("utf-8", "surrogateescape").split("\n"):
         parts = fields(line[:_MAX_LINE])

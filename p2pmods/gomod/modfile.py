@@ -186,7 +186,7 @@ def parse_go_mod(data: bytes, *, is_main: bool = False) -> ModFile:
     Only the file of a main module may have `queries`, as people type them before `go mod tidy`.
     """
     if len(data) > MAX_GO_MOD:
-        raise MalformedData("go.mod", f"{len(data)} bytes, more than {MAX_GO_MOD}")
+        raise MalformedData("go.mod", f"too large: {len(data)} bytes, more than {MAX_GO_MOD}")
     reader = _Reader(is_main)
     for statement in read_statements(data.decode("utf-8", "replace")):
         try:
@@ -236,18 +236,18 @@ class _Reader:
 
     def _read_module(self, arguments: Sequence[str]) -> None:
         if self.module_path is not None or len(arguments) != 1:
-            raise MalformedData("module", "repeated, or not one path")
+            raise MalformedData("module", "must appear once, with exactly one path")
         self.module_path = unquote(arguments[0])
 
     def _read_go(self, arguments: Sequence[str]) -> None:
         if self.go is not None or len(arguments) != 1:
-            raise MalformedData("go", "repeated, or not one version")
+            raise MalformedData("go", "must appear once, with exactly one version")
         if _GO.fullmatch(arguments[0]):
             self.go = arguments[0]
         elif lax := _LAX_GO.fullmatch(arguments[0]):
             self.go = lax[1]
         else:
-            raise MalformedData("go", f"version {printable(arguments[0], 40)!r} must be like 1.23.0")
+            raise MalformedData("go", f"version {printable(arguments[0], 40)!r} must match format 1.23.0")
 
     def _read_toolchain(self, arguments: Sequence[str]) -> None:
         if self.toolchain is None and len(arguments) == 1 and _TOOLCHAIN.fullmatch(arguments[0]):
@@ -255,7 +255,7 @@ class _Reader:
 
     def _read_require(self, arguments: Sequence[str]) -> None:
         if len(arguments) != 2:
-            raise MalformedData("require", "must be: require module/path v1.2.3")
+            raise MalformedData("require", "usage: require module/path v1.2.3")
         path, version = unquote(arguments[0]), self._version(arguments)
         if split_path_version(path) is None:
             raise InvalidPath(path, "invalid version")
@@ -297,9 +297,11 @@ class _Reader:
         arrow = arguments.index("=>") if "=>" in arguments[1:3] else 0
         old, new = arguments[:arrow], arguments[arrow + 1 :]
         if not arrow or len(new) not in (1, 2):
-            raise MalformedData("replace", "must be: replace module/path [v1.2.3] => other/module v1.4")
+            raise MalformedData("replace", "usage: replace module/path [v1.2.3] => other/module v1.4")
         path, directory = unquote(new[0]), len(new) == 1
         if directory != is_directory_path(path):
-            raise MalformedData("replace", "a directory has no version, a module must have one")
+            raise MalformedData(
+                "replace", "the replacement must be a directory without a version or a module with a version"
+            )
         old_version = self._version(old) if len(old) == 2 else None
         return Replace(unquote(old[0]), old_version, path, None if directory else self._version(new))

@@ -142,7 +142,7 @@ def check_module_version(path: str, version: str) -> None:
     """`check_module`, and the version must be canonical: only such a version names files that never change."""
     check_module(path, version)
     if version != canonical_version(version):
-        raise InvalidVersion(path, version, f"not canonical, that would be {canonical_version(version)}")
+        raise InvalidVersion(path, version, f"not canonical (should be {canonical_version(version)})")
 
 
 def canonical_version(version: str) -> str:

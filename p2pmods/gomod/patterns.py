@@ -178,7 +178,7 @@ def _one_character(glob: str, at: int) -> tuple[_Class, int]:
     if glob[at] == "\\":
         at += 1
         if at == len(glob):
-            raise MalformedData("pattern", "ends in a backslash")
+            raise MalformedData("pattern", "trailing backslash")
     return _Class(False, ((glob[at], glob[at]),)), at + 1
 
 
@@ -197,8 +197,8 @@ def _character_class(glob: str, at: int) -> tuple[_Class, int]:
 
 def _bound(glob: str, at: int) -> tuple[str, int]:
     if glob[at : at + 1] in ("", "-", "]"):
-        raise MalformedData("pattern", "has a [ without its end, or an empty range")
+        raise MalformedData("pattern", "missing closing ] or empty character range")
     at += glob[at] == "\\"
     if at + 1 >= len(glob):
-        raise MalformedData("pattern", "has a [ without its end")
+        raise MalformedData("pattern", "missing closing ]")
     return glob[at], at + 1

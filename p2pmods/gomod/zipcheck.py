@@ -73,8 +73,8 @@ class NameChecker:
         if not _PLAIN_ELEMENT(base) or name[0] == _SLASH:
             _check(name)
         if base.lower() == b"go.mod" and name != b"go.mod":
-            where = "outside the module's root" if directory else "not in lower case"
-            raise ZipRefused(f"{printable(name)!r}: a go.mod {where}")
+            where = "not in the module root directory" if directory else "name must be lower case"
+            raise ZipRefused(f"{printable(name)!r}: go.mod file {where}")
         self._add_folded(name)
 
     def _add_directory(self, name: bytes) -> None:
@@ -88,20 +88,20 @@ class NameChecker:
     def _add_folded(self, name: bytes) -> None:
         folded = name.lower() if name.isascii() else fold(name.decode()).encode()
         if folded in self._folded:
-            raise ZipRefused(f"{printable(name)!r}: twice, as file and directory, or equal to another but for case")
+            raise ZipRefused(f"{printable(name)!r}: duplicate name (ignoring case), or both a file and a directory")
         self._folded.add(
             name if folded == name else folded
         )  # One object in both sets: most names fold to themselves.
         self._cost += _NAME_COST + len(name)
         if self._cost > self._most:
-            raise ZipTooLarge("its names and directories take more memory than p2pmods gives them")
+            raise ZipTooLarge("file and directory names exceed the memory limit of p2pmods")
 
 
 def _check(name: bytes) -> None:
     try:
         check_file_path(name.decode())
     except UnicodeDecodeError as error:
-        raise ZipRefused(f"{printable(name)!r}: a name that is not UTF-8") from error
+        raise ZipRefused(f"{printable(name)!r}: file name is not valid UTF-8") from error
     except InvalidPath as error:
         raise ZipRefused(f"{printable(name)!r}: {error.reason}") from error
 
@@ -141,7 +141,7 @@ def check_module_zip(
     reader = PackedReader(pread, directory.offset, inflater, limits)
     digests = read_entries(reader, names, headers)
     if reader.at != directory.offset:
-        raise ZipRefused("bytes between the last entry and the directory")
+        raise ZipRefused("unexpected data between the last entry and the central directory")
     reader.sha256.update(directory.data)
     reader.sha256.update(directory.tail)
     return ZipSummary(hash1(zip(names, digests, strict=True)), reader.sha256.hexdigest(), len(names), unpacked)
@@ -154,16 +154,16 @@ def module_of_zip(size: int, pread: Callable[[int, int], bytes]) -> ModuleVersio
 
 def _module_of(names: list[bytes]) -> ModuleVersion:
     if not names:
-        raise ZipRefused("no files, so it could be any module's")
+        raise ZipRefused("cannot determine the module of an empty zip")
     name = names[0]
     path, _, rest = name.partition(b"@")
     version, slash, _ = rest.partition(b"/")
     try:
         module = ModuleVersion(path.decode(), version.decode())
     except (UnicodeDecodeError, InvalidPath, InvalidVersion) as error:
-        raise ZipRefused(f"{printable(name)!r}: not below a module's path@version/ ({error})") from error
+        raise ZipRefused(f"{printable(name)!r}: path does not start with module@version/ ({error})") from error
     if not slash:
-        raise ZipRefused(f"{printable(name)!r}: not below a module's path@version/")
+        raise ZipRefused(f"{printable(name)!r}: path does not start with module@version/")
     return module
 
 
@@ -172,7 +172,7 @@ def _check_names(prefix: bytes, names: list[bytes], limits: ZipLimits) -> None:
     length = len(prefix)
     for name in names:
         if not name.startswith(prefix):
-            raise ZipRefused(f"{printable(name)!r}: not below {prefix.decode()}")
+            raise ZipRefused(f"{printable(name)!r}: path does not start with {prefix.decode()}")
         add(name[length:])
 
 
@@ -180,10 +180,10 @@ def _check_sizes(prefix: bytes, names: list[bytes], sizes: list[int]) -> int:
     """Check sizes before anything is inflated, as the directory's sizes limit the output; returns their total."""
     unpacked = sum(sizes)
     if unpacked > MAX_UNPACKED:
-        raise ZipTooLarge(f"{unpacked} bytes unpacked, more than the {MAX_UNPACKED} that Go allows")
+        raise ZipTooLarge(f"uncompressed size of {unpacked} bytes exceeds Go's limit of {MAX_UNPACKED}")
     for name, size in zip(names, sizes, strict=True):
         if size and name.endswith(b"/"):
-            raise ZipRefused(f"{printable(name)!r}: a directory with content")
+            raise ZipRefused(f"{printable(name)!r}: directory entry contains data")
         if size > MAX_GO_MOD and name in (prefix + b"go.mod", prefix + b"LICENSE"):
-            raise ZipTooLarge(f"{printable(name)!r}: more than the {MAX_GO_MOD} bytes that Go allows")
+            raise ZipTooLarge(f"{printable(name)!r}: file exceeds Go's limit of {MAX_GO_MOD} bytes")
     return unpacked

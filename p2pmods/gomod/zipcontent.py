@@ -25,8 +25,8 @@ _LOCAL_SIZE = _LOCAL.size
 _DESCRIPTOR_SIGNATURE = b"PK\x07\x08"
 _DESCRIPTOR_SIZE = 16
 _NOTHING_YET = bytes(12)  # a local header's CRC and sizes, where a descriptor will state them
-_WRONG_CRC = "a wrong CRC"
-_WRONG_LENGTH = "deflate data of another length than its header says"
+_WRONG_CRC = "CRC mismatch"
+_WRONG_LENGTH = "deflate data length does not match the header"
 
 
 class PackedReader:
@@ -57,7 +57,7 @@ class PackedReader:
         """Like `find`, and advance; `length` is at most a window, and that many bytes must exist."""
         start = self.find(length)
         if start + length > len(self.window):
-            raise ZipRefused("an entry that reaches into the directory")
+            raise ZipRefused("entry overlaps the central directory")
         self.at += length
         return start
 
@@ -113,7 +113,7 @@ def _read_any(reader: PackedReader, name: bytes, header: bytes) -> bytes:
     """Read one entry of any form, from its local header to its end; the SHA-256 of its content."""
     flags, method, crc, packed, size, offset = _HEADER.unpack(header)
     if offset != reader.at:
-        raise ZipRefused("entries that overlap, leave a gap or stand in another order than in the directory")
+        raise ZipRefused("entries overlap, leave a gap or are not in central directory order")
     _read_local_header(reader, name, flags, method, (crc, packed, size))
     if method == STORED:
         digest, got = _read_stored(reader, name, packed, size)
@@ -146,7 +146,7 @@ def _read_local_header(
         or name_length != len(name)
         or not reader.window.startswith(name, start + _LOCAL_SIZE)
     ):
-        raise _refused(name, "a local header that is not the directory's")
+        raise _refused(name, "local header does not match the central directory")
     if extra_length:
         start = reader.take(extra_length)
         zip64 = read_extra(reader.window[start : start + extra_length], name)
@@ -157,7 +157,7 @@ def _read_local_header(
     if own != numbers and not (
         flags & FLAG_DESCRIPTOR and all(a in (0, b) for a, b in zip(own, numbers, strict=True))
     ):
-        raise _refused(name, "a local header with another CRC or size than the directory's")
+        raise _refused(name, "CRC or size in the local header does not match the central directory")
 
 
 def _read_descriptor(reader: PackedReader, name: bytes, crc: int, packed: int, size: int) -> None:
@@ -174,12 +174,12 @@ def _read_descriptor(reader: PackedReader, name: bytes, crc: int, packed: int, s
             if reader.window.startswith(form, start):
                 reader.take(len(form))
                 return
-    raise _refused(name, "a data descriptor that is not the directory's")
+    raise _refused(name, "data descriptor does not match the central directory")
 
 
 def _read_stored(reader: PackedReader, name: bytes, packed: int, size: int) -> tuple[bytes, int]:
     if packed != size:
-        raise _refused(name, "stored, with two sizes")
+        raise _refused(name, "stored entry has different compressed and uncompressed sizes")
     sha256 = hashlib.sha256()
     crc = 0
     while size:

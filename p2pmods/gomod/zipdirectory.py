@@ -88,24 +88,24 @@ def read_exact(pread: PRead, offset: int, length: int) -> bytes:
 def read_directory(size: int, pread: PRead, limits: ZipLimits = ZIP_LIMITS) -> Directory:
     """Find the directory of a zip of `size` bytes and read all of it into memory."""
     if size > MAX_ZIP:
-        raise ZipTooLarge(f"{size} bytes, more than the {MAX_ZIP} that Go allows")
+        raise ZipTooLarge(f"size of {size} bytes exceeds Go's limit of {MAX_ZIP}")
     if size < _END.size:
         raise ZipRefused("too short to be a zip")
     before, tail = _read_end(size, pread)
     _, disk, dir_disk, here, entries, length, offset, _ = _END.unpack_from(tail)
     if disk or dir_disk or here != entries:
-        raise ZipRefused("spread over several disks")
+        raise ZipRefused("multi-disk archives are not supported")
     at = size - len(tail)
     if len(before) == _LOCATOR.size and before.startswith(_LOCATOR_SIGNATURE):
         record, entries, length, offset = _read_zip64(pread, at, before, (entries, length, offset))
         at -= len(record) + len(before)
         tail = record + before + tail
     if offset + length != at:
-        raise ZipRefused("bytes before the archive, or between the directory and its end record")
+        raise ZipRefused("unexpected data before the archive or between the central directory and its end record")
     if entries > limits.entries:
-        raise ZipTooLarge(f"{entries} entries, more than the {limits.entries} that p2pmods reads")
+        raise ZipTooLarge(f"{entries} entries exceed the p2pmods limit of {limits.entries}")
     if length > limits.directory:
-        raise ZipTooLarge(f"a directory of {length} bytes, more than the {limits.directory} that p2pmods reads")
+        raise ZipTooLarge(f"central directory of {length} bytes exceeds the p2pmods limit of {limits.directory}")
     step = limits.directory_read
     data = b"".join(read_exact(pread, offset + at, min(step, length - at)) for at in range(0, length, step))
     return Directory(offset, data, entries, tail)
@@ -120,12 +120,12 @@ def _read_end(size: int, pread: PRead) -> tuple[bytes, bytes]:
         last = read_exact(pread, size - length, length)
         at = last.rfind(_END_SIGNATURE)
         if at < 0 or at + _END.size > len(last):
-            raise ZipRefused("no end record (no zip at all, or cut off)")
+            raise ZipRefused("no end record (not a zip file, or truncated)")
         behind = last[at + _END.size :]
         if int.from_bytes(last[at + _END.size - 2 : at + _END.size], "little") > len(behind):
-            raise ZipRefused("a comment that is cut off")
+            raise ZipRefused("truncated archive comment")
         if _ANY_SIGNATURE.search(behind):
-            raise ZipRefused("a comment, or bytes behind the archive, that could be taken for a part of a zip")
+            raise ZipRefused("archive comment or trailing data contains a zip signature")
     return last[max(0, at - _LOCATOR.size) : at], last[at:]
 
 
@@ -136,18 +136,18 @@ def _read_zip64(
     at = end_at - _LOCATOR.size - _END64.size
     _, disk, record_at, disks = _LOCATOR.unpack(locator)
     if disk or disks != 1 or record_at != at:
-        raise ZipRefused("a zip64 locator that does not point at the record just before it")
+        raise ZipRefused("zip64 locator does not point to the preceding record")
     record = read_exact(pread, at, _END64.size)
     signature, rest, _, _, disk, dir_disk, here, *said = _END64.unpack(record)
     entries, length, offset = said
     if signature != _END64_SIGNATURE or rest != _END64.size - 12 or disk or dir_disk or here != entries:
-        raise ZipRefused("a malformed zip64 end record")
+        raise ZipRefused("malformed zip64 end record")
     deferring = (0xFFFF, ELSEWHERE, ELSEWHERE)
     if any(own not in (wide, marker) for own, wide, marker in zip(short, said, deferring, strict=True)):
-        raise ZipRefused("an end record that says something else than the zip64 one")
+        raise ZipRefused("end record does not match the zip64 end record")
     # archive/zip does not look at the zip64 record for the length alone.
     if short[1] == ELSEWHERE and short[0] != 0xFFFF and short[2] != ELSEWHERE:
-        raise ZipRefused("an end record that defers to the zip64 one for the length alone")
+        raise ZipRefused("end record defers to the zip64 end record for the directory size only")
     return record, entries, length, offset
 
 
@@ -160,13 +160,13 @@ def parse_entries(directory: Directory) -> Entries:
     for _ in range(directory.entries):
         header = data[at : at + length]
         if len(header) != length:
-            raise ZipRefused("the directory is shorter than its entries")
+            raise ZipRefused("central directory is shorter than its entries")
         signature, flags, method, size, name_length, extra_length, comment_length, disk = unpack(header)
         name_at = at + length
         extra_at = name_at + name_length
         at = extra_at + extra_length + comment_length
         if signature != _HEADER_SIGNATURE or at > end:
-            raise ZipRefused("a malformed directory header")
+            raise ZipRefused("malformed central directory header")
         if flags & ~_FLAGS_KNOWN or (method and method != DEFLATED) or disk:
             _refuse_header(flags, method)
         name = data[name_at:extra_at]
@@ -178,18 +178,18 @@ def parse_entries(directory: Directory) -> Entries:
         headers.append(header)
         sizes.append(size)
     if at != end:
-        raise ZipRefused("the directory is longer than its entries")
+        raise ZipRefused("central directory is longer than its entries")
     return entries
 
 
 def _refuse_header(flags: int, method: int) -> None:
     if flags & 0x2041:
-        raise ZipRefused("an encrypted entry")
+        raise ZipRefused("encrypted entries are not supported")
     if flags & ~_FLAGS_KNOWN:
-        raise ZipRefused(f"an entry with flags {flags:#06x}")
+        raise ZipRefused(f"unsupported entry flags {flags:#06x}")
     if method not in (STORED, DEFLATED):
-        raise ZipRefused(f"an entry with compression method {method}")
-    raise ZipRefused("spread over several disks")
+        raise ZipRefused(f"unsupported compression method {method}")
+    raise ZipRefused("multi-disk archives are not supported")
 
 
 def read_extra(extra: bytes, name: bytes) -> bytes | None:
@@ -207,12 +207,12 @@ def read_extra(extra: bytes, name: bytes) -> bytes | None:
         at = start + length
         if tag == _ZIP64:
             if zip64 is not None:
-                raise ZipRefused("two zip64 fields of one header")
+                raise ZipRefused("duplicate zip64 field in a header")
             zip64 = extra[start:at]
         elif tag in _EXTRAS_REFUSED or (tag == _UNICODE_PATH and extra[start + 5 : at] != name):
-            raise ZipRefused(f"an extra field {tag:#06x}, which may hold another name")
+            raise ZipRefused(f"extra field {tag:#06x} is not allowed, because it can override the file name")
     if at != len(extra):
-        raise ZipRefused(f"a malformed extra field, or more than {MAX_FIELDS}")
+        raise ZipRefused(f"malformed extra field, or more than {MAX_FIELDS} extra fields")
     return zip64
 
 
@@ -224,11 +224,11 @@ def widen(zip64: bytes, *stated: int) -> list[int]:
     numbers = [int.from_bytes(zip64[at : at + 8], "little") for at in range(0, len(zip64), 8)]
     absent = stated.count(ELSEWHERE)
     if len(zip64) % 8 or absent > len(numbers):
-        raise ZipRefused("a malformed zip64 field")
+        raise ZipRefused("malformed zip64 field")
     fill = iter(numbers)
     wide = [next(fill) if number == ELSEWHERE else number for number in stated]
     if len(numbers) > absent and numbers != wide[: len(numbers)]:
-        raise ZipRefused("a zip64 field that says something else than its header")
+        raise ZipRefused("zip64 field does not match its header")
     return wide
 
 

@@ -46,9 +46,9 @@ def choose_files(files: Iterable[SourceFile], go: str | None) -> list[SourceFile
             continue
         left -= file.size
         if left < 0:
-            raise ZipTooLarge(f"more than the {MAX_UNPACKED >> 20} MB that Go allows, with {printable(name)!r}")
+            raise ZipTooLarge(f"module exceeds Go's limit of {MAX_UNPACKED >> 20} MB at {printable(name)!r}")
         if file.size > MAX_GO_MOD and name in (b"go.mod", b"LICENSE"):
-            raise ZipTooLarge(f"{printable(name)!r}: more than the {MAX_GO_MOD >> 20} MB that Go allows")
+            raise ZipTooLarge(f"{printable(name)!r}: file exceeds Go's limit of {MAX_GO_MOD >> 20} MB")
         chosen.append(file)
     return chosen
 

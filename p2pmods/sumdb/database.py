@@ -40,7 +40,7 @@ class ProvenHead:
 
     def __post_init__(self) -> None:
         if self.seal is not _SEAL:
-            raise TypeError("only Advance.check makes a ProvenHead")
+            raise TypeError("a ProvenHead must be created by Advance.check")
 
     @property
     def edge(self) -> dict[Position, bytes]:
@@ -60,7 +60,7 @@ class Advance:
     def __post_init__(self) -> None:
         old_size = self.old.size if self.old else 0
         if old_size > self.new.size:
-            raise ValueError("the newer head is the smaller one")
+            raise ValueError("the new tree head is smaller than the old one")
         wanted = set(right_edge(self.new.size))
         if old_size:
             wanted.update(chain(old_size, self.new.size))
@@ -76,7 +76,7 @@ class Advance:
         """
         proven = {tile.position: _exact(tile, answers[tile]) for tile in self.tiles}
         if tree_root(self.new.size, proven) != self.new.tree.root:
-            raise MalformedData("tiles", f"they do not hash to the root of the tree of size {self.new.size}")
+            raise MalformedData("tiles", f"hashes do not match the root of the tree of size {self.new.size}")
         for tile in self.tiles:
             if tile.is_full:
                 check_full_tile(tile.position, proven[tile.position], proven[parent(tile.position)])
@@ -90,7 +90,7 @@ def check_full_tile(position: Position, hashes: bytes, parent_hashes: bytes) -> 
     """Raises MalformedData unless the proven parent tile has the hash of this full tile."""
     if len(hashes) != 256 * HASH_SIZE or subtree_hash(hashes) != entry(parent_hashes, position[1]):
         level, index = position
-        raise MalformedData("tile", f"{Tile(level, index, 256).path} is not the one that the tree contains")
+        raise MalformedData("tile", f"{Tile(level, index, 256).path} does not match its hash in the tree")
 
 
 def check_contains(database: str, newer: TreeHead, older: TreeHead, tiles: Mapping[Position, bytes]) -> None:
@@ -111,7 +111,7 @@ def check_record(record: Record, tile: bytes) -> None:
     """The inclusion check: raises MalformedData unless the proven level-0 tile above `record` has its hash."""
     wanted = entry(tile, record.id)
     if len(wanted) != HASH_SIZE or record.leaf != wanted:
-        raise MalformedData("record", f"number {record.id} of the log is another text")
+        raise MalformedData("record", f"text does not match record {record.id} of the log")
 
 
 def edge_position(position: Position, size: int) -> bool:

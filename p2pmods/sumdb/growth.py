@@ -57,5 +57,5 @@ def parse_growth(data: bytes) -> LogGrowth:
     try:
         sizes = {date.fromisoformat(day).toordinal(): int(size) for day, size in json.loads(data)["sizes"].items()}
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
-        raise MalformedData("growth", "is no JSON object of days and sizes") from error
+        raise MalformedData("growth", "expected a JSON object that maps dates to sizes") from error
     return LogGrowth(sizes)

@@ -60,7 +60,7 @@ class Signer:
     def sign(self, text: bytes) -> bytes:
         """The whole note. `text` must end in a newline."""
         if not text.endswith(b"\n"):
-            raise ValueError("a note's text ends in a newline")
+            raise ValueError("note text must end with a newline")
         signature = Ed25519PrivateKey.from_private_bytes(self.seed).sign(text)
         encoded = base64.b64encode(self.verifier.key_hash + signature).decode()
         return text + f"\n{_DASH}{self.verifier.name} {encoded}\n".encode()
@@ -82,9 +82,9 @@ def parse_verifier(key: str) -> Verifier:
         raise MalformedData("verifier key", "the hash is not 8 hex digits")
     encoded = _decode(key64, "verifier key")
     if len(encoded) != 33 or encoded[:1] != _ED25519:
-        raise MalformedData("verifier key", "is no Ed25519 key")
+        raise MalformedData("verifier key", "not an Ed25519 key")
     if bytes.fromhex(hash16) != _key_hash(name, encoded[1:]):
-        raise MalformedData("verifier key", "the hash is not that of the name and key")
+        raise MalformedData("verifier key", "the hash does not match the name and key")
     return verifier_of(name, encoded[1:])
 
 
@@ -100,16 +100,16 @@ def open_note(note: bytes, verifier_for: Callable[[str], Verifier | None]) -> tu
     over; of several by one key the first decides; a wrong one spoils the note.
     """
     if len(note) > MAX_NOTE:
-        raise MalformedData("note", f"more than {MAX_NOTE} bytes")
+        raise MalformedData("note", f"larger than {MAX_NOTE} bytes")
     try:
         decoded = note.decode("utf-8")
     except UnicodeDecodeError:
-        raise MalformedData("note", "is not UTF-8") from None
+        raise MalformedData("note", "invalid UTF-8") from None
     if _CONTROL.search(decoded):
-        raise MalformedData("note", "holds control characters")
+        raise MalformedData("note", "contains control characters")
     text, separator, signatures = decoded.rpartition("\n\n")
     if not separator or not signatures.endswith("\n"):
-        raise MalformedData("note", "has no signatures")
+        raise MalformedData("note", "no signatures")
     lines = signatures[:-1].split("\n")
     if len(lines) > MAX_SIGNATURES:
         raise MalformedData("note", f"more than {MAX_SIGNATURES} signatures")
@@ -121,7 +121,7 @@ def open_note(note: bytes, verifier_for: Callable[[str], Verifier | None]) -> tu
         if verifier is None or signature[:4] != verifier.key_hash:
             continue
         if not verifier.is_signed(signed, signature[4:]):
-            raise MalformedData("note", f"the signature by {name} is wrong")
+            raise MalformedData("note", f"invalid signature by {name}")
         found[name] = line
     return signed, found
 
@@ -134,7 +134,7 @@ def trim_note(note: bytes, verifier: Verifier) -> bytes:
     """
     signed, found = open_note(note, lambda name: verifier if name == verifier.name else None)
     if not found:
-        raise MalformedData("note", f"is not signed by {verifier.name}+{verifier.key_hash.hex()}")
+        raise MalformedData("note", f"not signed by {verifier.name}+{verifier.key_hash.hex()}")
     return join_note(signed, [*found.values(), *_second_signature(note, signed, verifier)])
 
 
@@ -175,14 +175,14 @@ def _parse_signature(line: str) -> tuple[str, bytes]:
 
 def _check_name(name: str) -> None:
     if not name or "+" in name or any(c.isspace() for c in name):
-        raise MalformedData("note", "a key's name is empty or holds a space or plus sign")
+        raise MalformedData("note", "key name is empty or contains a space or plus sign")
 
 
 def _decode(encoded: str, what: str) -> bytes:
     try:
         return base64.b64decode(encoded, validate=True)
     except ValueError:
-        raise MalformedData(what, "bad base64") from None
+        raise MalformedData(what, "invalid base64") from None
 
 
 def _key_hash(name: str, public_key: bytes) -> bytes:

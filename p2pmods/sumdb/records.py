@@ -64,11 +64,11 @@ def lookup_path(module: ModuleVersion) -> str:
 def parse_lookup(answer: bytes) -> tuple[Record, bytes]:
     """The record and the note of a lookup answer, neither of them verified yet. Raises MalformedData."""
     if len(answer) > MAX_LOOKUP:
-        raise MalformedData("lookup answer", f"more than {MAX_LOOKUP} bytes")
+        raise MalformedData("lookup response", f"larger than {MAX_LOOKUP} bytes")
     number, _, rest = answer.partition(b"\n")
     text, separator, note = rest.partition(b"\n\n")
     if not separator or not _DECIMAL.fullmatch(number):
-        raise MalformedData("lookup answer", "is no record and tree head")
+        raise MalformedData("lookup response", "expected a record followed by a tree head")
     return Record(int(number), text + b"\n"), note
 
 
@@ -85,7 +85,7 @@ def record_hashes(record: Record, module: ModuleVersion) -> RecordHashes:
     try:
         lines = record.text.decode("utf-8").removesuffix("\n").split("\n")
     except UnicodeDecodeError:
-        raise MalformedData("record", "is not UTF-8") from None
+        raise MalformedData("record", "invalid UTF-8") from None
     found: dict[str, str] = {}
     for line in lines:
         name, value = _split_line(line, module)
@@ -93,11 +93,11 @@ def record_hashes(record: Record, module: ModuleVersion) -> RecordHashes:
         if algorithm != "h1":
             continue
         if name in found:
-            raise MalformedData("record", f"states the hash of {name} twice")
+            raise MalformedData("record", f"duplicate {name} hash")
         _check_h1(encoded)
         found[name] = value
     if not found:
-        raise MalformedData("record", f"states no h1: hash of {module}")
+        raise MalformedData("record", f"no h1: hash for {module}")
     return RecordHashes(found.get("go.mod"), found.get("zip"))
 
 
@@ -109,7 +109,7 @@ def _split_line(line: str, module: ModuleVersion) -> tuple[str, str]:
         value = line.removeprefix(subject)
         if line.startswith(subject) and _HASH.fullmatch(value):
             return name, value
-    raise MalformedData("record", f"has the line {printable(line)!r}, which is not about {module}")
+    raise MalformedData("record", f"line {printable(line)!r} is not for {module}")
 
 
 def _check_h1(encoded: str) -> None:

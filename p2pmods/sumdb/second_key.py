@@ -66,7 +66,7 @@ def signed_message(name: str, text: bytes, time: bytes) -> bytes:
     """What is signed for the tree head `text`, which must be three lines. Raises ValueError."""
     origin, size, root, end = text.split(b"\n")
     if end:
-        raise ValueError("a tree head with further lines")
+        raise ValueError("tree head has extra lines")
     names = [bytes([len(each)]) + each for each in (name.encode(), origin)]
     sizes = bytes(8) + int(size).to_bytes(8, "big")
     return b"subtree/v1\n\0" + names[0] + time + names[1] + sizes + base64.b64decode(root, validate=True)

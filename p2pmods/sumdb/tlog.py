@@ -44,7 +44,7 @@ class TreeHead:
 
     def __post_init__(self) -> None:
         if self.seal is not _SEAL:
-            raise TypeError("only open_head makes a Head")
+            raise TypeError("a Head must be created by open_head")
 
     @property
     def size(self) -> int:
@@ -72,13 +72,13 @@ def parse_tree(text: bytes) -> Tree:
     if len(lines) < 4 or lines[0] != _FIRST_LINE:
         raise MalformedData("tree head", f"does not begin with {_FIRST_LINE!r} and two more lines")
     if not _DECIMAL.fullmatch(lines[1]):
-        raise MalformedData("tree head", "the size is no decimal number")
+        raise MalformedData("tree head", "the size is not a decimal number")
     try:
         root = base64.b64decode(lines[2], validate=True)
     except ValueError:
-        raise MalformedData("tree head", "the root hash is no base64") from None
+        raise MalformedData("tree head", "the root hash is not valid base64") from None
     if len(root) != HASH_SIZE:
-        raise MalformedData("tree head", f"the root hash has {len(root)} bytes")
+        raise MalformedData("tree head", f"the root hash has {len(root)} bytes instead of {HASH_SIZE}")
     return Tree(int(lines[1]), root)
 
 

@@ -51,7 +51,7 @@ class CheckedFile:
 
     def __post_init__(self, seal: object) -> None:
         if seal is not _SEAL:
-            raise TypeError("only the check_… functions make a CheckedFile")
+            raise TypeError("a CheckedFile must be created by a check_… function")
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +65,7 @@ class VerifiedFile:
 
     def __post_init__(self, seal: object) -> None:
         if seal is not _SEAL:
-            raise TypeError("only admit() makes a VerifiedFile")
+            raise TypeError("a VerifiedFile must be created by admit()")
 
     @property
     def key(self) -> FileKey:
@@ -98,16 +98,16 @@ def check_info(key: FileKey, data: bytes) -> CheckedFile:
     """Raises MalformedData when `data` is no `.info` of exactly this version."""
     info: Info = parse_info(data)
     if info.version != key.module.version:
-        raise MalformedData("info", f"is for version {info.version!r}, not {key.module.version}")
+        raise MalformedData("info", f"version is {info.version!r}, expected {key.module.version}")
     return CheckedFile(key, len(data), hashlib.sha256(data).hexdigest(), None, _SEAL)
 
 
 def check_mod(key: FileKey, data: bytes) -> CheckedFile:
     """Raises MalformedData when `data` is not a go.mod (but a login page, say). Its hash covers the rest."""
     if len(data) > MAX_GO_MOD:
-        raise MalformedData("go.mod", f"{len(data)} bytes, more than {MAX_GO_MOD}")
+        raise MalformedData("go.mod", f"too large: {len(data)} bytes, more than {MAX_GO_MOD}")
     if not _MODULE_LINE.search(data):
-        raise MalformedData("go.mod", "has no module line")
+        raise MalformedData("go.mod", "missing module directive")
     return CheckedFile(key, len(data), hashlib.sha256(data).hexdigest(), hash_go_mod(data), _SEAL)
 
 

@@ -75,7 +75,7 @@ class SignedManifest:
         Those that count by `signers` come first, as anybody can make so many keys.
         """
         if other.manifest != self.manifest:
-            raise ValueError("signatures of another text")
+            raise ValueError("cannot merge signatures of different manifests")
         both = {**self.signatures, **other.signatures}
         counted = (signers or EVERYBODY).counted(both)
         first = sorted(both.items(), key=lambda signature: signature[0] not in counted)
@@ -120,10 +120,10 @@ def open_manifest(note: bytes, module: ModuleVersion) -> SignedManifest:
     """
     text, signatures = open_note(note, _verifier_of_node)
     if not signatures:
-        raise MalformedData("manifest", "no node has signed it")
+        raise MalformedData("manifest", "not signed by any node")
     manifest = _parse(text, module)
     if manifest.text != text:
-        raise MalformedData("manifest", f"is not one of {module}")
+        raise MalformedData("manifest", f"not a valid manifest for {module}")
     return SignedManifest(manifest, signatures)
 
 
@@ -133,10 +133,10 @@ def _parse(text: bytes, module: ModuleVersion) -> Manifest:
         path, _, rest = line.partition(" ")
         version, _, h1 = rest.partition(" ")
         if path != module.path or h1_digest(h1) is None:
-            raise MalformedData("manifest", f"is not one of {module}")
+            raise MalformedData("manifest", f"not a valid manifest for {module}")
         hashes[version] = h1
     if module.version + _MOD not in hashes:
-        raise MalformedData("manifest", f"has no hash for the go.mod of {module}")
+        raise MalformedData("manifest", f"missing hash for the go.mod of {module}")
     return Manifest(module, hashes[module.version + _MOD], hashes.get(module.version))
 
 

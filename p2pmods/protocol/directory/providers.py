@@ -42,7 +42,7 @@ class AddressBook:
     def note(self, node: str, raw: bytes) -> None:
         """Store the record that `node` gave of itself. Raises MalformedData unless `node` signed it, about itself."""
         if self._records.get(node) != raw and open_record(raw).record.node_id != node:
-            raise MalformedData("node record", "another node's")
+            raise MalformedData("node record", "belongs to a different node")
         self._records[node] = raw
 
     def hear(self, record: SignedRecord) -> bool:

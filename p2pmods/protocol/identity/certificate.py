@@ -64,13 +64,13 @@ def mint(swarm: Swarm, key: Ed25519PrivateKey) -> Certificate:
 def node_id_of(certificate: bytes) -> str:
     """The node id in a peer's leaf certificate (DER) that TLS has accepted. Raises MalformedData."""
     if len(certificate) > MAX_CERTIFICATE:
-        raise MalformedData("certificate", f"{len(certificate)} bytes, more than {MAX_CERTIFICATE}")
+        raise MalformedData("certificate", f"too large: {len(certificate)} bytes, more than {MAX_CERTIFICATE}")
     try:
         public = x509.load_der_x509_certificate(certificate).public_key()
     except (ValueError, TypeError, x509.InvalidVersion) as error:
-        raise MalformedData("certificate", "it cannot be parsed") from error
+        raise MalformedData("certificate", "invalid X.509 data") from error
     if not isinstance(public, Ed25519PublicKey):
-        raise MalformedData("certificate", "its key is not of Ed25519")
+        raise MalformedData("certificate", "not an Ed25519 key")
     return id_of_public(public.public_bytes(Encoding.Raw, PublicFormat.Raw))
 
 

@@ -36,7 +36,7 @@ def public_bytes(key: Ed25519PrivateKey) -> bytes:
 def id_of_public(public: bytes) -> str:
     """The node id of a public key of 32 bytes."""
     if len(public) != PUBLIC_SIZE:
-        raise ValueError(f"a public key has {PUBLIC_SIZE} bytes, not {len(public)}")
+        raise ValueError(f"public key must be {PUBLIC_SIZE} bytes, not {len(public)}")
     return base64.b32encode(public).decode("ascii").rstrip("=").lower()
 
 
@@ -48,14 +48,14 @@ def public_of_id(text: str) -> bytes:
     except (binascii.Error, ValueError):
         public = b""
     if len(public) != PUBLIC_SIZE or id_of_public(public) != text:
-        raise MalformedData("node id", f"{printable(text, 80)!r} is none")
+        raise MalformedData("node id", f"{printable(text, 80)!r} is not a valid node ID")
     return public
 
 
 def format_key(seed: bytes) -> bytes:
     """The text of `identity.key` for a secret seed of 32 random bytes."""
     if len(seed) != SEED_SIZE:
-        raise ValueError(f"a seed has {SEED_SIZE} bytes, not {len(seed)}")
+        raise ValueError(f"key seed must be {SEED_SIZE} bytes, not {len(seed)}")
     return f"{_HEADER}{seed.hex()}{_checksum(seed)}\n".encode()
 
 
@@ -68,7 +68,7 @@ def parse_key(data: bytes) -> Ed25519PrivateKey:
         body = b""
     seed = body[:SEED_SIZE]
     if len(body) != SEED_SIZE + 4 or format_key(seed) != data:
-        raise MalformedData("identity key", "it is not as p2pmods wrote it")
+        raise MalformedData("identity key", "invalid format or checksum")
     return Ed25519PrivateKey.from_private_bytes(seed)
 
 
@@ -90,7 +90,7 @@ def check_signature(public_key: bytes, domain: str, data: bytes, signature: byte
     try:
         Ed25519PublicKey.from_public_bytes(public_key).verify(signature, _signed(domain, data))
     except (InvalidSignature, ValueError) as error:
-        raise MalformedData(domain, "a wrong signature") from error
+        raise MalformedData(domain, "invalid signature") from error
 
 
 def _signed(domain: str, data: bytes) -> bytes:

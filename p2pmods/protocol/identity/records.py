@@ -42,7 +42,7 @@ def _check_host(_: object, __: object, host: str) -> None:
     address = ipaddress.ip_address(host)
     link_local = address.version == 6 and address.is_link_local
     if str(address) != host or "%" in host or address.is_unspecified or address.is_multicast or link_local:
-        raise ValueError("not an address that others can dial")
+        raise ValueError("not a dialable address")
 
 
 @part
@@ -92,11 +92,11 @@ class SignedRecord:
 def sign_record(record: NodeRecord, key: Ed25519PrivateKey) -> SignedRecord:
     """Sign `record` with the key of the node that it is about."""
     if record.public_key != public_bytes(key):
-        raise ValueError("a record is signed by its own node")
+        raise ValueError("a node record must be signed with that node's key")
     data = encode_part(record)
     raw = encode_part(_Signed(data, sign(key, _DOMAIN, data)))
     if len(raw) > MAX_RECORD:
-        raise ValueError(f"a record of {len(raw)} bytes, more than {MAX_RECORD}")
+        raise ValueError(f"node record too large: {len(raw)} bytes, more than {MAX_RECORD}")
     return SignedRecord(raw, record)
 
 
@@ -104,7 +104,7 @@ def sign_record(record: NodeRecord, key: Ed25519PrivateKey) -> SignedRecord:
 def open_record(raw: bytes) -> SignedRecord:
     """The record in `raw`. Raises MalformedData when it is malformed, or not signed by its own node."""
     if len(raw) > MAX_RECORD:
-        raise MalformedData("node record", f"{len(raw)} bytes, more than {MAX_RECORD}")
+        raise MalformedData("node record", f"too large: {len(raw)} bytes, more than {MAX_RECORD}")
     signed = decode_part(_Signed, raw)
     record = decode_part(NodeRecord, signed.record)
     check_signature(record.public_key, _DOMAIN, signed.record, signed.signature)

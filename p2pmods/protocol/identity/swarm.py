@@ -36,7 +36,7 @@ class Swarm:
 
     def __post_init__(self) -> None:
         if len(self.secret) != SECRET_SIZE:
-            raise ValueError(f"a swarm's secret has {SECRET_SIZE} bytes, not {len(self.secret)}")
+            raise ValueError(f"swarm secret must be {SECRET_SIZE} bytes, not {len(self.secret)}")
         for name in ("ca_seed", "datagram_key", "naming_key"):
             object.__setattr__(self, name, self._derive(name))
 

@@ -55,5 +55,5 @@ def unpack(data: bytes, most: int) -> int:
     """The inverse of `pack`. Raises MalformedData for a piece from `most` on."""
     bits = int.from_bytes(data, "little")
     if bits >> most:
-        raise MalformedData("piece set", f"a piece from {most} on")
+        raise MalformedData("piece set", f"piece index out of range (must be below {most})")
     return bits

@@ -101,7 +101,7 @@ class Gathering:
         """Returns the requests that this makes useless. Raises MalformedData, and what the buffer raises."""
         digest = hashlib.sha256(data).digest()
         if digest != self._list.hashes[piece]:
-            raise MalformedData("piece", "not the one of the list")
+            raise MalformedData("piece", "hash does not match the piece list")
         if not self.download.have >> piece & 1:
             self._buffer.write_piece(piece, data, digest)
             self._received(len(data))
@@ -115,7 +115,7 @@ class Gathering:
         is_idle = self._has_heard_fetcher and self._fetcher in self._left and self.download.is_idle
         self._idle_since = min(self._idle_since, now) if is_idle else math.inf
         if not self._neighbours or now >= self._idle_since + self._limits.last_pieces:
-            raise PeerError("", "nobody is left who gives pieces")
+            raise PeerError("", "no remaining peer is serving pieces")
         return requests
 
     def next_timer(self, *, now: float) -> float:
@@ -131,7 +131,7 @@ class Gathering:
     def _extend(self, node: str, part: ListGrew) -> None:
         before, maker = len(self._list.hashes), self._list.signer
         if not self._list.extend(part):
-            raise PeerError(node, "has another list of the pieces")
+            raise PeerError(node, "sent a conflicting piece list")
         self._has_heard_fetcher |= node == self._fetcher
         if self._list.signer != maker:
             self._list_sender = node

@@ -215,7 +215,7 @@ def unpack_small(data: bytes) -> SmallFilesBody:
     """The inverse of `pack_small`. Raises MalformedData."""
     end = 4 + int.from_bytes(data[:4], "big")
     if len(data) < max(4, end):
-        raise MalformedData("small files", "cut")
+        raise MalformedData("metadata", "truncated")
     record = decode_as(RecordBundle, data[end:]) if len(data) > end else None
     return SmallFilesBody(decode_as(SmallFiles, data[4:end]), record)
 
@@ -242,7 +242,7 @@ class ObjectName(_OfModule):
 
     def __attrs_post_init__(self) -> None:
         if (self.sha256 is None) == (self.token is None):
-            raise ValueError("an object has a hash or a token")
+            raise ValueError("exactly one of sha256 and token must be set")
 
     @property
     def key(self) -> FileKey:
@@ -290,7 +290,7 @@ class ListGrew:
 
     def __attrs_post_init__(self) -> None:
         if len(self.hashes) % SHA256_SIZE:
-            raise ValueError("half a hash")
+            raise ValueError("truncated hash")
 
 
 @message(80)
@@ -346,7 +346,7 @@ class NewsReader:
             news = decode(bytes(self._buffer[2:end]))
             del self._buffer[:end]
             if not isinstance(news, PieceNews):
-                raise MalformedData("piece news", f"a {type(news).__name__}")
+                raise MalformedData("piece announcement", f"unexpected {type(news).__name__}")
             yield news
 
 

@@ -68,13 +68,13 @@ class PieceList:
         Raises MalformedData when it is no valid part, is not signed by the maker, or leaves a gap.
         """
         if self.signer not in (None, part.signer) and self.name.token is not None:
-            raise MalformedData("piece list", "not by the fetcher")
+            raise MalformedData("piece list", "not signed by the downloading node")
         hashes = [part.hashes[at : at + SHA256_SIZE] for at in range(0, len(part.hashes), SHA256_SIZE)]
         end = part.start + len(hashes)
         if part.start > len(self.hashes) or end > MAX_PIECES:
-            raise MalformedData("piece list", "a gap, or too long")
+            raise MalformedData("piece list", "has a gap or too many pieces")
         if part.length is not None and count_of(part.length) != end:
-            raise MalformedData("piece list", "its length is not that of its pieces")
+            raise MalformedData("piece list", "file length does not match the number of pieces")
         known = self.hashes[part.start : end]
         if known != hashes[: len(known)] or (self.is_complete and not self._agrees(part, end)):
             return False

@@ -56,7 +56,7 @@ def between(low: int, high: int) -> Validator:
 
     def check(_: object, attribute: attrs.Attribute[Any], value: int | None) -> None:
         if value is not None and not low <= value <= high:
-            raise ValueError(f"{attribute.name} is {value}, not within {low} to {high}")
+            raise ValueError(f"{attribute.name} is {value}, outside the range {low} to {high}")
 
     return check
 
@@ -85,7 +85,7 @@ def message(number: int) -> Callable[[type[T]], type[T]]:
     def register(cls: type[T]) -> type[T]:
         made = attrs.frozen(cls)
         if number in _by_number:
-            raise ValueError(f"{_by_number[number].__name__} and {made.__name__} are both number {number}")
+            raise ValueError(f"{_by_number[number].__name__} and {made.__name__} both have message number {number}")
         _by_number[number] = made
         _numbers[made] = number
         return made
@@ -108,7 +108,7 @@ def encode(msg: object) -> bytes:
     """The bytes of a message. Raises ValueError for one that is too long for the other side."""
     data: bytes = msgpack.packb([_numbers[type(msg)], *_fields(msg)])
     if len(data) > MAX_MESSAGE:
-        raise ValueError(f"a {type(msg).__name__} of {len(data)} bytes, more than {MAX_MESSAGE}")
+        raise ValueError(f"{type(msg).__name__} too large: {len(data)} bytes, more than {MAX_MESSAGE}")
     return data
 
 
@@ -123,7 +123,7 @@ def decode(data: bytes | memoryview) -> Any:
     number, *values = _unpack(data)
     cls = _by_number.get(number) if type(number) is int else None
     if cls is None:
-        raise MalformedData("message", "a number that is not known here")
+        raise MalformedData("message", "unknown message type")
     return _structure(values, cls)
 
 
@@ -131,7 +131,7 @@ def decode_as(cls: type[T], data: bytes | memoryview) -> T:
     """The message in `data`. Raises MalformedData unless it is a `cls`."""
     found = decode(data)
     if not isinstance(found, cls):
-        raise MalformedData("message", f"a {type(found).__name__} where a {cls.__name__} should be")
+        raise MalformedData("message", f"expected {cls.__name__}, got {type(found).__name__}")
     return found
 
 
@@ -152,13 +152,13 @@ def _plain(value: Any) -> Any:
 
 def _unpack(data: bytes | memoryview) -> list[Any]:
     if len(data) > MAX_MESSAGE:
-        raise MalformedData("message", f"{len(data)} bytes, more than {MAX_MESSAGE}")
+        raise MalformedData("message", f"too large: {len(data)} bytes, more than {MAX_MESSAGE}")
     try:
         values = msgpack.unpackb(data, max_array_len=MAX_ELEMENTS, max_map_len=0, max_ext_len=0)
     except (ValueError, RecursionError, msgpack.UnpackException) as error:
-        raise MalformedData("message", f"not msgpack as it is used here: {words(error)}") from error
+        raise MalformedData("message", f"invalid or unsupported msgpack: {words(error)}") from error
     if not isinstance(values, list) or not values:
-        raise MalformedData("message", "no array of fields")
+        raise MalformedData("message", "expected an array of fields")
     return values
 
 
@@ -172,9 +172,9 @@ def _structure(values: list[Any], cls: type[T]) -> T:
 def _exactly(wanted: type) -> Callable[[object, object], Any]:
     def structure(value: object, _: object) -> object:
         if type(value) is not wanted:
-            raise TypeError(f"a {type(value).__name__} where a {wanted.__name__} should be")
+            raise TypeError(f"expected {wanted.__name__}, got {type(value).__name__}")
         if wanted is float and not math.isfinite(value):  # type: ignore[arg-type]
-            raise ValueError("a float that is no number")
+            raise ValueError("float is not finite")
         return value
 
     return structure
@@ -186,7 +186,7 @@ def _tuple_hook(kind: Any) -> Callable[[object, object], tuple[Any, ...]]:
 
     def structure(value: object, _: object) -> tuple[Any, ...]:
         if type(value) is not list:
-            raise TypeError(f"a {type(value).__name__} where a list should be")
+            raise TypeError(f"expected list, got {type(value).__name__}")
         return tuple([structure_one(item, inner) for item in value])
 
     return structure
@@ -203,7 +203,7 @@ def _attrs_hook(cls: Any) -> Callable[[object, object], Any]:
 
     def structure(value: object, _: object) -> object:
         if type(value) is not list or len(value) != len(hooks):
-            raise TypeError(f"not the {len(hooks)} fields of a {cls.__name__}")
+            raise TypeError(f"expected {len(hooks)} fields for {cls.__name__}")
         return cls(*[hook(item, kind) for (hook, kind), item in zip(hooks, value, strict=True)])
 
     return structure

@@ -82,7 +82,7 @@ def encode_frame(kind: FrameKind, request: int, payload: bytes = b"") -> bytes:
     """A whole frame. Raises ValueError for a payload that would violate the protocol."""
     least, most = _SIZES[kind]
     if not least <= len(payload) <= most:
-        raise ValueError(f"a {kind.name} with {len(payload)} bytes, not {least} to {most}")
+        raise ValueError(f"{kind.name} frame has {len(payload)} bytes, expected {least} to {most}")
     return encode_head(kind, request, len(payload)) + payload
 
 
@@ -134,18 +134,18 @@ def _is_preface(data: bytes) -> bool:
     """Whether the whole preface is there. Raises WireError when it is wrong."""
     if not PREFACE.startswith(data[: len(PREFACE)]):
         if data.startswith(MAGIC):
-            raise WireError(f"it speaks version {data[len(MAGIC)]} of the protocol, and this node {VERSION}")
-        raise WireError("what it sent is not this protocol")
+            raise WireError(f"unsupported protocol version {data[len(MAGIC)]} (this node uses {VERSION})")
+        raise WireError("not the p2pmods protocol")
     return len(data) >= len(PREFACE)
 
 
 def _checked_kind(first: int, request: int) -> FrameKind:
     known = _BY_NUMBER.get(first & 0xFF)
     if known is None:
-        raise WireError(f"a frame of kind {first & 0xFF}, which there is not")
+        raise WireError(f"unknown frame kind {first & 0xFF}")
     kind, least, most = known
     if not least <= first >> 8 <= most:
-        raise WireError(f"a frame of {first >> 8} bytes, where {kind.name} has {least} to {most}")
+        raise WireError(f"{kind.name} frame has {first >> 8} bytes, expected {least} to {most}")
     if (request == 0) is not (kind in _OF_THE_LINK):
-        raise WireError(f"{kind.name} for request {request}")
+        raise WireError(f"{kind.name} frame has invalid request ID {request}")
     return kind

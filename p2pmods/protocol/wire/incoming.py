@@ -46,7 +46,7 @@ class IncomingRequests:
         if frame.kind is FrameKind.REQUEST:
             return self._request(frame)
         if frame.id > self.last_id:
-            raise WireError(f"{frame.kind.name} for request {frame.id}, which was not made")
+            raise WireError(f"{frame.kind.name} for unknown request {frame.id}")
         answering = self.live.get(frame.id)
         if frame.kind is FrameKind.CREDIT:
             if answering is not None:
@@ -55,7 +55,7 @@ class IncomingRequests:
         if answering is None or self._is_decided(frame.id, answering):
             return None  # our last frame for it will be sent anyway
         if not self._cancels.take(now=now):
-            raise WireError("it makes requests only to cancel them")
+            raise WireError("too many canceled requests")
         was_ended = answering.is_ended
         self._reset(frame.id, answering, Code.CANCELLED, "")
         return None if was_ended else RequestCancelled(frame.id)
@@ -66,14 +66,14 @@ class IncomingRequests:
 
     def _request(self, frame: Frame) -> RequestArrived | None:
         if frame.id != self.last_id + 2:
-            raise WireError(f"request {frame.id}, where {self.last_id + 2} comes next")
+            raise WireError(f"unexpected request ID {frame.id}, expected {self.last_id + 2}")
         if self.is_barred:
-            raise WireError("a request after GOAWAY")
+            raise WireError("request after GOAWAY")
         self.last_id = frame.id
         if self._is_closed:
             return None  # our GOAWAY tells it to ask elsewhere
         if len(self.live) >= MAX_REQUESTS:
-            raise WireError(f"more than {MAX_REQUESTS} requests at once")
+            raise WireError(f"more than {MAX_REQUESTS} concurrent requests")
         (credit,) = CREDIT.unpack_from(frame.payload)
         if credit > MAX_CREDIT:
             raise WireError(f"credit of {credit} bytes, more than {MAX_CREDIT}")
@@ -85,7 +85,7 @@ class IncomingRequests:
         body = self._outbox.body(frame.id)
         before = answering.credit if body is None else body.credit
         if amount == 0 or before + amount > MAX_CREDIT:
-            raise WireError(f"{amount} bytes of credit on top of {before}")
+            raise WireError(f"invalid credit increment of {amount} bytes (current credit is {before})")
         if body is None:
             answering.credit += amount
         else:
@@ -118,7 +118,7 @@ class IncomingRequests:
         if answering is None or not data:
             return
         if answering.length is not None and answering.sent + len(data) > answering.length:
-            raise ValueError(f"more than the {answering.length} bytes announced")
+            raise ValueError(f"body is longer than the declared {answering.length} bytes")
         answering.sent += len(data)
         self._outbox.append(request, data)
 
@@ -128,7 +128,7 @@ class IncomingRequests:
         if answering is None:
             return
         if answering.length not in (None, answering.sent):
-            raise ValueError(f"{answering.sent} of the {answering.length} bytes announced")
+            raise ValueError(f"body has {answering.sent} of the declared {answering.length} bytes")
         answering.is_ended = True
         self._outbox.end(request)
 
@@ -161,7 +161,7 @@ class IncomingRequests:
             elif now - body.stuck_since >= STALL_TIME:
                 if not answering.is_ended:
                     stuck.append(RequestCancelled(request))
-                self._reset(request, answering, Code.TOO_SLOW, "the body was not taken")
+                self._reset(request, answering, Code.TOO_SLOW, "timed out waiting for the body to be read")
         return stuck
 
     def close(self) -> None:

@@ -58,7 +58,7 @@ class KeepAlive:
         if now < self.timer(is_eager=is_eager):
             return None
         if self._asked is not None:
-            raise WireError(f"nothing was heard for {now - max(self._asked, self._received_at):.0f} seconds")
+            raise WireError(f"timed out: no data for {now - max(self._asked, self._received_at):.0f} s")
         self._asked = now
         self._count += 1
         return _TOKEN.pack(self._count)
@@ -73,7 +73,7 @@ class KeepAlive:
     def asked(self) -> None:
         """A PING arrived. Raises WireError when the last one is not answered yet."""
         if self._owes_pong:
-            raise WireError("PING before the PONG for the last one")
+            raise WireError("PING before the previous PING was answered")
         self._owes_pong = True
 
     def answering(self) -> None:

@@ -154,7 +154,7 @@ class OutgoingRequests:
         """ANSWER, STREAM, DATA, END and RESET for ids of this side. Raises WireError."""
         asked = self.live.get(frame.id)
         if asked is None:
-            raise WireError(f"{frame.kind.name} for request {frame.id}, which is not under way")
+            raise WireError(f"{frame.kind.name} for request {frame.id}, which is not in progress")
         if frame.kind is FrameKind.DATA:
             return self._data(frame, asked)
         if frame.kind is FrameKind.STREAM:
@@ -163,18 +163,18 @@ class OutgoingRequests:
             self._finish(frame.id, asked, keep=0)
             return None if asked.is_closing else _refusal(frame)
         if asked.has_body is not (frame.kind is FrameKind.END):
-            raise WireError(f"{frame.kind.name} out of turn")
+            raise WireError(f"unexpected {frame.kind.name} frame")
         if frame.kind is FrameKind.ANSWER:
             self._finish(frame.id, asked, keep=0)
             return None if asked.is_closing else AnswerArrived(frame.id, frame.payload)
         if asked.length not in (asked.received, UNKNOWN_LENGTH):
-            raise WireError(f"a body of {asked.received} bytes, announced as {asked.length}")
+            raise WireError(f"body has {asked.received} of the declared {asked.length} bytes")
         self._finish(frame.id, asked, keep=asked.held)
         return None if asked.is_closing else BodyEnded(frame.id)
 
     def _stream(self, frame: Frame, asked: OutgoingRequest) -> AnswerArrived | None:
         if asked.has_body:
-            raise WireError("STREAM out of turn")
+            raise WireError("unexpected STREAM frame")
         asked.has_body = True
         (asked.length,) = LENGTH.unpack_from(frame.payload)
         if asked.is_closing:
@@ -186,13 +186,13 @@ class OutgoingRequests:
     def _data(self, frame: Frame, asked: OutgoingRequest) -> DataArrived | None:
         size = len(frame.payload)
         if not asked.has_body:
-            raise WireError("DATA out of turn")
+            raise WireError("unexpected DATA frame")
         if size > asked.credit:
-            raise WireError(f"{size} bytes of a body, with credit for {asked.credit}")
+            raise WireError(f"{size} bytes of body data exceed the credit of {asked.credit}")
         asked.credit -= size
         asked.received += size
         if asked.received > asked.length:
-            raise WireError(f"a body longer than the {asked.length} bytes announced")
+            raise WireError(f"body is longer than the declared {asked.length} bytes")
         if asked.is_closing:
             return None
         asked.held += size
@@ -215,8 +215,8 @@ class OutgoingRequests:
             if asked.deadline > now:
                 continue
             if asked.is_closing:
-                raise WireError("it does not acknowledge that a request was cancelled")
-            failed.append(RequestFailed(request, Code.TOO_SLOW, "no answer in time"))
+                raise WireError("timed out waiting for a cancellation to be acknowledged")
+            failed.append(RequestFailed(request, Code.TOO_SLOW, "timed out"))
             self._close(request, asked, Code.CANCELLED, now)
         failed += self._expire_tails(now)
         self.timer = min((asked.deadline for asked in (*self.live.values(), *self._tails.values())), default=math.inf)
@@ -226,7 +226,9 @@ class OutgoingRequests:
         late = [request for request, tail in self._tails.items() if tail.deadline <= now]
         for request in late:
             self._budget.give(self._tails.pop(request).held)
-        return [RequestFailed(request, Code.TOO_SLOW, "its body was not used in time") for request in late]
+        return [
+            RequestFailed(request, Code.TOO_SLOW, "timed out waiting for the body to be read") for request in late
+        ]
 
     def lose(self, code: Code, reason: str) -> list[RequestFailed]:
         """The link is gone, and with it all requests, and what was not consumed: no deadline is checked any more."""

@@ -29,7 +29,7 @@ _number = between(0, MAX_SIZE)
 
 def _check_hashes(_: object, attribute: attrs.Attribute[bytes], value: bytes) -> None:
     if not value or len(value) % HASH_SIZE or len(value) > FULL * HASH_SIZE:
-        raise ValueError(f"{attribute.name} are {len(value)} bytes, no 1 to {FULL} hashes")
+        raise ValueError(f"{attribute.name} has {len(value)} bytes, expected 1 to {FULL} hashes")
 
 
 @part

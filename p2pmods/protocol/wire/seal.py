@@ -19,18 +19,18 @@ MAX_PLAIN: Final = MAX_DATAGRAM - OVERHEAD
 def seal(key: bytes, plain: bytes, nonce: bytes) -> bytes:
     """`plain`, at most MAX_PLAIN bytes, sealed. `nonce` is 12 random bytes, used only once."""
     if len(plain) > MAX_PLAIN:
-        raise ValueError(f"a datagram of {len(plain)} bytes, more than {MAX_PLAIN}")
+        raise ValueError(f"datagram too large: {len(plain)} bytes, more than {MAX_PLAIN}")
     return MAGIC + nonce + ChaCha20Poly1305(key).encrypt(nonce, plain, MAGIC)
 
 
 def unseal(key: bytes, sealed: bytes) -> bytes:
     """The inverse of `seal`. Raises MalformedData for a wrong length or version, or when no member sealed it."""
     if not OVERHEAD <= len(sealed) <= MAX_DATAGRAM:
-        raise MalformedData("datagram", f"{len(sealed)} bytes")
+        raise MalformedData("datagram", f"invalid length of {len(sealed)} bytes")
     if not sealed.startswith(MAGIC):
-        raise MalformedData("datagram", "another protocol or version")
+        raise MalformedData("datagram", "unknown protocol or version")
     nonce = sealed[len(MAGIC) : len(MAGIC) + NONCE_SIZE]
     try:
         return ChaCha20Poly1305(key).decrypt(nonce, sealed[len(MAGIC) + NONCE_SIZE :], MAGIC)
     except InvalidTag as error:
-        raise MalformedData("datagram", "not sealed with this swarm's key") from error
+        raise MalformedData("datagram", "not encrypted with this swarm's key") from error
