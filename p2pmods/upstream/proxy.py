@@ -234,9 +234,7 @@ class ProxyClient:
         now = trio.current_time()
         for request, at in self._waits.items():
             if now >= at:
-                self._log_wait(
-                    request, "upstream download stalled" if request.head else "upstream is slow to respond"
-                )
+                self._log_wait(request, f"upstream {'download stalled' if request.head else 'is slow to respond'}")
 
     def statistics(self) -> tuple[HostStatistics, ...]:
         """One entry for each host asked so far."""
