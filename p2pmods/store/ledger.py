@@ -28,6 +28,12 @@ COUNTING: Final = 0.02  # largest share of time spent on counting the files of t
 MAX_FACTS: Final = 1 << 20  # bytes of an evidence.json or a note, which have a few thousand
 _GIVEN: Final = "given"
 _SOURCES: Final = frozenset(kind.value for kind in SourceKind)
+_STORED_ZIPS: Final = "SELECT COUNT(*) FROM files WHERE kind = 'zip' AND place = 0"
+# A rejected file in Go's module cache has a fingerprint but no hash.
+_MODULE_CACHE_ZIPS: Final = (
+    "SELECT COUNT(*) FROM files AS c WHERE place = 1 AND kind = 'zip' AND (sha256 != '' OR fingerprint = '') AND NOT"
+    " EXISTS (SELECT 1 FROM files AS s WHERE (s.path, s.version, s.kind, s.place) = (c.path, c.version, 'zip', 0))"
+)
 
 
 def _no_traffic() -> dict[str, FileTraffic]:
@@ -67,6 +73,7 @@ class Ledger:
         self._flushed_at = core.clock()
         self._totals: tuple[int, tuple[int, int, int]] = (-1, (0, 0, 0))
         self._is_counted = False
+        self._stored_zips = self._module_cache_zips = 0
         self._unproven: tuple[int, dict[str, int]] = (-1, {})
         self._in_module_cache: tuple[int, Amount] = (-1, Amount())
         self._count_again = 0.0  # monotonic
@@ -166,11 +173,25 @@ class Ledger:
         """Blocks, longer for a larger store: count the files, so that the next `statistics` and `in_module_cache` are
         quick. Never raises."""
         with suppress(StoreError):
-            writes = self._core.database.writes
-            if self._totals[0] != writes:
-                self._totals = (writes, self._core.rows.totals())
+            self._count_store()
             self._is_counted = True
             self.in_module_cache()
+
+    def zip_counts(self) -> tuple[int, int]:
+        """Return the number of zips in the store, and the number that only Go's module cache has.
+
+        This does not query the index: the numbers are as of the last `statistics` and `in_module_cache`.
+        """
+        return self._stored_zips, self._module_cache_zips
+
+    def _count_store(self) -> None:
+        writes = self._core.database.writes
+        if self._totals[0] != writes:
+            self._stored_zips = self._count_rows(_STORED_ZIPS)
+            self._totals = (writes, self._core.rows.totals())
+
+    def _count_rows(self, sql: str) -> int:
+        return int(self._core.database.query_separately(lambda connection: connection.execute(sql).fetchone()[0]))
 
     # Traffic
 
@@ -221,8 +242,8 @@ class Ledger:
         try:
             alarms = tuple(self.alarms())
             is_counted, self._is_counted = self._is_counted, False
-            if not is_counted and self._totals[0] != core.database.writes:
-                self._totals = (core.database.writes, core.rows.totals())
+            if not is_counted:
+                self._count_store()
         except StoreError as error:
             core.trouble = str(error)
         modules, files, size = self._totals[1]
@@ -249,6 +270,7 @@ class Ledger:
         writes, now = self._core.database.writes, time.monotonic()
         if self._in_module_cache[0] != writes and now >= self._count_again:
             began = time.thread_time()
+            self._module_cache_zips = self._count_rows(_MODULE_CACHE_ZIPS)
             self._in_module_cache = writes, self._core.rows.in_module_cache()
             self._count_again = now + (time.thread_time() - began) / COUNTING
         return self._in_module_cache[1]

@@ -192,6 +192,14 @@ def test_a_file_counts_once_when_it_is_in_both_places(store: Store, module_cache
     assert store.unproven_by_path()[WIDGET.path] == 1
 
 
+def test_zips_are_counted_once_and_without_go_mod_files(store: Store, module_cache: ModuleCache) -> None:
+    store.scanner(module_cache).scan()
+    put(store, key("zip"))
+    put(store, FileKey(CASED, FileKind.MOD))
+    store.count_held()
+    assert store.zip_counts() == (1, 1)
+
+
 def test_the_scan_follows_what_go_adds_and_removes(store: Store, module_cache: ModuleCache) -> None:
     scanner = store.scanner(module_cache)
     scanner.scan()
