@@ -1,7 +1,7 @@
 """Every error that crosses a package border, each with the fields that its reader needs.
 
-An error's `str()` is one line that a person can act on. Text that came from outside (an upstream's answer, a name
-in a zip) is put through `printable` before it gets into a message.
+An error's `str()` is `what failed: cause`. A UserError may add a line that starts with `hint: `. External text (an
+upstream's response, a name in a zip) goes through `printable` before it gets into a message.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ def words(error: BaseException) -> str:
     """What an exception says, for a person. Many of Python's say nothing, and the name of a class is no reason."""
     text = (error.strerror if isinstance(error, OSError) else None) or str(error)
     if not text or text.startswith(type(error).__name__):
-        text = "no answer in time" if isinstance(error, TimeoutError) else "no reason was given"
+        text = "timed out" if isinstance(error, TimeoutError) else "unknown error"
     return printable(text)
 
 
@@ -51,7 +51,7 @@ class P2pmodsError(Exception):
 
 
 class UserError(P2pmodsError):
-    """Something the person at the terminal can put right: one line on stderr, exit status `exit_code`."""
+    """An error that the user can fix. It is printed on stderr, and the exit status is `exit_code`."""
 
     exit_code = 1
 
@@ -95,7 +95,7 @@ class ZipRefused(P2pmodsError):
     """A module zip outside the strict profile that we and Go read alike."""
 
     def __init__(self, reason: str) -> None:
-        super().__init__(f"module zip refused: {reason}")
+        super().__init__(f"invalid module zip: {reason}")
         self.reason = reason
 
 
@@ -107,7 +107,7 @@ class HashMismatch(P2pmodsError):
     """Bytes whose hash is not the one that `authority` states for them."""
 
     def __init__(self, name: str, want: str, got: str, authority: str) -> None:
-        super().__init__(f"{name}: hash is {got}, but {authority} says {want}")
+        super().__init__(f"{name}: checksum mismatch: got {got}, but {authority} has {want}")
         self.name = name
         self.want = want
         self.got = got
@@ -115,10 +115,14 @@ class HashMismatch(P2pmodsError):
 
 
 class SourceError(P2pmodsError):
-    """A source did not deliver. `source` names it without credentials, `reason` says why in a few words."""
+    """A source did not deliver. `source` names it without credentials, `reason` says why in a few words.
 
-    def __init__(self, source: str, reason: str) -> None:
+    `advice` tells the user what to do, in the imperative. It is printed on a `hint:` line.
+    """
+
+    def __init__(self, source: str, reason: str, *, advice: str = "") -> None:
         super().__init__(f"{source}: {reason}")
+        self.advice = advice
         self.source = source
         self.reason = reason
 
@@ -166,7 +170,7 @@ class Poisoned(P2pmodsError):
     """Two authorities contradict each other about `module`: nothing of it is served until a person decides."""
 
     def __init__(self, module: str, reason: str) -> None:
-        super().__init__(f"{module} is poisoned and not served: {reason}")
+        super().__init__(f"{module} is quarantined: {reason}")
         self.module = module
         self.reason = reason
 
@@ -189,7 +193,8 @@ class Tombstoned(P2pmodsError):
 
     def __init__(self, module: str, at: float) -> None:
         day = datetime.fromtimestamp(at, UTC).date().isoformat()
-        super().__init__(f"{module} was removed by you on {day}; `{hint(f'get {module}')}` brings it back")
+        super().__init__(f"{module} was blocked with `p2pmods rm` on {day}")
+        self.advice = f"unblock it with `{hint(f'get {module}')}`"
         self.module = module
         self.at = at
 

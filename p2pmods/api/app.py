@@ -65,7 +65,7 @@ class App:
         """Refuse a Host header that does not name this node. This stops DNS rebinding by web pages."""
         if is_host_allowed(headers.get("host"), self._hosts):
             return None
-        return text(421, "this node does not serve that host name; the setting allowed_hosts adds one")
+        return text(421, "host name not allowed\nhint: add it to the node's allowed_hosts setting")
 
     @staticmethod
     def is_urgent(head: bytes) -> bool:
@@ -97,11 +97,11 @@ class App:
         if path.startswith("/-/") or path == "/-":
             return await self._control.answer(request, path)
         if not is_same_origin(request.headers):
-            return text(403, "refused: a web page of another origin asks for this")
+            return text(403, "cross-origin requests are not allowed")
         if access is None:
-            return text(404, "not found: this address needs its token in the path: http://HOST:PORT/TOKEN")
+            return text(404, "not found: missing or invalid token\nhint: set GOPROXY to http://HOST:PORT/TOKEN")
         if not is_read(request.method):
-            return text(405, "the module API knows only GET and HEAD", [_ALLOW])
+            return text(405, "method not allowed: the module proxy supports only GET and HEAD", [_ALLOW])
         try:
             route, only_held = parse_route(decode_path(path))
         except (BadRoute, MalformedData) as error:

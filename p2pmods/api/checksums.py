@@ -15,7 +15,7 @@ from p2pmods.errors import (
     SumdbError,
     Unavailable,
 )
-from p2pmods.fetch.outcome import FetchFailed, verdict_of
+from p2pmods.fetch.outcome import CACHED_ONLY_MISS, FetchFailed, verdict_of
 from p2pmods.gomod.module import ModuleVersion, unescape_path, unescape_version
 from p2pmods.httpd.message import Response, text
 from p2pmods.protocol.wire.proofs import AskTile, TileBytes
@@ -59,7 +59,7 @@ class ChecksumApi:
         checksums = self._checksums
         if checksums is None or route.name not in self._names:
             status = 503 if access.is_offline else 404  # after a 404 go would ask the database itself
-            return text(status, "not found: this node does not serve that checksum database", [MINUTE])
+            return text(status, "not found: this node does not proxy that checksum database", [MINUTE])
         try:
             if only_held:
                 _check_held(checksums, route.endpoint)
@@ -90,12 +90,14 @@ class ChecksumApi:
         if kind == "lookup":
             module = parse_lookup_name(rest)
             if not self._is_public(module.path):
-                raise Refused(checksums.name, f"{module.path} is private here (no_sumdb): it is never asked about")
+                raise Refused(
+                    checksums.name, f"{module.path} is private (it matches no_sumdb), so it is not looked up"
+                )
             return text_body(await checksums.lookup(module), _NOW)
         if kind == "tile":
             tile = await checksums.tile(rest)
             return Response(200, [("Content-Type", "application/octet-stream"), _WEEK], tile)
-        raise NotFound(checksums.name, "no such endpoint")
+        raise NotFound(checksums.name, "unknown endpoint")
 
 
 def _name(checksums: Checksums, endpoint: str) -> str:
@@ -112,7 +114,7 @@ def _check_held(checksums: Checksums, endpoint: str) -> None:
     elif kind == "tile":
         is_held = is_held and _is_held_tile(checksums, rest)
     if not is_held:
-        raise Unavailable(checksums.name, "not held, and the request asks for nothing else")
+        raise Unavailable(checksums.name, CACHED_ONLY_MISS)
 
 
 def _is_held_tile(checksums: Checksums, path: str) -> bool:
@@ -133,7 +135,7 @@ def parse_lookup_name(name: str) -> ModuleVersion:
     path, at, version = name.rpartition("@")
     try:
         if not at:
-            raise InvalidPath(name, "no version")
+            raise InvalidPath(name, "missing @version")
         return ModuleVersion(unescape_path(path), unescape_version(version))
     except (InvalidPath, InvalidVersion) as error:
         raise NotFound("lookup", str(error)) from error

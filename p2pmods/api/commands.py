@@ -110,7 +110,7 @@ async def _why(node: Subject, asked: Asked) -> object:
     module = _module(f"{asked.query.get('module', '')}@{asked.query.get('version', '')}")
     report = await trio.to_thread.run_sync(why_report, node.held.store, module, await node.held.held_back(module))
     if report is None:
-        raise Unknown(f"nothing is known of {module}")
+        raise Unknown(f"{module} is not in the cache")
     compiled = await trio.to_thread.run_sync(who_compiled, node.held.store.data, str(module))
     return {**report, "private": not node.held.is_public(module.path), **compiled}
 
@@ -138,7 +138,7 @@ async def _alarms(node: Subject, asked: Asked) -> object:
 async def _clear(node: Subject, asked: Asked) -> object:
     names = asked.body.get("alarms")
     if not isinstance(names, list) or len(names) > MAX_MODULES:
-        raise BadRequest("clear needs alarms, a list of ids")
+        raise BadRequest('invalid request: "alarms" must be a list of alarm IDs')
     clear = partial(clear_alarms, node.held.store, map(str, names), frozen=node.held.frozen())
     return await trio.to_thread.run_sync(clear)
 
@@ -198,7 +198,7 @@ async def _leave(node: Subject, asked: Asked) -> object:
 async def _rotate(node: Subject, asked: Asked) -> object:
     without = asked.body.get("without")
     if not isinstance(without, str | None) or (without is not None and not 0 < len(without) <= NODE_ID_SIZE):
-        raise BadRequest("rotate needs without, a node id or how it begins, or null")
+        raise BadRequest('invalid request: "without" must be a node ID, a prefix of one, or null')
     out, told = await node.swarms.rotate(asked.rest, without)
     return {"out": out, "told": told}
 
@@ -207,16 +207,16 @@ def parse_body(content: bytes) -> dict[str, Any]:
     try:
         value = json.loads(content)
     except (ValueError, RecursionError) as error:
-        raise BadRequest("the body must be JSON") from error
+        raise BadRequest("invalid request: the body must be JSON") from error
     if not isinstance(value, dict):
-        raise BadRequest("the body must be a JSON object")
+        raise BadRequest("invalid request: the body must be a JSON object")
     return value
 
 
 async def modules_of(body: dict[str, Any], name: str = "modules") -> list[ModuleVersion]:
     names = body.get(name, [] if name in ("build", "selected") else None)
     if not isinstance(names, list) or len(names) > MAX_MODULES:
-        raise BadRequest(f"{name} must be a list of MODULE@VERSION")
+        raise BadRequest(f'invalid request: "{name}" must be a list of MODULE@VERSION')
     return await trio.to_thread.run_sync(lambda: list(map(_module, names)))  # takes a second for MAX_MODULES
 
 
@@ -224,7 +224,7 @@ def _module(name: object) -> ModuleVersion:
     path, at, version = str(name).rpartition("@")
     try:
         if not at:
-            raise InvalidPath(str(name), "not MODULE@VERSION")
+            raise InvalidPath(str(name), "expected MODULE@VERSION")
         return ModuleVersion(path, version)
     except (InvalidPath, InvalidVersion) as error:
         raise BadRequest(str(error)) from error

@@ -67,6 +67,8 @@ FOR_PAGE: Final = ("live", "status", "projects", "held", "refused", "why", "alar
 UNWRITTEN: Final = ("sessions", "progress", "live", "links", "config")
 MAX_IMPORTED: Final = 1000  # files in one request, as all are read before it is answered
 MAX_LISTS: Final = 10  # of private patterns that one command names
+_UNAUTHORIZED: Final = "missing or invalid control token\nhint: send the token from node.json as a Bearer token"
+_FILE_LIST: Final = "a list of [PATH, VERSION, KIND]"
 _NO_STORE: Final = ("Cache-Control", "no-store")
 
 
@@ -125,11 +127,11 @@ class ControlApi:
         if not path.startswith(API):
             return text(404, "not found")
         if not is_same_origin(request.headers):
-            return text(403, "refused: this request comes from a page of another origin")
+            return text(403, "cross-origin requests are not allowed")
         if (request.method, path) == ("POST", f"{API}keys"):
             return self._redeem(request)
         if not self.is_authorised(request.headers) and not self._may_read(request, path):
-            return text(401, "the control API needs the token of node.json", [("WWW-Authenticate", "Bearer")])
+            return text(401, _UNAUTHORIZED, [("WWW-Authenticate", "Bearer")])
         try:
             return await self._route(request, path.removeprefix(API))
         except (BadRequest, NoSuchAlarm) as error:
@@ -157,7 +159,7 @@ class ControlApi:
         except BadRequest as error:
             return text(400, str(error))
         key = self._page_keys.redeem(link, None if request.ends is None else client_socket(request.ends)[0])
-        return _json({"key": key}) if key else text(401, "this link was used before, or is too old")
+        return _json({"key": key}) if key else text(401, "this link has expired or was already used")
 
     async def _route(self, request: Request, name: str) -> Response:
         head, _, rest = name.partition("/")
@@ -188,7 +190,7 @@ class ControlApi:
         if (shared := COMMANDS.get((request.method, head))) is not None:
             handler = partial(self._of_the_table, shared)
         if handler is None:
-            return text(404, f"the control API has no {printable(request.method)} {printable(head)}")
+            return text(404, f"unknown control API endpoint: {printable(request.method)} {printable(head)}")
         if head not in UNWRITTEN:
             await self._commands.wait_written(self._limits.written)
         return await handler(request, rest)
@@ -210,7 +212,7 @@ class ControlApi:
     async def _new_link(self, request: Request, _rest: str) -> Response:
         user = parse_body(request.body).get("user")
         if not isinstance(user, int | None):
-            raise BadRequest("links needs user, a number or null")
+            raise BadRequest('invalid request: "user" must be a number or null')
         return _json({"url": f"{self._url()}/#{self._page_keys.new_link(user)}"})
 
     async def _prove(self, request: Request, _rest: str) -> Response:
@@ -222,7 +224,7 @@ class ControlApi:
         body = parse_body(request.body)
         keys, toolchain = body.get("keys"), body.get("toolchain")
         if not isinstance(keys, list) or len(keys) > MAX_MODULES or not isinstance(toolchain, str | None):
-            raise BadRequest("check needs keys, a list of [path, version, kind], and a toolchain or null")
+            raise BadRequest(f'invalid request: "keys" must be {_FILE_LIST}, and "toolchain" a string or null')
         await trio.to_thread.run_sync(self._note_asked, keys)
         session = self._tokens.session(str(body.get("session")))
         return _json(await self._commands.check(keys, toolchain, session.listed_h1 if session else lambda _: None))
@@ -242,7 +244,7 @@ class ControlApi:
         body = parse_body(request.body)
         files, session = body.get("files"), self._tokens.session(str(body.get("session")))
         if not isinstance(files, list) or len(files) > MAX_MODULES or session is None:
-            raise BadRequest("this needs a session that is open, and files, a list of [PATH, VERSION, KIND]")
+            raise BadRequest(f'invalid request: "session" must be an open session, and "files" {_FILE_LIST}')
         await trio.to_thread.run_sync(self._note_asked, files)
         return session, *await self._commands.take(files, session.take)
 
@@ -251,7 +253,7 @@ class ControlApi:
         directory, files = body.get("directory"), body.get("files")
         keys = list(map(key_of, files)) if isinstance(files, list) and len(files) <= MAX_IMPORTED else [None]
         if not isinstance(directory, str) or not Path(directory).is_absolute() or None in keys:
-            raise BadRequest("import needs an absolute directory, and files, a list of [PATH, VERSION, KIND]")
+            raise BadRequest(f'invalid request: "directory" must be an absolute path, and "files" {_FILE_LIST}')
         with offline_command(body.get("offline") is True):
             found = await self._importer.take(Path(directory), [key for key in keys if key is not None])
         return _json({"files": [[str(one.key), one.outcome.value, one.size, one.reason] for one in found]})
@@ -261,7 +263,7 @@ class ControlApi:
         try:
             go, directory = (Path(str(body.get(name))) for name in ("go", "directory"))
             if not (go.is_absolute() and directory.is_absolute()):
-                raise ValueError("go and directory must be absolute paths")
+                raise ValueError('invalid request: "go" and "directory" must be absolute paths')
             environ = parse_environ(body.get("environ"))
         except ValueError as error:
             raise BadRequest(str(error)) from error
@@ -281,7 +283,7 @@ class ControlApi:
     async def _pause(self, request: Request, _rest: str) -> Response:
         paused = parse_body(request.body).get("paused")
         if not isinstance(paused, bool):
-            raise BadRequest("pause needs paused, true or false")
+            raise BadRequest('invalid request: "paused" must be true or false')
         return _json(self._commands.neighbours.pause(paused))
 
     async def _stop(self, _request: Request, _rest: str) -> Response:
@@ -293,9 +295,12 @@ class ControlApi:
         body = parse_body(request.body)
         host = body.get("address")
         if not isinstance(host, str | None):
-            raise BadRequest("share needs address, an IP address of this machine, or null")
+            raise BadRequest('invalid request: "address" must be an IP address of this machine or null')
         if self._share is None:
-            raise UserError(f"only proven files are shared, and there is no checksum database: see {hint('config')}")
+            raise UserError(
+                "cannot share: only verified modules are shared, and the checksum database is disabled\n"
+                f"hint: check the sumdb setting with `{hint('config')}`"
+            )
         if body.get("open") is True:
             await self._share.open(host)
         self._share.keep_open()
@@ -386,7 +391,7 @@ def _json(value: object) -> Response:
 def _private(body: dict[str, Any]) -> tuple[PrivateLists, ...]:
     said, closed = body.get("private", []), body.get("closed")
     if not isinstance(said, list) or len(said) > MAX_LISTS:
-        raise BadRequest("private must be a list of lists of patterns")
+        raise BadRequest('invalid request: "private" must be a list of pattern lists')
     try:
         lists = tuple(map(PrivateLists.from_json, said))
         if closed:  # by the command's own setting `private`

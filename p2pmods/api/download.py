@@ -53,7 +53,7 @@ class DownloadApi:
         self._failures = failures
         self._look_ahead = look_ahead
         self._is_proof_wanted = is_proof_wanted
-        self._pin_log = FailureLog("failed to record that a go.sum file lists a cached file")
+        self._pin_log = FailureLog("failed to record go.sum pin")
         self._small = ResponseCache(lambda: store.generation)
 
     def ready(self, target: str, session: Session | None) -> bytes | None:
@@ -91,7 +91,7 @@ class DownloadApi:
             return failure_answer(failure, alone=access.strict, is_told=is_told)
         except StoreError as error:
             trouble = FetchFailed(
-                target.removeprefix("/"), FailureVerdict.UNAVAILABLE, [Unavailable("store", str(error))]
+                target.removeprefix("/"), FailureVerdict.UNAVAILABLE, [Unavailable("cache", str(error))]
             )
             self._failures.count(trouble)
             return failure_answer(trouble, alone=access.strict)

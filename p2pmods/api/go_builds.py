@@ -130,7 +130,7 @@ class GoBuilds:
         try:
             build = await self._describe(go, command)
         except NotShared as error:
-            log.warning("a build's compiled packages are not shared", reason=str(error))
+            log.warning("cannot use the shared build cache for this build", reason=str(error))
             return {"taken": 0, "bytes": 0}
         return await self._cache.bring(build)
 
@@ -172,4 +172,4 @@ async def _logged(work: Callable[..., Awaitable[None]], *arguments: object) -> N
     try:
         await work(*arguments)
     except* (UserError, StoreError) as errors:
-        log.warning("a build's compiled packages are not shared", reason=str(next(leaves(errors))))
+        log.warning("cannot use the shared build cache for this build", reason=str(next(leaves(errors))))

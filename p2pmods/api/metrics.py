@@ -55,37 +55,38 @@ class Metrics:
         held, server, upstream, sumdb = self._store(), self._server(), self._upstream(), self._checksums()
         unproven = self._unproven()
         gauges = {
-            "held_modules": ("Module versions in the store", held.modules),
-            "held_files": ("Files in the store", held.files),
-            "held_bytes": ("Bytes in the store", held.bytes),
+            "held_modules": ("Module versions in the cache, including those with only a go.mod file", held.modules),
+            "held_files": ("Files in the cache", held.files),
+            "held_bytes": ("Size of the cache in bytes", held.bytes),
             "unproven_files": (
-                "Public files without a proof (-1: not known yet)",
+                "Cached files of public modules that are not verified yet (-1 until counted)",
                 -1 if unproven is None else unproven,
             ),
-            "alarms": ("Alarms that nobody acknowledged", sum(not alarm.acknowledged for alarm in held.alarms)),
+            "alarms": ("Alarms that have not been cleared", sum(not alarm.acknowledged for alarm in held.alarms)),
             "store_writable": (
                 "1 when new files are cached, 0 when the disk is full, nearly full or failing",
                 int(held.trouble is None),
             ),
-            "open_connections": ("Connections of local clients", server.open),
-            "upstream_online": ("1 when the upstream is reached", int(upstream.state == "online")),
-            "sumdb_records": ("Records of the checksum database that are held", sumdb.records),
-            "sumdb_frozen": ("1 when the checksum database contradicted itself", int(sumdb.state == "frozen")),
+            "open_connections": ("Open HTTP client connections", server.open),
+            "upstream_online": ("1 when the upstream is reachable", int(upstream.state == "online")),
+            "sumdb_records": ("Cached checksum database records", sumdb.records),
+            "sumdb_frozen": (
+                "1 when the checksum database is frozen after conflicting tree heads",
+                int(sumdb.state == "frozen"),
+            ),
         }
         for name, (text, value) in gauges.items():
             yield GaugeMetricFamily(f"p2pmods_{name}", text, value)
-        files = CounterMetricFamily(
-            "p2pmods_answered_files", "Files answered, by where they were found", labels=["source"]
-        )
-        size = CounterMetricFamily(
-            "p2pmods_answered_bytes", "Bytes answered, by where they were found", labels=["source"]
-        )
+        files = CounterMetricFamily("p2pmods_answered_files", "Files served to clients, by source", labels=["source"])
+        size = CounterMetricFamily("p2pmods_answered_bytes", "Bytes served to clients, by source", labels=["source"])
         for source, traffic in held.traffic_now.items():
             files.add_metric([source], traffic.files)
             size.add_metric([source], traffic.bytes)
         yield from (files, size)
-        yield CounterMetricFamily("p2pmods_requests", "Requests answered", server.handled + server.ready_made)
-        yield CounterMetricFamily("p2pmods_request_errors", "Requests that failed by a fault of ours", server.errors)
+        yield CounterMetricFamily("p2pmods_requests", "HTTP requests handled", server.handled + server.ready_made)
+        yield CounterMetricFamily(
+            "p2pmods_request_errors", "HTTP requests that failed with an internal error", server.errors
+        )
         yield from self._of_failures(upstream)
         yield from self._of_mesh(held)
 
@@ -99,7 +100,7 @@ class Metrics:
                 sum(host.requests for host in upstream.hosts),
             ),
             "upstream_errors": (
-                "Upstream requests that failed, except with 404 or 410",
+                "Failed upstream requests, excluding 404 and 410 responses",
                 sum(host.errors for host in upstream.hosts),
             ),
             "uncached_files": ("Files that were served but could not be cached", self._unstored()),
@@ -119,21 +120,26 @@ class Metrics:
         report = self._peers()
         mesh, peers = report["mesh"], report["peers"]
         gauges = {
-            "mesh_on": ("1 when this node is in a swarm and gives", int(mesh["state"] == "on")),
-            "mesh_director": ("1 when other nodes reach this one", int(mesh.get("role") == "director")),
-            "mesh_links": ("Links to other nodes", sum(peer["linked"] for peer in peers)),
-            "mesh_peers": ("Nodes that are known and alive", sum(peer["state"] in ALIVE for peer in peers)),
-            "mesh_offered_files": ("Files that peers can get from here", mesh.get("offered", 0)),
-            "mesh_giving": ("Files that go out to peers now", mesh.get("given_now", 0)),
+            "mesh_on": ("1 when peer-to-peer sharing is on and not paused", int(mesh["state"] == "on")),
+            "mesh_director": (
+                "1 when this node accepts incoming peer connections (director role)",
+                int(mesh.get("role") == "director"),
+            ),
+            "mesh_links": ("Open peer connections", sum(peer["linked"] for peer in peers)),
+            "mesh_peers": ("Known peers that are online", sum(peer["state"] in ALIVE for peer in peers)),
+            "mesh_offered_files": ("Files offered to peers", mesh.get("offered", 0)),
+            "mesh_giving": ("Uploads to peers in progress", mesh.get("given_now", 0)),
         }
         for name, (text, value) in gauges.items():
             yield GaugeMetricFamily(f"p2pmods_{name}", text, value)
         received = mesh.get("received", {"files": 0, "bytes": 0})
-        yield CounterMetricFamily("p2pmods_given_files", "Files given to peers", held.given_now.files)
-        yield CounterMetricFamily("p2pmods_given_bytes", "Bytes given to peers", held.given_now.bytes)
-        yield CounterMetricFamily("p2pmods_received_files", "Files received from peers", received["files"])
-        yield CounterMetricFamily("p2pmods_received_bytes", "Bytes received from peers", received["bytes"])
-        claims = CounterMetricFamily("p2pmods_claims", "Zips asked of the mesh, by outcome", labels=["outcome"])
+        yield CounterMetricFamily("p2pmods_given_files", "Files uploaded to peers", held.given_now.files)
+        yield CounterMetricFamily("p2pmods_given_bytes", "Bytes uploaded to peers", held.given_now.bytes)
+        yield CounterMetricFamily("p2pmods_received_files", "Files downloaded from peers", received["files"])
+        yield CounterMetricFamily("p2pmods_received_bytes", "Bytes downloaded from peers", received["bytes"])
+        claims = CounterMetricFamily(
+            "p2pmods_claims", "Module zip lookups among peers, by outcome", labels=["outcome"]
+        )
         for outcome, count in mesh.get("claims", {}).items():
             claims.add_metric([outcome], count)
         yield claims

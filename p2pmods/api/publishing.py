@@ -83,10 +83,13 @@ class PublishApi:
         """What takes the body, or why it is not taken."""
         if not self._is_authorised(headers):
             return Refusal(
-                401, f"publishing needs a password, which `{hint('publish --token')}` prints: --user NAME:TOKEN"
+                401,
+                "missing or invalid publish token\n"
+                f"hint: get the token with `{hint('publish --token')}` and send it as the Basic authentication "
+                "password (`curl --user NAME:TOKEN`)",
             )
         if not is_same_origin(headers):
-            return Refusal(403, "refused: this request comes from a page of another origin")
+            return Refusal(403, "cross-origin requests are not allowed")
         try:
             with using_reserve():
                 return ZipUpload(self._store.temp())
@@ -107,7 +110,7 @@ class PublishApi:
         """
         upload = request.upload
         if not isinstance(upload, ZipUpload):
-            return text(400, "the body of this request must be a module zip")
+            return text(400, "invalid request: the body must be a module zip")
         query = parse_qs(request.query)
         time = query.get("time", [""])[0].replace(" ", "+")  # in a query "+" stands for a space
         try:

@@ -65,7 +65,7 @@ def wanted_by(route: Route) -> str:
         case FileRoute(key):
             return str(key.module)
         case ListRoute(path):
-            return f"the versions of {path}"
+            return f"the version list of {path}"
         case QueryRoute(path, query):
             return f"{path}@{query or 'latest'}"
         case SumdbRoute(name):
@@ -95,14 +95,14 @@ def _module_route(rest: str) -> Route:
         return QueryRoute(unescape_path(rest.removesuffix("/@latest")), None)
     escaped_path, found, name = rest.rpartition("/@v/")
     if not found or "/" in name:
-        raise BadRoute(f"not found: /{printable(rest)} is no path of the module proxy protocol")
+        raise BadRoute(f"not found: /{printable(rest)} is not a module proxy path")
     path = unescape_path(escaped_path)
     if name == "list":
         return ListRoute(path)
     escaped_version, _, ending = name.rpartition(".")
     kind = _KINDS.get(ending)
     if kind is None or not escaped_version:
-        raise BadRoute(f"not found: {printable(name)} is none of list, VERSION.info, VERSION.mod and VERSION.zip")
+        raise BadRoute(f"not found: expected list, VERSION.info, VERSION.mod or VERSION.zip, got {printable(name)}")
     version = unescape_version(escaped_version)
     try:
         return FileRoute(FileKey(ModuleVersion(path, version), kind))

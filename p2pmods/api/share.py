@@ -104,7 +104,8 @@ class Share:
     async def open(self, host: str | None) -> None:
         """Serve at `host`, or else at each address of this machine in a local network. Raises UserError."""
         if self._scope is not None:
-            raise UserError(f"this machine shares already: {', '.join(self._urls) or 'it begins to'}")
+            where = f" at {', '.join(self._urls)}" if self._urls else ""
+            raise UserError(f"this machine is already sharing{where}")
         self._scope = scope = trio.CancelScope()
         try:
             with trio.move_on_after(self._limits.share_head), suppress(SourceError, SumdbError):
@@ -155,9 +156,9 @@ class Share:
         """All that is not given gets the same answer, so that nobody can tell private modules from unknown ones."""
         word, _, rest = request.path.removeprefix("/").partition("/")
         if not hmac.compare_digest(word.lower().encode(), self._word.encode()):
-            return text(404, "not found: the address needs its word, http://HOST:PORT/WORD")
+            return text(404, "not found: incomplete URL\nhint: use the full URL that `p2pmods share` prints")
         if not is_read(request.method):
-            return text(405, "only GET and HEAD", [("Allow", "GET, HEAD")])
+            return text(405, "method not allowed: only GET and HEAD are supported", [("Allow", "GET, HEAD")])
         program = one_file()
         if not rest:
             return page(url, await self._toolchains(), has_program=program is not None)
@@ -169,7 +170,7 @@ class Share:
         except (BadRoute, MalformedData):
             response = None
         return response or text(
-            404, f"not found: this machine does not share it; {hint('get MODULE')} fetches it there"
+            404, f"not found: this file is not shared\nhint: run `{hint('get MODULE')}` on the sharing machine"
         )
 
     async def _find(self, route: Route, request: Request) -> Response | None:
@@ -265,7 +266,7 @@ class Share:
 
 
 def _log_error(_request: Request | None, error: BaseException) -> None:
-    log_fault("a request to p2pmods share", error)
+    log_fault("the share request handler", error)
 
 
 def _toolchain(version: str) -> str:
@@ -277,7 +278,10 @@ def _hosts() -> list[str]:
     """This machine's IPv4 addresses, the one first that most others will reach. UserError without a network."""
     found = presence(read_interfaces(), "0.0.0.0", PORT)  # noqa: S104 - not bound
     if found.is_loopback_only:
-        raise UserError("this machine is in no network; --address IP shares at an address of a VPN or a bridge")
+        raise UserError(
+            "cannot share: this machine is not connected to a LAN\n"
+            "hint: to share over a VPN or a bridge, pass its address with `--address IP`"
+        )
     return list(found.announced)
 
 

@@ -18,41 +18,44 @@ _HEADERS: Final = [
     ("Content-Security-Policy", "default-src 'none'; style-src 'unsafe-inline'"),
 ]
 _SHELLS: Final = (
-    ("Linux, macOS: bash, zsh, fish", "export {name}={value}"),
-    ("Windows: PowerShell", '$env:{name}="{value}"'),
-    ("Windows: cmd", "set {name}={value}"),
+    ("Linux and macOS (bash, zsh, fish)", "export {name}={value}"),
+    ("Windows (PowerShell)", '$env:{name}="{value}"'),
+    ("Windows (cmd)", "set {name}={value}"),
 )
 _ANEW: Final = (
-    ("Linux, macOS: bash, zsh, fish", 'export GOPATH="$HOME/go-here"'),
-    ("Windows: PowerShell", '$env:GOPATH="$HOME\\go-here"'),
-    ("Windows: cmd", "set GOPATH=%USERPROFILE%\\go-here"),
+    ("Linux and macOS (bash, zsh, fish)", 'export GOPATH="$HOME/go-here"'),
+    ("Windows (PowerShell)", '$env:GOPATH="$HOME\\go-here"'),
+    ("Windows (cmd)", "set GOPATH=%USERPROFILE%\\go-here"),
 )
 _PAGE: Final = """<!doctype html>
-<html lang="en"><meta charset="utf-8"><meta name="viewport" content="width=device-width"><title>Go modules</title>
+<html lang="en"><meta charset="utf-8"><meta name="viewport" content="width=device-width">
+<title>Go module proxy</title>
 <style>:root{{color-scheme:light dark}}body{{font:1.1em/1.5 system-ui;max-width:46em;margin:2em auto;padding:0 1em}}
 pre{{font-size:1.1em;padding:.6em;border:1px solid #8888;border-radius:.3em;overflow:auto;user-select:all}}</style>
-<h1>Go modules from this room</h1>
-<p>Type the line of your shell, and then use <code>go</code> in the same terminal as always.</p>
+<h1>Download Go modules from this machine</h1>
+<p>This machine shares its cached Go modules on the LAN. Run the command for your shell, then use <code>go</code> as
+usual in the same terminal.</p>
 {lines}
-<p>To undo it, close the terminal. Nothing else was changed.</p>
+<p>The setting lasts until you close the terminal.</p>
 <p>This connection is not encrypted, so <code>go</code> has to verify each download. Go before 1.25.13 and 1.26.6
 can be tricked into skipping that check. With those versions, use this page only on a network that you trust.</p>
-<h2>If go says: initializing sumdb.Client, or checking tree</h2>
-<p>It knows a state of the checksum database that cannot be compared with the one here without the internet.
-Let it begin anew, in this terminal only:</p>
+<h2>If <code>go</code> fails with “initializing sumdb.Client” or “checking tree”</h2>
+<p>Your copy of the checksum database's state cannot be checked against this machine's copy without internet access.
+Use a fresh GOPATH in this terminal:</p>
 {anew}
 {more}
-<h2>For every terminal</h2>
+<h2>Use this proxy in every terminal</h2>
 <pre>go env -w GOPROXY={url}</pre>
-<p>To undo it, before you leave this room:</p>
+<p>Undo this before you leave the network:</p>
 <pre>go env -u GOPROXY</pre>
 """
-_TOOLCHAINS: Final = """<h2>A newer Go</h2>
-<p>go takes it from here by itself when a project wants exactly one of: {names}. If go says that a toolchain is not
-available, also type:</p>
+_TOOLCHAINS: Final = """<h2>Go toolchains</h2>
+<p>This machine also shares these toolchains: {names}. The <code>go</code> command downloads one automatically when a
+project requires that exact version. If it reports “toolchain not available”, also run:</p>
 {lines}"""
-_PROGRAM: Final = """<h2>p2pmods</h2>
-<p>The program that shares these modules, for {system}; <code>chmod +x</code> it, no installation:</p>
+_PROGRAM: Final = """<h2>Get p2pmods</h2>
+<p>To share modules yourself, download the standalone binary for {system} and make it executable with
+<code>chmod +x</code>. It needs no installation.</p>
 <pre><a href="{url}">{url}</a></pre>"""
 
 

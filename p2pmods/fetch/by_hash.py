@@ -153,5 +153,5 @@ async def named_from_upstream(intake: Intake, upstream: Upstream, key: FileKey, 
 
 def blame(mesh: Mesh, node: str, reason: str) -> None:
     """Give `node` a strike: it sent wrong bytes."""
-    log.info("a peer's file was not taken", peer=node, reason=reason)
+    log.info("rejected a file from a peer", peer=node, reason=reason)
     mesh.blame.strike(node)

@@ -107,10 +107,9 @@ class ControlCommands(StoreState):
         if not self._upstream.is_lost:
             return ""
         if self._upstream.statistics().is_captive:
-            return "a login page comes instead of files: log in to this network with a browser"
+            return "captive portal detected, log in to this network with a browser"
         count = self.neighbours.count_colleagues()
-        whom = f"asking {count} colleague{'s' * (count != 1)}" if count else "and no colleague is there"
-        return f"no network{':' if count else ','} {whom}"
+        return f"offline, trying {count} peer{'s' * (count != 1)}" if count else "offline, no peers connected"
 
     def live(self) -> dict[str, Any]:
         """What changes from one second to the next. Nothing is counted for it, so a page may ask all the time."""

@@ -130,13 +130,14 @@ class Cooldown:
     async def describe(self, module: ModuleVersion) -> str:
         """A version that is held back, and until when."""
         day = (await self.age(module)).day
-        return f"{module} {'while nothing tells its age' if day is None else f'until {self._end(day)}'}"
+        return f"{module} {'while its age is unknown' if day is None else f'until {self._end(day)}'}"
 
     async def refusal(self, name: str, newest: ModuleVersion) -> AllTooYoung:
         """The failure of the request `name` about a module that has only young versions, the latest `newest`."""
         hidden = await self.describe(newest)
-        hint = f"cooldown = {self._days}d hides all versions: {hidden}; named exactly, it is served now"
-        return AllTooYoung(name, FailureVerdict.NOT_FOUND, [], hint)
+        hint = f"the {self._days}-day cooldown hides all versions, including {hidden}"
+        advice = f"to use it now, request the exact version with `go get {newest}`"
+        return AllTooYoung(name, FailureVerdict.NOT_FOUND, [], hint, advice)
 
     async def read_mod(self, module: ModuleVersion) -> bytes:
         """The bytes of its go.mod. Raises FetchFailed and StoreError."""

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 HEARD_OF: Final = 3600.0  # seconds since the last answer for which an upstream counts as reachable
 
-WHY_OTHERS: Final = "only other nodes wanted it"
+WHY_OTHERS: Final = "it was cached only for peers"
 
 log = structlog.get_logger()
 
@@ -88,7 +88,7 @@ class DiskLimiter:
         limit, held = self._limit(), self._store.statistics().bytes
         if limit is None or not (held + more >= limit or (self.is_stuck and is_above(held, limit))):
             return None
-        return f"the store holds {held / 1e9:.3g} GB of the {limit / 1e9:.3g} GB that it may"
+        return f"the cache is near its disk_limit ({held / 1e9:.3g} GB of {limit / 1e9:.3g} GB used)"
 
     def note_for_peers(self, key: FileKey) -> None:
         """Note a stored zip that only other nodes wanted. Such zips have a small allowance beside the limit, until a
@@ -171,7 +171,7 @@ class DiskLimiter:
                     and not other.samefile(stored[0].path)
                     and module_cache.h1_of(one.key) == stored[0].h1
                 ):
-                    freed += self._evict([one], "the disk is low on space, and the module cache has a copy")
+                    freed += self._evict([one], "low disk space, and Go's module cache has a copy")
         if freed:
             log.warning(
                 "low disk space; evicted zips that are also in Go's module cache", files=len(freed), bytes=sum(freed)
@@ -186,7 +186,7 @@ class DiskLimiter:
 
     async def _evict_surplus(self, held: int, limit: int) -> None:
         files = size = 0
-        reason = f"disk_limit: {held} bytes were held, {limit} may be"
+        reason = f"disk_limit: {held} of {limit} bytes were in use"
         chosen = await self._choose(surplus(held, limit))
         try:
             for start in range(0, len(chosen), self._limits.evicted):
@@ -198,7 +198,7 @@ class DiskLimiter:
         finally:
             if files:
                 log.warning(
-                    "removed the zips that were not asked for for longest, to stay within disk_limit",
+                    "evicted zips to stay within disk_limit",
                     files=files,
                     bytes=size,
                     held=held,
@@ -247,5 +247,5 @@ class DiskLimiter:
                 if size := self._store.evict(one, reason):
                     gone.append(size)
             except StoreError as error:
-                log.warning("a zip cannot be removed", file=str(one.key), error=str(error))
+                log.warning("failed to evict a zip", file=str(one.key), error=str(error))
         return gone

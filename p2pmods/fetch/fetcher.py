@@ -28,7 +28,7 @@ from p2pmods.errors import (
 from p2pmods.fetch.by_hash import HeldByHash, named_from_upstream
 from p2pmods.fetch.limits import SearchLimits
 from p2pmods.fetch.moving_average import MovingAverage
-from p2pmods.fetch.outcome import FailureVerdict, FetchFailed, Served, verdict_of
+from p2pmods.fetch.outcome import CACHED_ONLY_MISS, FailureVerdict, FetchFailed, Served, verdict_of
 from p2pmods.fetch.search import Search, Sources, synthesised
 from p2pmods.fetch.singleflight import Singleflight
 from p2pmods.gomod.module import FileKey, FileKind
@@ -63,7 +63,7 @@ UNSERVED: Final = 10_000  # files whose source is remembered until a client gets
 
 Table = Iterator[Attempt[Served]]
 
-# The sources of a file that the store lacks. docs/design.md says when each has something to offer.
+# The sources of a file that the store lacks. docs/internals/architecture.md says when each has something to offer.
 
 
 def on_this_machine(search: Search) -> Table:
@@ -109,8 +109,9 @@ def _source(
 def _not_allowed(key: FileKey, error: Poisoned | Tombstoned) -> FetchFailed:
     """The failure for a file that the store has marked."""
     if not isinstance(error, Withdrawn):
-        return FetchFailed(str(key), FailureVerdict.REFUSED, [Refused("store", str(error))], str(error))
-    advice = f"hint: use another version; `{hint('alarms')}` lists the affected projects"
+        advice = error.advice if isinstance(error, Tombstoned) else f"run `{hint('alarms')}` for details"
+        return FetchFailed(str(key), FailureVerdict.REFUSED, [Refused("cache", str(error))], str(error), advice)
+    advice = f"use another version, and run `{hint('alarms')}` to list the affected projects"
     return FetchFailed(str(key), FailureVerdict.REFUSED, [Refused("upstream", error.reason)], error.summary, advice)
 
 
@@ -227,7 +228,7 @@ class Fetcher:
             pending = self._pending(key)
             if pending is not None:  # if it has only just come, its fetch still has to tell from where
                 return await self._join_fetch(key, only_held, h1) if key in self._unasked else pending
-            with border("reading a stored file", expected=P2pmodsError, file=str(key)):  # a fault is a miss too
+            with border("a cache read", expected=P2pmodsError, file=str(key)):  # a fault is a miss too
                 stored = await self._store.get(key)
                 if stored is not None and self._store.still_counts(stored):
                     if stored.source.kind is SourceKind.PEER and not only_held:
@@ -293,7 +294,7 @@ class Fetcher:
         except SourceError as error:
             tried.append(error)
         if only_held:
-            tried.append(Unavailable("store", "not held, and the request asks for nothing else"))
+            tried.append(Unavailable("cache", CACHED_ONLY_MISS))
         else:
             try:
                 return await self._from_outside(key, h1)
@@ -335,14 +336,14 @@ class Fetcher:
         peers = self._peer_fetching
         if h1 is None or peers is None or not self._upstream.is_offline or not peers.lacks_colleagues(key):
             return ""
-        return f"colleagues' caches may have it: {hint('swarm create NAME')} here, p2pmods swarm join ... there"
+        return f"to get it from a peer's cache, run `{hint('swarm create NAME')}` and have the peer join the team"
 
     def with_run_advice(self, key: FileKey, failure: FetchFailed) -> FetchFailed:
         """`failure` for a client without a go.sum; where colleagues could help, with the command that brings it."""
         peers, is_unavailable = self._peer_fetching, failure.verdict is FailureVerdict.UNAVAILABLE
         if peers is None or not (is_unavailable and self._upstream.is_offline and peers.has_colleagues(key)):
             return failure
-        advice = f"colleagues may have it and are asked for what go.sum lists: {hint('run -- go build ./...')}"
+        advice = f"build with `{hint('run -- go build ./...')}` to request it from teammates by its go.sum hash"
         return FetchFailed(failure.name, failure.verdict, failure.tried, failure.hint, advice)
 
     def _failed(self, key: FileKey, tried: list[SourceError], advice: str) -> FetchFailed:

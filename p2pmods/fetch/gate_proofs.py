@@ -103,7 +103,7 @@ class GateProofs:
         try:
             yield gate
         except BaseException:
-            gate.close("it did not come whole, or not as it should be")
+            gate.close("the download was incomplete or invalid")
             raise
 
     async def _prove_in_turn(self, gate: Gate, key: FileKey) -> None:
@@ -130,7 +130,7 @@ class GateProofs:
         try:
             proof = await self._records.start(key.module).wait()
         except Exception as error:  # even a bug, which was logged, means that there is no proof
-            log.debug("others do not get what arrives", file=str(key), reason=str(error))
-            gate.close("the checksum database has no record of it, or is not reached")
+            log.debug("cannot verify the download; not streaming it to peers", file=str(key), reason=str(error))
+            gate.close("the checksum database is unreachable or has no record of it")
         else:
             gate.state(statement_for(key, proof))

@@ -177,7 +177,7 @@ class Importer:
             return Outcome.TAKEN
         served = await self._intake.take_pinned(key, content, source)
         if served.h1 is None or not self._store.pinned.has(key, served.h1):
-            raise StoreError(self._store.look_at_disk() or "the disk did not take it")
+            raise StoreError(self._store.look_at_disk() or "failed to write it to disk")
         self._store.pinned.give_way(key, served.h1)
         return Outcome.PINNED
 
@@ -193,4 +193,4 @@ class Importer:
         """A file that was let in, and did not get to the disk, is refused after all. Blocks a little."""
         if one.outcome is not Outcome.TAKEN or self._store.held(one.key):
             return one
-        return Imported(one.key, Outcome.REFUSED, reason=self._store.look_at_disk() or "the disk did not take it")
+        return Imported(one.key, Outcome.REFUSED, reason=self._store.look_at_disk() or "failed to write it to disk")

@@ -33,6 +33,7 @@ from p2pmods.fetch.write_behind import served_from
 from p2pmods.gomod.info import format_info, parse_info, version_and_time
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.gomod.paths import is_toolchain
+from p2pmods.hints import hint
 from p2pmods.store import fs
 from p2pmods.store.temp import TempFile
 from p2pmods.trust.evidence import Pin, Source, SourceKind, SumdbProof
@@ -148,11 +149,9 @@ class Intake:
             statement = Statement(h1 or checked.h1 or "", evidence)
             return admit(checked, source, [statement], require_proof=is_toolchain(key.module.path))
         except HashMismatch as error:
-            raise Refused(
-                source.id, f"sent a file with the hash {error.got}, and was asked for {error.want}"
-            ) from error
+            raise Refused(source.id, f"checksum mismatch: got {error.got}, want {error.want}") from error
         except NeedsProof as error:
-            raise Unavailable(source.id, "a toolchain is served only with its proof; there is none now") from error
+            raise Unavailable(source.id, "cannot verify the toolchain against the checksum database") from error
 
     def _check_small(self, key: FileKey, data: bytes, source: Source) -> CheckedFile:
         try:
@@ -167,7 +166,7 @@ class Intake:
         except ZipRefused as error:
             raise self._refused(key, source, error) from error
         except StoreError as error:
-            raise Unavailable("store", str(error)) from error
+            raise Unavailable("cache", str(error)) from error
 
     async def take_external(self, key: FileKey, path: Path, source: Source) -> Served:
         """A file of the user's module cache, linked into the store if it passes the checks."""
@@ -177,7 +176,7 @@ class Intake:
         except (MalformedData, ZipRefused) as error:
             raise self._refused(key, source, error) from error
         except OSError as error:
-            raise Unavailable(source.id, f"cannot be read: {error.strerror}") from error
+            raise Unavailable(source.id, f"read failed: {error.strerror}") from error
         return await self._keep(checked, source, path)
 
     def from_store(self, stored: StoredFile, source: SourceKind = SourceKind.STORE) -> Served:
@@ -205,22 +204,25 @@ class Intake:
         try:
             verified = admit(checked, source, statements, require_proof=is_toolchain(key.module.path))
         except HashMismatch as error:
-            reason = f"its bytes hash to {error.got}, the checksum database says {error.want}"
+            reason = f"checksum mismatch: got {error.got}, but the checksum database has {error.want}"
             if is_from_stranger:  # no alarm: anybody could raise one by giving wrong bytes
                 self._store.refuse(key, source, reason)
             else:
                 await trio.to_thread.run_sync(self._contradicted, checked, source, statements, content)
             raise Refused(source.id, reason) from error
         except NeedsProof as error:
-            what = "a toolchain" if is_toolchain(key.module.path) else "what a peer gives"
-            raise Unavailable(source.id, f"{what} is served only with its proof; there is none now") from error
+            what = "the toolchain" if is_toolchain(key.module.path) else "the peer's file"
+            raise Unavailable(source.id, f"cannot verify {what} against the checksum database") from error
         if not statements and self._manifests is not None and self._manifests.has(key.module):
             refusal = await trio.to_thread.run_sync(self._manifests.refusal, checked, source.id, content)
             if refusal is not None and h1 == checked.h1 and not isinstance(content, Path):
                 return await self.take_pinned(key, content, source, h1)
             if refusal is not None:
                 self._store.refuse(key, source, refusal)
-                raise Refused(source.id, refusal)
+                advice = (
+                    f"add the correct hash to go.sum, or remove the cached copy with `{hint(f'rm {key.module}')}`"
+                )
+                raise Refused(source.id, refusal, advice=advice)
         return await self._into_store(verified, content)
 
     async def _into_store(self, verified: VerifiedFile, content: Content) -> Served:
@@ -232,10 +234,10 @@ class Intake:
             if stored is not None and stored.sha256 == verified.file.sha256:
                 return self.from_store(stored, verified.source.kind)
         except (Poisoned, Tombstoned) as error:
-            raise Refused("store", str(error)) from error
+            raise Refused("cache", str(error)) from error
         except StoreError as error:
-            raise Unavailable("store", str(error)) from error
-        raise Unavailable(verified.source.id, "it could not be linked into the store, or changed meanwhile")
+            raise Unavailable("cache", str(error)) from error
+        raise Unavailable(verified.source.id, "the file changed or could not be linked into the cache")
 
     def _refused(self, key: FileKey, source: Source, error: MalformedData | ZipRefused) -> SourceError:
         self._store.refuse(key, source, str(error))
@@ -289,7 +291,7 @@ async def take_peer_small(
             await checksums.receive(key.module, small.record, node)
         return await intake.take_small(key, data, Source(SourceKind.PEER, node, at))
     except (SourceError, SumdbError, PeerError, MalformedData) as error:
-        log.info("a peer's file was not taken", file=str(key), peer=node, reason=str(error))
+        log.info("rejected a file from a peer", file=str(key), peer=node, reason=str(error))
         if isinstance(error, (Refused, PeerError, MalformedData)) and not isinstance(error, PeerSilent):
             blame.strike(node)
         raise PeerError(node, str(error)) from error
@@ -305,6 +307,6 @@ async def take_peer_zip(
     try:
         return await intake.take_zip(key, content, Source(SourceKind.PEER, giver, at))
     except Refused as error:
-        log.warning("a peer's zip was refused", file=str(key), peer=culprit, reason=error.reason)
+        log.warning("rejected a zip from a peer", file=str(key), peer=culprit, reason=error.reason)
         blame.strike(culprit)
         raise PeerError(culprit, error.reason) from error

@@ -23,7 +23,7 @@ import trio
 from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData, SourceError, StoreError, Unavailable
 from p2pmods.fetch.cooldown import AllTooYoung, Cooldown
 from p2pmods.fetch.holdings import deliverable
-from p2pmods.fetch.outcome import FailureVerdict, FetchFailed, Served, verdict_of
+from p2pmods.fetch.outcome import CACHED_ONLY_MISS, FailureVerdict, FetchFailed, Served, verdict_of
 from p2pmods.fetch.singleflight import Singleflight
 from p2pmods.gomod.info import parse_info
 from p2pmods.gomod.latest_version import latest_of_list
@@ -139,7 +139,7 @@ class Listings:
             try:
                 await self._list(parent)
             except AllTooYoung as above:
-                raise AllTooYoung(failure.name, failure.verdict, failure.tried, above.hint) from None
+                raise AllTooYoung(failure.name, failure.verdict, failure.tried, above.hint, above.advice) from None
             except FetchFailed:
                 continue
             return
@@ -175,7 +175,7 @@ class Listings:
         self, path: str, what: str, ask: Callable[[], Awaitable[tuple[bytes, Source]]], *, only_held: bool
     ) -> Listing:
         if only_held:
-            tried: list[SourceError] = [Unavailable("store", "the request asks only for what is held")]
+            tried: list[SourceError] = [Unavailable("cache", CACHED_ONLY_MISS)]
             return await self._from_held(path, what, tried, others=None)
         return await self._singleflight.get((path, what, shell_for(path)), partial(self._ask, path, what, ask))
 
@@ -205,7 +205,9 @@ class Listings:
         try:
             await trio.to_thread.run_sync(self._keep, path, what, answer, newest)
         except StoreError as error:
-            log.warning("an answer was passed on but not remembered", of=_name(path, what), error=str(error))
+            log.warning(
+                "served a version query but failed to cache the response", of=_name(path, what), error=str(error)
+            )
         return Listing(shown, source.kind, held_back)
 
     def _keep(self, path: str, what: str, answer: RememberedAnswer, newest: list[str]) -> None:
@@ -217,7 +219,7 @@ class Listings:
         try:
             return self._store.recall(path, what)
         except StoreError as error:
-            log.warning("earlier answers cannot be read", of=_name(path, what), error=str(error))
+            log.warning("failed to read a cached version query", of=_name(path, what), error=str(error))
             return None
 
     async def _instead(self, path: str, what: str, tried: list[SourceError]) -> Listing:
@@ -305,11 +307,9 @@ class Listings:
         if found.newest is None:
             raise FetchFailed(_name(path, what), verdict_of(tried), tried)
         if found.highest is not None and latest_of([found.newest, found.highest]) != found.newest:
-            hint = (
-                f"the newest version known, {found.highest}, is not held here; "
-                f"the newest that is held is {found.newest}"
-            )
-            raise FetchFailed(_name(path, what), _without_the_newest(tried), tried, hint)
+            hint = f"the latest known version, {found.highest}, is not cached (the latest cached is {found.newest})"
+            advice = f"to use the cached version, run `go get {path}@{found.newest}`"
+            raise FetchFailed(_name(path, what), _without_the_newest(tried), tried, hint, advice)
         if what == _LIST:
             return Listing(found.list, SourceKind.STORE)
         info = FileKey(ModuleVersion(path, found.newest), FileKind.INFO)
@@ -335,7 +335,7 @@ class Listings:
             raise FetchFailed(_name(path, what), verdict_of(tried), tried)
         version = parse_info(known.body).version
         if version not in held:
-            hint = f"{_bare(what)} was {version} when last asked, which is not held here"
+            hint = f"{_bare(what)} last resolved to {version}, which is not cached"
             raise FetchFailed(_name(path, what), _without_the_newest(tried), tried, hint)
         return Listing(known.body, SourceKind.STORE)
 
@@ -410,5 +410,5 @@ def _checked(path: str, what: str, body: bytes) -> tuple[bytes, list[str]]:
     try:
         ModuleVersion(path, version)
     except (InvalidPath, InvalidVersion) as error:
-        raise MalformedData("info", f"resolves to no version of {path}: {error}") from error
+        raise MalformedData("info", f"not a valid version of {path}: {error}") from error
     return body, [version] if what == _LATEST else []

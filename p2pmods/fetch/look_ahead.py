@@ -283,7 +283,7 @@ class LookAhead:
             served = await self._fetcher.get(key, h1=plan.h1_to_ask_by(key))
         except FetchFailed as failure:
             if any(isinstance(error, Silent) for error in failure.tried):
-                raise Silent("upstream", "no answer so far") from failure
+                raise Silent("upstream", "no response yet") from failure
             if failure.verdict is FailureVerdict.UNAVAILABLE:
                 plan.at_once -= plan.at_once // 2
         else:

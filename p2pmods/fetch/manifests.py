@@ -23,7 +23,6 @@ from p2pmods.fetch.singleflight import Singleflight
 from p2pmods.files import reading
 from p2pmods.gomod.h1 import hash_go_mod
 from p2pmods.gomod.module import FileKey, FileKind
-from p2pmods.hints import hint
 from p2pmods.store.temp import TempFile
 from p2pmods.trust.evidence import Signed
 from p2pmods.trust.files import Statement
@@ -43,7 +42,8 @@ if TYPE_CHECKING:
     from p2pmods.trust.files import CheckedFile
     from p2pmods.trust.manifest import Manifest, SignedManifest, Signers
 
-COLLEAGUES: Final = "colleagues"
+COLLEAGUES: Final = "teammates"
+_USE_GO_SUM: Final = "add the correct hash to go.sum"
 SHOWN: Final = 8  # characters of a node id in an error text
 _REMEMBERED: Final = 1000  # versions
 
@@ -86,7 +86,7 @@ class Manifests:
                 return None
         if len(believed) > 1:
             said = " and ".join(f"{h1} by {_names(nodes)}" for h1, nodes in believed.items())
-            raise Refused(COLLEAGUES, f"two contents of {key.module} are signed, {said}: a go.sum line decides")
+            raise Refused(COLLEAGUES, f"conflicting signed hashes for {key.module}: {said}", advice=_USE_GO_SUM)
         ((h1, nodes),) = believed.items()
         return Statement(h1, Signed(tuple(sorted(nodes))))
 
@@ -119,10 +119,7 @@ class Manifests:
         if first is None or None in (stated, found) or stated == found:
             return None
         self._alarms.signed_otherwise(first, key, str(found), source)
-        return (
-            f"{key} has the hash {found}, and what was taken here first {stated}, signed by "
-            f"{self._who(first)}: a go.sum line decides, or {hint(f'rm {key.module}')}"
-        )
+        return f"checksum mismatch: {key} is {found}, but was first cached as {stated}, signed by {self._who(first)}"
 
     async def info(self, mesh: Mesh, module: ModuleVersion) -> tuple[str, bytes]:
         """A member, and the unchecked `.info` that it has."""
@@ -219,14 +216,15 @@ class Manifests:
         if nodes and self._believed(key.kind, answers):
             raise Refused(
                 COLLEAGUES,
-                f"{key.module} has other content here than {_names(nodes)} signed: a go.sum line decides",
+                f"the cached copy of {key.module} differs from the one signed by {_names(nodes)}",
+                advice=_USE_GO_SUM,
             )
         if nodes:
             count = len(self._signers.counted(nodes))
             raise Refused(
                 COLLEAGUES,
-                f"{key.module} is signed by {_names(nodes)}: {count} of the {self._signers.need} that must sign it "
-                "by the settings `signers` and `need`",
+                f"{key.module} has {count} of {self._signers.need} required signatures (signed by {_names(nodes)})",
+                advice="ask another trusted signer to download it, or check the team's `signers` and `need` settings",
             )
 
     async def _asked(self, mesh: Mesh, module: ModuleVersion, warns: bool = True) -> tuple[SignedManifest, ...]:
@@ -240,7 +238,7 @@ class Manifests:
             try:
                 signed = open_manifest(vouched.manifest, module)
             except MalformedData as error:
-                log.info("a peer's manifest was not taken", peer=node, reason=str(error))
+                log.info("rejected a manifest from a peer", peer=node, reason=str(error))
                 mesh.blame.strike(node)
                 return False
             same = manifests.get(signed.manifest)
@@ -278,7 +276,7 @@ class Manifests:
         try:
             await trio.to_thread.run_sync(self._files.keep, manifest)
         except OSError as error:
-            log.warning("a manifest was not kept", module=str(manifest.manifest.module), error=error.strerror)
+            log.warning("failed to save a manifest", module=str(manifest.manifest.module), error=error.strerror)
 
 
 def _names(nodes: Iterable[str]) -> str:

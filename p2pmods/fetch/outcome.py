@@ -7,6 +7,7 @@ from enum import StrEnum
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.errors import NotFound, P2pmodsError, Refused, SourceError, Unavailable, printable
+from p2pmods.hints import hint as command_hint
 from p2pmods.upstream.failure import ProxiesLackIt
 
 if TYPE_CHECKING:
@@ -19,6 +20,7 @@ MAX_ERROR_LINES: Final = 8  # cmd/go/internal/web: go prints at most this many l
 MAX_ERROR_BYTES: Final = 640  # … and about this many bytes of them
 MAX_NAME: Final = 240  # bytes of these for the name, and as many for the hint
 MIN_REASON: Final = 40  # bytes for each source's reason, at least
+CACHED_ONLY_MISS: Final = "not cached, and the request is for cached files only"
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +54,8 @@ class FailureVerdict(StrEnum):
 class FetchFailed(P2pmodsError):
     """No source delivered `name`. `tried` holds each source's error, in the order they were asked.
 
-    `hint` is a reason that says more than theirs, `advice` what the user can do.
+    `hint` is a reason that says more than theirs, `advice` what the user can do. It is an imperative without
+    the `hint: ` prefix, and defaults to the advice of a source.
     """
 
     def __init__(
@@ -63,7 +66,7 @@ class FetchFailed(P2pmodsError):
         self.verdict = verdict
         self.tried = tuple(tried)
         self.hint = hint
-        self.advice = advice
+        self.advice = advice or next((error.advice for error in self.tried if error.advice), "")
 
     @property
     def reasons(self) -> list[SourceError]:
@@ -73,7 +76,7 @@ class FetchFailed(P2pmodsError):
     def text(self) -> str:
         """The answer's body: the verdict, then one line for each source, as much as go prints.
 
-        The advice comes last, if there is room for it beside all reasons.
+        A `hint:` line comes last, if there is room for it beside all reasons.
         """
         name = printable(self.name.encode("ascii", "backslashreplace"), MAX_NAME)
         lines = [f"p2pmods: {name}: {self.verdict.value}"]
@@ -81,14 +84,23 @@ class FetchFailed(P2pmodsError):
             lines.append(printable(self.hint, MAX_NAME))
         room = MAX_ERROR_BYTES - sum(len(line.encode()) + 1 for line in lines)
         reasons = [printable(f"{error.source}: {error.reason}", MAX_ERROR_BYTES) for error in self.reasons]
-        needed = sum(len(line.encode()) + 1 for line in (*reasons, self.advice))
-        if self.advice and needed <= room and len(lines) + len(reasons) < MAX_ERROR_LINES:
-            return "\n".join([*lines, *reasons, self.advice]) + "\n"
+        advice = self.advice or self._default_advice()
+        last = printable(f"hint: {advice}", MAX_ERROR_BYTES)
+        needed = sum(len(line.encode()) + 1 for line in (*reasons, last))
+        if advice and needed <= room and len(lines) + len(reasons) < MAX_ERROR_LINES:
+            return "\n".join([*lines, *reasons, last]) + "\n"
         sources = self.reasons[: min(MAX_ERROR_LINES - len(lines), max(1, room // MIN_REASON))]
         for error in sources:
             each = max(MIN_REASON, room // len(sources)) - 1
             lines.append(printable(f"{error.source}: {error.reason}", each))
         return "\n".join(lines) + "\n"
+
+    def _default_advice(self) -> str:
+        if self.verdict is not FailureVerdict.UNAVAILABLE or any(
+            one.reason == CACHED_ONLY_MISS for one in self.tried
+        ):
+            return ""
+        return f"try again, or run `{command_hint('doctor')}` to diagnose the problem"
 
 
 def verdict_of(errors: Sequence[SourceError]) -> FailureVerdict:

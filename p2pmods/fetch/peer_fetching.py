@@ -108,7 +108,7 @@ class RelayFetching:
     async def _bring(self, mesh: Mesh, key: FileKey, source: Holder | BeingFetched, job: RelayJob) -> None:
         """See `Bring`. Raises PeerError, SourceError, StoreError."""
         if self._disk_limiter.why_full() is not None or not self._allowance.take(now=trio.current_time()):
-            raise PeerError(mesh.node_id, "this node got enough for others")
+            raise PeerError(mesh.node_id, "this node has reached its limit for relayed downloads")
         await self._disk_limiter.make_room_for_peers()
         is_new = not self._store.held(key)
         sink = Spool(self._store.temp)
@@ -189,18 +189,20 @@ class PeerFetching:
         """The error line that says what peers know of `key`: who held it last, or which nodes are known."""
         asked = [mesh for mesh in self.meshes() if mesh.policy.may_ask(key.module.path)]
         if not asked:
-            return Unavailable(PEERS, "not asked: a private pattern matches")
+            return Unavailable(PEERS, "skipped because the module is private")
         kind = FileKind.MOD if key.kind is FileKind.INFO else key.kind
         seen = self.mesh.peers.last_seen.last(FileKey(key.module, kind))
         linked = (mesh.peers.known if mesh is self.mesh else mesh.links.linked() for mesh in asked)
         known = sorted(frozenset[str]().union(*linked))
         names = self.mesh.context.names.shown([*known, *([seen.node] if seen else [])])
-        first = [names.get(node, short_id(node)) for node in known[:NAMED]] + ["…"] * (len(known) > NAMED)
-        there = f"{len(known)} known ({', '.join(first)})" if known else "none is there"
+        first = [names.get(node, short_id(node)) for node in known[:NAMED]] + [f"{len(known) - NAMED} more"] * (
+            len(known) > NAMED
+        )
+        there = f"not available from {', '.join(first)}" if known else "none online"
         if seen is None:
-            return Unavailable(PEERS, f"{there}{', and none is said to hold it' if known else ''}")
+            return Unavailable(PEERS, there)
         at = time.strftime("%Y-%m-%d %H:%M", time.localtime(seen.at))
-        return Unavailable(PEERS, f"{there}; last held by {names.get(seen.node, short_id(seen.node))}, seen {at}")
+        return Unavailable(PEERS, f"{there} (last seen on {names.get(seen.node, short_id(seen.node))} at {at})")
 
     async def small(self, key: FileKey, elsewhere: float) -> Served | None:
         """An `.info` or `.mod` from the home of its version; None when this node should go upstream itself.
@@ -224,7 +226,7 @@ class PeerFetching:
         found = await self.mesh.peers.small_from_anyone(key)
         served = None if found is None else await self._take_small(key, *found)
         if served is None:
-            raise Unavailable(PEERS, "none that can be reached has it, with its proof")
+            raise Unavailable(PEERS, "no reachable peer has a verified copy")
         return served
 
     async def by_hash(self, key: FileKey, h1: str, *, is_offline: bool) -> Served | None:
@@ -325,7 +327,7 @@ class PeerFetching:
                 await record.wait()
                 return await self._take_zip(key, buffer, givers)
         except StoreError as error:
-            raise PeerError("", f"there is no room to receive into: {error}") from error
+            raise PeerError("", f"cannot store the download: {error}") from error
         finally:
             record.given()
 
@@ -361,7 +363,7 @@ class PeerFetching:
                 yield incoming
         finally:
             if not gate.is_open or not gate.is_verified:
-                gate.close("the fetch failed, or its proof did not come")
+                gate.close("the download failed or could not be verified")
 
     async def advertise(self, served: Served, incoming: IncomingFile, claim: ClaimDriver) -> None:
         """Advertise a zip that was fetched under a lease, once it is proven. Until then the lease stands.
@@ -387,6 +389,6 @@ def _may_ask(mesh: Mesh, path: str) -> bool:
 
 async def unharmed(call: Awaitable[Served | None]) -> Served | None:
     """What peers give; None when a fault came of it: what they send is to stop no build."""
-    with border("getting a file from peers", expected=P2pmodsError):
+    with border("a download from peers", expected=P2pmodsError):
         return await call
     return None

@@ -86,7 +86,7 @@ class Projects:
                 try:
                     write_own(self._file, [one.to_json() for one in self._projects.values()])
                 except OSError as error:
-                    log.warning("projects are forgotten at the next start", reason=str(error))
+                    log.warning("failed to save the project list; changes will be lost on restart", reason=str(error))
                 self.on_changed(key.module for key in needs if key.kind is FileKind.ZIP)
 
     def using(self, module: ModuleVersion) -> list[str]:

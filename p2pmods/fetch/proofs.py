@@ -148,7 +148,7 @@ class Proofs:
                 try:
                     proof = await self.start(key.module).wait()
                 except _EXPECTED as error:
-                    log.debug("no proof beside the bytes", file=str(key), reason=str(error))
+                    log.debug("checksum database lookup failed during a download", file=str(key), reason=str(error))
         return _as_list(key, proof)
 
     def begin(self, key: FileKey) -> None:
@@ -201,7 +201,7 @@ class Proofs:
 
     async def _prove(self, module: ModuleVersion) -> Proof:
         if not self._is_public(module.path):  # it may have become private while it was queued
-            raise Refused(self._checksums.name, f"{module.path} is private: it is never asked about")
+            raise Refused(self._checksums.name, f"{module.path} is private, so it is not looked up")
         proof = await self._checksums.prove(module)
         await self.attach_proof(module, proof)
         self._lookup_failures.pop(module, None)
@@ -227,7 +227,11 @@ class Proofs:
                 kept = [file for file in self._store.pinned.of(module) if file.key == key]
                 proven += [key for file in kept if self._judge_pinned(file, statement)]
             except StoreError as error:
-                log.warning("a proof could not be held against the file", file=str(key), error=str(error))
+                log.warning(
+                    "failed to verify a cached file against its checksum database record",
+                    file=str(key),
+                    error=str(error),
+                )
         return proven
 
     def _judge_stored(self, held: StoredFile, statement: Statement) -> bool:
@@ -260,9 +264,9 @@ class Proofs:
     def _take_out(self, held: StoredFile, found: Contradiction) -> None:
         self._alarms.contradicted(found, held.path)
         if held.proven:
-            self._store.poison(held.key, "the checksum database has stated two hashes for it")
+            self._store.poison(held.key, "the checksum database returned two different hashes for it")
         elif not held.in_module_cache:  # go owns that file: it is refused at each request instead
-            self._store.quarantine(held.key, "contradicts the checksum database")
+            self._store.quarantine(held.key, "does not match the checksum database")
 
     async def wait_calm(self) -> None:
         """Wait while a burst of fetches lasts, so that the build goes first; BurstDetector bounds the wait."""

@@ -116,7 +116,7 @@ class Publisher:
         mesh = None if self._colleagues is None else self._colleagues.mesh_for(module.path)
         assert parts.mod.h1 is not None
         if is_new and await self._manifests.have_other(mesh, Manifest(module, parts.mod.h1, parts.zip.h1)):
-            raise _taken(module, "in your swarm")
+            raise _taken(module, "in your team")
         contents: list[Content] = [content, parts.mod_text, parts.info_text]
         await trio.to_thread.run_sync(self._commit, files, contents, limiter=self._one_by_one)
         assert parts.zip.h1 is not None
@@ -126,11 +126,11 @@ class Publisher:
         """Without its record go would refuse a public module, so there is no use in keeping it."""
         if self._proofs.known(FileKey(module, FileKind.ZIP)):
             return
-        advice = "if it is private, add it to GOPRIVATE (`go env -w GOPRIVATE=LIST`)"
+        advice = "hint: if the module is private, add it to GOPRIVATE with `go env -w GOPRIVATE=LIST`"
         if not may_ask:
             raise NotPublishable(
-                f"go takes {module.path} for public, and would name it to the checksum database: {advice}; "
-                "if it is public, --public lets that database decide"
+                f"{module.path} is not marked as private, so `go` would send its path to the checksum database\n"
+                f"{advice}\nhint: if it is public, pass `--public` to verify it against the checksum database"
             )
         try:
             with patience(RECORD_TIME):
@@ -138,20 +138,22 @@ class Publisher:
                 return
         except NotFound as error:
             raise NotPublishable(
-                f"{module} is not in the checksum database, so go would refuse it: {advice}"
+                f"{module} is not in the checksum database, so `go` would reject it\n{advice}"
             ) from error
         except (SourceError, SumdbError) as error:
-            raise Unavailable("checksum database", f"has no answer about {module} now: {error}") from error
-        raise Unavailable("checksum database", f"does not answer about {module}")
+            raise Unavailable("checksum database", f"lookup of {module} failed: {error}") from error
+        raise Unavailable("checksum database", f"lookup of {module} timed out")
 
     def _admit(self, checked: CheckedFile, source: Source) -> VerifiedFile:
         key = checked.key
         try:
             return admit(checked, source, self._proofs.known(key), require_proof=is_toolchain(key.module.path))
         except HashMismatch as error:
-            raise VersionTaken(f"{key.module}: the checksum database records other content for it") from error
+            raise VersionTaken(
+                f"{key.module}: checksum mismatch: the checksum database has a different hash"
+            ) from error
         except NeedsProof as error:
-            raise NotPublishable(f"{key.module}: a toolchain needs a proof of the checksum database") from error
+            raise NotPublishable(f"{key.module}: a toolchain must be verified by the checksum database") from error
 
     async def _is_held(self, verified: VerifiedFile) -> bool:
         """Whether the store or go's module cache has it. Raises VersionTaken when that has other content."""
@@ -168,14 +170,16 @@ class Publisher:
                 raise VersionTaken(failure.hint) from failure
             return False
         if held.h1 != verified.file.h1 and not verified.proven:
-            raise _taken(key.module, "in go's module cache" if held.source is SourceKind.MODULE_CACHE else "here")
+            raise _taken(
+                key.module, "in Go's module cache" if held.source is SourceKind.MODULE_CACHE else "on this node"
+            )
         return held.h1 == verified.file.h1
 
     def _is_cached(self, verified: VerifiedFile) -> bool:
         """The same for a version that was removed, of which only go's module cache may still have something."""
         h1 = None if self._module_cache is None else self._module_cache.h1_of(verified.key)
         if h1 not in (None, verified.file.h1) and not verified.proven:
-            raise _taken(verified.key.module, "in go's module cache")
+            raise _taken(verified.key.module, "in Go's module cache")
         return h1 == verified.file.h1
 
     def _commit(self, files: list[VerifiedFile], contents: list[Content]) -> None:
@@ -184,7 +188,7 @@ class Publisher:
             for verified, content in zip(files, contents, strict=True):
                 stored = self._store.commit(verified, content)
                 if stored.h1 != verified.file.h1:
-                    raise _taken(verified.key.module, "here")
+                    raise _taken(verified.key.module, "on this node")
             self._store.allow(files[0].key.module)
         except BaseException:
             self._store.take_back(files)
@@ -192,7 +196,10 @@ class Publisher:
 
 
 def _taken(module: ModuleVersion, place: str) -> VersionTaken:
-    return VersionTaken(f"{module} is {place} with other content, and a version never changes: publish the next one")
+    return VersionTaken(
+        f"{module} already exists {place} with different content\n"
+        "hint: publish a new version, because versions are immutable"
+    )
 
 
 def _check(content: TempFile, at: str, mod_h1: str | None) -> _Parts:
@@ -200,18 +207,18 @@ def _check(content: TempFile, at: str, mod_h1: str | None) -> _Parts:
     module = module_of_zip(content.size, content.pread)
     key = FileKey(module, FileKind.ZIP)
     if module.version.endswith("+incompatible"):
-        raise NotPublishable(f"{module}: a module with a go.mod has no +incompatible versions")
+        raise NotPublishable(f"{module}: a module with a go.mod file cannot have a +incompatible version")
     checked = check_zip(key, content.size, content.pread, from_stranger=True)
     mod_text = read_go_mod(module, opened(content))
     if mod_text is None:
-        raise ZipRefused(f"there is no {module}/go.mod in it")
+        raise ZipRefused(f"missing {module}/go.mod")
     if mod_h1 not in (None, hash_go_mod(mod_text)):
         mod_text = mod_text.replace(b"\r\n", b"\n")
         if mod_h1 != hash_go_mod(mod_text):
-            raise NotPublishable("the go.mod in it is not the one of `go_mod`")
+            raise NotPublishable("the go.mod file in the zip does not match the go_mod parameter")
     named = parse_go_mod(mod_text).module_path
     if named != module.path:
-        raise NotPublishable(f"its go.mod says module {named or 'nothing'}, and its name is {module.path}")
+        raise NotPublishable(f"go.mod declares {named or 'no module path'}, but the zip is for {module.path}")
     info = synthesise_info(module)
     if info.time is None:
         info = Info(module.version, at)

@@ -116,7 +116,7 @@ class Replicator:
 
     async def _entrusted(self, call: PeerRequest) -> None:
         if self._mesh.policy.is_public and not self._mesh.presence.is_within(call.host):
-            await call.refuse(NOT_OURS, "copies are kept for this network alone")
+            await call.refuse(NOT_OURS, "this seed replicates only for its own network")
             return
         now, at, taken = trio.current_time(), self._clock(), 0
         for name in call.message.files:
@@ -152,7 +152,7 @@ class Replicator:
         """Wait until this node may copy and is not busy with uploads."""
         while (problem := self._why_not()) is not None:
             if problem != self._problem:
-                log.warning("this seed copies nothing for now", reason=problem)
+                log.warning("seed replication suspended", reason=problem)
             self._problem = problem
             await trio.sleep(self._limits.look)
         self._problem = None
@@ -163,7 +163,7 @@ class Replicator:
     def _why_not(self) -> str | None:
         policy = self._mesh.policy
         if not policy.gives:
-            return f"nothing is given: {policy.reluctance or 'paused'}"
+            return f"uploads are off ({policy.reluctance or 'paused'})"
         if policy.is_metered:  # `upload_limit` may let it give all the same
             return "the connection is metered"
         if (problem := self._disk_limiter.why_full()) is not None:
@@ -176,7 +176,7 @@ class Replicator:
 
     async def _try(self, copy: Copy) -> bool:
         """Whether the copy is done, or not wanted after all."""
-        with border("a copy", module=str(copy.module)):
+        with border("seed replication", module=str(copy.module)):
             try:
                 with trio.fail_after(self._limits.copy):
                     await self._copy(copy)
@@ -218,7 +218,7 @@ class Replicator:
         if found is None:
             if copy.with_zip:  # the zip's holders may lack the `.mod`
                 return
-            raise PeerError("", "nobody gives its go.mod")
+            raise PeerError("", "no peer has its go.mod file")
         if found[1].record is None:
             await self._look_up(copy.module)
         for key in (mod, info):

@@ -99,9 +99,9 @@ class Search:
         of, key = self._of, self._key
         if of.module_cache is None:
             return None
-        with border("reading a file of the module cache", expected=P2pmodsError, file=str(key)):
+        with border("a read from Go's module cache", expected=P2pmodsError, file=str(key)):
             if (path := of.module_cache.find(key)) is None:
-                raise NotFound(MODULE_CACHE, "not there")
+                raise NotFound(MODULE_CACHE, "not cached")
             source = Source(SourceKind.MODULE_CACHE, str(of.module_cache.directory), of.clock())
             try:
                 return await of.intake.take_external(key, path, source)
@@ -268,7 +268,7 @@ class Search:
                     if not isinstance(source, GoUpstream):
                         self._of.policy_check.start(self._key)
                         if (served := await unharmed(peers.receive_zip(self._key, source, claim, buffer))) is None:
-                            raise PeerError("", "what it sent could not be handled")
+                            raise PeerError("", "failed to process its response")
                         unused.pop_all()
                     elif self._failure is not None:
                         raise self._failure
@@ -313,7 +313,7 @@ class Search:
         except BaseException as error:
             spool.discard()
             if isinstance(error, StoreError):
-                raise Unavailable("store", str(error)) from error
+                raise Unavailable("cache", str(error)) from error
             raise
 
 

@@ -108,7 +108,7 @@ class Singleflight(Generic[T]):
         return await self.start(key, make).wait()
 
     async def _run(self, key: Hashable, make: Callable[[], Awaitable[Any]], work: SharedWork[T]) -> None:
-        run = border("shared work", expected=self._expected, work=_first_of(key))
+        run = border("a shared fetch", expected=self._expected, work=_first_of(key))
         try:
             with run:
                 work.demand.begin()
@@ -117,7 +117,7 @@ class Singleflight(Generic[T]):
             work.fail(error)
         finally:
             if not work.is_done:
-                work.fail(run.fault or trio.RunFinishedError("the node is stopping"))
+                work.fail(run.fault or trio.RunFinishedError("the node is shutting down"))
             del self._works[key]
 
 

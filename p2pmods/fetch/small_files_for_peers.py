@@ -117,7 +117,7 @@ class SmallFilesForPeers:
         if not_found is not None and self._monotonic() < not_found[0] + self._limits.not_found:
             raise not_found[1].with_traceback(None)
         if len(self._singleflight) >= self._limits.under_way:
-            busy = Unavailable("upstream", "too much is fetched for other nodes")
+            busy = Unavailable("upstream", "too many fetches on behalf of peers")
             raise FetchFailed(str(key), FailureVerdict.UNAVAILABLE, [busy])
         found = self._files.get(key)
         if found is not None and (self._checksums.held_proof(key.module) is None or self.get(key) is not None):
@@ -135,7 +135,7 @@ class SmallFilesForPeers:
         try:
             return self._keep(key, *await self._from_upstream(key))
         except (SourceError, MalformedData) as error:
-            log.debug("a file for another node was not got", file=str(key), reason=str(error))
+            log.debug("fetch on behalf of a peer failed", file=str(key), reason=str(error))
             cause = error if isinstance(error, SourceError) else Unavailable("upstream", str(error))
             failure = FetchFailed(str(key), verdict_of([cause]), [cause])
             if isinstance(cause, NotFound):
@@ -199,8 +199,8 @@ class SmallFilesForPeers:
         if self._checksums.held_proof(key.module) is not None and self.get(key) is None:
             self._drop(key)
             if source.kind is SourceKind.PEER:
-                self._peer_fetching.blame(source.id, "its go.mod is not the one that the checksum database knows")
-            raise Refused(source.id, "the checksum database knows other bytes")
+                self._peer_fetching.blame(source.id, "its go.mod file does not match the checksum database")
+            raise Refused(source.id, "checksum mismatch: the checksum database has a different hash")
         return served
 
     def _drop(self, key: FileKey) -> None:
@@ -219,4 +219,6 @@ class _ShortSink(BytesSink):
 
 
 def _too_long() -> UpstreamUnavailable:
-    return UpstreamUnavailable("upstream", f"it has more than the {MAX_SMALL} bytes that are given to others")
+    return UpstreamUnavailable(
+        "upstream", f"the file exceeds the {MAX_SMALL}-byte limit for metadata served to peers"
+    )

@@ -48,32 +48,34 @@ class Upkeep:
         """Run until cancelled; after a disk error, try again later."""
         task_status.started()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(supervised, "the queue of proofs", self._proofs.run)
-            nursery.start_soon(supervised, "reading the store through", self._scrub)
-            nursery.start_soon(supervised, "looking at the disk", self._look_at_disk)
-            nursery.start_soon(supervised, "disk_limit", self._disk_limiter.run)
+            nursery.start_soon(supervised, "the verification queue", self._proofs.run)
+            nursery.start_soon(supervised, "the cache scrub", self._scrub)
+            nursery.start_soon(supervised, "the disk space check", self._look_at_disk)
+            nursery.start_soon(supervised, "cache eviction", self._disk_limiter.run)
             if self._module_cache is None:
-                nursery.start_soon(supervised, "forgetting the module cache", self._forget_module_cache)
+                nursery.start_soon(supervised, "the module cache index cleanup", self._forget_module_cache)
             else:
-                nursery.start_soon(supervised, "taking stock of the module cache", self._watch, self._module_cache)
+                nursery.start_soon(supervised, "the module cache scan", self._watch, self._module_cache)
 
     async def _forget_module_cache(self) -> None:
         """The setting may have been on in an earlier run: stop serving files that only the module cache has."""
         try:
             await trio.to_thread.run_sync(self._store.forget_module_cache)
         except StoreError as error:
-            log.warning("what lies in the module cache is still offered", error=str(error))
+            log.warning(
+                "failed to clear the index of Go's module cache; its files are still offered", error=str(error)
+            )
 
     async def _watch(self, module_cache: ModuleCache) -> None:
         scanner, after = self._store.scanner(module_cache), time.monotonic() + self._limits.unrested
-        retry = Retry("scan the module cache", Backoff(self._limits.rescan))
+        retry = Retry("scan Go's module cache", Backoff(self._limits.rescan))
         while True:
             try:
                 report = await trio.to_thread.run_sync(
                     scanner.scan, _resting(time.thread_time, self._limits.share, after=after)
                 )
                 self.is_scanned = True
-                log.debug("took stock of the module cache", files=report.files, new=report.new, gone=report.gone)
+                log.debug("scanned Go's module cache", files=report.files, new=report.new, gone=report.gone)
                 # Counts waiting for the disk too, which builds need.
                 if await trio.to_thread.run_sync(
                     scanner.verify, _resting(time.monotonic, self._limits.share, after=after)
@@ -104,9 +106,9 @@ class Upkeep:
                 await trio.to_thread.run_sync(self._store.rotate_log)
                 report = await self._store.scrub()
                 if report.damaged:
-                    log.warning("damaged files were found and set aside", files=report.damaged)
+                    log.warning("quarantined corrupt files", files=report.damaged)
             except StoreError as error:
-                log.warning("the store cannot be read through", error=str(error))
+                log.warning("cache scrub failed", error=str(error))
             await trio.sleep(self._limits.rescrub)
 
 

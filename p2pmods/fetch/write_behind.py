@@ -200,7 +200,7 @@ class WriteBehind:
             return [self._commit(item.verified, item.content) for item in items]
 
         errors: list[Exception | None] = []
-        with border("a commit") as run:
+        with border("a cache write") as run:
             errors = await trio.to_thread.run_sync(commit_each, limiter=self._writers)
         if run.fault is not None:  # no thread could be had: nothing of this is kept, and nobody may wait for it
             errors = [StoreError(words(run.fault))] * len(items)
@@ -234,9 +234,9 @@ class WriteBehind:
         if isinstance(error, StoreError):
             self.record_unstored(verified.key, str(error))
         elif isinstance(error, (HashMismatch, Poisoned, Tombstoned)):
-            log.warning("a file was passed on but not kept", file=str(verified.key), error=str(error))
+            log.warning("served a file but the cache rejected it", file=str(verified.key), error=str(error))
         elif error is not None:
-            log_fault("a commit", error, file=str(verified.key))
+            log_fault("a cache write", error, file=str(verified.key))
 
     def _dequeue(self, items: Iterable[_Item]) -> None:
         actions: list[Callable[[], object]] = []
@@ -252,7 +252,7 @@ class WriteBehind:
         self._batch_done.set()
         self._batch_done = trio.Event()
         for action in actions:
-            with border("what follows a commit"):
+            with border("a callback after a cache write"):
                 action()
 
 

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from p2pmods.httpd.service import Service
 
 _DISCARD = 64 << 10
-_TOO_SLOW = last_words(408, "the request took too long to arrive")
+_TOO_SLOW = last_words(408, "timed out reading the request")
 _TURNED_AWAY = last_words(503, "too many connections")
 
 
@@ -93,7 +93,7 @@ class Connection:
     async def run(self) -> None:
         """Serve until the client or a deadline ends the connection. Raises only cancellations."""
         try:
-            with border("a connection", self._service.report) as served:
+            with border("an HTTP connection", self._service.report) as served:
                 try:
                     await self._serve()
                     await self._linger()

@@ -65,14 +65,14 @@ def decode_path(path: str) -> str:
     if "%" not in path:
         return path
     if any(not _HEX.match(digits) for digits in _PERCENT.findall(path)):
-        raise MalformedData("request path", "a % without two hex digits")
+        raise MalformedData("request path", "invalid percent-encoding")
     try:
         raw = _PERCENT.sub(lambda match: chr(int(match[1], 16)), path).encode("latin-1")
         decoded = raw.decode("utf-8")
     except UnicodeError:
-        raise MalformedData("request path", "not UTF-8") from None
+        raise MalformedData("request path", "invalid UTF-8") from None
     if raw.count(b"/") != path.count("/"):
-        raise MalformedData("request path", "an encoded slash")
+        raise MalformedData("request path", "contains an encoded slash")
     if any(ord(c) < 0x20 or ord(c) == 0x7F for c in decoded):
-        raise MalformedData("request path", "a control character")
+        raise MalformedData("request path", "contains a control character")
     return decoded

@@ -22,9 +22,9 @@ if TYPE_CHECKING:
 _ACCEPTS_PER_TURN: Final = 64  # connections taken before other tasks run
 _LISTENER_GONE: Final = frozenset({errno.EBADF, errno.EINVAL, errno.ENOTSOCK})
 _REASONS = {
-    errno.EADDRINUSE: "another program listens there",
-    errno.EADDRNOTAVAIL: "this machine has no such address",
-    errno.EACCES: "not permitted",
+    errno.EADDRINUSE: "address already in use",
+    errno.EADDRNOTAVAIL: "address not available on this machine",
+    errno.EACCES: "permission denied",
 }
 
 # The system's default may be BBR, whose pacing slows down large zips on loopback for no benefit.
@@ -56,7 +56,7 @@ async def listen(host: str, port: int, *, backlog: int = 512) -> list[socket.soc
     try:
         found = await trio.socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     except (OSError, UnicodeError) as error:
-        raise CannotListen(host, port, "the host name is not known") from error
+        raise CannotListen(host, port, "unknown host name") from error
     listeners: list[socket.socket] = []
     try:
         for family, _, _, _, where in dict.fromkeys(found):
@@ -90,7 +90,7 @@ async def accept_from(
                 sock.setblocking(False)
                 with contextlib.suppress(OSError):
                     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                with border("a new connection", client=where[0]) as new:
+                with border("HTTP connection setup", client=where[0]) as new:
                     welcome(sock, where[0])
                 if new.fault is not None:
                     sock.close()

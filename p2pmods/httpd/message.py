@@ -92,7 +92,7 @@ class FileBody:
     def fd(self) -> int:
         """Raises ValueError once closed."""
         if self._fd < 0:
-            raise ValueError("the file of this body is closed")
+            raise ValueError("the response body's file is closed")
         return self._fd
 
     def close(self) -> None:
@@ -129,7 +129,7 @@ class Response:
     def __post_init__(self) -> None:
         for name, value in self.headers:
             if not _is_sendable(name, value):
-                raise ValueError(f"header {printable(name)}: {printable(value)!r} cannot be sent")
+                raise ValueError(f"invalid header {printable(name)}: {printable(value)!r}")
 
     def header(self, name: str) -> str | None:
         """The first value of the header `name` (in lower case), or None."""
@@ -168,7 +168,7 @@ def ready_made(response: Response) -> bytes:
     """A complete keep-alive answer to a GET as bytes, for the `fast` hook. The body must be bytes or None."""
     body = response.body
     if body is not None and not isinstance(body, bytes):
-        raise TypeError("only a body of bytes can be made ready")
+        raise TypeError("only an in-memory body can be pre-rendered")
     content = body or b""
     headers = list(response.headers)
     if response.status == 200 and response.header("etag") is not None:

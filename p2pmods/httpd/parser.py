@@ -225,35 +225,35 @@ class RequestParser:
 
     def _check_waste(self) -> None:
         if self.in_body and self._waste > self._limits.head_bytes:
-            self._refuse(400, "endless chunk extension or trailer")
+            self._refuse(400, "chunk extension or trailer too long")
         elif len(self._target) > self._limits.target_bytes:
             self._refuse(414, "request target too long")
         elif self._waste > self._limits.head_bytes:
-            self._refuse(431, "request head too large")
+            self._refuse(431, "request headers too large")
 
     def _check_head(self) -> Refusal | None:
         if self._version not in ("1.1", "1.0"):
-            return Refusal(505, "HTTP/1.1 is spoken here")
+            return Refusal(505, "unsupported HTTP version: only 1.0 and 1.1 are supported")
         if self._method == "CONNECT" or self._target.startswith(b"http"):
-            return Refusal(405, "this is not a forward proxy; put its address into GOPROXY")
+            return Refusal(405, "this is not a forward proxy\nhint: set its URL in GOPROXY, not in HTTP_PROXY")
         if len(self._target) > self._limits.target_bytes:
             return Refusal(414, "request target too long")
         if not is_target(self._target):
             return Refusal(400, "malformed request target")
         if self._version == "1.1" and not self._headers.get("host"):
-            return Refusal(400, "a Host header is required")
+            return Refusal(400, "missing Host header")
         return None
 
     def _check_framing(self) -> Refusal | None:
         coding, length = self._headers.get("transfer-encoding"), self._headers.get("content-length")
         expect = self._headers.get("expect", "").lower()
         if coding is not None and (coding.lower() != "chunked" or length is not None or self._version == "1.0"):
-            return Refusal(400, "transfer encoding not understood")
+            return Refusal(400, "unsupported transfer encoding")
         has_body = coding is not None or (length is not None and int(length) > 0)
         if has_body and self._parser.should_upgrade():
-            return Refusal(400, "an upgrade with a body")
+            return Refusal(400, "upgrade requests cannot have a body")
         if expect not in ("", "100-continue"):
-            return Refusal(417, "expectation not understood")
+            return Refusal(417, "unsupported Expect header")
         self._max_body = 0
         if not has_body:
             return None
@@ -270,5 +270,5 @@ class RequestParser:
         else:
             self.upload, self._max_body = taken, taken.limit
         if self._max_body <= 0 or length > self._max_body:
-            return Refusal(413, "request body too large" if self._max_body else "no request body is taken here")
+            return Refusal(413, "request body too large" if self._max_body else "request body not allowed")
         return None

@@ -149,9 +149,9 @@ class Server:
                     service.progress_at = trio.current_time()
                 if not is_announced and (requests := self._count_busy()):
                     is_announced = True
-                    log.info("stopping; waiting for the requests in progress", requests=requests)
+                    log.info("shutting down; waiting for requests in progress", requests=requests)
         if requests := self._count_busy():
-            log.warning("stopped before all requests were answered", requests=requests)
+            log.warning("shut down with requests still in progress", requests=requests)
 
     def _count_busy(self) -> int:
         return sum(connection.is_busy for connection in self._connections)
@@ -167,7 +167,7 @@ class Server:
         while True:
             now = self._service.clock = trio.current_time()
             for connection in self._connections:
-                with border("a connection", self._service.report):
+                with border("an HTTP connection", self._service.report):
                     if connection.deadline < now:
                         connection.expire()
                     connection.stop_if_hung_up()

@@ -54,7 +54,7 @@ class Service:
 
     async def respond(self, request: Request) -> Response:
         """The handler's answer, or a 500 when it fails. Raises only cancellations."""
-        with border("a request", partial(self.report, request=request)) as run:
+        with border("an HTTP request handler", partial(self.report, request=request)) as run:
             refusal = self._admit(request.headers)
             response = refusal if refusal is not None else await self._handler(request)
             self.handled += 1

@@ -59,7 +59,7 @@ function size(bytes) {
 }
 
 function duration(seconds) {
-  if (seconds < 60) return "a moment";
+  if (seconds < 60) return "less than a minute";
   if (seconds < 3600) return count(Math.floor(seconds / 60), "minute");
   return seconds < 86400 ? count(Math.floor(seconds / 3600), "hour") : count(Math.floor(seconds / 86400), "day");
 }
@@ -97,7 +97,7 @@ class Silent extends Error {}
 
 async function ask(path, options) {
   const answer = await fetch(API + path, options).catch(() => {
-    throw new Silent("The node does not answer. This page goes on when it does.");
+    throw new Silent("The node is not responding. The dashboard will reconnect automatically.");
   });
   if (answer.status === 401) throw new Locked();
   if (answer.status === 404) return null;
@@ -116,7 +116,7 @@ async function redeem() {
     sessionStorage.setItem(KEY, (await ask("keys", { method: "POST", body: JSON.stringify({ link }) })).key);
   } catch (error) {
     lock(
-      error instanceof Locked ? "This link was used before, or is too old. Each link opens one tab." : error.message,
+      error instanceof Locked ? "This link has expired or was already used. Each link works once." : error.message,
     );
   }
 }
@@ -134,7 +134,7 @@ const guarded = (work) => async () => {
   try {
     await work();
   } catch (error) {
-    if (error instanceof Locked) lock("The node was started anew, and this tab's key is no longer good.");
+    if (error instanceof Locked) lock("This tab was signed out because the node restarted.");
     else $("notice").textContent = show(error.message);
   }
 };
@@ -172,12 +172,13 @@ function measure() {
 
 function drawState() {
   const { mesh, upstream } = live;
-  const outside = { online: "outside reachable", offline: "outside not reachable", off: "nothing outside is asked" };
-  const notes = [upstream.state === "online" && !upstream.asked ? "nothing asked outside yet" : outside[upstream.state]];
-  if (mesh.state === "off") notes.push(`alone: ${mesh.problem}`);
-  else if (mesh.state === "paused") notes.push("gives nothing: paused");
-  else if (mesh.reluctance) notes.push(`gives nothing now: ${mesh.reluctance}`);
-  if (status.health.captive) notes.push("a login page is in the way");
+  const outside = { online: "upstream reachable", offline: "upstream unreachable", off: "upstream disabled" };
+  const isUntried = upstream.state === "online" && !upstream.asked;
+  const notes = [isUntried ? "upstream not contacted yet" : outside[upstream.state]];
+  if (mesh.state === "off") notes.push(`peer-to-peer off: ${mesh.problem}`);
+  else if (mesh.state === "paused") notes.push("uploads paused");
+  else if (mesh.reluctance) notes.push(`uploads suspended: ${mesh.reluctance}`);
+  if (status.health.captive) notes.push("captive portal detected");
   if (status.trouble) notes.push(status.trouble);
   $("state").textContent = show(notes.join(" · "));
   $("name").textContent = show(status.name ?? status.node_id.slice(0, 8));
@@ -187,16 +188,16 @@ function drawState() {
 function drawHeadline() {
   const split = ({ peer, upstream, vcs }) => [peer.bytes, upstream.bytes + vcs.bytes];
   let [room, outside] = split(live.traffic);
-  let [gave, takers] = [live.given.bytes, count(live.given.machines, "machine")];
+  let [gave, takers] = [live.given.bytes, count(live.given.machines, "peer")];
   const isOfNow = room + outside + gave > 0;
-  if (!isOfNow) [room, outside, gave, takers] = [...split(status.traffic), status.given.bytes, "others"];
+  if (!isOfNow) [room, outside, gave, takers] = [...split(status.traffic), status.given.bytes, "peers"];
   const texts = [room && size(room), outside && size(outside), gave && `${size(gave)} to ${takers}`];
   fill("headline", texts, ([near, far, given]) => {
-    const gives = given ? [el("span.line", el("span.in", `Gave ${given}`), ".")] : [];
+    const gives = given ? [el("span.line", el("span.in", `Uploaded ${given}`), ".")] : [];
     if (!near && !far) return given ? gives : ["Ready for the first build."];
-    if (!near) return [el("span.out", `${far} came from outside`), ", nothing from the room yet.", ...gives];
-    const rest = far ? [", ", el("span.out", `${far} from outside`), "."] : [", nothing from outside."];
-    return [el("span.in", `${near} came from the room`), ...rest, ...gives];
+    if (!near) return ["Downloaded ", el("span.out", `${far} from upstream`), ", nothing from peers yet.", ...gives];
+    const rest = far ? [" and ", el("span.out", `${far} from upstream`), "."] : [", nothing from upstream."];
+    return ["Downloaded ", el("span.in", `${near} from peers`), ...rest, ...gives];
   });
   $("share").hidden = !(room + outside);
   [...$("share").children].forEach((bar, i) => {
@@ -204,12 +205,10 @@ function drawHeadline() {
     bar.hidden = ![room, outside][i];
   });
   const others = live.peers.filter(isHere).length;
-  const here = others
-    ? `${count(others, "other machine")} ${others === 1 ? "is" : "are"} here.`
-    : "No other machine is here.";
+  const here = others ? `${count(others, "peer")} ${others === 1 ? "is" : "are"} online.` : "No peers are online.";
   const since = isOfNow
-    ? `This node was started ${duration(status.uptime_s)} ago.`
-    : "Nothing was fetched or given since this node was started.";
+    ? `The node started ${duration(status.uptime_s)} ago.`
+    : "Nothing has been downloaded or uploaded since the node started.";
   $("lead").textContent = `${since} ${here}`;
 }
 
@@ -220,12 +219,12 @@ function drawRoom() {
   const here = live.peers.filter(isHere).sort((a, b) => speed(b) - speed(a) || total(b) - total(a));
   const around = here.slice(0, RING).map((peer) => {
     const [into, from] = [rate(`from ${peer.node_id}`), rate(`to ${peer.node_id}`)];
-    const text = into || from ? (into >= from ? `gives ${size(into)}/s` : `takes ${size(from)}/s`) : "";
+    const text = into || from ? (into >= from ? `sending ${size(into)}/s` : `receiving ${size(from)}/s`) : "";
     return { name: nameOf(peer.node_id), kind: text ? "busy" : "", text, into, from };
   });
   around.sort((a, b) => a.name.localeCompare(b.name));
   const into = rate("outside");
-  around.unshift({ name: "outside", kind: "out", text: into ? `gives ${size(into)}/s` : "", into, from: 0 });
+  around.unshift({ name: "upstream", kind: "out", text: into ? `sending ${size(into)}/s` : "", into, from: 0 });
 
   const isSmall = around.length < 3;
   const middle = { x: around.length === 1 ? 35 : 50, y: isSmall ? 40 : 50 }; // per cent
@@ -236,7 +235,7 @@ function drawRoom() {
     one.side = one.y < middle.y - 1 ? ".above" : "";
   });
   const more = here.length - RING;
-  const text = more > 0 ? `${more} more are here` : status.name ? "this machine" : "";
+  const text = more > 0 ? `${count(more, "more peer")} online` : status.name ? "this machine" : "";
   $("room").classList.toggle("few", isSmall);
   fill("machines", [{ ...middle, name: status.name ?? "this machine", kind: "me", text }, ...around], (all) =>
     all.map(machine),
@@ -271,7 +270,7 @@ const transfers = new Map(); // by who gives or gets: [what, when, speed, colour
 function drawTransfers() {
   for (const move of transfers.values()) move[2] = 0;
   const add = (who, what, speed, colour) => {
-    if (speed) transfers.set(who, [what ?? "small files", measured, speed, colour]);
+    if (speed) transfers.set(who, [what ?? "metadata", measured, speed, colour]);
     else if (what && !transfers.has(who)) transfers.set(who, [what, null, 0, colour]); // before this page was opened
   };
   for (const { node_id: node, receiving, giving } of live.peers) {
@@ -279,7 +278,7 @@ function drawTransfers() {
     add(`to ${nameOf(node)}`, giving, rate(`to ${node}`), "in");
   }
   const [first, ...others] = live.upstream.fetching;
-  add("from outside", others.length ? `${first} and ${others.length} more` : first, rate("outside"), "out");
+  add("from upstream", others.length ? `${first} and ${others.length} more` : first, rate("outside"), "out");
   const when = (at) => {
     if (at === null) return "earlier";
     return measured - at > NOW ? `${duration((measured - at) / 1000)} ago` : "just now";
@@ -294,7 +293,7 @@ function drawTransfers() {
     colour,
   ]);
   const isAlone = live.mesh.state !== "off" && !live.peers.some(isHere);
-  const none = isAlone ? "Machines of this network appear here once they run p2pmods up." : "Nothing is on its way.";
+  const none = isAlone ? "Other machines on your LAN appear here when they run p2pmods." : "No transfers yet.";
   fill("transfers", data.length ? data : none, () =>
     data.length
       ? data.map(([what, who, speed, colour]) =>
@@ -304,18 +303,26 @@ function drawTransfers() {
   );
 }
 
-function commandRow({ at, command: name, count: times, directory, modules, sources, givers, missing, ...rest }) {
+function commandRow({ at, command: name, count: times, directory, zips, go_mods, givers, missing, ...rest }) {
   const when = new Date(at * 1000).toLocaleString("en-GB", { weekday: "short", hour: "2-digit", minute: "2-digit" });
-  const from = (...kinds) => kinds.reduce((sum, kind) => sum + (sources[kind]?.modules ?? 0), 0);
-  const who = count(givers.colleagues + givers.strangers, givers.strangers ? "machine" : "colleague");
+  const [files, noun] = zips.count || !go_mods.count ? [zips, "module"] : [go_mods, "go.mod file"];
+  const from = (...kinds) => kinds.reduce((sum, kind) => sum + (files.sources[kind] ?? 0), 0);
+  const peers = givers.colleagues + givers.strangers;
+  const who = count(peers, peers === givers.teammates ? "teammate" : "peer");
   const part = (colour, number, whom) => (number ? [", ", el(`span.${colour}`, `${number} from ${whom}`)] : []);
-  const parts = [...part("in", from("peer"), who), ...part("out", from("upstream", "vcs"), "outside")];
+  const parts = [
+    ...part("in", from("peer"), who),
+    ...part("soft", from("store", "module-cache"), "cache"),
+    ...part("out", from("upstream"), "upstream"),
+    ...part("out", from("vcs"), "version control"),
+  ];
+  const failure = ({ name: file, reason }) => `failed to get ${file}: ${reason.replace(`${file}: `, "")}`;
   return el(
     "li",
     el("span", el("code", name), times > 1 && el("small", ` ${count(times, "command")}`)),
-    el("span.now", count(modules, "module"), parts, rest.running ? ", running" : `, ${rest.waited_s.toFixed(1)} s`),
+    el("span.now", count(files.count, noun), parts, rest.running ? ", running" : `, ${rest.waited_s.toFixed(1)} s`),
     el("small.wide", `${when} · ${directory}`),
-    missing.slice(0, 1).map((one) => el("span.wide.bad", `missing ${one.name}: ${one.reason.replace(`${one.name}: `, "")}`)),
+    missing.slice(0, 1).map((one) => el("span.wide.bad", failure(one))),
   );
 }
 
@@ -324,7 +331,7 @@ function drawProjects({ projects }) {
     if (!projects.length)
       return el(
         "li",
-        el("span.soft.wide", "Unknown yet. In a Go project type"),
+        el("span.soft.wide", "No projects yet. To add one, run this in its directory:"),
         el("span.wide", command(hint("run -- go build ./..."))),
       );
     return projects.map(({ directory, modules, missing }) => {
@@ -334,7 +341,7 @@ function drawProjects({ projects }) {
         el("span", el(missing ? "b.out" : "b.in", missing ? "? " : "✓ "), el("b", directory.split(/[\\/]/).pop())),
         el(
           "span.now",
-          missing ? `perhaps not: ${count(missing, "file")} missing` : `yes, ${count(modules, "module")}`,
+          missing ? `may not build: ${count(missing, "file")} missing` : `ready, ${count(modules, "module")}`,
         ),
         el("small.wide", directory),
         path ? el("span.wide", command(hint(`get ${path}`))) : null,
@@ -347,15 +354,15 @@ function drawHere() {
   const { held, sumdb, mesh, peer, today } = status;
   const { module_cache: cached, unproven } = held;
   const rows = [
-    ["holds", `${count(held.modules, "module")}, ${size(held.bytes)}${held.limit ? ` of ${size(held.limit)}` : ""}`],
+    ["Cache", `${count(held.zips, "module")}, ${size(held.bytes)}${held.limit ? ` of ${size(held.limit)}` : ""}`],
   ];
-  if (cached?.modules) rows.push(["go's cache", `${count(cached.modules, "more module")}, ${size(cached.bytes)}`]);
+  if (cached?.zips) rows.push(["Go's module cache", `${count(cached.zips, "more module")}, ${size(cached.bytes)}`]);
   const saved = today.peer.bytes + today.store.bytes + today["module-cache"].bytes;
-  if (saved) rows.push(["saved today", `${size(saved)} of downloads, ${size(today.peer.bytes)} of it by the room`]);
-  if (!["ok", "unreached"].includes(sumdb.state)) rows.push(["proofs", `${sumdb.name}: ${sumdb.state}`]);
+  if (saved) rows.push(["Saved today", `${size(saved)} of downloads (${size(today.peer.bytes)} from peers)`]);
+  if (!["ok", "unreached"].includes(sumdb.state)) rows.push(["Checksums", `${sumdb.name}: ${sumdb.state}`]);
   else if (unproven != null)
-    rows.push(["proofs", unproven ? `${count(unproven, "file")} without one yet` : "everything public is proven"]);
-  if (mesh.state !== "off") rows.push(["swarm", peer ? `${mesh.swarm}, found at ${peer}` : mesh.swarm]);
+    rows.push(["Checksums", unproven ? `${count(unproven, "file")} not verified yet` : "all public modules verified"]);
+  if (mesh.state !== "off") rows.push(["Swarm", peer ? `${mesh.swarm}, listening on ${peer}` : mesh.swarm]);
   fill("here", rows, () => rows.flatMap(([name, text]) => [el("dt", name), el("dd", text)]));
 }
 
@@ -366,23 +373,24 @@ function drawGuests() {
   if (!share) return;
   const bytes = share.clients.reduce((sum, client) => sum + client.bytes, 0);
   const taken = bytes
-    ? `${count(share.clients.length, "machine")} took ${size(bytes)}.`
-    : "Nobody has taken anything yet.";
-  fill("guests", [share.line, taken], ([line]) => [el("p", "Type this there:"), command(line), el("p.soft", taken)]);
+    ? `${count(share.clients.length, "machine")} downloaded ${size(bytes)}.`
+    : "No downloads yet.";
+  const prompt = "Run this on the other machine:";
+  fill("guests", [share.line, taken], ([line]) => [el("p", prompt), command(line), el("p.soft", taken)]);
 }
 
 async function drawAlarms() {
   const alarms = status.alarms.length ? (await get("alarms")).alarms : [];
   $("alarms").hidden = !alarms.length;
-  $("alarms-title").textContent = alarms.length === 1 ? "One thing needs you" : `${alarms.length} things need you`;
+  $("alarms-title").textContent = `${count(alarms.length, "alarm needs", "alarms need")} your attention`;
   fill("alarm-list", alarms.slice(-ROWS).reverse(), (newest) =>
     newest.map(({ what, advice, since, short }) =>
       el(
         "li",
-        el("p", el("b", what), `, ${ago(since)}.`),
+        el("p", el("b", what), ` (${ago(since)})`),
         el("p", `What to do: ${advice}.`),
-        command(hint(`alarms show ${short}`), "tells all that is known"),
-        command(hint(`alarms clear ${short}`), "ends it, once you have looked"),
+        command(hint(`alarms show ${short}`), "Show the details"),
+        command(hint(`alarms clear ${short}`), "Clear the alarm after you have reviewed it"),
       ),
     ),
   );
@@ -390,15 +398,22 @@ async function drawAlarms() {
 
 // A module
 
-const KINDS = { peer: "another machine", vcs: "version control", "module-cache": "go's module cache", store: "here" };
+const KINDS = { peer: "peer", vcs: "version control", "module-cache": "Go's module cache", store: "cache" };
 const kindOf = ({ kind }) => KINDS[kind] ?? kind;
 const source = (one) => `${one.kind === "peer" ? nameOf(one.id) : `${kindOf(one)} ${one.id}`}, ${ago(one.at)}`;
 
+const MARKS = {
+  removed: "blocked by you",
+  poisoned: "quarantined (checksum conflict)",
+  malware: "withdrawn by the upstream as malware",
+  blocked: "blocked by the upstream",
+};
+
 const PROOFS = {
-  sumdb: ({ database, record }) => `${database} has its hash in record ${record.toLocaleString("en")}`,
-  pin: ({ origin }) => `${origin} lists its hash`,
+  sumdb: ({ database, record }) => `verified by ${database} (record ${record.toLocaleString("en")})`,
+  pin: ({ origin }) => `matches ${origin}`,
   signed: ({ signers }) => `signed by ${signers.map(nameOf).join(", ")}`,
-  published: ({ publisher }) => `published here by ${publisher}`,
+  published: ({ publisher }) => `published on this node by ${publisher}`,
 };
 
 function why({ files, pinned, refused, marks, cooldown }) {
@@ -406,13 +421,13 @@ function why({ files, pinned, refused, marks, cooldown }) {
   for (const { name, size: bytes, source: from, evidence, h1 } of files) {
     const proofs = evidence.map((one) => PROOFS[one.kind]?.(one)).filter(Boolean);
     rows.push([name, `${size(bytes)} from ${source(from)}`]);
-    rows.push(["", proofs.join("; ") || (name === "info" ? "an .info has no proof" : "nothing proves it yet")]);
+    rows.push(["", proofs.join("; ") || (name === "info" ? ".info files have no checksum" : "not verified yet")]);
     if (h1) rows.push(["", el("code", h1)]);
   }
-  for (const { name, h1 } of pinned) rows.push([name, `for builds whose go.sum lists ${h1}`]);
-  for (const one of refused) rows.push(["refused", `${one.name} from ${source(one.source)}: ${one.reason}`]);
-  if (cooldown) rows.push(["cooldown", `lists leave it out until ${cooldown.until}`]);
-  for (const { state, at, reason } of marks) rows.push([state, `${ago(at)} ${reason}`]);
+  for (const { name, h1 } of pinned) rows.push([name, `served only to builds whose go.sum lists ${h1}`]);
+  for (const one of refused) rows.push(["rejected", `${one.name} from ${source(one.source)}: ${one.reason}`]);
+  if (cooldown) rows.push(["cooldown", `hidden from version lists until ${cooldown.until}`]);
+  for (const { state, at, reason } of marks) rows.push([MARKS[state] ?? state, [ago(at), reason].filter(Boolean).join(": ")]);
   return el(
     "dl",
     rows.flatMap(([term, text]) => [el("dt", term), el("dd", text)]),
@@ -420,12 +435,12 @@ function why({ files, pinned, refused, marks, cooldown }) {
 }
 
 function moduleRow({ module, version, bytes, proven, zip }) {
-  const facts = zip == null ? "" : `${size(bytes)} · ${zip ? (proven ? "proven" : "not proven") : "go.mod only"}`;
+  const facts = zip == null ? "" : `${size(bytes)} · ${zip ? (proven ? "verified" : "unverified") : "go.mod only"}`;
   const row = el("details", el("summary", el("code", `${module}@${version}`), el("small", facts)));
   const load = async () => {
     if (!row.open || row.children.length > 1) return;
     const found = await get(`why?${new URLSearchParams({ module, version })}`);
-    row.append(found ? why(found) : el("p.soft", "Nothing is known of it any more."));
+    row.append(found ? why(found) : el("p.soft", "This version is no longer cached."));
   };
   row.addEventListener("toggle", guarded(load));
   return row;
@@ -438,17 +453,19 @@ async function search() {
   const found = await get(`held?${new URLSearchParams({ text })}`);
   let { count: all, modules } = found;
   const matches = count(all, "match", "matches");
-  let note = text ? `${matches}.` : `${count(all, "module version")} here, the newest first.`;
-  if (text && all > modules.length) note = `${matches}, the first ${modules.length} of them: type more to see fewer.`;
+  let note = text
+    ? `${matches}.`
+    : `${count(all, "version")} cached, including those with only a go.mod file. Most recently cached first.`;
+  if (text && all > modules.length) note = `Showing ${modules.length} of ${matches}. Type more to narrow the search.`;
   if (!all) {
     const [, module, version] = text.match(/^(.+)@(.+)$/) ?? []; // of what is not held, something may be known
     const known = module && (await get(`why?${new URLSearchParams({ module, version })}`).catch(() => null));
     if (known) modules = [{ module, version }];
     note = known
-      ? "Not here, but this is known:"
+      ? "This version is not cached, but the node has a record of it:"
       : text
-        ? "No module here has that in its name."
-        : "No modules are here yet.";
+        ? "No cached modules match."
+        : "No modules are cached yet.";
   }
   if (text !== searched) return; // typed on meanwhile
   $("found").textContent = note;
@@ -472,49 +489,49 @@ function table(head, rows, none) {
   );
 }
 
+const PEER_STATES = { alive: "online", leaf: "online", linked: "online", suspect: "unresponsive", dead: "offline" };
+
 const PANELS = {
   peers() {
     const rows = live.peers.map((peer) => [
       nameOf(peer.node_id),
-      isHere(peer) ? "here" : peer.state,
+      PEER_STATES[peer.state] ?? peer.state,
       peer.address,
       peer.rtt_ms == null ? "" : `${peer.rtt_ms.toFixed(1)} ms`,
       size(peer.received.bytes),
       size(peer.given.bytes),
     ]);
     rows.sort(([a], [b]) => a.localeCompare(b));
-    const head = ["machine", "is", "address", "round trip", "gave to this one", "got from this one"];
-    return table(head, rows, "No other machine has been here.");
+    const head = ["Peer", "State", "Address", "Latency", "Downloaded", "Uploaded"];
+    return table(head, rows, "No peers have connected yet.");
   },
   async refused() {
     const { withdrawn, refused } = await get("refused");
-    const states = {
-      removed: `removed by p2pmods rm; ${hint("get MODULE")} brings it back`,
-      poisoned: "poisoned: see the alarm",
-      malware: "withdrawn by the upstream as malware",
-      blocked: "blocked by the upstream",
+    const explain = (reason, advice) => (advice ? [reason, el("br"), el("small", `hint: ${advice}`)] : reason);
+    const marked = ({ module, version, state }) => {
+      const advice = {
+        removed: `unblock it with \`${hint(`get ${module}@${version}`)}\``,
+        poisoned: `run \`${hint("alarms")}\` for details`,
+      };
+      return explain(MARKS[state], advice[state]);
     };
     const cause = (one) => one.hint || one.tried.map((pair) => pair.join(": ")).join("; ") || one.verdict;
     const rows = [
-      ...withdrawn.map((one) => [`${one.module}@${one.version}`, states[one.state], ago(one.at)]),
+      ...withdrawn.map((one) => [`${one.module}@${one.version}`, marked(one), ago(one.at)]),
       ...refused.map((one) => [
         `${one.module}@${one.version}.${one.name}`,
         one.reason,
-        `${kindOf(one.source)}, ${ago(one.source.at)}`,
+        `${ago(one.source.at)}, from ${kindOf(one.source)}`,
       ]),
-      ...status.failures.map((one) => [
-        one.name,
-        one.advice ? `${cause(one)}; ${one.advice}` : cause(one),
-        ago(one.at),
-      ]),
+      ...status.failures.map((one) => [one.name, explain(cause(one), one.advice), ago(one.at)]),
     ];
-    return table(["version", "why", "from"], rows, "Nothing was refused, and nothing that was asked for is missing.");
+    return table(["Module", "Reason", "When"], rows, "No blocked modules or failed requests.");
   },
   async settings() {
     const settings = Object.entries(await get("config"));
     settings.sort(([, a], [, b]) => (a.origin === "default") - (b.origin === "default"));
     const rows = settings.map(([key, { value, origin }]) => [key, el("code", value || "–"), origin]);
-    return table(["setting", "value", "comes from"], rows);
+    return table(["Setting", "Value", "Source"], rows);
   },
 };
 
@@ -545,9 +562,9 @@ async function look() {
     const isRead = $("modules").querySelector("[open]") || $("modules").contains(document.activeElement);
     if (!isRead) await search(); // more may have come
     const [all, here] = [live.peers.length, live.peers.filter(isHere).length];
-    $("peers").querySelector("span").textContent = here < all ? `(${here} here, ${all - here} gone)` : `(${all})`;
+    $("peers").querySelector("span").textContent = here < all ? `(${here} online, ${all - here} offline)` : `(${all})`;
     $("refused").querySelector("span").textContent = status.failures.length
-      ? `(${status.failures.length} lately)`
+      ? `(${status.failures.length} recent)`
       : "";
   }
   drawState();

@@ -160,7 +160,7 @@ class DatabaseChecksums:
         try:
             head = open_head(note, self._log.verifier)
         except MalformedData as error:
-            raise PeerError(node_id, f"holds a tree head that is none: {error}") from error
+            raise PeerError(node_id, f"sent an invalid tree head: {error}") from error
         with contextlib.suppress(SourceError, SumdbError):
             if self._log.head is None:
                 await self._heads.find_first(self._for_heads)
@@ -231,5 +231,5 @@ class DatabaseChecksums:
         texts = data.removesuffix(b"\n\n").split(b"\n\n")
         leaves = b"".join(leaf_hash(text + b"\n") for text in texts)
         if len(leaves) != tile.width * HASH_SIZE or leaves != hashes:
-            raise SumdbError(f"{self.name}: the records of tile/{tile.path} are not those of the log")
+            raise SumdbError(f"{self.name}: the records of tile/{tile.path} do not match the log")
         return data

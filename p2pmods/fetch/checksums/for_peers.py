@@ -179,7 +179,7 @@ class ChecksumsForPeers:
         if len(self._singleflight) < self.limits.under_way:
             return self._singleflight.start(module, partial(self._prove, module))
         refused: SharedWork[Proof] = SharedWork()
-        refused.fail(SumdbError(f"{self.name}: too much is looked up for other nodes"))
+        refused.fail(SumdbError(f"{self.name}: too many lookups on behalf of peers"))
         return refused
 
     async def tile(self, path: str) -> bytes:
@@ -206,7 +206,7 @@ class ChecksumsForPeers:
     async def _current(self) -> DatabaseChecksums:
         """The second client, with a tree head no older than the node's own. Raises SumdbError."""
         if self._checksums.statistics().alarm is not None:
-            raise SumdbError(f"{self.name} is frozen: nothing new is accepted")
+            raise SumdbError(f"{self.name} is frozen, so no new records are accepted")
         if self._client is None or self._client.statistics().heads > self.limits.heads:
             self._client = self._new_client()
         view = self._client

@@ -109,19 +109,19 @@ class NoChecksums:
     growth = LogGrowth()
 
     async def supported(self) -> None:
-        raise Unavailable("checksum database", "is off (GOSUMDB)")
+        raise Unavailable("checksum database", "disabled by GOSUMDB=off")
 
     async def lookup(self, module: ModuleVersion) -> bytes:
-        raise Unavailable("checksum database", f"is off (GOSUMDB), no lookup of {module}")
+        raise Unavailable("checksum database", f"cannot look up {module}: disabled by GOSUMDB=off")
 
     async def tile(self, path: str) -> bytes:
-        raise Unavailable("checksum database", f"is off (GOSUMDB), no tile/{path}")
+        raise Unavailable("checksum database", f"cannot fetch tile/{path}: disabled by GOSUMDB=off")
 
     async def latest(self) -> bytes:
-        raise Unavailable("checksum database", "is off (GOSUMDB)")
+        raise Unavailable("checksum database", "disabled by GOSUMDB=off")
 
     async def prove(self, module: ModuleVersion) -> Proof:
-        raise Unavailable("checksum database", f"is off (GOSUMDB), no proof of {module}")
+        raise Unavailable("checksum database", f"cannot verify {module}: disabled by GOSUMDB=off")
 
     def held_proof(self, module: ModuleVersion) -> Proof | None:
         return None
@@ -130,7 +130,7 @@ class NoChecksums:
         return await self.prove(module)
 
     async def receive(self, module: ModuleVersion, bundle: RecordBundle | None, node_id: str) -> Proof:
-        raise Unavailable("checksum database", f"is off (GOSUMDB), no proof of {module}")
+        raise Unavailable("checksum database", f"cannot verify {module}: disabled by GOSUMDB=off")
 
     def reply(self, question: Question) -> Reply:
         return NotHeld()

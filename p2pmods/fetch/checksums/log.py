@@ -138,7 +138,7 @@ class CheckedLog:
         """
         ours = self._heads.get(head.size)
         if ours is not None and ours.tree != head.tree:
-            reason = f"two signed trees of size {head.size} with different roots"
+            reason = f"two signed tree heads of size {head.size} have different root hashes"
             raise self._freeze(SumdbSecurityError(self.name, ours.note, head.note, reason), {})
         if ours is not None or not head.size or head.tree in self._contained:
             return True
@@ -172,7 +172,7 @@ class CheckedLog:
     def refuse_when_frozen(self) -> None:
         if self.alarm is not None:
             evidence = ", ".join(self.alarm.evidence)
-            reason = f"frozen, nothing new is accepted: {self.alarm.reason} (see evidence/: {evidence})"
+            reason = f"frozen, so no new records are accepted: {self.alarm.reason} (saved in evidence/: {evidence})"
             raise SumdbSecurityError(self.name, b"", b"", reason)
 
     async def _fetch_tile(self, position: Position, source: LogSource) -> bytes:
@@ -304,4 +304,4 @@ class CheckedLog:
         try:
             return await trio.to_thread.run_sync(write)
         except StoreError as error:
-            raise Unavailable("this node's disk", str(error)) from error
+            raise Unavailable("local disk", str(error)) from error

@@ -96,7 +96,7 @@ class SeenHeads:
         count = len(self._unchecked)
         if not count or self._log.alarm is not None:
             return None
-        return f"{count} signed tree head{'s' * (count > 1)} could not be compared with this one yet"
+        return f"{count} signed tree head{'s' * (count > 1)} could not be checked for consistency yet"
 
     async def refresh(self, source: LogSource) -> None:
         """Advance S to the newest head of `source`; one that is not newer is only compared."""
@@ -107,7 +107,7 @@ class SeenHeads:
         except MalformedData as error:
             raise SumdbError(f"{self._log.name}: {error}") from error
         except NotFound as error:
-            raise Unavailable(error.source, f"tells no latest tree head: {error.reason}") from error
+            raise Unavailable(error.source, f"failed to get the latest tree head: {error.reason}") from error
         if self._is_newer(head):
             await self._go_to(head, source)
         else:
@@ -223,7 +223,7 @@ class SeenHeads:
                 await self._log.join(head, self._no_source)
                 return
         if not self._checks.take(now=trio.current_time()):
-            raise Unavailable(self._log.name, "showed too many tree heads to compare all of them now")
+            raise Unavailable(self._log.name, "too many tree heads are waiting for a consistency check")
         step = self.go_past if self._is_newer(head) else self._log.join
         await self._sources.with_upstream(partial(step, head))
 

@@ -50,7 +50,7 @@ class NoPeers:
         return ()
 
     async def ask(self, node_id: str, question: Question) -> object:
-        raise PeerError(node_id, "cannot be asked: this node is in no swarm")
+        raise PeerError(node_id, "unreachable because this node is not in a swarm")
 
     def blame(self, error: PeerError) -> None:
         return
@@ -99,7 +99,7 @@ class PeerLog:
         try:
             return AskRecord(self._log.name, module.path, module.version, _size(self._log), levels_wanted(self._log))
         except ValueError as error:
-            raise Unavailable(self.node_id, f"cannot be asked for {module}: {error}") from error
+            raise Unavailable(self.node_id, f"cannot request {module}: {error}") from error
 
     def _take(self, bundle: RecordBundle | HeadBundle) -> bytes:
         """Remember the tiles and the note in `bundle`, and return the note."""
@@ -110,9 +110,11 @@ class PeerLog:
     async def _ask(self, question: Question, wanted: type[T], what: str) -> T:
         answer = await self._peers().ask(self.node_id, question)
         if isinstance(answer, NotHeld):
-            raise Unavailable(self.node_id, f"does not hold {what}")
+            raise Unavailable(self.node_id, f"does not have {what}")
         if not isinstance(answer, wanted):
-            raise PeerError(self.node_id, f"answered with a {type(answer).__name__} when asked for {what}")
+            raise PeerError(
+                self.node_id, f"sent an unexpected {type(answer).__name__} in response to a request for {what}"
+            )
         return answer
 
 

@@ -76,13 +76,15 @@ class LogSources:
         try:
             return await race(attempts, losing=Exception)
         except NoOffer:
-            raise Unavailable(self._log.name, "this node stops") from None
+            raise Unavailable(self._log.name, "the node is shutting down") from None
         except P2pmodsError as failure:
             if isinstance(failure, Silent) and is_awaited():
                 return await self.with_upstream(attempt, is_hasty=False)
             if isinstance(failure, final) or not asked:
                 raise
-            raise Unavailable(self._log.name, f"{failure}; no help from peers ({len(asked)} asked)") from failure
+            raise Unavailable(
+                self._log.name, f"{failure} (also tried {len(asked)} peer{'s' * (len(asked) > 1)})"
+            ) from failure
 
     async def _with_peers(
         self, attempt: Callable[[LogSource], Awaitable[T]], module: ModuleVersion | None, asked: list[str]
@@ -102,7 +104,7 @@ class LogSources:
         """Run `attempt` with the upstream alone. `is_hasty`: give up when it is silent, as others can be asked."""
         with in_haste(0.0 if is_hasty else math.inf), patience(self._limits.upstream):
             return await attempt(self._upstream)
-        raise Unavailable(self._log.name, f"the proof did not arrive within {self._limits.upstream:.0f} seconds")
+        raise Unavailable(self._log.name, f"lookup timed out after {self._limits.upstream:.0f} seconds")
 
     async def with_peer(
         self, node_id: str, attempt: Callable[[LogSource], Awaitable[T]], bundle: RecordBundle | None = None
@@ -116,8 +118,8 @@ class LogSources:
             with trio.fail_after(self._limits.peer):
                 return await attempt(source)
         except trio.TooSlowError:
-            raise Unavailable(node_id, f"no proof from it within {self._limits.peer:.0f} seconds") from None
+            raise Unavailable(node_id, f"lookup timed out after {self._limits.peer:.0f} seconds") from None
         except SumdbSecurityError:
             raise
         except (SumdbError, MalformedData) as error:
-            raise PeerError(node_id, f"sent what proves nothing: {error}") from error
+            raise PeerError(node_id, f"sent an invalid proof: {error}") from error

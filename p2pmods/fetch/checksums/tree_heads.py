@@ -87,7 +87,7 @@ class TreeHeads:
             await self._seen.go_past(head, source)
             if not self._covers(record):
                 await self._seen.check(head, source.node_id)
-                raise MalformedData("lookup answer", f"record {record} comes with a tree of size {head.size}")
+                raise MalformedData("lookup answer", f"record {record} is outside its tree of size {head.size}")
 
     async def keep(self, head: TreeHead, record: int) -> None:
         """Add `head`, which came with `record`, to H if no older one there has it. Fetches nothing.
@@ -111,7 +111,7 @@ class TreeHeads:
             if theirs is not None and self.problem and width_in(tile.position, theirs.size) >= tile.width:
                 raise Unavailable(self._log.name, self.problem)
             size = self._log.head.size if self._log.head else 0
-            raise NotFound(self._log.name, f"tile/{tile.path} is not in the tree of size {size}, the newest here")
+            raise NotFound(self._log.name, f"tile/{tile.path} is not in the latest known tree (size {size})")
 
     async def follow_clients(self, *, local_only: bool = False) -> None:
         """Add the head that a local go command holds to H, or advance S to it, perhaps from local tiles only."""
@@ -136,7 +136,7 @@ class TreeHeads:
                 await self._sources.use(partial(self._seen.connect, head))
             self.problem = None
         except _FAILURES as error:
-            self.problem = f"a local client's tree head of size {head.size} cannot be joined: {error}"
+            self.problem = f"cannot check the `go` command's tree head (size {head.size}) for consistency: {error}"
 
     async def _merged_from_local_tiles(self, head: TreeHead) -> bool:
         try:

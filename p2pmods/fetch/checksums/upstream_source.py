@@ -68,7 +68,7 @@ class RemoteLog:
             return _exact(await self._read(f"tile/{tile.path}", tile.size), tile)
         except NotFound as error:
             if tile.is_full:
-                raise Unavailable(error.source, f"has no tile/{tile.path}: {error.reason}") from error
+                raise Unavailable(error.source, f"missing tile/{tile.path}: {error.reason}") from error
         return _exact(await self.tile(tile.full), tile.full)[: tile.size]
 
     async def data_tile(self, tile: Tile) -> bytes:
@@ -81,9 +81,9 @@ class RemoteLog:
             with patience(DEADLINE):
                 body = await self._source.fetch_sumdb(self._name, endpoint, url=self._url)
         if body is None:
-            raise Unavailable(self._name, f"no answer for {endpoint} within {DEADLINE:.0f} seconds")
+            raise Unavailable(self._name, f"request for {endpoint} timed out after {DEADLINE:.0f} seconds")
         if len(body) > limit:
-            raise MalformedData(endpoint, f"{len(body)} bytes, more than {limit}")
+            raise MalformedData(endpoint, f"{len(body)} bytes exceeds the limit of {limit}")
         return body
 
 
@@ -105,10 +105,10 @@ class NoSource:
         raise self._missing(f"tile/{tile.path}")
 
     def _missing(self, what: str) -> Unavailable:
-        return Unavailable(self._name, f"{what} is not here")
+        return Unavailable(self._name, f"{what} is not cached")
 
 
 def _exact(body: bytes, tile: Tile) -> bytes:
     if len(body) != tile.size:
-        raise MalformedData(f"tile/{tile.path}", f"{len(body)} bytes instead of {tile.size}")
+        raise MalformedData(f"tile/{tile.path}", f"got {len(body)} bytes, want {tile.size}")
     return body
