@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from p2pmods.cli.client import NodeRefused, RunningNode, find_node
 from p2pmods.errors import UserError
+from p2pmods.hints import hint
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -35,5 +36,6 @@ def node_of(data: Path) -> Iterator[RunningNode | NodeAtRest]:
         if isinstance(error, NodeRefused) and error.status != HTTPStatus.NOT_FOUND:
             raise
         raise UserError(
-            f"the node that runs (process {node.pid}) is of an earlier version: restart it, then type this again"
+            f"the running node (process {node.pid}) is too old for this command\n"
+            f"hint: restart the node (run `{hint('stop')}`, then start it again) and retry"
         ) from error

@@ -13,8 +13,9 @@ from typing import IO, TYPE_CHECKING, Any, Final
 from urllib.parse import quote, urlencode, urlsplit
 
 from p2pmods.cli.limits import LIMITS, CommandLimits
+from p2pmods.cli.output import HINT, split_hint
 from p2pmods.config.ownfile import MAX_NODE_FILE, NODE_FILE
-from p2pmods.errors import UserError, printable, words
+from p2pmods.errors import UserError, words
 from p2pmods.gomod.urls import parse_url
 from p2pmods.store.fs import elsewhere, is_ours, stream_regular
 
@@ -43,9 +44,9 @@ class RunningNode:
 
     def __post_init__(self) -> None:
         if not 0 <= self.pid <= MAX_PID or parse_url(self.api).scheme != "http":
-            raise ValueError("no process, or no address of a node")
+            raise ValueError("invalid process ID or node address")
         if not all(text.isascii() and text.isprintable() for text in (self.api, self.token)):
-            raise ValueError("an address or a token that cannot be sent")
+            raise ValueError("invalid characters in the address or token")
 
     def get(self, path: str, query: Mapping[str, str] | None = None) -> Any:
         """GET /-/api/v1/`path` and return the answer's JSON. Raises NodeRefused for a status other than 200."""
@@ -65,7 +66,8 @@ class RunningNode:
                     raise NodeRefused(response.status, _reason(response.read(MAX_ANSWER)))
                 yield from map(json.loads, response)
         except (OSError, ValueError) as error:
-            raise UserError(f"the node (process {self.pid}, {self.api}) hung up: {words(error)}") from error
+            node = f"the node (process {self.pid}, {self.api})"
+            raise UserError(f"lost the connection to {node}: {words(error)}") from error
 
     def delete(self, path: str) -> Any:
         """DELETE, otherwise as `get`."""
@@ -96,22 +98,21 @@ class RunningNode:
         try:
             status, answer = exchange(base, method, path, headers, body, deadline)
         except OSError as error:
-            raise UserError(f"the node (process {self.pid}, {self.api}) does not answer: {error}") from error
+            node = f"the node (process {self.pid}, {self.api})"
+            raise UserError(f"{node} is not responding: {words(error)}") from error
         if status not in (200, 201):
             raise NodeRefused(status, _reason(answer))
         try:
             return json.loads(answer)
         except (ValueError, RecursionError) as error:
-            raise UserError(
-                f"the node (process {self.pid}) answered {path} with something that is no JSON"
-            ) from error
+            raise UserError(f"the node (process {self.pid}) returned invalid JSON for {path}") from error
 
 
 class NodeRefused(UserError):
     """The node answered with an error; `status` is HTTP's."""
 
     def __init__(self, status: int, reason: str) -> None:
-        super().__init__(reason or f"the node answered {status}")
+        super().__init__(reason or f"the node returned HTTP {status}")
         self.status = status
 
 
@@ -134,10 +135,13 @@ def find_node(data: Path, limits: CommandLimits = LIMITS) -> RunningNode | None:
                 return None  # the program that does not answer there is not a node
             return node if _accepts_token(node, limits.health) else None
     except TimeoutError as error:
-        raise UserError(f"the node (process {node.pid}, {node.api}) does not answer") from error
+        raise UserError(
+            f"the node (process {node.pid}, {node.api}) is not responding\n"
+            f"hint: try again, or terminate process {node.pid} to stop it"
+        ) from error
     except _Overloaded as error:
         raise UserError(
-            f"the node (process {node.pid}, {node.api}) is running, but it has too many connections to answer.\n"
+            f"the node (process {node.pid}, {node.api}) is running, but it has too many connections to respond\n"
             f"hint: try again, or terminate process {node.pid} to stop it"
         ) from error
     except OSError:
@@ -170,7 +174,10 @@ def read_node_file(data: Path) -> RunningNode | None:
         api = str(table["api"]).rstrip("/")
         return RunningNode(int(table["pid"]), api, str(table["token"]), peer and str(peer), str(table["node_id"]))
     except PermissionError as error:
-        raise UserError(f"{data / NODE_FILE} belongs to somebody else: that node is not yours") from error
+        raise UserError(
+            f"cannot read {data / NODE_FILE}: the node belongs to another user\n"
+            "hint: use your own data directory with `--data DIR`"
+        ) from error
     except (OSError, ValueError, KeyError, TypeError, OverflowError, RecursionError):
         return None
 
@@ -205,7 +212,7 @@ def _response(
             connection.request(method, parts.path.rstrip("/") + target, body, dict(headers))
         yield connection.getresponse()
     except http.client.HTTPException as error:
-        raise ConnectionError(f"its answer is no HTTP: {words(error)}") from error
+        raise ConnectionError(f"invalid HTTP response: {words(error)}") from error
     finally:
         connection.close()
 
@@ -213,10 +220,10 @@ def _response(
 def _reason(answer: bytes) -> str:
     """The text of an error answer: `{"error": …}` or plain text."""
     try:
-        table = json.loads(answer)
-        return printable(str(table["error"]), 500)
+        text = str(json.loads(answer)["error"])
     except (ValueError, KeyError, TypeError, RecursionError):
-        return printable(answer.strip(), 500)
+        text = answer.strip().decode("utf-8", "backslashreplace")
+    return HINT.join(filter(None, split_hint(text)))
 
 
 def _is_alive(pid: int) -> bool:

@@ -7,9 +7,9 @@ import os
 from contextvars import ContextVar
 from typing import TYPE_CHECKING
 
-from p2pmods.cli.output import note
+from p2pmods.cli.output import warn
 from p2pmods.errors import UserError
-from p2pmods.hints import select
+from p2pmods.hints import hint, select
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -30,7 +30,7 @@ def load(flags: Mapping[str, object], *, show_notices: bool = True) -> Config:
     data_directory_of_flags(flags)  # what is said of the settings may hold hints
     config = load_config(flags, os.environ, go_env_reader(GO_KEYS, os.environ))
     for text in config.notices if show_notices else ():
-        note(f"p2pmods: {text}")
+        warn(text)
     return config
 
 
@@ -70,7 +70,7 @@ def opened_store(data: Path) -> Iterator[Store]:
     from p2pmods.store.store import Store
 
     if not (data / "modules").is_dir():
-        raise NoStore(f"nothing is held yet: no node ever ran on {data}")
+        raise NoStore(f"the cache is empty: no node has used {data} yet\nhint: start one with `{hint('up')}`")
     store = Store.open(data)
     try:
         yield store

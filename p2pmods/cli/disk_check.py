@@ -18,31 +18,33 @@ if TYPE_CHECKING:
 
 LITTLE: Final = 1 << 30  # bytes that should be free
 SLOW: Final = 0.5  # seconds until one small file is on the disk; a hard disk takes some hundredths
-ELSEWHERE: Final = "export P2PMODS_DATA=DIR"
+DISK_HINT: Final = "free up disk space, or set P2PMODS_DATA to a directory on another disk"
 
 
 def check_disk(data: Path, trouble: str | None) -> Finding:
     """`trouble`: what keeps the store from writing, as `status` reports it."""
     if trouble is not None:
-        return wrong("disk", printable(trouble), f"make room on the disk of {data}")
+        return wrong("disk", printable(trouble, 500), DISK_HINT)
     place = next(path for path in (data, *data.parents) if path.is_dir())
     if (kind := remote_kind(place)) is not None:
-        return wrong("disk", f"{data} is on a network file system ({kind}), where locks and speed are poor", _move())
+        text = f"{data} is on a network file system ({kind}), which is slow and has unreliable locking"
+        return wrong("disk", text, _move())
     free = shutil.disk_usage(place).free
     if free < LITTLE:
-        return wrong("disk", f"only {size(free)} is free for {data}", f"make room, or {ELSEWHERE} on a larger disk")
+        return wrong("disk", f"only {size(free)} free in {data}", DISK_HINT)
     if place == data:
         try:
             took = write_time(data)
         except OSError as error:
-            return wrong("disk", f"{data} cannot be written: {error.strerror}", f"make it yours, or {ELSEWHERE}")
+            advice = "fix the directory's permissions, or set P2PMODS_DATA to another directory"
+            return wrong("disk", f"cannot write to {data}: {error.strerror}", advice)
         if took > SLOW:
-            return wrong("disk", f"a small file takes {took:.1f} s to be on the disk of {data}", _move())
-    return fine("disk", f"{size(free)} free for {data}")
+            return wrong("disk", f"the disk is slow: writing a small file to {data} took {took:.1f} s", _move())
+    return fine("disk", f"{size(free)} free in {data}")
 
 
 def _move() -> str:
-    return f"{hint('stop')}, move it to a local disk, and {ELSEWHERE}"
+    return f"run `{hint('stop')}`, move the directory to a fast local disk, and set P2PMODS_DATA to its new path"
 
 
 def write_time(directory: Path) -> float:

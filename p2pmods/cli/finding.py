@@ -6,6 +6,7 @@ import os
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.cli.output import HINT
 from p2pmods.config.gosettings import GoSettings
 from p2pmods.errors import UserError
 from p2pmods.goenv import go_env_reader
@@ -19,11 +20,17 @@ _DEFAULTS: Final = {"GOPROXY": "direct", "GOSUMDB": "sum.golang.org"}
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """`cure`: the line that mends it; None when nothing is wrong."""
+    """The result of one check. `cure` is None if it passed, else advice, or a bare shell command if `is_command`."""
 
     name: str
     text: str
     cure: str | None
+    is_command: bool = False
+
+    @property
+    def advice(self) -> str | None:
+        """The text of the `hint:` line."""
+        return f"run `{self.cure}`" if self.is_command else self.cure
 
 
 def fine(name: str, text: str) -> Finding:
@@ -31,7 +38,14 @@ def fine(name: str, text: str) -> Finding:
 
 
 def wrong(name: str, text: str, cure: str) -> Finding:
-    return Finding(name, text, cure)
+    """Return a failed check. If `text` has a `hint:` line of its own, that replaces `cure`."""
+    problem, _, advice = text.partition(HINT)
+    return Finding(name, problem, advice or cure)
+
+
+def fixable(name: str, text: str, command: str) -> Finding:
+    """Return a failed check that one shell command fixes."""
+    return Finding(name, text, command, is_command=True)
 
 
 def set_go(name: str, value: str) -> str:

@@ -48,13 +48,18 @@ def add_to_go(data: Path, patterns: Patterns, environ: Mapping[str, str]) -> lis
     if go is None:
         return []
     lines = [
-        f"the variable {name} of this shell wins over go's settings: add {missing} to it"
+        line
         for name in GO_NAMES
         if environ.get(name) and (missing := without(patterns, Patterns(environ[name])))
+        for line in (
+            f"warning: the {name} variable in this shell overrides Go's settings",
+            f"hint: add {missing} to {name} in your shell",
+        )
     ]
     if env_file(environ) is None:
         if not environ.get("GOPRIVATE"):
-            lines.append(f"go keeps no settings here (GOENV=off): set GOPRIVATE={patterns} yourself")
+            lines.append("warning: cannot update Go's settings because GOENV=off")
+            lines.append(f"hint: set GOPRIVATE={patterns} in your environment")
         return lines
     values, added = _values(environ), read_added(data)
     wanted = {}
@@ -77,8 +82,12 @@ def add_to_go(data: Path, patterns: Patterns, environ: Mapping[str, str]) -> lis
             write_own(data / FILE_NAME, added)
             run_go(go, arguments, environ)
         except (UserError, OSError) as error:
-            return [*lines, f"{words(error)}; so that go names them to no public server, type: {command}"]
-        lines.append(f"go names them to no public server: {command}")
+            return [
+                *lines,
+                f"warning: failed to update Go's settings: {words(error)}",
+                f"hint: run `{command}` so that `go` does not send these paths to public servers",
+            ]
+        lines.append(f"Ran `{command}` so that `go` does not send these paths to public servers.")
     return lines
 
 
@@ -103,8 +112,12 @@ def remove_from_go(data: Path, still: Patterns, environ: Mapping[str, str]) -> l
         try:
             run_go(go, arguments, environ)
         except UserError as error:
-            return [*lines, f"{error}; to take them out of go's settings, type: {command}"]
-        lines.append(f"taken out of go's settings: {command}")
+            return [
+                *lines,
+                f"warning: failed to update Go's settings: {words(error)}",
+                f"hint: run `{command}` to remove the team's private patterns",
+            ]
+        lines.append(f"Ran `{command}` to remove the team's private patterns.")
     with suppress(OSError):
         write_own(data / FILE_NAME, kept)
     return lines
@@ -122,13 +135,17 @@ def route_private(data: Path, environ: Mapping[str, str], *, is_alone: bool) -> 
         return []
     if not wanted:
         run_go(go, ["env", "-u", "GONOPROXY"], environ)
-        return ["go fetches private modules itself again: go env -u GONOPROXY"]
+        return ["Ran `go env -u GONOPROXY`, so `go` downloads private modules directly again."]
     if (node := find_node(data)) is not None and "commands" not in node.get("status"):
         return [
-            f"for private modules, restart the node, which is of an earlier version, and {hint('setup --strict')}"
+            "warning: the running node is too old to serve private modules to the `go` command",
+            f"hint: restart the node, then run `{hint('setup --strict')}`",
         ]
     run_go(go, ["env", "-w", f"GONOPROXY={BY_NODE}"], environ)
-    return ["go asks the node for private modules too; before you set GOPROXY by hand: go env -u GONOPROXY"]
+    return [
+        f"Set GONOPROXY={BY_NODE}, so `go` also requests private modules from the node.",
+        "hint: run `go env -u GONOPROXY` before you change GOPROXY yourself, or private module paths will leak",
+    ]
 
 
 def _values(environ: Mapping[str, str]) -> dict[str, str]:

@@ -48,19 +48,19 @@ def status_line(status: dict[str, Any], width: int | None = None) -> str:
     outside = sum(traffic.get(kind, {}).get("bytes", 0) for kind in ("upstream", "vcs"))
     parts = []
     if status["alarms"]:
-        parts.append(f"{plural(len(status['alarms']), 'ALARM', 'ALARMS')}: {hint('alarms')}")
-    parts.append("no peers: off" if mesh["state"] == "off" else plural(len(living(status["peers"])), "peer"))
+        parts.append(f"{plural(len(status['alarms']), 'ALARM', 'ALARMS')} (run `{hint('alarms')}`)")
+    parts.append("peer sharing off" if mesh["state"] == "off" else plural(len(living(status["peers"])), "peer"))
     if mesh["state"] == "paused":
-        parts.append("giving is paused")
-    parts.append(f"{held_text(held)} held")
+        parts.append("uploads paused")
+    parts.append(held_text(held))
     parts.append(f"upstream {reached(status['upstream'])}")
-    parts.append(f"served {size(served)}, {size(outside)} of it from outside")
+    parts.append(f"{size(served)} served ({size(outside)} from upstream)")
     if seed := mesh.get("seed"):
         parts.append(f"seed: {seed_text(seed)}")
     if held["unproven"]:
-        parts.append(f"{held['unproven']:,} not proven yet")
+        parts.append(plural(held["unproven"], "unverified file"))
     if names := names_of(living(status["peers"])):
-        parts.append(f"with {names}")
+        parts.append(f"online: {names}")
     line = parts[0]
     for part in parts[1:]:
         if width is None or len(line) + len(SEPARATOR) + len(part) <= width:

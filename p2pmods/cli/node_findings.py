@@ -6,9 +6,9 @@ import sys
 from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods import __version__, macos
-from p2pmods.cli.finding import Finding, fine, reset_go, wrong
-from p2pmods.cli.mesh_text import called, living, names_of, short, unreached
-from p2pmods.cli.output import duration, plural, reached
+from p2pmods.cli.finding import Finding, fine, fixable, reset_go, wrong
+from p2pmods.cli.mesh_text import UNREACHED_HINT, called, living, peers_text, short, unreached, uploads_text
+from p2pmods.cli.output import duration, plural, reached, split_hint
 from p2pmods.cli.version_check import describe_mismatch, restart_hint
 from p2pmods.errors import printable
 from p2pmods.hints import hint
@@ -49,7 +49,8 @@ def node_findings(report: dict[str, Any], config: Config) -> Iterator[Finding]:
 
 def _unreached(subject: str, text: str, cure: str) -> Finding:
     if macos.NO_ROUTE in text and macos.guards_local_network():
-        cure = f"macOS may keep the node from this network: {macos.ALLOW}, or run {hint('up')} in Terminal"
+        cure = f"{macos.ALLOW}, or run `{hint('up')}` in Terminal"
+        text += " (macOS may be blocking access to the local network)"
     return wrong(subject, text, cure)
 
 
@@ -58,18 +59,20 @@ def check_upstream(upstream: dict[str, Any], health: dict[str, Any]) -> Finding:
         reason, host = printable(one["reason"], 300), printable(one["host"])
         if "certificate" in reason:
             cure = (
-                "a company's TLS inspection needs its certificate in the system's store, or in SSL_CERT_FILE=FILE; "
-                "then start the node again"
+                "if a corporate proxy inspects TLS, add its CA certificate to the system trust store or set "
+                "SSL_CERT_FILE to it, then restart the node"
             )
             if "expired" in reason or "not yet valid" in reason:
-                cure = "is the clock right?"
+                cure = "check that the system clock is correct"
             return wrong("upstream", f"{host}: {reason}", cure)
     if health["captive"]:
-        return wrong("upstream", "a login page comes instead of files", "log in to this network with a browser")
+        return wrong("upstream", "a captive portal is intercepting downloads", "log in to the network in a browser")
     if upstream["state"] == "offline" and health["failing"]:
         one = health["failing"][0]
         text = printable(f"{one['host']}: {one['reason']}", 300)
-        return _unreached("upstream", text, "is there a network, and HTTPS_PROXY where one is needed?")
+        return _unreached(
+            "upstream", text, "check the internet connection, and set HTTPS_PROXY if your network requires it"
+        )
     return fine("upstream", reached(upstream))
 
 
@@ -77,89 +80,93 @@ def check_sumdb(report: dict[str, Any], config: Config) -> Finding:
     sumdb = report["sumdb"]
     name, state = printable(sumdb["name"]), sumdb["state"]
     if state == "frozen":
-        return wrong("checksums", f"{name} contradicted itself, and nothing new is taken from it", hint("alarms"))
+        return fixable("checksums", f"{name} signed conflicting trees, so new records are rejected", hint("alarms"))
     if state == "unreached" and report["held"]["unproven"]:
-        return wrong("checksums", f"{name} was not reached, so nothing new is proven", "set sumdb to a mirror of it")
+        advice = f"check the connection, or use a mirror with `--sumdb '{name} URL'`"
+        return wrong("checksums", f"{name} has not been reached, so new modules cannot be verified", advice)
     if state == "off":
         return no_checksums(config)
-    return fine("checksums", f"{name}{', not asked yet' * (state == 'unreached')}")
+    return fine("checksums", f"{name}{' (not contacted yet)' * (state == 'unreached')}")
 
 
 def no_checksums(config: Config) -> Finding:
     """The database is off, by the settings or only for the node that runs."""
+    text = "disabled, so modules cannot be verified"
     if config.sumdb is not None:
-        cure = f"{hint('stop')}, then start it again"
-    elif "GOSUMDB" in config.origins["sumdb"]:
-        cure = reset_go("GOSUMDB", "off".__eq__)
-    else:
-        cure = f"{hint('config')} shows where sumdb is set"
-    return wrong("checksums", "no checksum database, so nothing is proven", cure)
+        return wrong("checksums", text, restart_hint())
+    if "GOSUMDB" in config.origins["sumdb"]:
+        return fixable("checksums", text, reset_go("GOSUMDB", "off".__eq__))
+    return wrong("checksums", text, f"run `{hint('config')}` to see where `sumdb` is set")
 
 
 def check_clock(error: float | None) -> Finding:
     if error is None:
-        return fine("clock", "no server has told the time yet")
+        return fine("clock", "not checked (no response from upstream yet)")
     if abs(error) > WRONG_CLOCK:
-        side = "fast" if error > 0 else "slow"
-        cure = f"have the system set it{': timedatectl set-ntp true' * (sys.platform == 'linux')}"
-        return wrong("clock", f"{duration(abs(error))} {side} by the upstream's", cure)
-    return fine("clock", "as the upstream's")
+        side = "ahead of" if error > 0 else "behind"
+        cure = f"enable time synchronization{' with `timedatectl set-ntp true`' * (sys.platform == 'linux')}"
+        return wrong("clock", f"{duration(abs(error))} {side} the upstream's clock", cure)
+    return fine("clock", "in sync with the upstream")
 
 
 def check_no_mesh(problem: str, config: Config) -> Finding:
+    reason, advice = split_hint(problem)
+    text = f"peer sharing is off: {reason}"
     if not config.mesh or config.sumdb is None:
-        return fine("peers", f"none: {printable(problem)}")
-    return wrong("peers", printable(problem), f"{hint('config')} shows mesh, sumdb and swarm")
+        return fine("peers", text)
+    return wrong("peers", text, advice or f"run `{hint('config')}` and check `mesh`, `sumdb` and `swarm`")
 
 
 def check_peers(mesh: dict[str, Any], others: list[dict[str, Any]]) -> Finding:
     if lines := unreached(mesh):
-        return _unreached("peers", lines[0], "is p2pmods up there, at that port, and open to you?")
-    names = names_of(others)
-    there = f"{plural(len(others), 'other node')} there{f': {names}' * bool(names)}"
-    return fine("peers", there if others else "no other node is there")
+        return _unreached("peers", lines[0], UNREACHED_HINT)
+    return fine("peers", peers_text(others))
 
 
 def check_firewall(report: dict[str, Any], others: list[dict[str, Any]]) -> Finding:
     address = printable(report["peer"] or "")
     if report["mesh"]["role"] == "director":
-        return fine("firewall", f"others reach this node at {address}")
+        return fine("firewall", f"peers can connect to {address}")
     if report["mesh"].get("crowded"):
-        return fine("firewall", "not tried: there are directors enough, and this node is a leaf")
+        return fine("firewall", "not checked (not every node needs incoming connections in a swarm this large)")
     if not others or report["uptime_s"] < TRIED:
-        return fine("firewall", "no other node has tried to reach this one yet")
+        return fine("firewall", "not checked (no peer has tried to connect yet)")
     port = address.rpartition(":")[2]
-    return wrong("firewall", f"others are there, and none reaches {address}", f"open port {port} here, TCP and UDP")
+    advice = f"allow incoming TCP and UDP on port {port} in this machine's firewall"
+    return wrong("firewall", f"peers are online, but none can connect to {address}", advice)
 
 
 def check_neighbours(health: dict[str, Any]) -> Finding:
     if silent := health["silent"]:
-        text = f"{plural(silent, 'node')} found by mDNS, but out of reach: the network keeps machines apart"
-        cure = "allow the local network in the VPN's settings" if health["vpn"] else "--peer ONE-ON-A-CABLE on all"
-        return wrong("network", text, cure)
-    return fine("network", "each node that was found answers")
+        text = f"cannot connect to {plural(silent, 'peer')} discovered by mDNS; the network may isolate its clients"
+        if health["vpn"]:
+            return wrong("network", text, "allow local network access in your VPN's settings")
+        return wrong("network", text, "start every node with `--peer HOST`, where HOST is a node on a wired network")
+    return fine("network", "no discovered peer is unreachable")
 
 
 def check_mdns(mesh: dict[str, Any], problem: str | None) -> Finding:
     if not mesh["mdns"]:
-        return fine("mDNS", "off: nodes are found by --peer")
+        return fine("mDNS", "off (peers must be configured with --peer)")
     if problem is not None:
-        return _unreached("mDNS", printable(problem), "open UDP port 5353, or name a node by --peer HOST")
+        return _unreached("mDNS", split_hint(problem)[0], "allow UDP port 5353, or connect with `--peer HOST`")
     return fine("mDNS", "on")
 
 
 def check_vpn(vpn: str | None) -> Finding:
     if vpn == "alone":
-        return wrong("VPN", "the only network is a VPN, not used for peers", "--peer-listen ITS-ADDRESS:3071")
-    return fine("VPN", "none" if vpn is None else "there is one, not used for peers")
+        advice = "to share over the VPN, restart the node with `--peer-listen VPN_ADDRESS:3071`"
+        return wrong("VPN", "the only network is a VPN, which is not used for peers by default", advice)
+    return fine("VPN", "none detected" if vpn is None else "detected, not used for peers")
 
 
 def check_giving(mesh: dict[str, Any], config: Config) -> Finding:
     """A metered connection that was set is no surprise; neither is a weak battery."""
     reason = mesh["reluctance"]
     if reason and "metered" in reason and config.metered is None:
-        return wrong("metered", f"{printable(reason)}, so peers get nothing", "--metered no, if it costs nothing")
-    return fine("metered", f"nothing is given now: {printable(reason)}" if reason else "no")
+        advice = "if this connection has no data cap, restart the node with `--metered no`"
+        return wrong("metered", f"suspended ({printable(reason)})", advice)
+    return fine("metered", uploads_text(mesh))
 
 
 def check_versions(outdated: list[str], peers: list[dict[str, Any]]) -> Finding:
@@ -167,11 +174,11 @@ def check_versions(outdated: list[str], peers: list[dict[str, Any]]) -> Finding:
     if outdated:
         names = {peer["node_id"]: called(peer) for peer in peers}
         who = ", ".join(names.get(node, short(node)) for node in outdated[:4])
-        text = f"{plural(len(outdated), 'peer')} did not know a question: {who}"
-        return wrong("versions", text, "upgrade p2pmods there")
+        text = f"{plural(len(outdated), 'peer')} too old to support some requests: {who}"
+        return wrong("versions", text, "upgrade p2pmods on those machines")
     others = [f"{called(peer)} {printable(peer['version'])}" for peer in living(peers) if differs(peer)]
-    there = f"; others: {', '.join(others[:4])}{', …' * (len(others) > 4)}" if others else ""
-    return fine("versions", f"each peer understands this node, {__version__}{there}")
+    there = f" (other versions: {', '.join(others[:4])}{', …' * (len(others) > 4)})" if others else ""
+    return fine("versions", f"{__version__}, no incompatible peers{there}")
 
 
 def differs(node: dict[str, Any]) -> bool:

@@ -23,7 +23,7 @@ import p2pmods
 from p2pmods.cli.client import RunningNode, find_node, read_node_file
 from p2pmods.cli.context import data_directory_of_flags
 from p2pmods.cli.limits import LIMITS, CommandLimits
-from p2pmods.cli.output import note
+from p2pmods.cli.output import warn
 from p2pmods.cli.progress import waiting
 from p2pmods.config.settings import BY_KEY
 from p2pmods.config.sources import holds_secret
@@ -55,7 +55,7 @@ def leased_node(flags: Mapping[str, object]) -> Iterator[RunningNode]:
     finally:
         lease.release()
         if process is not None:
-            with waiting("ending the node"):
+            with waiting("stopping the node"):
                 _stop(data, process)
 
 
@@ -67,7 +67,7 @@ def _mention_ignored(flags: Mapping[str, object]) -> None:
         if key not in applied and value not in (None, [])
     ]
     if given:
-        note(f"p2pmods: a node is running already; {', '.join(given)} changes nothing")
+        warn(f"ignoring {', '.join(given)} because the node is already running")
 
 
 def _start_or_find(data: Path, flags: Mapping[str, object]) -> tuple[RunningNode, subprocess.Popen[bytes] | None]:
@@ -83,7 +83,7 @@ def _start_or_find(data: Path, flags: Mapping[str, object]) -> tuple[RunningNode
             status = process.returncode
             if status != BUSY or time.monotonic() > deadline:
                 kind = UsageError if status == UsageError.exit_code else UserError  # keep the exit status
-                raise kind(f"the node did not start: {_last_line(complaints)}")
+                raise kind(f"failed to start the node: {_last_line(complaints)}")
         node = _wait_for_another(data)
         if node is not None:
             return node, None
@@ -160,7 +160,11 @@ def _last_line(complaints: IO[bytes]) -> str:
     complaints.seek(0)
     lines = complaints.read(64 << 10).decode("utf-8", "replace").strip().splitlines()
     advice = f"\n{printable(lines.pop(), 500)}" if len(lines) > 1 and lines[-1].startswith("hint: ") else ""
-    return printable(lines[-1].removeprefix("p2pmods: "), 500) + advice if lines else "it said nothing"
+    return (
+        printable(lines[-1].removeprefix("p2pmods: "), 500) + advice
+        if lines
+        else "it exited without an error message"
+    )
 
 
 def _stop(data: Path, process: subprocess.Popen[bytes], limits: CommandLimits = LIMITS) -> None:

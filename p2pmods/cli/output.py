@@ -9,15 +9,19 @@ import re
 import shutil
 import sys
 import time
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, TextIO
 
+from p2pmods.errors import printable
 from p2pmods.url_secrets import without_secrets
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Iterable, Mapping, Sequence
 
+HINT: Final = "\nhint: "  # separates a message from its advice
 _RED: Final = "\x1b[31m"
 _PLAIN: Final = "\x1b[0m"
+_UPSTREAM_STATES: Final = {"offline": "unreachable", "off": "disabled"}
 _GAP: Final = re.compile(r"(?<=\S)  +(?=\S)")  # between two columns
 
 
@@ -36,6 +40,25 @@ def note(text: str) -> None:
     """Print a line on stderr, after flushing stdout."""
     sys.stdout.flush()
     print(shown(text, sys.stderr), file=sys.stderr, flush=True)
+
+
+def warn(text: str) -> None:
+    """Print a warning on stderr, followed by its `hint:` line if it has one."""
+    problem, _, advice = text.partition(HINT)
+    note(f"p2pmods: warning: {problem}")
+    if advice:
+        note(f"hint: {advice}")
+
+
+def split_hint(text: str, limit: int = 500) -> tuple[str, str]:
+    """Split a message into the problem and its advice ("" without any), and make both safe to print."""
+    problem, _, advice = text.partition(HINT)
+    return printable(problem, limit), printable(advice, limit)
+
+
+def hint_lines(*advice: str) -> list[str]:
+    """Return a `hint:` line for each distinct, non-empty piece of advice."""
+    return [f"hint: {text}" for text in dict.fromkeys(advice) if text]
 
 
 def say_json(data: Any) -> None:
@@ -100,7 +123,7 @@ def wrapped(line: str, width: int) -> list[str]:
 def reached(upstream: dict[str, Any]) -> str:
     """Whether the `upstream` of a status is reached, as far as anybody knows. An earlier node does not tell that."""
     is_untried = upstream["state"] == "online" and not upstream.get("asked", True)
-    return "not asked yet" if is_untried else str(upstream["state"])
+    return "not contacted yet" if is_untried else _UPSTREAM_STATES.get(upstream["state"], str(upstream["state"]))
 
 
 def size(count: float) -> str:
@@ -147,13 +170,32 @@ def plural(count: int, noun: str, plural_form: str = "") -> str:
     return f"{count:,} {noun if count == 1 else plural_form or noun + 's'}"
 
 
-def held_text(held: dict[str, Any], *, files: bool = False) -> str:
-    """`81 modules, 300 MB` for the `held` part of a status, module cache included; `files` adds their number."""
-    cached = held.get("module_cache") or {"modules": 0, "files": 0, "bytes": 0}
-    parts = [plural(held["modules"] + cached["modules"], "module")]
-    if files:
-        parts.append(plural(held["files"] + cached["files"], "file"))
-    return ", ".join([*parts, size(held["bytes"] + cached["bytes"])])
+def module_count(amount: dict[str, Any] | None) -> int:
+    """Return how many modules of `held` or `held.module_cache` have their zip.
+
+    Older nodes do not report that. Their number includes versions that have only a go.mod file.
+    """
+    if not amount:
+        return 0
+    return int(amount["modules"] if amount.get("zips") is None else amount["zips"])
+
+
+def held_text(held: dict[str, Any]) -> str:
+    """`81 modules cached (300 MB)` for the `held` part of a status, including Go's module cache."""
+    cached = held.get("module_cache")
+    count, total = module_count(held) + module_count(cached), held["bytes"] + (cached["bytes"] if cached else 0)
+    return f"{plural(count, 'module')} cached ({size(total)})"
+
+
+def sections(groups: Mapping[str, Sequence[tuple[str, str]]]) -> list[str]:
+    """Lay out labeled rows under their titles, with one alignment for all. Empty sections are left out."""
+    aligned = iter(table([row for rows in groups.values() for row in rows], indent="  "))
+    return [line for title, rows in groups.items() if rows for line in ("", title, *islice(aligned, len(rows)))]
+
+
+def labeled(label: str, texts: Iterable[str]) -> list[tuple[str, str]]:
+    """Return a row for each text, with the label on the first only."""
+    return [("" if i else label, text) for i, text in enumerate(texts)]
 
 
 def table(rows: Iterable[Sequence[str]], *, indent: str = "") -> list[str]:

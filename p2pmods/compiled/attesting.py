@@ -63,12 +63,12 @@ class Attester:
         packages = [one for one in doubtful if one.entry.output not in self._is_reproducible]
         if not packages:
             return
-        log.info("compiling packages again, because the node did not see them being compiled", count=len(packages))
+        log.info("recompiling packages that the node did not see being compiled", count=len(packages))
         try:
             async with build.recompiled(listing, packages, in_background=in_background) as cache:
                 entries = await trio.to_thread.run_sync(lambda: [cache.entry(one.entry.action) for one in packages])
         except UserError as error:
-            log.warning("failed to compile packages again; they are not shared", reason=str(error))
+            log.warning("failed to recompile packages; they will not be shared", reason=str(error))
             return
         for package, entry in zip(packages, entries, strict=True):
             self._is_reproducible[package.entry.output] = entry is not None and entry.output == package.entry.output

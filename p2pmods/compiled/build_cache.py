@@ -137,7 +137,7 @@ class BuildCache:
     async def bring(self, build: Build) -> dict[str, Any]:
         """Take what this build would, without one, and offer what the cache already has. For `get --build`."""
         if not self.is_on():
-            raise UserError(f"compiled packages are not shared here: {hint('build-cache on')}")
+            raise UserError(f"the shared build cache is disabled\nhint: enable it with `{hint('build-cache on')}`")
         if not await trio.to_thread.run_sync(build.cache.exists):
             await build.create_cache()
         found = Taking(build, self.is_on)
@@ -255,7 +255,7 @@ class BuildCache:
             if not found.words:
                 return
             if (reason := await in_thread(build.cache.why_not)) is not None:
-                raise UserError(f"nothing is written into {build.cache.directory}: {reason}")
+                raise UserError(f"cannot use the build cache {build.cache.directory}: {reason}")
             wanted, differences = await in_thread(choose, said.values(), build, need)
             wanted = [one for one in wanted if only is None or one.compiled.package in only]
             for difference in differences:
@@ -282,7 +282,7 @@ class BuildCache:
             self._with_taken = build
         last = listing.packages[-1].compiled if listing.packages and not listing.missing else None
         self._listed[build] = trio.current_time(), last
-        log.info("a build's packages", compiled_here=len(own), taken=len(taken))
+        log.info("indexed the compiled packages of a build", compiled_here=len(own), taken=len(taken))
 
     async def _told(self, call: PeerRequest) -> None:
         difference: WordsDiffer = call.message

@@ -198,12 +198,12 @@ class Build:
             # Each archive exists twice while `go` runs: in its work directory and in the cache.
             size = 2 * sum(package.compiled.size for package in needed)
             if shutil.disk_usage(self.scratch).free - size < self.limits.free:
-                raise UserError(f"Cannot check compiled packages: the disk of {self.scratch} is nearly full.")
+                raise UserError(f"cannot check compiled packages: low disk space in {self.scratch}")
             for package in needed:
                 if package.name not in names:
                     self.cache.copy_entry(package.compiled, private)
         except OSError as error:
-            raise UserError(f"Cannot copy packages from {self.cache.directory}: {words(error)}.") from error
+            raise UserError(f"cannot copy packages from {self.cache.directory}: {words(error)}") from error
 
     async def ask(
         self,
@@ -223,10 +223,10 @@ class Build:
                 in_background=in_background,
             )
         except (Overrun, OSError) as error:
-            raise UserError(f"go {arguments[0]}: {words(error)}") from error
+            raise UserError(f"`go {arguments[0]}` failed: {words(error)}") from error
         if done.status != 0:
             raise UserError(
-                f"go {arguments[0]}: {printable(done.stderr[-500:].decode(errors='replace').strip(), 500)}"
+                f"`go {arguments[0]}` failed: {printable(done.stderr[-500:].decode(errors='replace').strip(), 500)}"
             )
         return done.stdout.decode(errors="replace")
 
@@ -238,7 +238,7 @@ class Build:
                 if action["Mode"] == "build" and "BuildID" in action:
                     found[action["Package"]].add(action["BuildID"])
         except (ValueError, TypeError, KeyError) as error:
-            raise UserError("This version of `go` writes its action graph in an unknown format.") from error
+            raise UserError("this version of `go` writes its action graph in an unknown format") from error
         # A package that is also compiled for a test appears twice, and the graph does not say which is which.
         return {name: ids.pop() for name, ids in found.items() if len(ids) == 1}
 
@@ -289,7 +289,7 @@ async def describe(go: Path, command: GoCommand, scratch: Path, limits: Compiled
     said = next(_objects(await build.ask("env", "-json", "GOCACHEPROG", *_DIRECTORIES, *_SETTINGS)), {})
     gocache, goroot, module_cache, tools = (Path(said.get(name, "")) for name in _DIRECTORIES)
     if said.get("GOCACHEPROG") or not gocache.is_absolute():
-        raise NoCache("go keeps no build cache in a directory: GOCACHE is off, or GOCACHEPROG is set")
+        raise NoCache("no build cache directory: GOCACHE is off or GOCACHEPROG is set")
     if reason := why_not_shared(command):
         raise NotShared(reason)
     if not await trio.to_thread.run_sync(is_stock_toolchain, tools):
@@ -382,4 +382,4 @@ def _objects(text: str) -> Iterator[dict[str, Any]]:
         for one in text.split("\n}\n")[:-1]:
             yield json.loads(one + "}")
     except ValueError as error:
-        raise UserError("go printed no JSON") from error
+        raise UserError("`go` printed invalid JSON") from error

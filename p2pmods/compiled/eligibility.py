@@ -36,10 +36,10 @@ def why_not_ordinary(command: GoCommand) -> str | None:
     """Return the flag or setting that makes the command's archives untrustworthy, if there is one."""
     for name in ("toolexec", "overlay"):
         if command.flags.get(name):
-            return f"it uses -{name}"
+            return f"the build uses -{name}"
     if command.flags.get("compiler", "gc") != "gc":
-        return "it uses another compiler"
-    return "it uses GOCACHEPROG" if command.settings.get("GOCACHEPROG") else None
+        return "the build uses a compiler other than gc"
+    return "the build uses GOCACHEPROG" if command.settings.get("GOCACHEPROG") else None
 
 
 def why_not_shared(command: GoCommand) -> str | None:
@@ -48,11 +48,11 @@ def why_not_shared(command: GoCommand) -> str | None:
         if name in ("gcflags", "asmflags"):
             flags = value if value.lstrip().startswith("-") else value.partition("=")[2]  # Drop the package pattern.
             if not all(map(_SILENT_FLAG.fullmatch, flags.split())):
-                return f"its -{name} may print diagnostics or read other files"
+                return f"the build's -{name} may print diagnostics or read other files"
     if any(map(command.environment.get, _COMPILER_DEBUG_VARIABLES)):
-        return "it debugs the compiler"
+        return "a compiler debugging variable is set"
     if "gocacheverify=1" in command.environment.get("GODEBUG", ""):
-        return "it verifies the build cache"
+        return "GODEBUG contains gocacheverify=1"
     return why_not_ordinary(command)
 
 

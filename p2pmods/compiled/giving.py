@@ -65,7 +65,7 @@ class Giving:
             with suppress(OSError, StoreError):
                 body = await trio.to_thread.run_sync(read, mesh, call, limiter=self._threads)
             if not body:
-                await call.refuse(NOT_HELD, "not compiled here")
+                await call.refuse(NOT_HELD, "compiled package not available")
                 return
             await call.reply_stream(CompiledFollows(), len(body))
             for at in range(0, len(body), WINDOW):
@@ -76,7 +76,7 @@ class Giving:
         if self._is_on():
             await mesh.sender.upload(call, send)
         else:
-            await call.refuse(NOT_HELD, "build-cache is off")
+            await call.refuse(NOT_HELD, "the shared build cache is disabled")
 
     def _words(self, mesh: Mesh, call: PeerRequest) -> bytes:
         tags = call.message.tags

@@ -108,9 +108,9 @@ class GoCache:
     def why_not(self) -> str | None:
         """Why nothing is written into it. Only go makes its directories."""
         if not self.exists():
-            return "it is not laid out as this version of p2pmods knows it"
+            return "its layout is not supported by this version of p2pmods"
         if not os.access(self.directory / "00", os.W_OK):
-            return "it cannot be written"
+            return "it is not writable"
         kind = remote_kind(self.directory)
         return kind and f"it is on a network file system ({kind})"
 
@@ -122,7 +122,7 @@ class GoCache:
         """
         check_archive(compiled, content)
         if shutil.disk_usage(self.directory).free - len(content) < free:
-            raise OSError(errno.ENOSPC, "its disk is nearly full")
+            raise OSError(errno.ENOSPC, "the disk is nearly full")
         line = f"v1 {compiled.action.hex()} {compiled.output.hex()} {compiled.size:20} {0:20}\n".encode()
         archive = self._path(compiled.output, "d")
         if _create(archive, content, may_write) or (archive.exists() and self.read(compiled) == content):
@@ -193,10 +193,10 @@ def check_archive(compiled: Compiled, content: bytes) -> None:
     machine compiles on top of a forged one would pass for honest, under this machine's signature.
     """
     if len(content) != compiled.size or hashlib.sha256(content).digest() != compiled.output:
-        raise MalformedData(compiled.package, "has another hash than was signed")
+        raise MalformedData(compiled.package, "hash does not match the signed hash")
     head = _HEAD.match(content[:_HEAD_SIZE])
     if head is None or head[2] != _half(compiled.action):
-        raise MalformedData(compiled.package, "is no result of the action that was signed")
+        raise MalformedData(compiled.package, "build ID does not match the signed action ID")
     # cmd/internal/buildid.FindAndHash: the id counts as zeros. It stands in the export data, and in the object.
     second = content.find(head[1], head.end())
     running, view, at = hashlib.sha256(), memoryview(content), 0
@@ -206,7 +206,7 @@ def check_archive(compiled: Compiled, content: bytes) -> None:
         at = start + len(head[1])
     running.update(view[at:])
     if head[3] != _half(running.digest()):
-        raise MalformedData(compiled.package, "has the build id of another content")
+        raise MalformedData(compiled.package, "build ID does not match the content")
 
 
 def _half(digest: bytes) -> bytes:

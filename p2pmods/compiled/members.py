@@ -53,12 +53,12 @@ class Member:
     async def package(self, compiled: Compiled) -> bytes:
         """`compiled.size` bytes at most."""
         if compiled.size > self.limits.size:
-            raise PeerError(self.node, f"has a package of {compiled.size:,} bytes")
+            raise PeerError(self.node, f"compiled package is too large ({compiled.size:,} bytes)")
         packed = await self._ask(GetCompiled(compiled.action, compiled.output), compiled.size + (1 << 10))
         try:
             return await trio.to_thread.run_sync(FAST.start().decompress, packed, compiled.size)
         except FAST.error as error:
-            raise PeerError(self.node, f"sent what cannot be unpacked: {error}") from error
+            raise PeerError(self.node, f"cannot decompress the compiled package: {error}") from error
 
     async def _ask(self, question: object, most: int) -> bytes:
         parts, deadline = [], trio.current_time() + self.limits.package
@@ -66,7 +66,7 @@ class Member:
             answer = await self.mesh.links.request(self.node, question, deadline=deadline)
             if not isinstance(answer.message, CompiledFollows) or not 0 < (answer.length or 0) <= most:
                 await answer.discard()
-                raise PeerError(self.node, f"answers something else, or with more than {most:,} bytes")
+                raise PeerError(self.node, f"unexpected response, or one larger than {most:,} bytes")
             async for part in answer:
                 parts.append(part)
                 received(len(part))

@@ -27,7 +27,7 @@ async def scratch_directory(parent: Path) -> AsyncIterator[Path]:
     try:
         directory = Path(tempfile.mkdtemp(prefix="build-", dir=parent.absolute()))
     except OSError as error:
-        raise UserError(f"Cannot create a directory in {parent}: {words(error)}.") from error
+        raise UserError(f"cannot create a directory in {parent}: {words(error)}") from error
     try:
         yield directory
     finally:

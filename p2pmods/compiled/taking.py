@@ -110,7 +110,9 @@ class Taking:
                         await self._take(one)
                 except OSError as error:  # as after `go clean -cache`
                     log.warning(
-                        "go's build cache takes no more", cache=str(self.build.cache.directory), reason=words(error)
+                        "failed to write to the build cache",
+                        cache=str(self.build.cache.directory),
+                        reason=words(error),
                     )
                     queue.clear()
 
@@ -131,7 +133,7 @@ class Taking:
             except PeerRefused:
                 continue  # its go has trimmed this one, or it is busy
             except (PeerError, MalformedData) as error:
-                log.warning("a member's compiled package was not taken", peer=node, reason=str(error))
+                log.warning("failed to download a compiled package", peer=node, reason=str(error))
                 self._failed.add(node)
             else:
                 self.taken += [wanted] if is_cached else []

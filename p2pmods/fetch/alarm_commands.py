@@ -65,9 +65,9 @@ def _find(alarms: Sequence[tuple[str, Alarm]], name: str) -> Alarm:
     if len(found) == 1:
         return found[0]
     if not found:
-        raise NoSuchAlarm(f"no alarm has the id {printable(name)!r}: {hint('alarms')} lists them")
+        raise NoSuchAlarm(f"no alarm with ID {printable(name)!r}\nhint: list the alarms with `{hint('alarms')}`")
     several = ", ".join(alarm.short for alarm in found[:MAX_NAMED]) + (", …" if len(found) > MAX_NAMED else "")
-    raise NoSuchAlarm(f"{len(found)} alarms have an id that begins with {name}: {several}")
+    raise NoSuchAlarm(f"ambiguous alarm ID {name}: it matches {len(found)} alarms ({several})\nhint: use the full ID")
 
 
 def _report(alarm: Alarm, known: Known) -> dict[str, Any]:

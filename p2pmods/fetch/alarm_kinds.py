@@ -53,7 +53,7 @@ class AlarmKind:
 
     def advice(self, facts: Facts) -> str:
         """What to do about it, in a few words."""
-        return "look at the evidence"
+        return "inspect the evidence"
 
     def must_stay(self, alarm: Alarm, known: Known) -> bool:
         """Whether `alarms clear` leaves it."""
@@ -71,18 +71,19 @@ class WrongBytes(AlarmKind):
 
     def what(self, name: str, facts: Facts) -> str:
         source = facts.get("source")
-        return f"wrong bytes for {printable(name, 500)}" + (f" from {printable(source['id'])}" if source else "")
+        origin = f" from {printable(source['id'])}" if source else ""
+        return f"checksum mismatch for {printable(name, 500)}{origin}"
 
     def advice(self, facts: Facts) -> str:
         if facts.get("served_to"):
             clients = ", ".join(dict.fromkeys(printable(one["client"]) for one in facts["served_to"]))
-            return f"given to {clients}, so see that no go.sum lists them"
+            return f"check that no go.sum lists the bad hash, because the file was already served to {clients}"
         match facts and facts["source"]["kind"]:
             case "module-cache":
-                return "go clean -modcache removes them"
+                return "remove the bad copy with `go clean -modcache`"
             case "vcs":
-                return "ask the author whether the tag was moved"
-        return "find out why before you use that source for this module"
+                return "ask the module's author whether the tag was moved"
+        return "do not use that source for this module until you know the cause"
 
     def is_told_by_why(self, name: str, module: ModuleVersion) -> bool:
         return name.startswith(f"{module}.")
@@ -100,10 +101,10 @@ class PoisonedVersion(AlarmKind):
         return _contradiction(known.store, self.evidence(alarm, known))
 
     def what(self, name: str, facts: Facts) -> str:
-        return f"{printable(name, 500)} is not served: the database has stated two hashes for it"
+        return f"{printable(name, 500)} is quarantined: the checksum database returned two different hashes for it"
 
     def advice(self, facts: Facts) -> str:
-        return "compare with the go.sum of other people"
+        return "compare the hashes with other people's go.sum files before you clear this alarm"
 
 
 class ForkedDatabase(AlarmKind):
@@ -123,12 +124,12 @@ class ForkedDatabase(AlarmKind):
         return {"database": name_in(alarm.id), "frozen": self.must_stay(alarm, known), **trees}
 
     def what(self, name: str, facts: Facts) -> str:
-        return f"{printable(name)} has signed two trees that cannot both be true"
+        return f"the checksum database {printable(name)} signed two conflicting trees"
 
     def advice(self, facts: Facts) -> str:
         if facts.get("frozen"):
-            return "nothing new of it is believed until you decide which one is right"
-        return "new trees of it are believed again"
+            return "find out which tree is correct; the node rejects new records until you do"
+        return "clear this alarm; the database is no longer frozen"
 
     def must_stay(self, alarm: Alarm, known: Known) -> bool:
         """While it is frozen: only people can find out which of its trees is the right one."""
@@ -144,10 +145,12 @@ class TwoContents(AlarmKind):
         return {"signed": [{"h1": h1, "by": who} for h1, who in contents.items()]} if contents else None
 
     def what(self, name: str, facts: Facts) -> str:
-        return f"there are two contents of {printable(name, 500)}"
+        return f"conflicting contents for {printable(name, 500)}"
 
     def advice(self, facts: Facts) -> str:
-        return "ask who signed it which one is right; a go.sum that lists its hash decides for its project"
+        return (
+            "ask the signers which content is correct; a project whose go.sum lists one of the hashes uses that one"
+        )
 
     def is_told_by_why(self, name: str, module: ModuleVersion) -> bool:
         return name == str(module)
@@ -165,10 +168,12 @@ class TwoBuilds(AlarmKind):
             return None
 
     def what(self, name: str, facts: Facts) -> str | None:
-        return f"two members compiled {printable(facts['package'], 500)} differently" if facts else None
+        return f"two teammates compiled {printable(facts['package'], 500)} differently" if facts else None
 
     def advice(self, facts: Facts) -> str:
-        return "build your programs again; nothing is taken of either until you know which one is wrong"
+        return (
+            "rebuild your programs and find out which result is wrong; both teammates' builds are ignored meanwhile"
+        )
 
 
 class WithdrawnVersion(AlarmKind):

@@ -92,12 +92,12 @@ class Alarms:
     def contradicted(self, found: Contradiction, blob: bytes | Path | None) -> None:
         """The bytes were refused, or will now be taken out of service. `blob` is None when they cannot be kept."""
         receivers = self._receivers.of(found.key)
-        served = f"; already given to {', '.join(who for _, who in receivers)}" if receivers else ""
+        served = f", but had already been served to {', '.join(who for _, who in receivers)}" if receivers else ""
         text = (
-            f"{found.key} from {found.source.id} has the hash {found.got}, but {found.proof.database} (record "
-            f"{found.proof.record}) states {found.want}: the bytes were refused{served}"
+            f"checksum mismatch for {found.key} from {found.source.id}: got {found.got}, but {found.proof.database} "
+            f"(record {found.proof.record}) has {found.want}; the file was rejected{served}"
         )
-        log.error("bytes contradict the checksum database", file=str(found.key), served_to=receivers)
+        log.error("file does not match the checksum database", file=str(found.key), served_to=receivers)
         self._store.refuse(found.key, found.source, text)
         statement = {
             "stated": found.want,
@@ -111,12 +111,12 @@ class Alarms:
         try:
             kept = self._store.keep_contradiction(found.key, statement, blobs)
         except StoreError as error:
-            log.warning("the evidence could not be kept", file=str(found.key), error=str(error))
+            log.warning("failed to save the evidence of an alarm", file=str(found.key), error=str(error))
         self._raise(f"hash:{found.key}:{found.got}", text, kept)
 
     def database_contradicted_itself(self, name: str, alarm: DatabaseAlarm) -> None:
         """A fork or rollback: CheckedLog has frozen the database and kept both tree heads."""
-        log.error("the checksum database contradicts itself", reason=alarm.reason)
+        log.error("the checksum database signed conflicting trees", reason=alarm.reason)
         self._raise(f"sumdb:{name}", f"{name}: {alarm.reason}", ", ".join(alarm.evidence))
 
     def signed_twice(self, first: SignedManifest, second: SignedManifest) -> bool:
@@ -145,11 +145,10 @@ class Alarms:
             facts = {"signed": [{"h1": h1, "by": who} for h1, who in contents.items()]}
             kept = self._store.keep_contradiction(key, facts, dict(notes))
         except StoreError as error:
-            log.warning("the evidence could not be kept", module=str(module), error=str(error))
-        log.error("one version has several contents", module=str(module), contents=len(contents))
-        given = " and ".join(f"{h1} by {', '.join(who)}" for h1, who in contents.items())
-        count = "two" if len(contents) == 2 else "several"
-        self._raise(alarm_id, f"there are {count} contents of {module}: {given}", kept)
+            log.warning("failed to save the evidence of an alarm", module=str(module), error=str(error))
+        log.error("conflicting contents for a private module version", module=str(module), contents=len(contents))
+        given = " and ".join(f"{h1} from {', '.join(who)}" for h1, who in contents.items())
+        self._raise(alarm_id, f"conflicting contents for {module}: {given}", kept)
         return True
 
     def compiled_otherwise(self, difference: WordsDiffer, files: Mapping[bytes, bytes]) -> None:
@@ -161,10 +160,10 @@ class Alarms:
         try:
             kept = self._store.keep_contradiction(about.package, facts, blobs)
         except StoreError as error:
-            log.warning("the evidence could not be kept", package=about.package, error=str(error))
-        log.error("members compiled a package differently", package=about.package, by=[word.node for word in both])
-        given = " and ".join(f"{one['sha256']} by {one['by']}" for one in results)
-        text = f"{about.package} of {about.module} was compiled to {given}"
+            log.warning("failed to save the evidence of an alarm", package=about.package, error=str(error))
+        log.error("teammates compiled a package differently", package=about.package, by=[word.node for word in both])
+        given = " and ".join(f"{one['sha256']} from {one['by']}" for one in results)
+        text = f"conflicting build results for {about.package} in {about.module}: {given}"
         self._raise(alarm_of_builds(*(word.node for word in both)), text, kept)
 
     def withdrawn(self, mark: Mark, projects: list[str]) -> None:
@@ -198,4 +197,4 @@ class Alarms:
         try:
             self._store.raise_alarm(alarm_id, text, evidence)
         except StoreError as error:
-            log.warning("the alarm could not be recorded", error=str(error))
+            log.warning("failed to record an alarm", error=str(error))

@@ -65,9 +65,11 @@ class MeshCommands:
         return {**report, "peers": list(found.values()), "given": given}
 
     def tell_apart(self, nodes: Collection[str]) -> dict[str, int]:
-        """How many of these are `colleagues`, and how many `strangers`."""
+        """How many of these are `colleagues`, and how many `strangers`. `teammates` is a subset of the former."""
         colleagues = len(self.colleagues(nodes))
-        return {"colleagues": colleagues, "strangers": len(nodes) - colleagues}
+        teams = [mesh for mesh in self._meshes() if not mesh.policy.is_public]
+        teammates = sum(any(team.is_colleague(node) for team in teams) for node in nodes)
+        return {"colleagues": colleagues, "strangers": len(nodes) - colleagues, "teammates": teammates}
 
     def colleagues(self, nodes: Iterable[str]) -> set[str]:
         """Those of these nodes that are in a swarm of the user's own, or on this machine's network."""

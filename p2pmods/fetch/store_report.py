@@ -20,12 +20,18 @@ MAX_LISTED: Final = 100  # entries of one list on the page
 
 
 def status_report(
-    held: StoreStatistics, unproven: int | None, limit: int | None, cached: Amount | None = None
+    held: StoreStatistics,
+    unproven: int | None,
+    limit: int | None,
+    cached: Amount | None = None,
+    zips: tuple[int, int] | None = None,
 ) -> dict[str, Any]:
     """The part of `status --json` that is known without a running node. `limit` is in bytes.
 
-    `cached` is what only the module cache has; None while that is not known.
+    `cached` is what only the module cache has; None while that is not known. `zips` is the result of
+    `Store.zip_counts`, if known.
     """
+    stored_zips, cached_zips = zips or (None, None)
     over = limit is not None and is_above(held.bytes, limit)
     return {
         "node_id": None,
@@ -36,12 +42,13 @@ def status_report(
         "uptime_s": None,
         "held": {
             "modules": held.modules,
+            "zips": stored_zips,
             "files": held.files,
             "bytes": held.bytes,
             "unproven": unproven,
             "limit": limit,
             "over": over,
-            "module_cache": None if cached is None else asdict(cached),
+            "module_cache": None if cached is None else {**asdict(cached), "zips": cached_zips},
         },
         "quarantined": held.quarantined,
         "traffic": {name: _traffic(traffic) for name, traffic in held.traffic.items()},
@@ -50,7 +57,7 @@ def status_report(
         "commands": [],
         "upstream": {"state": "offline"},
         "peers": [],
-        "mesh": {"state": "off", "problem": "no node runs"},
+        "mesh": {"state": "off", "problem": "the node is not running"},
         "swarms": [],
         "failures": [],
         "alarms": [alarm_json(alarm) for alarm in held.alarms if not alarm.acknowledged],

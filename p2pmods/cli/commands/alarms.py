@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.cli.any_node import node_of
 from p2pmods.cli.context import NoStore, data_directory
-from p2pmods.cli.mesh_text import say_with_names
-from p2pmods.cli.output import FailureLine, ago, confirmed, date, note, plural, say, say_json, table
+from p2pmods.cli.mesh_text import say_with_names, source_text
+from p2pmods.cli.output import FailureLine, ago, confirmed, date, hint_lines, note, plural, say, say_json, table
 from p2pmods.errors import UsageError, UserError, printable
 from p2pmods.fetch.alarm_kinds import name_in, what_happened, what_to_do
 from p2pmods.hints import hint
@@ -29,11 +29,21 @@ def list_alarms(data: Path | None, *, as_json: bool) -> None:
     if as_json:
         say_json(report)
     elif not report["alarms"]:
-        say("no alarms")
+        say("No alarms.")
     else:
-        rows = ((a["short"], ago(a["since"]), f"{what_happened(a)}: {what_to_do(a)}") for a in report["alarms"])
-        say_with_names(map(FailureLine, table(rows)), directory)
-        note(f"{hint('alarms show ID')} tells all that is known; {hint('alarms clear ID')} ends one")
+        say_with_names(_listing(report["alarms"]), directory)
+        note(f"hint: run `{hint('alarms show ID')}` for details, and `{hint('alarms clear ID')}` when it is resolved")
+
+
+def _listing(alarms: Sequence[dict[str, Any]]) -> list[str]:
+    """Tabulate the alarms, with a `hint:` line below each."""
+    head, *rows = table(
+        [("ID", "TIME", "PROBLEM"), *((a["short"], ago(a["since"]), what_happened(a)) for a in alarms)]
+    )
+    lines, margin = [head], " " * head.index("PROBLEM")
+    for alarm, row in zip(alarms, rows, strict=True):
+        lines += [FailureLine(row), f"{margin}hint: {what_to_do(alarm)}"]
+    return lines
 
 
 def show_alarm(name: str, data: Path | None, *, as_json: bool) -> None:
@@ -50,12 +60,12 @@ def show_alarm(name: str, data: Path | None, *, as_json: bool) -> None:
 def clear(names: Sequence[str], data: Path | None, *, everything: bool, as_json: bool) -> int:
     """Clear alarms; 1 when one has to stay, as its database is still frozen."""
     if everything == bool(names):
-        raise UsageError("clear takes either ID… or --all")
+        raise UsageError(f"expected either alarm IDs or --all\nhint: list the IDs with `{hint('alarms')}`")
     directory = data_directory(data)
     if everything:
         names = [alarm["id"] for alarm in _open_alarms(directory)["alarms"]]
         if names and not _is_wanted(names):
-            raise UserError("nothing was cleared")
+            raise UserError("canceled: no alarms were cleared")
     report: dict[str, Any] = {"cleared": [], "cleared_before": [], "frozen": []}
     if names:
         with node_of(directory) as node:
@@ -66,26 +76,25 @@ def clear(names: Sequence[str], data: Path | None, *, everything: bool, as_json:
         _say_cleared(report, directory)
     for alarm in report["frozen"]:
         database = printable(name_in(alarm["id"]))
+        note(FailureLine(f"p2pmods: cannot clear alarm {alarm['short']}: {database} is still frozen"))
         note(
-            FailureLine(
-                f"p2pmods: {alarm['short']} stays: only you can find out which tree of {database} is right. To go on "
-                f"with the one held here, stop the node, delete {directory / 'sumdb' / database / 'frozen.json'} and "
-                "clear this again"
-            )
+            "hint: if the tree on this node is the correct one, stop the node, delete "
+            f"{directory / 'sumdb' / database / 'frozen.json'} and clear the alarm again; otherwise see "
+            f"`{hint('alarms show ' + alarm['short'])}`"
         )
     return FAILED if report["frozen"] else 0
 
 
 def _say_cleared(report: dict[str, Any], data: Path) -> None:
     for alarm in report["cleared_before"]:
-        say(f"{alarm['short']} was cleared before")
+        say(f"Alarm {alarm['short']} was already cleared.")
     for alarm in report["cleared"]:
         if alarm["id"].startswith("poisoned:"):
-            say(f"{printable(name_in(alarm['id']), 500)} is allowed again")
+            say(f"{printable(name_in(alarm['id']), 500)} can be served again.")
     if report["cleared"]:
-        say(f"{plural(len(report['cleared']), 'alarm')} cleared; the evidence stays in {data / 'evidence'}")
+        say(f"Cleared {plural(len(report['cleared']), 'alarm')}. The evidence remains in {data / 'evidence'}.")
     elif not report["cleared_before"] and not report["frozen"]:
-        say("no alarms")
+        say("No alarms.")
 
 
 def _is_wanted(ids: Sequence[str]) -> bool:
@@ -93,8 +102,8 @@ def _is_wanted(ids: Sequence[str]) -> bool:
     if not sys.stdin.isatty():
         return True
     poisoned = sum(name.startswith("poisoned:") for name in ids)
-    allow = f" and allow {plural(poisoned, 'poisoned version')} again" if poisoned else ""
-    return confirmed(f"clear {plural(len(ids), 'alarm')}{allow}?")
+    allow = f" and serve {plural(poisoned, 'quarantined version')} again" if poisoned else ""
+    return confirmed(f"Clear {plural(len(ids), 'alarm')}{allow}?")
 
 
 def _open_alarms(data: Path) -> Any:
@@ -106,53 +115,52 @@ def _open_alarms(data: Path) -> Any:
 def human(alarm: dict[str, Any], data: Path) -> list[str]:
     """All that is known, for a person."""
     facts = alarm["facts"] or {}
-    rows = [("since", f"{date(alarm['since'])}, {ago(alarm['since'])}")]
+    rows = [("Raised", f"{date(alarm['since'])} ({ago(alarm['since'])})")]
     if "found" in facts:
         rows += _contradiction(facts)
     elif "signed" in facts:
         rows += [row for one in facts["signed"] for row in _signed(one)]
     elif "projects" in facts:
-        rows.append(("upstream", printable(facts["reason"], 2000)))
-        rows += [("used by", printable(project, 1000)) for project in facts["projects"]]
+        rows.append(("Upstream response", printable(facts["reason"], 2000)))
+        rows += [("Used by", printable(project, 1000)) for project in facts["projects"]]
     elif "results" in facts:
-        rows.append(("package", f"{printable(facts['package'], 500)} of {printable(facts['module'], 500)}"))
+        rows.append(("Package", f"{printable(facts['package'], 500)} in {printable(facts['module'], 500)}"))
         rows += [
-            ("result", printable(text)) for one in facts["results"] for text in (one["sha256"], f"by {one['by']}")
+            ("Build result", printable(text))
+            for one in facts["results"]
+            for text in (one["sha256"], f"compiled by {one['by']}")
         ]
     else:
-        rows += [("reason", printable(alarm["text"], 2000)), *_trees(facts)]
-    rows += [("evidence", place) for place in _evidence(alarm["evidence"], data / "evidence")]
-    if alarm["cleared"]:
-        rows.append(("next", "nothing, it was cleared"))
-    else:
-        rows += [("next", step) for step in _steps(alarm, data)]
+        rows += [("Reason", printable(alarm["text"], 2000)), *_trees(facts)]
+    rows += [("Evidence", place) for place in _evidence(alarm["evidence"], data / "evidence")]
+    rows.append(("Status", "cleared" if alarm["cleared"] else "active"))
     labels = [label for label, _ in rows]
     cells = [("" if i and label == labels[i - 1] else label, text) for i, (label, text) in enumerate(rows)]
-    return [FailureLine(f"{alarm['short']}  {what_happened(alarm)}"), "", *table(cells, indent="  ")]
+    lines = [FailureLine(f"Alarm {alarm['short']}: {what_happened(alarm)}"), "", *table(cells, indent="  ")]
+    return lines if alarm["cleared"] else [*lines, "", *hint_lines(*_steps(alarm, data))]
 
 
 def _contradiction(facts: dict[str, Any]) -> list[tuple[str, str]]:
-    source, module = facts["source"], printable(facts["file"].rpartition(".")[0], 500)
     served = [f"{printable(one['client'], 500)}, {date(one['at'])}" for one in facts["served_to"]]
+    record = f"record {facts['record']:,}, tree size {facts['tree']:,}"
     return [
-        ("stated", printable(facts["stated"])),
-        ("stated", f"by {printable(facts['database'])}, record {facts['record']:,} of tree {facts['tree']:,}"),
-        ("found", printable(facts["found"])),
-        ("from", f"{printable(source['kind'])} {printable(source['id'], 500)}, {date(source['at'])}"),
-        ("from", f"({hint(f'why {module}')} lists all that was refused)"),
-        *(("given to", client) for client in served or ["nobody"]),
+        ("Expected hash", printable(facts["stated"])),
+        ("Expected hash", f"according to {printable(facts['database'])} ({record})"),
+        ("Actual hash", printable(facts["found"])),
+        ("Source", source_text(facts["source"])),
+        *(("Served to", client) for client in served or ["no client"]),
     ]
 
 
 def _signed(one: dict[str, Any]) -> list[tuple[str, str]]:
-    return [("content", printable(one["h1"])), *(("content", f"by {printable(who, 500)}") for who in one["by"])]
+    return [("Hash", printable(one["h1"])), *(("Hash", f"from {printable(who, 500)}") for who in one["by"])]
 
 
 def _trees(facts: dict[str, Any]) -> list[tuple[str, str]]:
     rows = []
-    for label, tree in (("tree held", facts.get("ours")), ("other tree", facts.get("theirs"))):
+    for label, tree in (("Local tree", facts.get("ours")), ("Conflicting tree", facts.get("theirs"))):
         if tree:
-            rows += [(label, f"root hash {printable(tree['root'])}"), (label, f"of {tree['tree']:,} records")]
+            rows += [(label, f"root hash {printable(tree['root'])}"), (label, f"tree size {tree['tree']:,}")]
     return rows
 
 
@@ -160,20 +168,24 @@ def _evidence(names: str | None, folder: Path) -> list[str]:
     """The folder of one alarm, or the common one with the names of the files there."""
     found = [printable(name, 500) for name in (names or "").split(", ") if name]
     if not found:
-        return ["none could be kept"]
+        return ["could not be saved"]
     return [str(folder / found[0])] if len(found) == 1 else [str(folder), *found]
 
 
 def _steps(alarm: dict[str, Any], data: Path) -> list[str]:
     """What to do, one thing after the other."""
-    done = f"then {hint('alarms clear ' + alarm['short'])}"
-    if not (alarm["facts"] or {}).get("frozen"):
+    facts = alarm["facts"] or {}
+    done = f"when it is resolved, run `{hint('alarms clear ' + alarm['short'])}`"
+    if "found" in facts:
+        module = printable(facts["file"].rpartition(".")[0], 500)
+        return [what_to_do(alarm), f"list all rejected downloads with `{hint(f'why {module}')}`", done]
+    if not facts.get("frozen"):
         return [what_to_do(alarm), done]
-    name = printable(alarm["facts"]["database"])
+    name = printable(facts["database"])
     own, public = data / "sumdb" / name, data / "modules" / "sumdb" / name
     return [
-        "find out which tree other people have, stop the node, and delete",
-        f"{own / 'frozen.json'} to go on with the tree held here, or",
-        f"{own} and {public} if they have the other one;",
+        f"find out which tree other users of {name} see, then run `{hint('stop')}`",
+        f"if they see the local tree, delete {own / 'frozen.json'}",
+        f"if they see the conflicting tree, delete {own} and {public}",
         done,
     ]

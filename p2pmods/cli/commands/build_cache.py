@@ -22,14 +22,17 @@ if TYPE_CHECKING:
     from p2pmods.config.build_cache import GoflagsEdit
 
 TAKING: Final = (
-    "Your builds will contain code that members of your own swarms compiled, and no go.sum covers it: whoever may "
-    "sign there can run programs as you."
+    "With the shared build cache, your builds will contain code that your teammates compiled. No go.sum covers that "
+    "code, so any teammate who is allowed to sign packages can run programs as you."
 )
-GIVING: Final = "They get what you compile of the standard library and of module versions, never your project's code."
+GIVING: Final = (
+    "Teammates can download the standard library and dependency packages that you compile, but never your own "
+    "project's code."
+)
 TRIMPATH: Final = (
-    "Modules are shared only with -trimpath. Programs then name their sources by module paths: a debugger needs a "
-    "rule to find them, tests that look for their data by runtime.Caller fail, and runtime.GOROOT() returns an "
-    "empty string unless GOROOT is set in the environment."
+    "Dependencies are shared only if they are built with -trimpath, which replaces source paths with module paths. "
+    "As a result, debuggers need a path substitution rule, tests that locate their data with runtime.Caller fail, "
+    "and runtime.GOROOT() returns an empty string unless GOROOT is set in the environment."
 )
 
 
@@ -39,28 +42,34 @@ def on(data: Path | None, *, trimpath: bool | None, is_sure: bool = False) -> No
     `trimpath` says whether to add -trimpath to Go's env file. If it is None, that is a second question.
     """
     directory, may_ask = data_directory(data), sys.stdin.isatty() and not is_sure
-    say(TAKING)
-    say(GIVING)
+    say(f"{TAKING}\n\n{GIVING}\n")
     if may_ask and not is_on(directory) and not confirmed("Enable the shared build cache?"):
-        raise UserError("The shared build cache was not enabled.")
+        raise UserError("canceled: the shared build cache was not enabled")
     wants_trimpath = False
     if not _is_trimmed(os.environ):
-        say(TRIMPATH)
+        say(f"{TRIMPATH}\n")
         wants_trimpath = may_ask and confirmed("Add -trimpath to GOFLAGS?") if trimpath is None else trimpath
     if wants_trimpath and not _is_trimmed({**os.environ, "GOFLAGS": ""}):
         _enable_with_trimpath(directory)
     elif not is_on(directory):
         _record(directory, None)
     if _is_trimmed(os.environ):
-        say(f"build-cache is on, for the standard library and modules; {hint('build-cache off')} takes it back")
-    elif wants_trimpath:
-        say("build-cache is on, for the standard library alone until -trimpath is in the GOFLAGS of your shell too")
+        say("The shared build cache is enabled for the standard library and dependencies.")
+        say(f"hint: to disable it, run `{hint('build-cache off')}`")
+        return
+    say("The shared build cache is enabled for the standard library only.")
+    if wants_trimpath:
+        say("hint: to share dependencies too, add -trimpath to the GOFLAGS variable in your shell")
     else:
-        say(f"build-cache is on, for the standard library alone: {hint('build-cache on --trimpath')} adds modules")
+        say(f"hint: to share dependencies too, run `{hint('build-cache on --trimpath')}`")
 
 
 def off(data: Path | None) -> None:
-    say(f"build-cache is off: {undo(data_directory(data))}" if is_on(data_directory(data)) else "build-cache was off")
+    directory = data_directory(data)
+    if is_on(directory):
+        say(f"Disabled the shared build cache: {undo(directory)}.")
+    else:
+        say("The shared build cache is already disabled.")
 
 
 def undo(data: Path) -> str:
@@ -73,10 +82,10 @@ def undo(data: Path) -> str:
     try:
         switch_off(data)
     except OSError as error:
-        raise UserError(f"cannot write into {data}: {words(error)}") from error
+        raise UserError(f"cannot write to {data}: {words(error)}") from error
     evicted = CompiledIndex(data).tidy(0, caches_in_use).evicted
-    removed = f"{plural(evicted, 'package')} of others left go's cache"
-    return f"{removed}, and -trimpath its settings" if had_written else removed
+    removed = f"removed {plural(evicted, 'downloaded package')} from the build cache"
+    return f"{removed} and -trimpath from GOFLAGS" if had_written else removed
 
 
 def _enable_with_trimpath(data: Path) -> None:
@@ -99,7 +108,7 @@ def _record(data: Path, edit: GoflagsEdit | None) -> None:
     try:
         switch_on(data, trimpath=edit is not None, edit=edit)
     except OSError as error:
-        raise UserError(f"cannot write into {data}: {words(error)}") from error
+        raise UserError(f"cannot write to {data}: {words(error)}") from error
 
 
 def _is_trimmed(environ: Mapping[str, str]) -> bool:

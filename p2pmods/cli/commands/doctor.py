@@ -6,18 +6,19 @@ import os
 import sys
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
 from p2pmods.cli.client import find_node
 from p2pmods.cli.commands.status import status_of
 from p2pmods.cli.context import data_directory
 from p2pmods.cli.disk_check import check_disk
-from p2pmods.cli.finding import Finding, fine, reset_go, set_go, wrong
+from p2pmods.cli.finding import Finding, fine, fixable, reset_go, set_go, wrong
 from p2pmods.cli.goproxy_setting import shown_value
 from p2pmods.cli.node_findings import no_checksums, node_findings
-from p2pmods.cli.output import FailureLine, plural, say, say_json
+from p2pmods.cli.output import HINT, FailureLine, plural, say, say_json
 from p2pmods.cli.port_holder import find_listener
+from p2pmods.cli.version_check import restart_hint
 from p2pmods.config.gosettings import GoSettings
 from p2pmods.config.load import GO_KEYS, load_config
 from p2pmods.config.pattern_text import BY_NODE, problem_of_gos, understand
@@ -30,10 +31,29 @@ from p2pmods.goenv import go_env_reader
 from p2pmods.hints import hint
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Iterator, Mapping, Sequence
 
     from p2pmods.cli.client import RunningNode
     from p2pmods.config import Config
+
+# The labels of the checks. Those that are missing here are shown under their JSON names.
+_LABELS: Final = {
+    "node": "Node",
+    "settings": "Settings",
+    "port": "Proxy port",
+    "SSL_CERT_FILE": "TLS certificates",
+    "SSL_CERT_DIR": "TLS certificates",
+    "disk": "Disk",
+    "alarms": "Alarms",
+    "upstream": "Upstream",
+    "checksums": "Checksum database",
+    "clock": "Clock",
+    "peers": "Peers",
+    "firewall": "Firewall",
+    "network": "LAN",
+    "metered": "Uploads",
+    "versions": "Versions",
+}
 
 
 def doctor(data: Path | None, *, as_json: bool) -> int:
@@ -44,23 +64,35 @@ def doctor(data: Path | None, *, as_json: bool) -> int:
             {"checks": [{"name": f.name, "ok": f.cure is None, "text": f.text, "cure": f.cure} for f in findings]}
         )
     else:
-        tick, cross = _marks(sys.stdout.encoding)
-        width = max(len(finding.name) for finding in findings)
-        for finding in findings:
-            name = finding.name.ljust(width)
-            if finding.cure is None:
-                say(f"{tick} {name}  {finding.text}")
-            else:
-                say(FailureLine(f"{cross} {name}  {finding.text}"))
-                say(f"{' ' * (len(cross) + width)}   {finding.cure}")
+        for line in human(findings, sys.stdout.encoding):
+            say(line)
     return int(any(finding.cure is not None for finding in findings))
+
+
+def human(findings: Sequence[Finding], encoding: str | None) -> list[str]:
+    """Return a line for each check, a `hint:` line below each that failed, and a summary."""
+    tick, cross = _marks(encoding)
+    labels = [_LABELS.get(finding.name, finding.name) for finding in findings]
+    width, lines = max(map(len, labels)), list[str]()
+    for label, finding in zip(labels, findings, strict=True):
+        if finding.cure is None:
+            lines.append(f"{tick} {label:{width}}  {finding.text}")
+        else:
+            lines.append(FailureLine(f"{cross} {label:{width}}  {finding.text}"))
+            lines.append(f"{' ' * (len(cross) + width)}   hint: {finding.advice}")
+    problems = sum(finding.cure is not None for finding in findings)
+    lines += ["", f"Found {plural(problems, 'problem')}." if problems else "No problems found."]
+    if {"node", "upstream", "versions"}.isdisjoint(finding.name for finding in findings):
+        lines.append("The network checks were skipped because the node is not running.")
+        lines.append(f"hint: start it with `{hint('up')}`, then run `{hint('doctor')}` again")
+    return lines
 
 
 def _marks(encoding: str | None) -> tuple[str, str]:
     try:
         "✓✗".encode(encoding or "ascii")
     except (UnicodeError, LookupError):
-        return "ok", "NO"
+        return "ok  ", "FAIL"
     return "✓", "✗"
 
 
@@ -71,7 +103,7 @@ def _findings(data: Path | None) -> Iterator[Finding]:
         node = find_node(directory)
         report = status_of(directory)
     except P2pmodsError as error:  # a wrong setting, a node that does not answer, a store in use or damaged
-        yield wrong("node", str(error), f"mend that first, then {hint('doctor')} again")
+        yield wrong("node", str(error), f"fix this first, then run `{hint('doctor')}` again")
         return
     yield check_notices(config.notices)
     yield check_port(config, node)
@@ -81,7 +113,7 @@ def _findings(data: Path | None) -> Iterator[Finding]:
     yield check_certificates(os.environ)
     yield check_disk(directory, report["trouble"])
     alarms = len(report["alarms"])
-    yield wrong("alarms", plural(alarms, "alarm"), hint("alarms")) if alarms else fine("alarms", "none")
+    yield fixable("alarms", plural(alarms, "active alarm"), hint("alarms")) if alarms else fine("alarms", "none")
     if node is not None:
         yield from node_findings(report, config)
     elif config.sumdb is None:
@@ -100,22 +132,22 @@ def check_notices(notices: tuple[str, ...]) -> Finding:
     """What `up` says of the settings when it starts."""
     others = [text for text in notices if "matches no module path" not in text]  # see check_private
     if others:
-        return wrong("settings", others[0], f"{hint('config')} shows where each comes from")
-    return fine("settings", "all understood")
+        return wrong("settings", others[0], f"run `{hint('config')}` to see where each setting comes from")
+    return fine("settings", "valid")
 
 
 def check_port(config: Config, node: RunningNode | None) -> Finding:
     """Whether a node could listen."""
     if node is not None:
-        return fine("port", f"a node answers at {node.api}")
+        return fine("port", f"the node is listening on {node.api}")
     holder = find_listener(config.listen.host, config.listen.port) if config.listen.port else None
     if holder is not None and config.origins["listen"] in ("default", LISTEN_PORT_FILE):
-        return fine("port", f"{config.listen} is in use by {holder}; your node will pick a free port")
+        return fine("port", f"{config.listen} is in use by {holder}; the node will pick a free port")
     if holder is not None:
         other = f"{str(config.listen).rpartition(':')[0]}:{config.listen.port - 1}"
-        cure = f"stop that, or export P2PMODS_LISTEN={other}"
-        return wrong("port", f"{config.listen} is taken by {holder}", cure)
-    return fine("port", f"{config.listen} is free; no node runs")
+        cure = f"stop that program, or choose another port with `export P2PMODS_LISTEN={other}`"
+        return wrong("port", f"{config.listen} is in use by {holder}", cure)
+    return fine("port", f"{config.listen} is free")
 
 
 def check_goproxy(config: Config, go: Mapping[str, str], node: RunningNode | None) -> Finding:
@@ -123,33 +155,36 @@ def check_goproxy(config: Config, go: Mapping[str, str], node: RunningNode | Non
     record, value = read_setup_record(config.data), go.get("GOPROXY", "")
     shown = printable(shown_value(value, config), 300)
     if go.get("GONOPROXY") == BY_NODE and (record is None or not record.strict or value != record.written):
-        return wrong("GOPROXY", f"go names private modules to {shown}", reset_go("GONOPROXY", BY_NODE.__eq__))
+        text = f"GONOPROXY={BY_NODE} makes `go` send private module paths to {shown}"
+        return fixable("GOPROXY", text, reset_go("GONOPROXY", BY_NODE.__eq__))
     if record is None and value == config.texts["upstream"] == "off":
-        return wrong("GOPROXY", "off has go download nothing", reset_go("GOPROXY", "off".__eq__))
+        return fixable("GOPROXY", "GOPROXY=off disables all module downloads", reset_go("GOPROXY", "off".__eq__))
+    if record is None and not shown:
+        return fine("GOPROXY", "not checked (the `go` command was not found)")
     if record is None:
-        return fine("GOPROXY", f"{shown or 'no go command'}; {hint('setup')} puts the node before it")
+        return fine("GOPROXY", f"{shown} (run `{hint('setup')}` to make `go` use the node first)")
     if go and value != record.written:
-        return wrong("GOPROXY", f"go asks {shown}, and not the node", hint("setup"))
+        return fixable("GOPROXY", f"`go` uses {shown} instead of the node", hint("setup"))
     if node is None:
-        start = f"{hint('up')}, or for each login: {hint('service install')}"
-        return wrong("GOPROXY", f"`go` uses {record.node} first, but your node is not running", start)
+        start = f"start it with `{hint('up')}`, or at every login with `{hint('service install')}`"
+        return wrong("GOPROXY", f"`go` uses {record.node} first, but the node is not running", start)
     if urlsplit(node.api).port != urlsplit(record.node).port:
+        text = f"`go` uses {record.node}, but the node is listening on {node.api}"
         is_set_up = config.listen.port == urlsplit(record.node).port
-        cure = f"{hint('stop')}, then start it again" if is_set_up else hint("setup")
-        return wrong("GOPROXY", f"go asks {record.node}, and the node is at {node.api}", cure)
+        return wrong("GOPROXY", text, restart_hint()) if is_set_up else fixable("GOPROXY", text, hint("setup"))
     if config.cooldown and not record.strict:
-        text = "where the node's cooldown hides a whole module, go gets it from the next proxy"
-        return wrong("GOPROXY", text, hint("setup --strict"))
-    return fine("GOPROXY", "go asks the node first")
+        text = "`go` bypasses the cooldown through the next proxy when all versions of a module are too new"
+        return fixable("GOPROXY", text, hint("setup --strict"))
+    return fine("GOPROXY", "`go` uses the node first")
 
 
 def check_goflags(go: Mapping[str, str]) -> Finding:
     """Whether go asks a proxy at all."""
     flags = go.get("GOFLAGS", "")
     if _has_vendor(flags):
-        text = "-mod=vendor has go read vendor/ alone, and ask no proxy"
-        return wrong("GOFLAGS", text, reset_go("GOFLAGS", _has_vendor))
-    return fine("GOFLAGS", printable(flags) or "none")
+        text = "-mod=vendor makes `go` build from vendor/ without using any proxy"
+        return fixable("GOFLAGS", text, reset_go("GOFLAGS", _has_vendor))
+    return fine("GOFLAGS", printable(flags) or "not set")
 
 
 def _has_vendor(flags: str) -> bool:
@@ -163,17 +198,17 @@ def check_private(go: Mapping[str, str]) -> Finding:
         if found is not None:
             text, meant = found
             cure = set_go(name, meant) if meant else reset_go(name, partial(_wrong_patterns, name))
-            return wrong(name, text, cure)
-    return fine("GOPRIVATE", printable(go.get("GOPRIVATE", "")) or "no patterns")
+            return fixable(name, text, cure)
+    return fine("GOPRIVATE", printable(go.get("GOPRIVATE", "")) or "not set")
 
 
 def _wrong_patterns(name: str, text: str) -> tuple[str, str] | None:
     """What is wrong with the value of GOPRIVATE or the like, and what was meant; None when nothing is."""
     if (problem := problem_of_gos(name, text)) is not None:
-        return problem.partition(": write ")[0], ",".join(understand(text).patterns)
+        return problem.partition(HINT)[0], ",".join(understand(text).patterns)
     for pattern in filter(None, text.split(",")):
         if why_too_wide(pattern) is not None:
-            lost = "come past every proxy" if name == "GONOPROXY" else "are not checked, nor given by peers"
+            lost = "then bypass every proxy" if name == "GONOPROXY" else "are then neither verified nor shared"
             shown = f"{printable(pattern)!r} matches public modules, which {lost}"
             return shown, ",".join(p for p in text.split(",") if not why_too_wide(p))
     return None
@@ -184,5 +219,6 @@ def check_certificates(environ: Mapping[str, str]) -> Finding:
     for name in ("SSL_CERT_FILE", "SSL_CERT_DIR"):
         for place in filter(None, environ.get(name, "").split(os.pathsep)):
             if not Path(place).exists():
-                return wrong(name, f"{printable(place)} is not there, so no server can be trusted", f"unset {name}")
-    return fine("SSL_CERT_FILE", printable(environ.get("SSL_CERT_FILE", "")) or "the system's certificates")
+                text = f"{name} points to {printable(place)}, which does not exist, so TLS verification will fail"
+                return fixable(name, text, f"unset {name}")
+    return fine("SSL_CERT_FILE", printable(environ.get("SSL_CERT_FILE", "")) or "system trust store")

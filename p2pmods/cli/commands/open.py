@@ -23,13 +23,13 @@ def open_page(data: Path | None, *, show: bool) -> None:
         # Other users see a browser's arguments, so this link is good for this user alone.
         user = os.getuid() if hasattr(os, "getuid") else None
         if webbrowser.open(node.post("links", {"user": user})["url"]):
-            say(f"your browser shows {node.api}/")
+            say(f"Opened the dashboard ({node.api}/) in your browser.")
             return
     say(node.post("links", {})["url"])
     if not show:
         port = node.api.rpartition(":")[2]
-        note("open this link once, within five minutes, in a browser of this machine; elsewhere after")
-        note(f"ssh -L {port}:127.0.0.1:{port} {socket.gethostname()}")
+        note("Open this link in a browser on this machine. It works once and expires in five minutes.")
+        note(f"hint: from another machine, first run `ssh -L {port}:127.0.0.1:{port} {socket.gethostname()}`")
 
 
 def _has_screen(environ: Mapping[str, str]) -> bool:

@@ -17,7 +17,7 @@ from p2pmods.cli.output import plural, say, size, table
 from p2pmods.cli.sessions import open_session
 from p2pmods.cli.sum_needs import go_of_machine
 from p2pmods.cli.toolchain import TOOLCHAIN_PATH, LocalGo, newest, toolchain_module, toolchain_name
-from p2pmods.errors import UsageError, UserError
+from p2pmods.errors import UsageError, UserError, printable, words
 from p2pmods.gomod.listing import parse_list
 from p2pmods.gomod.module import ModuleVersion
 
@@ -55,7 +55,10 @@ def share(flags: Mapping[str, object], wanted: list[str], systems: str, address:
 def _fetch(node: RunningNode, flags: Mapping[str, object], wanted: list[str], systems: str) -> int:
     unknown = [name for name in systems.split(",") if name not in SYSTEMS]
     if unknown:
-        raise UsageError(f"--for takes {', '.join(SYSTEMS)}, with commas between them")
+        raise UsageError(
+            f"invalid value for --for: unknown system {printable(unknown[0])!r}\n"
+            f"hint: use a comma-separated list of {', '.join(SYSTEMS)}"
+        )
     machines = [LocalGo("", SYSTEMS[name], machine) for name in systems.split(",") for machine in MACHINES]
     targets = []
     for target in wanted:
@@ -78,27 +81,27 @@ def _releases(node: RunningNode, release: str) -> list[str]:
     try:
         status, body = exchange(session.url, "GET", f"/{TOOLCHAIN_PATH}/@v/list", {}, None, LIST_TIME)
     except OSError as error:
-        raise UserError(f"the node does not answer: {error}") from error
+        raise UserError(f"cannot list Go toolchains: the node is not responding: {words(error)}") from error
     finally:
         session.end()
     listed = parse_list(body, TOOLCHAIN_PATH) if status == HTTPStatus.OK else []
     names = {toolchain_name(ModuleVersion(TOOLCHAIN_PATH, version)) for version, _ in listed}
     patches = [name.removeprefix("go") for name in names if name.startswith(f"go{release}.")]
     if not patches:
-        raise UserError(f"no release of go{release} is known: go1.26.5 would name one exactly")
+        raise UserError(f"no release of go{release} found\nhint: specify an exact release, such as go{release}.0")
     wanted = (newest(patches), f"{release}.0", go_of_machine(os.environ).version)
     return [f"go{patch}" for patch in dict.fromkeys(wanted) if patch in patches]
 
 
 def _explain(report: Mapping[str, Any], unproven: int | None) -> None:
     url, *others = report["urls"]
-    say(f"for the board:\n\n    {report['line']}\n")
-    say(f"The line for Windows, and how to undo it, is at {url}")
+    say(f"Sharing this machine's verified modules. On the other machines, run:\n\n    {report['line']}\n")
+    say(f"For Windows instructions and how to undo this, open {url}")
     for other in others:
-        say(f"From another network of this machine: {other}")
+        say(f"Address on another network interface: {other}")
     if unproven:
-        say(f"{plural(unproven, 'file')} not proven yet, and not given before that")
-    say("Ctrl-C ends it")
+        say(f"warning: {plural(unproven, 'file')} will not be served until verified")
+    say("Press Ctrl-C to stop sharing.")
 
 
 def _follow(node: RunningNode, report: dict[str, Any]) -> dict[str, Any]:
@@ -108,12 +111,12 @@ def _follow(node: RunningNode, report: dict[str, Any]) -> dict[str, Any]:
         for client in report["clients"]:
             if client["address"] not in known:
                 known.add(client["address"])
-                say(f"{client['address']} is here")
+                say(f"{client['address']} started downloading.")
         sys.stdout.flush()
         time.sleep(EVERY)
         now = node.post("share", {})
         if now is None:
-            say("ended: this command was stopped for too long")
+            say("Sharing stopped because this command was suspended for too long.")
             return report
         report = now
 
@@ -125,7 +128,7 @@ def _say_who_took_what(report: Mapping[str, Any]) -> None:
         toolchains = [name for name in modules if name.startswith(TOOLCHAIN_PATH)]
         named = [*toolchains, *(name for name in modules if name not in toolchains)]
         more = ", …" if len(named) > MAX_NAMED else ""
-        rows.append((client["address"], plural(len(modules), "module"), size(client["bytes"]),
+        rows.append((client["address"], f"{len(modules):,}", size(client["bytes"]),
                      ", ".join(named[:MAX_NAMED]) + more))  # fmt: skip
-    for line in table(rows) or ["nobody took anything"]:
+    for line in table([("CLIENT", "MODULES", "SIZE", "INCLUDING"), *rows]) if rows else ["Nothing was downloaded."]:
         say(line)

@@ -9,19 +9,25 @@ from typing import TYPE_CHECKING, Any
 
 from p2pmods.cli.any_node import node_of
 from p2pmods.cli.context import NoStore, data_directory
+from p2pmods.cli.disk_check import DISK_HINT
 from p2pmods.cli.last_line import missing_text, origins
-from p2pmods.cli.mesh_text import mesh_rows
+from p2pmods.cli.mesh_text import mesh_advice, mesh_rows, source_name, start_hint
 from p2pmods.cli.output import (
+    HINT,
     FailureLine,
     ago,
     date,
     duration,
-    held_text,
+    hint_lines,
+    labeled,
+    module_count,
     plural,
     reached,
     say,
     say_json,
+    sections,
     size,
+    split_hint,
     table,
 )
 from p2pmods.errors import printable
@@ -32,6 +38,7 @@ if TYPE_CHECKING:
 
 
 MAX_SHOWN = 5  # commands, failures and alarms on a terminal; --json has all
+_SUMDB_STATES = {"unreached": "not reached yet", "frozen": "frozen because it signed conflicting trees"}
 
 
 def status(data: Path | None, *, as_json: bool) -> None:
@@ -56,128 +63,175 @@ def status_of(data: Path) -> dict[str, Any]:
 
 
 def human(report: dict[str, Any], data: Path) -> list[str]:
-    """`report` for a person: aligned lines, then alarms and recent failures."""
-    held, given = report["held"], report["given"]
-    running = f"{report['api']}, for {duration(report['uptime_s'])}" if report["api"] else "no (this is from disk)"
+    """Format `report` for a person: a headline, sections of labeled rows, recent activity, alarms and advice."""
+    if report["api"]:
+        headline = f"p2pmods is running at {report['api']} (uptime {duration(report['uptime_s'])})."
+    else:
+        headline = "p2pmods is not running. This report was read from its data directory."
+    groups = {
+        "Node": _node(report, data),
+        "Cache": _cache(report),
+        "Network": _network(report) if report["api"] else [],
+        "Traffic": _traffic(report),
+    }
+    problems = _problems(report)
+    footer = [
+        *(FailureLine(f"warning: {problem}") for problem, _ in problems),
+        *hint_lines(*(advice for _, advice in problems), *(mesh_advice(report) if report["api"] else [])),
+    ]
+    return [
+        headline,
+        *hint_lines("" if report["api"] else start_hint()),
+        *sections(groups),
+        *(["", *footer] if footer else []),
+        *_commands(report.get("commands", [])),
+        *_failures(report["failures"]),
+        *_alarms(report["alarms"]),
+    ]
+
+
+def _node(report: dict[str, Any], data: Path) -> list[tuple[str, str]]:
+    return [
+        *([("Name", printable(report["name"]))] if report.get("name") else []),
+        ("ID", report["node_id"] or "not assigned yet"),
+        ("Data directory", str(data)),
+    ]
+
+
+def _cache(report: dict[str, Any]) -> list[tuple[str, str]]:
+    held = report["held"]
     rows = [
-        ("running", running),
-        ("node", report["node_id"] or "none yet"),
-        *([("name", printable(report["name"]))] if report.get("name") else []),
-        ("data", str(data)),
-        *_held(held),
-        *_limit(held),
-        ("unproven", _unproven_text(held["unproven"])),
-        *_traffic(report["traffic"]),
-        *_saved(report.get("today")),
-        ("given", f"{plural(given['files'], 'file')}, {size(given['bytes'])} to peers"),
+        ("Modules", _modules(held)),
+        ("Disk usage", _disk_usage(held)),
+        ("Unverified files", _unproven_text(held["unproven"])),
     ]
     if builds := report.get("build_cache"):
-        taken = f"{builds['taken']['packages']:,} by colleagues, {size(builds['taken']['bytes'])}"
-        rows.append(("compiled", f"{plural(builds['own']['packages'], 'package')} here; {taken}"))
-    if report["api"]:
-        rows += mesh_rows(report)
-        rows.append(("upstream", reached(report["upstream"])))
-        rows.append(("checksums", _sumdb(report.get("sumdb", {}))))
-        rows += _private(report.get("private"))
-    if report.get("trouble"):
-        rows.append(("trouble", printable(report["trouble"])))
+        own, taken = builds["own"], builds["taken"]
+        downloaded = f"{taken['packages']:,} downloaded from teammates ({size(taken['bytes'])})"
+        rows.append(("Build cache", f"{plural(own['packages'], 'package')} compiled locally, {downloaded}"))
+    return rows
+
+
+def _modules(held: dict[str, Any]) -> str:
+    """Count all cached modules, and those that only Go's module cache has."""
+    stored, borrowed = module_count(held), module_count(held.get("module_cache"))
+    if not borrowed:
+        return f"{stored:,}"
+    share = f"{borrowed:,} of them" if stored else "all"
+    return f"{stored + borrowed:,} ({share} served from Go's module cache, {size(held['module_cache']['bytes'])})"
+
+
+def _disk_usage(held: dict[str, Any]) -> str:
+    if held["limit"] is None:
+        return size(held["bytes"])
+    over = "; evicting modules unused for an hour or more" if held["over"] else ""
+    return f"{size(held['bytes'])} of {size(held['limit'])} ({held['bytes'] / held['limit']:.0%}{over})"
+
+
+def _unproven_text(count: int | None) -> str:
+    if count is None:
+        return "not counted yet"
+    return f"{count:,} (not yet checked against the checksum database)" if count else "none"
+
+
+def _network(report: dict[str, Any]) -> list[tuple[str, str]]:
     return [
-        *table(rows),
-        *_commands(report.get("commands", [])),
-        *_alarms(report["alarms"]),
-        *_failures(report["failures"]),
+        *mesh_rows(report, report["peer"]),
+        ("Upstream", reached(report["upstream"])),
+        ("Checksum database", _sumdb(report.get("sumdb", {}))),
+        *_private(report.get("private")),
     ]
 
 
-def _saved(today: dict[str, Any] | None) -> list[tuple[str, str]]:
-    """What did not have to come from outside. Older nodes send None."""
-    if not today:
-        return []
-    peers, here = today["peer"]["bytes"], today["store"]["bytes"] + today["module-cache"]["bytes"]
-    return [("saved today", f"{size(peers + here)} of downloads, {size(peers)} of it by peers")]
-
-
-def _commands(commands: list[dict[str, Any]]) -> list[str]:
-    """`14:02  go build ./...  ~/caddy  419 modules: 412 from 3 colleagues, 7 from upstream, 8 s`."""
-    rows, home = [], os.path.expanduser(f"~{os.sep}")  # noqa: PTH111 - Path's fails without a home
-    for one in commands[:MAX_SHOWN]:
-        at, place = date(one["at"]), one["directory"]
-        when = at[11:16] if at[:10] == date(time.time())[:10] else at[:10]
-        name = printable(one["command"], 60) + f" ({one['count']:,} commands)" * (one["count"] > 1)
-        place = f"~{os.sep}{place.removeprefix(home)}" if place.startswith(home) else place
-        got = f"{origins(one)}, {'running' if one['running'] else duration(one['waited_s'])}"
-        rows.append(
-            (when, name, printable(place), f"{got}; {missing_text(one['missing'])}" if one["missing"] else got)
-        )
-    return ["", "last commands", *table(rows, indent="  ")] if rows else []
+def _sumdb(sumdb: dict[str, Any]) -> str:
+    if not sumdb or sumdb.get("state") == "off":
+        return "disabled"
+    details = [_SUMDB_STATES[sumdb["state"]]] if sumdb["state"] in _SUMDB_STATES else []
+    if sumdb.get("records"):
+        details.append(f"{plural(sumdb['records'], 'record')} cached")
+    if sumdb.get("tree"):
+        details.append(f"tree size {sumdb['tree']:,}")
+    return printable(sumdb["name"]) + (f" ({', '.join(details)})" if details else "")
 
 
 def _private(private: dict[str, Any] | None) -> list[tuple[str, str]]:
     """The private patterns in force. Older nodes send None."""
     if private is None:
         return []
-    rows = [("private", printable(private["patterns"], 500) or "no patterns")]
-    rows += [
-        ("", f"{printable(text, 500)} (said by a command's shell, or a former swarm)") for text in private["shells"]
-    ]
-    return [*rows, *(("warning", printable(problem, 500)) for problem in private["problems"])]
+    own = [printable(private["patterns"], 500)] if private["patterns"] else []
+    others = [f"{printable(text, 500)} (from a command's environment or a former team)" for text in private["shells"]]
+    return labeled("Private patterns", [*own, *others] or ["none"])
 
 
-def _held(held: dict[str, Any]) -> list[tuple[str, str]]:
-    """Everything that is held, and how much of it is only in go's module cache."""
-    everything, cached = held_text(held, files=True), held.get("module_cache")
-    if not cached or not cached["files"]:
-        return [("held", everything)]
-    if not held["files"]:
-        return [("held", f"{everything}: all in go's module cache")]
-    return [("held", everything), ("", f"{plural(cached['modules'], 'module')} of it in go's module cache alone")]
+def _traffic(report: dict[str, Any]) -> list[tuple[str, str]]:
+    served = [f"{_amount(one)} from {source_name(kind)}" for kind, one in report["traffic"].items() if one["files"]]
+    rows = labeled("Served to builds", served or ["nothing yet"])
+    if today := report.get("today"):  # Older nodes do not report it.
+        peers, local = today["peer"]["bytes"], today["store"]["bytes"] + today["module-cache"]["bytes"]
+        share = f" ({size(peers)} came from peers)" if peers else ""
+        rows.append(("Saved today", f"{size(peers + local)} of upstream downloads{share}"))
+    rows.append(("Peer uploads", _amount(report["given"])))
+    if received := report["mesh"].get("received"):
+        rows.append(("Peer downloads", f"{_amount(received)} since the node started"))
+    return rows
 
 
-def _limit(held: dict[str, Any]) -> list[tuple[str, str]]:
-    if held["limit"] is None:
+def _amount(traffic: dict[str, int]) -> str:
+    return f"{size(traffic['bytes'])} ({plural(traffic['files'], 'file')})" if traffic["files"] else "none"
+
+
+def _problems(report: dict[str, Any]) -> list[tuple[str, str]]:
+    """Return the warnings about the disk, the checksum database and the private patterns, each with its advice."""
+    texts = list((report.get("private") or {}).get("problems", []))
+    if trouble := report.get("trouble"):
+        texts.insert(0, f"new modules are not being cached: {trouble}{HINT}{DISK_HINT}")
+    if problem := report.get("sumdb", {}).get("problem"):
+        texts.append(f"checksum database: {problem}")
+    return [split_hint(text) for text in texts if text]
+
+
+def _commands(commands: list[dict[str, Any]]) -> list[str]:
+    """Tabulate the latest `go` commands, with what each was missing on a line below it."""
+    rows, home = [], os.path.expanduser(f"~{os.sep}")  # noqa: PTH111 - Path's fails without a home
+    for one in commands[:MAX_SHOWN]:
+        at, place = date(one["at"]), one["directory"]
+        when = at[11:16] if at[:10] == date(time.time())[:10] else at[:10]
+        name = printable(one["command"], 60) + f" ({one['count']:,} commands)" * (one["count"] > 1)
+        place = f"~{os.sep}{place.removeprefix(home)}" if place.startswith(home) else place
+        waited = "running" if one["running"] else duration(one["waited_s"])
+        rows.append((when, name, printable(place), waited, origins(one)))
+    if not rows:
         return []
-    over = ": too much, so zips go that nobody asked for in the last hour" if held["over"] else ""
-    return [("disk limit", f"{size(held['limit'])}, {held['bytes'] / held['limit']:.0%} of it used{over}")]
-
-
-def _unproven_text(count: int | None) -> str:
-    if count is None:
-        return "not counted yet"
-    return f"{plural(count, 'file')}: no database proof (yet)" if count else "none: everything public has its proof"
-
-
-def _traffic(traffic: dict[str, Any]) -> list[tuple[str, str]]:
-    rows = [
-        f"{printable(kind)}: {plural(counts['files'], 'file')}, {size(counts['bytes'])}"
-        for kind, counts in traffic.items()
-        if counts["files"]
-    ]
-    return [("served from" if i == 0 else "", row) for i, row in enumerate(rows or ["nothing served yet"])]
-
-
-def _sumdb(sumdb: dict[str, Any]) -> str:
-    if not sumdb or sumdb.get("state") == "off":
-        return "off"
-    tree = f", tree {sumdb['tree']:,}" if sumdb.get("tree") else ""
-    problem = f": {printable(sumdb['problem'])}" if sumdb.get("problem") else ""
-    return (
-        f"{printable(sumdb['name'])} {sumdb['state']}{tree}, {plural(sumdb.get('records') or 0, 'record')}{problem}"
-    )
-
-
-def _alarms(alarms: list[dict[str, Any]]) -> list[str]:
-    if not alarms:
-        return []
-    lines = [f"  {printable(a['text'], 500)} ({ago(a['since'])})" for a in alarms[-MAX_SHOWN:]]
-    return ["", *map(FailureLine, [f"{plural(len(alarms), 'ALARM', 'ALARMS')}: {hint('alarms')}", *lines])]
+    head, *lines = table([("TIME", "COMMAND", "DIRECTORY", "WAITED", "DOWNLOADED"), *rows], indent="  ")
+    result, margin = ["", "Recent commands", head], " " * head.index("COMMAND")
+    for one, line in zip(commands, lines, strict=False):
+        result.append(line)
+        if one["missing"]:
+            result.append(FailureLine(margin + missing_text(one["missing"])))
+    return result
 
 
 def _failures(failures: list[dict[str, Any]]) -> list[str]:
     if not failures:
         return []
-    lines = [
-        f"  {ago(one['at'])}: {printable(one['name'])}: {printable(one['hint'] or one['verdict'], 300)}"
+    rows = [
+        (ago(one["at"]), printable(one["name"]), split_hint(one["hint"] or one["verdict"], 300)[0])
         for one in reversed(failures[-MAX_SHOWN:])
     ]
-    advice = dict.fromkeys(f"  {printable(one['advice'], 300)}" for one in failures if one.get("advice"))
-    return ["", "recent failures", *map(FailureLine, lines), *advice]
+    head, *lines = table([("TIME", "REQUEST", "ERROR"), *rows], indent="  ")
+    advice = hint_lines(*(printable(one.get("advice", "").removeprefix("hint: "), 300) for one in failures))
+    return ["", "Recent failures", head, *map(FailureLine, lines), *advice]
+
+
+def _alarms(alarms: list[dict[str, Any]]) -> list[str]:
+    if not alarms:
+        return []
+    rows = [(ago(one["since"]), printable(one["text"], 500)) for one in alarms[-MAX_SHOWN:]]
+    head, *lines = table([("TIME", "PROBLEM"), *rows], indent="  ")
+    return [
+        "",
+        FailureLine(f"Alarms ({len(alarms):,})"),
+        head,
+        *map(FailureLine, lines),
+        *hint_lines(f"run `{hint('alarms')}` to see what to do"),
+    ]

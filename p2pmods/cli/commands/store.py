@@ -8,7 +8,7 @@ from p2pmods.cli.any_node import node_of
 from p2pmods.cli.context import data_directory
 from p2pmods.cli.limits import LIMITS
 from p2pmods.cli.module_targets import parse_module_version
-from p2pmods.cli.output import note, plural, say, say_json
+from p2pmods.cli.output import FailureLine, note, plural, say, say_json, split_hint, table
 from p2pmods.errors import UsageError, printable
 from p2pmods.hints import hint
 
@@ -21,7 +21,10 @@ FAILED: Final = 1
 def verify(names: list[str], data: Path | None, *, everything: bool, as_json: bool) -> int:
     """Read files again and compare their hashes; 1 when any is damaged, or none of the named ones is held."""
     if everything == bool(names):
-        raise UsageError("verify takes either MODULE@VERSION… or --all")
+        raise UsageError(
+            "expected either MODULE@VERSION arguments or --all\n"
+            f"hint: run `{hint('verify MODULE@VERSION')}` or `{hint('verify --all')}`"
+        )
     modules = [parse_module_version(name) for name in names]
     with node_of(data_directory(data)) as node:
         body = {"all": True} if everything else {"modules": [str(module) for module in modules]}
@@ -34,19 +37,22 @@ def verify(names: list[str], data: Path | None, *, everything: bool, as_json: bo
 
 
 def _say_verified(report: dict[str, Any]) -> None:
-    for bad in report["bad"]:
-        say(f"BAD  {printable(bad['module'])}.{printable(bad['file'])}: {printable(bad['reason'], 500)}")
-    checked, bad = plural(report["checked"], "file"), len(report["bad"])
+    checked, bad = plural(report["checked"], "file"), report["bad"]
     if not report["checked"]:
-        note("p2pmods: none of it is held: nothing to verify")
+        note("p2pmods: nothing to verify: no matching files are in the cache")
+    elif not bad:
+        say(f"Checked {checked}: no corruption found.")
     else:
-        say(f"{checked} read again: {f'{bad} bad' if bad else 'every one is what it was'}")
+        rows = [(printable(f"{one['module']}.{one['file']}", 500), split_hint(one["reason"])[0]) for one in bad]
+        head, *lines = table([("FILE", "PROBLEM"), *rows])
+        for line in (head, *map(FailureLine, lines), "", f"Checked {checked}: {len(bad):,} corrupt."):
+            say(line)
 
 
 def remove(names: list[str], data: Path | None, *, as_json: bool) -> int:
     """Remove modules and leave tombstones; 1 when any of them was not held."""
     if not names:
-        raise UsageError("rm takes MODULE@VERSION…")
+        raise UsageError(f"no module specified\nhint: run `{hint('rm MODULE@VERSION')}`")
     modules = [parse_module_version(name) for name in names]
     with node_of(data_directory(data)) as node:
         report = node.post("rm", {"modules": [str(module) for module in modules]})
@@ -54,7 +60,8 @@ def remove(names: list[str], data: Path | None, *, as_json: bool) -> int:
         say_json(report)
     else:
         for name in report["removed"]:
-            say(f"removed {printable(name)}: it stays away until `{hint(f'get {printable(name)}')}`")
+            say(f"Removed and blocked {printable(name)}.")
+            say(f"hint: to unblock it, run `{hint(f'get {printable(name)}')}`")
         for name in report["missing"]:
-            note(f"p2pmods: {printable(name)} was not held")
+            note(f"p2pmods: {printable(name)} was not in the cache")
     return FAILED if report["missing"] else 0

@@ -15,7 +15,8 @@ from p2pmods.cli.any_node import TooOld, node_of
 from p2pmods.cli.client import RunningNode
 from p2pmods.cli.context import data_directory
 from p2pmods.cli.go_private import add_to_go, is_strict, remove_from_go, route_private, shared_paths
-from p2pmods.cli.output import plural, say, say_json, table
+from p2pmods.cli.mesh_text import NOT_RUNNING, PUBLIC, start_hint
+from p2pmods.cli.output import HINT, hint_lines, plural, say, say_json, split_hint, table
 from p2pmods.cli.public_modules import refuse_public
 from p2pmods.config.gosettings import GoSettings
 from p2pmods.config.machine_names import identified, read_names
@@ -35,7 +36,7 @@ from p2pmods.errors import UsageError, UserError, printable
 from p2pmods.hints import hint
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Mapping
     from pathlib import Path
 
     from p2pmods.gomod.patterns import Patterns
@@ -56,8 +57,8 @@ def create(name: str, data: Path | None, private: str | None) -> None:
             swarm = OwnSwarm(name, new_secret())
         except ValueError as error:
             raise UsageError(
-                f"{printable(name)} is no name for a swarm: it holds small letters, digits and -, 63 at most, "
-                "and is not public"
+                f"invalid team name {printable(name)!r}\n"
+                "hint: use up to 63 lowercase letters, digits and hyphens; the name `public` is reserved"
             ) from error
         if private is None:
             patterns, notes = shared_by_go(GoSettings(os.environ).get("GOPRIVATE"))
@@ -66,7 +67,8 @@ def create(name: str, data: Path | None, private: str | None) -> None:
         try:
             swarm = replace(swarm, patterns=parse_shared(private))
         except ValueError as error:
-            raise UsageError(f"--private: {printable(str(error))}") from error
+            problem = HINT.join(filter(None, split_hint(str(error))))
+            raise UsageError(f"invalid value for --private: {problem}") from error
         refuse_public(directory, swarm.patterns, os.environ)
     if swarm != kept.get(name):
         others = [one for one in kept.values() if one.name != name]
@@ -74,7 +76,11 @@ def create(name: str, data: Path | None, private: str | None) -> None:
         for other in others:
             swarm = replace(swarm, patterns=without(swarm.patterns, other.patterns))
     joined = _join(directory, swarm)
-    say(f"{name} is there; {joined.problem}" if joined.problem else f"this node is in the swarm {name}")
+    if name not in kept:
+        say(f"Created team {name}.")
+    else:
+        say(f"Team {name} already exists." if swarm == kept[name] else f"Updated team {name}.")
+    _say_all(filter(None, [joined.problem]))
     _say_shared(swarm, [*notes, *joined.notes])
     if private is not None:
         _tell_go(directory, swarm.patterns)
@@ -82,7 +88,7 @@ def create(name: str, data: Path | None, private: str | None) -> None:
 
 
 def _say_line(swarm: OwnSwarm) -> None:
-    say("whoever types the next line is a member too; it is a password:")
+    say("Teammates join with the command below. Anyone who has this invite can join, so keep it secret:")
     print(f"p2pmods swarm join {format_invitation(swarm)}", flush=True)  # in one piece, however narrow the terminal
 
 
@@ -91,9 +97,11 @@ def invite(name: str, data: Path | None) -> None:
     directory = data_directory(data)
     swarm, problem = _find(directory, name)
     if swarm is None:
-        raise UserError(f"this node is in no swarm {printable(name)}: {hint('swarm create')} makes one")
-    if problem is not None:
-        say(f"{name} is there; {problem}")
+        raise UserError(
+            f"this node is not in a team named {printable(name)}\n"
+            f"hint: list your teams with `{hint('swarm list')}`, or create one with `{hint('swarm create NAME')}`"
+        )
+    _say_all(filter(None, [problem]))
     _say_line(swarm)
 
 
@@ -110,8 +118,12 @@ def _find(directory: Path, name: str) -> tuple[OwnSwarm | None, str | None]:
 def _why_not_in(problem: str | None, node: object) -> str | None:
     is_running = isinstance(node, RunningNode)
     if problem is None:
-        return None if is_running else f"no node runs: {hint('up')} starts one that is in it"
-    return f"this node {'is not in it now' if is_running else 'will not be in it'}: no mesh: {printable(problem)}"
+        if is_running:
+            return None
+        return f"The node is not running. It will connect to the team when it starts.{HINT}{start_hint()}"
+    reason, advice = split_hint(problem)
+    state = "is not connected" if is_running else "will not connect"
+    return f"warning: the node {state} to the team: {reason}{HINT}{advice}"
 
 
 def rotate(name: str, data: Path | None, without: str | None) -> None:
@@ -121,22 +133,22 @@ def rotate(name: str, data: Path | None, without: str | None) -> None:
     """
     if without is not None and not without.strip():
         raise UsageError(
-            f"--without is empty; allowed: a node id, or how it begins, as {hint('swarm list')} shows it"
+            f"--without is empty\nhint: pass a node ID or a prefix of one, as shown by `{hint('swarm list')}`"
         )
     directory = data_directory(data)
     with node_of(directory) as node:
         if without and not isinstance(node, RunningNode):
-            raise UserError(f"no node runs that could tell the other members: {hint('up')} starts one")
+            raise UserError(f"cannot send a new secret to your teammates: {NOT_RUNNING}{HINT}{start_hint()}")
         answer = node.post(f"rotate/{quote(name, safe='')}", {"without": without and without.strip().lower()})
     names, told = read_names(directory), answer["told"]
     if answer["out"] is not None:
-        say(f"{identified(answer['out'], names)} is out")
+        say(f"Revoked {identified(answer['out'], names)}.")
     taken = sum(problem is None for problem in told.values())
-    say(f"{name} has a new secret; {plural(taken, 'connected member')} took it")
+    say(f"Changed the secret of team {name} and sent it to {plural(taken, 'online teammate')}.")
     for member, problem in told.items():
         if problem is not None:
-            say(f"{identified(member, names)} did not: {printable(problem)}")
-    say("everybody else needs the next line")
+            say(f"warning: {identified(member, names)} did not get the new secret: {printable(problem)}")
+    say("All other teammates keep using the old secret until they join again with the new invite.")
     invite(name, data)
 
 
@@ -151,12 +163,13 @@ def join(line: str, data: Path | None) -> None:
     joined = _join(directory, swarm)
     members = 0 if joined.problem else _wait_for_members(directory, swarm.name)
     if joined.problem is not None:
-        say(f"joined {swarm.name}; {joined.problem}")
+        _say_all([f"Joined team {swarm.name}.", joined.problem])
     elif members:
-        say(f"joined {swarm.name}: {plural(members, 'member')} connected")
-        say(f"{hint('run -- go build ./...')} gets what your go.sum names from their caches too")
+        say(f"Joined team {swarm.name} ({plural(members, 'teammate')} online).")
+        say(f"hint: build with `{hint('run -- go build ./...')}` to download modules from your teammates")
     else:
-        say(f"joined {swarm.name}: no member is connected yet; does the node run that made the line?")
+        say(f"Joined team {swarm.name}, but no teammate is online yet.")
+        say("hint: check that p2pmods is running on the machine that created the invite")
     _say_shared(swarm, joined.notes)
     _tell_go(directory, swarm.patterns)
 
@@ -170,13 +183,15 @@ def _tell_go(directory: Path, new: Patterns) -> None:
 
 def _say_shared(swarm: OwnSwarm, notes: list[str]) -> None:
     if swarm.patterns:
-        say(f"private paths that its members share with each other, and nobody else: {swarm.patterns}")
+        say(f"Private modules shared within the team only: {swarm.patterns}")
     _say_all(dict.fromkeys(notes))
 
 
 def _say_all(lines: Iterable[str]) -> None:
     for line in lines:
-        say(printable(line, MAX_PASTED))
+        text, advice = split_hint(line, MAX_PASTED)
+        for part in (text, *hint_lines(advice)):
+            say(part)
 
 
 @dataclass(frozen=True, slots=True)
@@ -221,16 +236,32 @@ def show(data: Path | None, *, as_json: bool) -> None:
         say_json({"swarms": found})
         return
     if not found:
-        say(f"none: {hint('swarm create NAME')} makes one")
+        say("This node is not in any swarm.")
+        say(f"hint: create a team with `{hint('swarm create NAME')}`")
         return
-    names = read_names(directory)
-    rows = [(one["name"], f"{plural(one['members'], 'member')} connected", one["address"] or "off") for one in found]
-    for one, line in zip(found, table([tuple(map(printable, row)) for row in rows]), strict=True):
+    for line in _listing(found, read_names(directory)):
         say(line)
-        if one.get("patterns"):  # a node of an earlier version knows none of these
-            say(f"  shares {printable(one['patterns'], MAX_PATTERNS)}")
-        for node in one.get("nodes", []):
-            say(f"  {identified(node['node_id'], names)} at {printable(node['address'] or 'no address')}")
+
+
+def _listing(swarms: list[dict[str, Any]], names: Mapping[str, str]) -> list[str]:
+    """Tabulate the swarms, and then the nodes that are online in each. Older nodes report no patterns or nodes."""
+    rows = [
+        (
+            printable(one["name"]),
+            "public" if one["name"] == PUBLIC else "team",
+            f"{one['members']:,}",
+            printable(one["address"] or "not connected"),
+            printable(one.get("patterns") or "-", MAX_PATTERNS),
+        )
+        for one in swarms
+    ]
+    online = [
+        (identified(node["node_id"], names), printable(one["name"]), printable(node["address"] or "-"))
+        for one in swarms
+        for node in one.get("nodes", [])
+    ]
+    lines = table([("SWARM", "TYPE", "PEERS ONLINE", "LOCAL ADDRESS", "PRIVATE MODULES"), *rows])
+    return [*lines, "", *table([("PEER (NODE ID)", "SWARM", "ADDRESS"), *online])] if online else lines
 
 
 def leave(name: str, data: Path | None) -> None:
@@ -238,11 +269,13 @@ def leave(name: str, data: Path | None) -> None:
     directory = data_directory(data)
     if name not in read_own_swarms(directory):
         raise UserError(
-            f"p2pmods swarm joined no swarm {printable(name)} (one of the setting `swarm` ends with that)"
+            f"cannot leave {printable(name)}: this node has not joined a team with that name\n"
+            f"hint: list your teams with `{hint('swarm list')}`; if this one comes from the `swarm` setting, "
+            "change the setting instead"
         )
     with node_of(directory) as node:
         node.delete(f"swarms/{name}")
-    say(f"left {name}, and forgot its secret")
+    say(f"Left team {name} and deleted its secret.")
     _tell_go(directory, NO_PATTERNS)
     if any(one["name"] == name for one in _report(directory)):
-        say("the node is still in it until it is started again")
+        say("warning: the running node stays in the team until it is restarted")

@@ -13,9 +13,9 @@ import trio
 
 from p2pmods.cli.context import load
 from p2pmods.cli.live_status import show_live
-from p2pmods.cli.mesh_text import SHARED
+from p2pmods.cli.mesh_text import swarm_text
 from p2pmods.cli.node_lease import BUSY, READY
-from p2pmods.cli.output import plural, say, size, table
+from p2pmods.cli.output import hint_lines, labeled, module_count, plural, say, sections, size, split_hint
 from p2pmods.cli.port_holder import who_listens
 from p2pmods.cli.signals import cancel_on_signal
 from p2pmods.cli.streams import give_up_stderr, take_stdin
@@ -38,7 +38,6 @@ if TYPE_CHECKING:
     from p2pmods.node import Node
 
 MAX_NAMED: Final = 4  # configured peers that are shown
-WHO: Final = {True: "nothing: strangers may be among them", False: "its secret"}
 COUNTED_WITHIN: Final = 0.5  # seconds
 LEASE_POLL: Final = 0.5  # seconds between checks for leases after the starting command has ended
 
@@ -84,7 +83,7 @@ async def _main(config: Config, with_parent: bool) -> None:
     async with cancel_on_signal(abort_requests), trio.open_nursery() as nursery:
         node = cast("Node", await nursery.start(run_node, config))
         if with_parent:
-            nursery.start_soon(supervised, "waiting for the command", _stop_with_parent, config, nursery.cancel_scope)
+            nursery.start_soon(supervised, "parent process watcher", _stop_with_parent, config, nursery.cancel_scope)
         else:
             await _wait_counted(node)
             await node.commands.count_held()
@@ -95,7 +94,7 @@ async def _main(config: Config, with_parent: bool) -> None:
         if with_parent:
             give_up_stderr()  # the command that started this node has read what it needs
         elif may_rewrite_lines():
-            nursery.start_soon(supervised, "the live line", show_live, node)
+            nursery.start_soon(supervised, "status line", show_live, node)
 
 
 async def _wait_counted(node: Node) -> None:
@@ -144,80 +143,93 @@ async def _wait_unused(config: Config) -> None:
 def introduction(node: Node) -> list[str]:
     """The lines printed at the start: what was found, what is shared, and what to type next."""
     config, status = node.config, node.commands.status()
-    held = status["held"]
-    sumdb = config.sumdb.name if config.sumdb else "off: nothing can be proven"
-    rows = [
-        ("store", f"{config.data}: {plural(held['modules'], 'module')}, {size(held['bytes'])}{_limit(held)}"),
-        ("module cache", _module_cache(config, held)),
-        ("upstream", _upstream(config)),
-        ("checksums", sumdb),
-        *_mesh(node, status),
-        ("private", printable(str(config.private)) or "no patterns"),
-        ("try", hint("run -- go build ./...")),
-        ("always", _always(config)),
-        ("watch", f"{hint('open')}    (this node in your browser)"),
-    ]
-    return table(rows)
+    held, mesh = status["held"], status["mesh"]
+    groups = {
+        "Modules": [
+            ("Data directory", str(config.data)),
+            ("Cache", f"{plural(module_count(held), 'module')}, {size(held['bytes'])}{_limit(held)}"),
+            ("Go's module cache", _module_cache(config, held)),
+            ("Upstream", _upstream(config)),
+            ("Checksum database", config.sumdb.name if config.sumdb else "disabled (modules cannot be verified)"),
+            ("Private patterns", printable(str(config.private)) or "none"),
+        ],
+        "Peers": _mesh(node, status),
+        "Next steps": _next_steps(config, has_mesh=mesh["state"] != "off"),
+    }
+    advice = hint_lines(split_hint(mesh["problem"] or "")[1])
+    return ["p2pmods is running. Press Ctrl-C to stop it.", *sections(groups), "", *advice]
 
 
 def _module_cache(config: Config, held: dict[str, Any]) -> str:
     """The path of go's module cache, and what is served from it."""
     if config.module_cache is None:
-        return "off"
+        return "not used"
     if not config.module_cache.is_dir():
-        return f"{config.module_cache} (nothing there yet)"
+        return f"{config.module_cache} (empty)"
     cached = held["module_cache"]
     if cached is None:
-        return f"{config.module_cache}, which is being counted"
-    if not cached["files"]:
+        return f"{config.module_cache} (scanning)"
+    if not module_count(cached):
         return str(config.module_cache)
-    noun = "more module" if held["modules"] else "module"
-    return f"{config.module_cache}: {plural(cached['modules'], noun)}, {size(cached['bytes'])}"
+    noun = "more module" if module_count(held) else "module"
+    return f"{config.module_cache} ({plural(module_count(cached), noun)}, {size(cached['bytes'])})"
 
 
 def _mesh(node: Node, status: dict[str, Any]) -> list[tuple[str, str]]:
     config, mesh = node.config, status["mesh"]
     if mesh["state"] == "off":
-        return [("mesh", f"off ({mesh['problem']}): this node serves this machine alone")]
-    found = "by mDNS on this network" if mesh["mdns"] else "not by mDNS, which is off"
-    named = f"; tried first: {', '.join(map(str, config.peers[:MAX_NAMED]))}" if config.peers else ""
+        return [("Peer sharing", f"off: {split_hint(mesh['problem'])[0]}")]
+    teams = [one["name"] for one in status["swarms"][1:]]
+    uploads = ["public modules that the checksum database has verified"]
+    if teams or config.swarm.secret is not None:
+        uploads.append("to teammates, also the team's private modules and files that their go.sum lists")
+    name = f"{status['name']} (visible to teammates and on the LAN; change it with --name)"
     return [
-        ("swarm", f"{config.swarm.name}, whose members need {WHO[config.swarm.secret is None]}"),
-        *_joined(status),
-        ("found at", f"{status['peer']} (TCP and UDP), and {found}{named}"),
-        *([("called", f"{status['name']}, by colleagues and on this network    (--name)")] if status["name"] else []),
-        ("shares", SHARED[0]),
-        ("", SHARED[1]),
+        ("Swarm", swarm_text(config.swarm.name)),
+        *([("Teams", ", ".join(teams))] if teams else []),
+        *([("Node name", name)] if status["name"] else []),
+        ("Peer address", f"{status['peer']} (TCP and UDP)"),
+        ("Discovery", _discovery(config, has_mdns=mesh["mdns"])),
+        *labeled("Uploads", uploads),
+        ("Requests", "peers can see which modules you request, except those matching a private pattern"),
         *_seed(node, mesh),
-        ("peers", f"{hint('peers')}    (who is there; {hint('pause')}: give nothing for now)"),
     ]
 
 
-def _joined(status: dict[str, Any]) -> list[tuple[str, str]]:
-    others = [one["name"] for one in status["swarms"][1:]]
-    return [("", f"and in {', '.join(others)}    ({hint('swarm list')})")] if others else []
+def _discovery(config: Config, *, has_mdns: bool) -> str:
+    mdns = "mDNS on the LAN" if has_mdns else "mDNS is off"
+    if not config.peers:
+        return mdns
+    more = ", …" if len(config.peers) > MAX_NAMED else ""
+    return f"{mdns}; configured peers: {', '.join(map(str, config.peers[:MAX_NAMED]))}{more}"
 
 
 def _seed(node: Node, mesh: dict[str, Any]) -> list[tuple[str, str]]:
     if mesh["seed"] is None or node.mesh is None:
         return []
-    better = "" if InterfaceKind.WIRED in node.mesh.presence.kinds else "; it would be better on a cable"
-    return [("seed", f"keeps copies of what others fetch{better}")]
+    better = "" if InterfaceKind.WIRED in node.mesh.presence.kinds else " (a wired connection is recommended)"
+    return [("Seed", f"replicates the modules that peers download{better}")]
 
 
 def _limit(held: dict[str, Any]) -> str:
-    return "" if held["limit"] is None else f" of at most {size(held['limit'])}"
+    return "" if held["limit"] is None else f" (limit {size(held['limit'])})"
 
 
-def _always(config: Config) -> str:
-    if read_setup_record(config.data) is not None:
-        return f"set up, go asks this node first    ({hint('setup --undo')} ends that)"
-    return f"{hint('setup')}    (go asks this node first; --undo ends that)"
+def _next_steps(config: Config, *, has_mesh: bool) -> list[tuple[str, str]]:
+    is_set_up = read_setup_record(config.data) is not None
+    steps = [
+        ("Try a build", "run -- go build ./..."),
+        ("Undo the Go setup", "setup --undo") if is_set_up else ("Use for all builds", "setup"),
+        ("Open the dashboard", "open"),
+    ]
+    if has_mesh:
+        steps += [("List peers", "peers"), ("Pause uploads", "pause")]
+    return [(label, f"`{hint(command)}`") for label, command in steps]
 
 
 def _upstream(config: Config) -> str:
-    text = f"{printable(config.texts['upstream'])} ({config.origins['upstream']})"
-    return f"{text}, not asked: offline is set" if config.offline else text
+    unused = "; not used in offline mode" if config.offline else ""
+    return f"{printable(config.texts['upstream'])} (source: {config.origins['upstream']}{unused})"
 
 
 def _cannot_listen(config: Config, error: CannotListen) -> str:
@@ -225,4 +237,7 @@ def _cannot_listen(config: Config, error: CannotListen) -> str:
     if error.errno != errno.EADDRINUSE:
         return str(error)
     holder = who_listens(config.listen.host, config.listen.port)
-    return f"{error.address} is taken by {holder}; stop it, or choose another port with --listen 127.0.0.1:0"
+    return (
+        f"cannot listen on {error.address}: the port is in use by {holder}\n"
+        "hint: stop that program, or use a free port with `--listen 127.0.0.1:0`"
+    )

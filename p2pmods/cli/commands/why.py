@@ -9,18 +9,26 @@ from typing import TYPE_CHECKING, Any, Final
 from p2pmods.cli.any_node import node_of
 from p2pmods.cli.client import NodeRefused
 from p2pmods.cli.context import data_directory
-from p2pmods.cli.mesh_text import say_with_names
+from p2pmods.cli.mesh_text import say_with_names, source_text
 from p2pmods.cli.module_targets import parse_module_version
-from p2pmods.cli.output import FailureLine, date, say, say_json, size, table
+from p2pmods.cli.output import FailureLine, date, hint_lines, labeled, say, say_json, size, split_hint, table
 from p2pmods.errors import UserError, printable
 from p2pmods.hints import hint
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
     from pathlib import Path
 
 
 _PART: Final = re.compile(r"[\w./~!+-]+")  # of a module path
-PINNED: Final = "commands whose go.sum lists this hash"
+PINNED: Final = "only builds whose go.sum lists this hash"
+_FILES: Final = {"info": ".info file", "mod": "go.mod file", "zip": "module zip"}
+_MARKS: Final = {
+    "removed": "Blocked by you",
+    "poisoned": "Quarantined because of a checksum conflict",
+    "malware": "Withdrawn by the upstream as malware",
+    "blocked": "Blocked by the upstream",
+}
 
 
 def why(module: str, data: Path | None, *, as_json: bool) -> None:
@@ -36,7 +44,9 @@ def why(module: str, data: Path | None, *, as_json: bool) -> None:
         except NodeRefused as error:
             if error.status != HTTPStatus.NOT_FOUND:
                 raise
-            raise UserError(f"nothing is known of {wanted}: no file of it ever came to this node") from error
+            raise UserError(
+                f"no record of {wanted}: it is not in the cache\nhint: download it with `{hint(f'get {wanted}')}`"
+            ) from error
     if as_json:
         say_json(report)
         return
@@ -55,16 +65,21 @@ def _list_versions(name: str, directory: Path, *, as_json: bool) -> None:
         if not own:
             return
     if not found["modules"]:
-        raise UserError(f"nothing is held whose name has {printable(name)!r} in it")
+        raise UserError(f"no cached module matches {printable(name)!r}")
     rows = [
-        (f"{one['module']}@{one['version']}", size(one["bytes"]), "proven" if one["proven"] else "not proven")
+        (
+            printable(f"{one['module']}@{one['version']}"),
+            "module zip" if one.get("zip", True) else "metadata only",
+            size(one["bytes"]),
+            "yes" if one["proven"] else "no",
+        )
         for one in found["modules"]
     ]
-    for line in table([tuple(map(printable, row)) for row in rows]):
+    for line in table([("MODULE", "CACHED", "SIZE", "VERIFIED"), *rows]):
         say(line)
     if (more := found["count"] - len(rows)) > 0:
-        say(f"and {more:,} more")
-    say(f"{hint('why MODULE@VERSION')} tells where one is from")
+        say(f"… and {more:,} more")
+    say(f"hint: run `{hint('why MODULE@VERSION')}` to see where a version came from")
 
 
 def _search(text: str, directory: Path) -> Any:
@@ -75,49 +90,68 @@ def _search(text: str, directory: Path) -> Any:
 def human(report: dict[str, Any]) -> list[str]:
     """Each file with its source, hashes and evidence; then pinned and refused files, marks and alarms."""
     name = f"{printable(report['module'])}@{printable(report['version'])}"
-    lines = [name]
+    lines, advice = [name], []
     if held := report.get("cooldown"):
-        lines += ["", f"  HELD BACK until {printable(held['until'])} by cooldown = {held['days']}d: {_told(held)}"]
-        lines.append("    lists and @latest leave it out; by its exact name it is served")
+        rows = [
+            ("Age", _told(held)),
+            ("Effect", "hidden from version lists and @latest, but served if requested by exact version"),
+        ]
+        lines += _block(f"Withheld by the {held['days']}-day cooldown until {printable(held['until'])}", rows)
     for file in report["files"]:
-        lines += ["", f"  {file['name']}  {size(file['size'])}"]
-        lines += table(_file_rows(file, is_private=report.get("private", False)), indent="    ")
+        lines += _block(_title(file), _file_rows(file, is_private=report.get("private", False)))
     for file in report.get("pinned", []):
-        rows = [("from", _source(file["source"])), ("hash", printable(file["h1"])), ("used for", PINNED)]
-        lines += ["", f"  {file['name']}  {size(file['size'])}", *table(rows, indent="    ")]
+        rows = [("Source", source_text(file["source"])), ("go.sum hash", printable(file["h1"])), ("Used for", PINNED)]
+        lines += _block(_title(file), rows)
     for refused, times in _counted(report.get("refused", [])):
-        again = f", the last of {times:,} times" if times > 1 else ""
-        lines += ["", FailureLine(f"  {refused['name']}  REFUSED: {printable(refused['reason'], 500)}")]
-        lines.append(f"    came from {_source(refused['source'])}{again}")
+        rows = [("Reason", split_hint(refused["reason"])[0]), ("Source", source_text(refused["source"]))]
+        again = f" ({times:,} times, most recent shown)" if times > 1 else ""
+        lines += _block(FailureLine(f"Rejected {_file_name(refused)}{again}"), rows)
     for mark in report.get("marks", []):
-        reason = printable(mark["reason"], 500) or f"by you: `{hint(f'get {name}')}` brings it back"
-        lines += ["", f"  {printable(mark['state']).upper()}  {reason} ({date(mark['at'])})"]
-    lines += ["" for _ in report.get("given", [])[:1]]
-    lines += [f"  given to {printable(one['to'])}, {date(one['at'])}" for one in report.get("given", [])]
-    lines += ["", *_compiled(report["compiled"], "  ")] if report.get("compiled") else []
-    lines += [FailureLine(f"  ALARM  {printable(alarm['text'], 500)}") for alarm in report["alarms"]]
-    return lines
+        rows = [
+            ("Since", date(mark["at"])),
+            *([("Reason", printable(mark["reason"], 500))] if mark["reason"] else []),
+        ]
+        lines += _block(FailureLine(_MARKS.get(mark["state"], printable(mark["state"]))), rows)
+        if mark["state"] == "removed":
+            advice.append(f"to unblock it, run `{hint(f'get {name}')}`")
+    if given := report.get("given"):
+        lines += _block(
+            "Uploads", [("TIME", "TEAMMATE"), *((date(one["at"]), printable(one["to"])) for one in given)]
+        )
+    if report.get("compiled"):
+        lines += ["", "Compiled packages", *_compiled(report["compiled"], "  ")]
+    if report["alarms"]:
+        lines += ["", "Alarms", *(FailureLine(f"  {printable(alarm['text'], 500)}") for alarm in report["alarms"])]
+        advice.append(f"run `{hint('alarms')}` to see what to do")
+    return [*lines, "", *hint_lines(*advice)] if advice else lines
+
+
+def _block(title: str, rows: Sequence[tuple[str, str]]) -> list[str]:
+    return ["", title, *table(rows, indent="  ")]
+
+
+def _file_name(file: dict[str, Any]) -> str:
+    return _FILES.get(file["name"], printable(file["name"]))
+
+
+def _title(file: dict[str, Any]) -> str:
+    return f"{_file_name(file).replace('module', 'Module')} ({size(file['size'])})"
 
 
 def _compiled(packages: list[dict[str, Any]], indent: str = "") -> list[str]:
     """Who compiled what go's cache has of them."""
     rows = [
-        (
-            one["package"],
-            one["module"],
-            f"compiled by {', '.join(one['by'])}" if one["by"] else "compiled here",
-            date(one["at"]),
-        )
-        for one in packages
+        (one["package"], one["module"], date(one["at"]), ", ".join(one["by"]) or "this machine") for one in packages
     ]
-    return table([tuple(printable(cell, 500) for cell in row) for row in rows], indent=indent)
+    cells = [tuple(printable(cell, 500) for cell in row) for row in rows]
+    return table([("PACKAGE", "MODULE", "TIME", "COMPILED BY"), *cells], indent=indent)
 
 
 def _told(held: dict[str, Any]) -> str:
     """What tells the age of a version that is held back."""
     if held["record"] is None:
-        return f"its .info says {printable(held['since'])}"
-    return f"record {held['record']:,} of the checksum database was first seen on {printable(held['since'])}"
+        return f"published on {printable(held['since'])}, according to its .info file"
+    return f"first seen in the checksum database on {printable(held['since'])} (record {held['record']:,})"
 
 
 def _counted(refused: list[dict[str, Any]]) -> list[tuple[dict[str, Any], int]]:
@@ -130,41 +164,35 @@ def _counted(refused: list[dict[str, Any]]) -> list[tuple[dict[str, Any], int]]:
 
 
 def _file_rows(file: dict[str, Any], *, is_private: bool) -> list[tuple[str, str]]:
-    rows = [("from", _source(file["source"])), ("sha256", printable(file["sha256"]) or "not read yet")]
+    rows = [("Source", source_text(file["source"])), ("SHA-256", printable(file["sha256"]) or "not computed yet")]
     if file["h1"]:
-        rows.append(("hash", printable(file["h1"])))
-    evidence = [_evidence(item) for item in file["evidence"]]
-    if file["name"] == "info":  # no checksum database covers an .info, so it has no proof
-        return rows + [("evidence", item) for item in evidence]
-    proofs = [item for item in evidence if item.startswith("proven")]
-    others = [item for item in evidence if item not in proofs]
-    missing = "none (yet): no checksum database has stated its hash"
-    if is_private or any(item["kind"] == "signed" for item in file["evidence"]):
-        missing = "none, as no checksum database is asked about private modules"
-    rows += [("proof", item) for item in proofs or [missing]]
-    return rows + [("evidence", item) for item in others]
+        rows.append(("go.sum hash", printable(file["h1"])))
+    proofs = [_evidence(item) for item in file["evidence"] if item["kind"] == "sumdb"]
+    others = [_evidence(item) for item in file["evidence"] if item["kind"] != "sumdb"]
+    if file["name"] != "info":  # no checksum database covers an .info, so it has no proof
+        missing = "not yet (its hash has not been found in a checksum database)"
+        if is_private or any(item["kind"] == "signed" for item in file["evidence"]):
+            missing = "no (private modules are not in the checksum database)"
+        rows += labeled("Verified", proofs or [missing])
+    return rows + labeled("Evidence", others)
 
 
 def _evidence(item: dict[str, Any]) -> str:
     match item["kind"]:
         case "sumdb":
-            return f"proven by {printable(item['database'])}: record {item['record']:,} of tree {item['tree']:,}"
+            return (
+                f"yes, against {printable(item['database'])} (record {item['record']:,}, tree size {item['tree']:,})"
+            )
         case "pin":
-            return f"listed in {printable(item['origin'])}"
+            return f"its hash is listed in {printable(item['origin'])}"
         case "signed":
             return f"signed by {', '.join(map(printable, item['signers']))}"
         case "upstream":
-            return f"came straight from {printable(item['upstream'])}"
+            return f"downloaded directly from {printable(item['upstream'])}"
         case "peer":
-            return f"Version and Time are the word of peer {printable(item['peer'])}"
+            return f"version and timestamp as reported by peer {printable(item['peer'])}"
         case "published":
-            return f"published here by {printable(item['publisher'])}"
+            return f"published on this node by {printable(item['publisher'])}"
         case "module-cache":
-            return f"was in this user's module cache, {printable(item['directory'])}"
+            return f"found in Go's module cache at {printable(item['directory'])}"
     return ", ".join(f"{printable(str(name))} {printable(str(value))}" for name, value in item.items())
-
-
-def _source(source: dict[str, Any]) -> str:
-    identity = f" {printable(source['id'])}" if source["id"] else ""
-    kind = "published by" if source["kind"] == "published" else printable(source["kind"])
-    return f"{kind}{identity}, {date(source['at'])}"
