@@ -1,4 +1,8 @@
-"""Every command's signature. What a command does is imported when it runs, so that `--help` stays quick."""
+"""The signatures and help of the commands. A command's code is imported when it runs, so that `--help` stays quick.
+
+More are in `inspect_commands.py` and `subcommands.py`. A docstring here is the command's help: a summary that starts
+with a verb, a description, and an `Examples:` section.
+"""
 
 from __future__ import annotations
 
@@ -7,16 +11,18 @@ from typing import Final
 
 import click
 
-from p2pmods.cli import subcommands
+from p2pmods.cli import inspect_commands, subcommands
 from p2pmods.cli.command_group import AppGroup, complete_commands, show_help
 from p2pmods.cli.context import version_check_pending
-from p2pmods.cli.options import Flags, complete_files, data_option, json_option, with_settings
+from p2pmods.cli.options import Flags, complete_files, data_option, json_option, with_default, with_settings
+from p2pmods.errors import UsageError
+from p2pmods.hints import hint
 
 # Of `--help`. A command that is in none of them stands under the last one.
 SECTIONS: Final = {
     "Build": ("run", "get", "check", "export", "import"),
     "Share": ("up", "swarm", "build-cache", "publish", "share", "pause", "resume"),
-    "Look": ("status", "open", "peers", "offered", "why", "alarms", "doctor", "config"),
+    "Inspect": ("status", "open", "peers", "offered", "why", "alarms", "doctor", "config"),
     "Manage": ("setup", "service", "stop", "rm", "verify", "hash", "uninstall", "demo", "help"),
 }
 # These commands start or stop the node, or report its version themselves.
@@ -30,15 +36,19 @@ _WITHOUT_VERSION_WARNING: Final = ("up", "stop", "service", "uninstall", "doctor
     context_settings={"help_option_names": ["-h", "--help"]},
 )
 @click.option("--version", is_flag=True, help="Print the version.")
-@click.option("--licences", is_flag=True, help="Print the licences of p2pmods and what it is made of.")
+@click.option("--licences", is_flag=True, help="Print the licenses of p2pmods and its dependencies.")
 @click.pass_context
 def app(ctx: click.Context, version: bool, licences: bool) -> None:
-    """Go modules from the machines around you. Each has a node, which keeps what
-    its builds use and gives it to the others.
+    """p2pmods is a peer-to-peer Go module proxy for your LAN.
 
-    \b
-    In a Go project, type first:    p2pmods run -- go build ./...
-    To see it with three machines:  p2pmods demo
+    Each machine runs a small daemon, called a node, that caches modules and shares them with its peers. Your team
+    downloads each module once and keeps building when the internet is down. Public modules from peers are verified
+    against the Go checksum database.
+
+    Examples:
+      p2pmods demo                   # see it work with three local nodes
+      p2pmods run -- go build ./...  # build through p2pmods
+      p2pmods help run               # show the help for a command
     """
     if version:
         from p2pmods import __version__
@@ -60,7 +70,20 @@ def app(ctx: click.Context, version: bool, licences: bool) -> None:
 @click.option("--service", "service_file", type=Path, hidden=True)
 @with_settings
 def up(flags: Flags, with_parent: bool, service_file: Path | None) -> int:
-    """Run a node until stopped: those of one network find each other."""
+    """Run a node in the foreground.
+
+    The node serves modules to the `go` command and shares them with peers, which it discovers on the LAN. It prints
+    `ready URL` once it accepts requests, and runs until you press Ctrl-C. To run it in the background, use `p2pmods
+    service install`.
+
+    Each node flag can also be set in config.toml or in a P2PMODS_* environment variable. `p2pmods config` shows the
+    effective settings.
+
+    Examples:
+      p2pmods up
+      p2pmods up --peer 10.1.2.3            # connect to a peer on another subnet
+      p2pmods up --seed --disk-limit 200GB  # keep copies for the whole office
+    """
     from p2pmods.cli.imports import paused_gc
 
     if service_file is not None:
@@ -77,10 +100,19 @@ def up(flags: Flags, with_parent: bool, service_file: Path | None) -> int:
 
 @app.command(context_settings={"allow_interspersed_args": False})
 @click.argument("command", metavar="CMD...", nargs=-1, required=True, shell_complete=complete_files)
-@click.option("--fresh", is_flag=True, help="With a throw-away module cache: shows a download.")
+@click.option("--fresh", is_flag=True, help="Use an empty, temporary GOMODCACHE, so that `go` downloads again.")
 @with_settings
 def run(flags: Flags, command: tuple[str, ...], fresh: bool) -> int:
-    """Run a command, such as go build, with modules from the node."""
+    """Run a command with p2pmods as its GOPROXY.
+
+    Uses the running node, or starts one for the duration of CMD. Your Go settings are not changed. When CMD exits,
+    p2pmods reports where the modules came from and returns CMD's exit status.
+
+    Examples:
+      p2pmods run -- go build ./...
+      p2pmods run -- make test
+      p2pmods run --fresh -- go mod download
+    """
     from p2pmods.cli.commands.run import run
 
     return run(flags, list(command), fresh=fresh)
@@ -91,7 +123,16 @@ def run(flags: Flags, command: tuple[str, ...], fresh: bool) -> int:
 @data_option
 @json_option
 def check(directory: Path, data: Path | None, as_json: bool) -> int:
-    """Would this build with everything outside gone?"""
+    """Check whether a project can build offline.
+
+    Checks that everything `go build ./...` and `go test ./...` need for the project in DIR (default: the current
+    directory) is on this machine. A module that only a peer has counts as missing. Exits with status 1 if anything
+    is missing.
+
+    Examples:
+      p2pmods check
+      p2pmods check ~/src/api
+    """
     from p2pmods.cli.commands.check import check
 
     return check(directory, data, as_json=as_json)
@@ -99,13 +140,22 @@ def check(directory: Path, data: Path | None, as_json: bool) -> int:
 
 @app.command()
 @click.argument("targets", metavar="[TARGET...]", nargs=-1, shell_complete=complete_files)
-@click.option("--build", is_flag=True, help="Also what colleagues compiled of a project's packages.")
+@click.option("--build", is_flag=True, help="Also download the packages that teammates have compiled.")
 @json_option
 @with_settings
 def get(flags: Flags, targets: tuple[str, ...], build: bool, as_json: bool) -> int:
-    """Fetch ahead what a project or a module needs.
+    """Prefetch a project's dependencies, or a module.
 
-    TARGET is a directory (without one: this), module@version, a go.mod or a go.sum.
+    Downloads modules into the node's cache, so that you and your peers can build offline later. It does not change
+    go.mod.
+
+    TARGET is a project directory (default: the current directory), a MODULE[@VERSION], or a go.mod, go.sum or
+    go.work file.
+
+    Examples:
+      p2pmods get                           # the current project
+      p2pmods get golang.org/x/text@v0.3.0  # a module and its dependencies
+      p2pmods get . --build                 # also teammates' compiled packages
     """
     from p2pmods.cli.commands.get import get
 
@@ -117,7 +167,16 @@ def get(flags: Flags, targets: tuple[str, ...], build: bool, as_json: bool) -> i
 @click.argument("targets", metavar="[PROJECT...]", nargs=-1, shell_complete=complete_files)
 @with_settings
 def export(flags: Flags, directory: Path, targets: tuple[str, ...]) -> int:
-    """Write what projects need to a disk, where go alone can build."""
+    """Copy a project's dependencies to a directory or USB drive.
+
+    Downloads what each PROJECT (default: the current directory) needs and writes it to DIR, which must exist. On
+    another machine, `go` can build from it with GOPROXY=file://DIR, without p2pmods or a network. PROJECT can be
+    any target of `p2pmods get`.
+
+    Examples:
+      p2pmods export /media/usb
+      p2pmods export /media/usb ~/src/api ~/src/web
+    """
     from p2pmods.cli.commands.export import export
 
     return export(flags, directory, list(targets))
@@ -127,21 +186,49 @@ def export(flags: Flags, directory: Path, targets: tuple[str, ...]) -> int:
 @click.argument("directory", metavar="DIR", type=Path, shell_complete=complete_files)
 @with_settings
 def import_(flags: Flags, directory: Path) -> int:
-    """Take in the modules on such a disk: each file is verified."""
+    """Import modules from a directory or USB drive.
+
+    DIR is the result of `p2pmods export`, or a copy of $GOMODCACHE/cache/download. Files that contradict the
+    checksum database are rejected. A file that cannot be verified is served only to builds whose go.sum lists its
+    hash.
+
+    Examples:
+      p2pmods import /media/usb
+    """
     from p2pmods.cli.commands.import_ import import_directory
 
     return import_directory(flags, directory)
 
 
 @app.command()
-@click.option("--get", "wanted", metavar="WHAT", multiple=True, help="Fetch it first: go1.26, or a target of get.")
-@click.option("--for", "systems", metavar="LIST", default="windows,macos,linux", help="Systems of those toolchains.")
-@click.option("--address", metavar="IP", help="Where the others reach this machine, if it is not the one shown.")
+@click.option(
+    "--get",
+    "wanted",
+    metavar="TARGET",
+    multiple=True,
+    help=with_default("Prefetch a Go toolchain, such as go1.26, or a target of `p2pmods get`; repeatable.", "none"),
+)
+@click.option(
+    "--for",
+    "systems",
+    metavar="LIST",
+    default="windows,macos,linux",
+    show_default=True,
+    help="Prefetch toolchains for these operating systems.",
+)
+@click.option(
+    "--address", metavar="IP", help=with_default("Use this IP address of this machine.", "detected automatically")
+)
 @with_settings
 def share(flags: Flags, wanted: tuple[str, ...], systems: str, address: str | None) -> int:
-    """Give modules to machines that have only go.
+    """Serve modules to machines that do not have p2pmods.
 
-    Prints the line to type there. Toolchains are given too.
+    Serves the verified public modules and Go toolchains in your cache to the LAN over plain HTTP until you press
+    Ctrl-C, for example in a classroom. It prints the GOPROXY setting for the other machines.
+
+    Examples:
+      p2pmods share
+      p2pmods share --get . --get go1.26  # prefetch a project and Go itself
     """
     from p2pmods.cli.commands.share import share
 
@@ -151,22 +238,32 @@ def share(flags: Flags, wanted: tuple[str, ...], systems: str, address: str | No
 @app.command()
 @click.argument("version", metavar="VERSION", required=False)
 @click.argument("directory", metavar="[DIR]", type=Path, default=Path(), shell_complete=complete_files)
-@click.option("--public", "is_public", is_flag=True, help="The path is public: the checksum database decides.")
-@click.option("--token", is_flag=True, help="Print the password for uploads by other programs.")
+@click.option(
+    "--public",
+    "is_public",
+    is_flag=True,
+    help="Allow a public module path if the hash matches the checksum database.",
+)
+@click.option("--token", is_flag=True, help="Print the token for HTTP uploads, such as from CI, and exit.")
 @json_option
 @with_settings
 def publish(flags: Flags, version: str | None, directory: Path, is_public: bool, token: bool, as_json: bool) -> None:
-    """Give colleagues a version of your module.
+    """Publish a version of a private module to your team.
 
-    It is the module in DIR (without one: here) as the last commit has it.
+    Builds a module zip from the last commit in DIR (default: the current directory) and adds it to the node's cache
+    as VERSION. Its hash is the same as if you had pushed the tag. The module path must be private, for example
+    through GOPRIVATE.
+
+    Examples:
+      p2pmods publish v1.2.3
+      p2pmods publish v1.2.3 ~/src/lib
     """
     from p2pmods.cli.commands import publish as command
-    from p2pmods.errors import UsageError
 
     if token:
         command.show_token(flags)
     elif version is None:
-        raise UsageError("publish takes a version, such as v1.2.3")
+        raise UsageError(f"missing argument VERSION\nhint: specify a version, as in `{hint('publish v1.2.3')}`")
     else:
         command.publish(flags, version, directory, is_public=is_public, as_json=as_json)
 
@@ -174,48 +271,15 @@ def publish(flags: Flags, version: str | None, directory: Path, is_public: bool,
 @app.command()
 @data_option
 @json_option
-def status(data: Path | None, as_json: bool) -> None:
-    """What is held, where it came from, and what failed."""
-    from p2pmods.cli.commands.status import status
-
-    status(data, as_json=as_json)
-
-
-@app.command(name="open")
-@click.option("--print", "show", is_flag=True, help="Only print the link, for any browser of this machine.")
-@data_option
-def open_(data: Path | None, show: bool) -> None:
-    """Watch in your browser who gives what to whom, and what is held."""
-    from p2pmods.cli.commands.open import open_page
-
-    open_page(data, show=show)
-
-
-@app.command()
-@data_option
-@json_option
-def peers(data: Path | None, as_json: bool) -> None:
-    """Who else is there, and what went to and fro."""
-    from p2pmods.cli.commands.mesh import peers
-
-    peers(data, as_json=as_json)
-
-
-@app.command()
-@data_option
-@json_option
-def offered(data: Path | None, as_json: bool) -> None:
-    """What others can get from the running node."""
-    from p2pmods.cli.commands.mesh import offered
-
-    offered(data, as_json=as_json)
-
-
-@app.command()
-@data_option
-@json_option
 def pause(data: Path | None, as_json: bool) -> None:
-    """Give and offer nothing for now; this node goes on asking."""
+    """Pause uploads to peers.
+
+    The node stops offering and uploading files, but still downloads from peers. The pause lasts until you run
+    `p2pmods resume` or restart the node.
+
+    Examples:
+      p2pmods pause
+    """
     from p2pmods.cli.commands.mesh import pause
 
     pause(data, paused=True, as_json=as_json)
@@ -225,41 +289,33 @@ def pause(data: Path | None, as_json: bool) -> None:
 @data_option
 @json_option
 def resume(data: Path | None, as_json: bool) -> None:
-    """Give and offer again."""
+    """Resume uploads to peers.
+
+    Undoes `p2pmods pause`, so that the node offers and uploads files again.
+
+    Examples:
+      p2pmods resume
+    """
     from p2pmods.cli.commands.mesh import pause
 
     pause(data, paused=False, as_json=as_json)
 
 
-app.add_command(subcommands.swarm)
-app.add_command(subcommands.build_cache)
-
-
-@app.command()
-@click.argument("module", metavar="MODULE[@VERSION]")
-@data_option
-@json_option
-def why(module: str, data: Path | None, as_json: bool) -> None:
-    """Where a module's bytes came from, and what proves them.
-
-    Without a version it lists what is held: of MODULE, or of all whose names have it in them.
-    Of a package it tells who compiled it.
-    """
-    from p2pmods.cli.commands.why import why
-
-    why(module, data, as_json=as_json)
-
-
-app.add_command(subcommands.alarms)
-
-
 @app.command()
 @click.argument("modules", metavar="[MODULE@VERSION...]", nargs=-1)
-@click.option("--all", "everything", is_flag=True, help="Everything that is held.")
+@click.option("--all", "everything", is_flag=True, help="Check every cached file.")
 @data_option
 @json_option
 def verify(modules: tuple[str, ...], everything: bool, data: Path | None, as_json: bool) -> int:
-    """Read what is held again and compare its hashes."""
+    """Check cached files for corruption.
+
+    Reads the cached files of the given module versions and compares them with their recorded hashes. Exits with
+    status 1 if a file is damaged.
+
+    Examples:
+      p2pmods verify golang.org/x/text@v0.3.0
+      p2pmods verify --all
+    """
     from p2pmods.cli.commands.store import verify
 
     return verify(list(modules), data, everything=everything, as_json=as_json)
@@ -270,7 +326,14 @@ def verify(modules: tuple[str, ...], everything: bool, data: Path | None, as_jso
 @data_option
 @json_option
 def rm(modules: tuple[str, ...], data: Path | None, as_json: bool) -> int:
-    """Remove modules, and keep them away until get asks for them."""
+    """Remove a module version and block it.
+
+    The node refuses to download or serve the version until you request it with `p2pmods get MODULE@VERSION`. Go's
+    module cache is not changed.
+
+    Examples:
+      p2pmods rm example.com/lib@v1.2.3
+    """
     from p2pmods.cli.commands.store import remove
 
     return remove(list(modules), data, as_json=as_json)
@@ -282,27 +345,43 @@ def rm(modules: tuple[str, ...], data: Path | None, as_json: bool) -> int:
 @data_option
 @json_option
 def hash_(file: Path, module: str | None, data: Path | None, as_json: bool) -> None:
-    """Print the h1: of a module zip, or why it is refused."""
+    """Print the go.sum hash of a module zip.
+
+    Validates the zip and prints its h1: hash, or the reason why it is invalid. With MODULE@VERSION, also checks
+    that the zip contains that version.
+
+    Examples:
+      p2pmods hash v1.2.3.zip
+      p2pmods hash v1.2.3.zip example.com/lib@v1.2.3
+    """
     from p2pmods.cli.commands.hash import hash_zip
 
     hash_zip(file, module, as_json=as_json)
 
 
 @app.command()
-@click.option("--strict", is_flag=True, help="The node alone, nothing after it.")
-@click.option("--undo", is_flag=True, help="Put back exactly what was there.")
-@click.option("--print", "show", is_flag=True, help="Only show it.")
+@click.option("--strict", is_flag=True, help="Use only the node, with no fallback proxy.")
+@click.option("--undo", is_flag=True, help="Restore your previous Go settings.")
+@click.option("--print", "show", is_flag=True, help="Show the change without making it.")
 @json_option
 @with_settings
 def setup(flags: Flags, strict: bool, undo: bool, show: bool, as_json: bool) -> None:
-    """Have plain go ask the node first: puts it into GOPROXY."""
+    """Configure the `go` command to use p2pmods.
+
+    Puts the node first in GOPROXY with `go env -w`, so that you no longer need `p2pmods run`. If the node is not
+    running, `go` falls back to your previous proxy. To keep the node running, use `p2pmods service install`.
+
+    Examples:
+      p2pmods setup
+      p2pmods setup --print  # preview the change
+      p2pmods setup --undo   # restore your previous GOPROXY
+    """
     from p2pmods.cli.commands import setup as setupcmd
-    from p2pmods.errors import UsageError
 
     if undo and (strict or show):
-        raise UsageError("--undo goes with neither --strict nor --print")
+        raise UsageError(f"--undo cannot be combined with --strict or --print\nhint: run `{hint('setup --undo')}`")
     if as_json and not show:
-        raise UsageError("--json goes with --print: nothing else of setup is data")
+        raise UsageError(f"--json requires --print\nhint: run `{hint('setup --print --json')}`")
     if show:
         setupcmd.show(flags, strict=strict, as_json=as_json)
     elif undo:
@@ -314,32 +393,30 @@ def setup(flags: Flags, strict: bool, undo: bool, show: bool, as_json: bool) -> 
 @app.command()
 @data_option
 def stop(data: Path | None) -> None:
-    """End the running node."""
+    """Stop the running node.
+
+    Waits for downloads in progress to finish. If the node is installed as a service, it starts again at your next
+    login.
+
+    Examples:
+      p2pmods stop
+    """
     from p2pmods.cli.commands.service import stop
 
     stop(data)
 
 
-app.add_command(subcommands.service)
-
-
 @app.command()
-@data_option
-@json_option
-def doctor(data: Path | None, as_json: bool) -> int:
-    """What is wrong here, and the line that mends it."""
-    from p2pmods.cli.commands.doctor import doctor
-
-    return doctor(data, as_json=as_json)
-
-
-@app.command()
-@click.option("--yes", "is_sure", is_flag=True, help="Do not ask.")
+@click.option("--yes", "is_sure", is_flag=True, help="Do not ask for confirmation.")
 @data_option
 def uninstall(data: Path | None, is_sure: bool) -> int:
-    """Remove all that p2pmods put on this machine.
+    """Remove p2pmods's service, settings and data.
 
-    It asks first, and says how the program itself goes.
+    Lists what it will remove and asks for confirmation. It then stops the node, restores your Go settings, deletes
+    the data directory and config.toml, and prints the command that removes the program itself.
+
+    Examples:
+      p2pmods uninstall
     """
     from p2pmods.cli.commands.uninstall import uninstall
 
@@ -348,25 +425,42 @@ def uninstall(data: Path | None, is_sure: bool) -> int:
 
 @app.command()
 def demo() -> int:
-    """See the whole idea in a minute, with no network and no Go."""
+    """Run a short demo with three local nodes.
+
+    Starts three nodes and a mock upstream on this machine and shows how they share modules. The demo needs neither
+    a network nor Go, and does not touch your settings.
+
+    Examples:
+      p2pmods demo
+    """
     from p2pmods.cli.commands.demo import demo
 
     return demo()
-
-
-@app.command()
-@json_option
-@with_settings
-def config(flags: Flags, as_json: bool) -> None:
-    """The settings in force, and where each came from."""
-    from p2pmods.cli.commands.config import show
-
-    show(flags, as_json=as_json)
 
 
 @app.command(name="help")
 @click.argument("command", metavar="[COMMAND]", nargs=-1, shell_complete=complete_commands)
 @click.pass_context
 def help_(ctx: click.Context, command: tuple[str, ...]) -> None:
-    """Show this list, or what a command takes."""
+    """Show the help for a command.
+
+    Without COMMAND, lists all commands.
+
+    Examples:
+      p2pmods help run
+      p2pmods help swarm join
+    """
     show_help(ctx, command)
+
+
+app.add_command(inspect_commands.status)
+app.add_command(inspect_commands.open_)
+app.add_command(inspect_commands.peers)
+app.add_command(inspect_commands.offered)
+app.add_command(inspect_commands.why)
+app.add_command(inspect_commands.doctor)
+app.add_command(inspect_commands.config)
+app.add_command(subcommands.swarm)
+app.add_command(subcommands.build_cache)
+app.add_command(subcommands.alarms)
+app.add_command(subcommands.service)

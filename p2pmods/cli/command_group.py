@@ -7,21 +7,53 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from p2pmods.cli.options import SettingOption, setting_options
-from p2pmods.errors import printable
+from p2pmods.errors import UsageError, printable
+from p2pmods.hints import hint
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Mapping, Sequence
 
     from click.shell_completion import CompletionItem
 
+# Commands that people expect, and the advice for each.
 _INSTEAD: Final = {
-    **dict.fromkeys(("down", "quit"), "p2pmods stop ends the node"),
-    **dict.fromkeys(("start", "serve"), "p2pmods up starts a node"),
+    **dict.fromkeys(("down", "quit"), ("stop the node", "stop")),
+    **dict.fromkeys(("start", "serve"), ("start a node", "up")),
+    **dict.fromkeys(("go", "build"), ("build through p2pmods", "run -- go build ./...")),
 }
+# The effect of the node flags on the commands that reuse a running node.
+_WITH_RUNNING_NODE: Final = {
+    **dict.fromkeys(("run", "get", "export", "publish"), "only --private and --offline apply"),
+    **dict.fromkeys(("import", "share"), "it keeps its own settings"),
+}
+_EXAMPLES: Final = "Examples:\n"
 
 
-class NodeCommand(click.Command):
-    """Lists the settings of its node under a heading of their own."""
+class DocumentedCommand(click.Command):
+    """A command whose docstring ends with an `Examples:` section, which `--help` prints without rewrapping."""
+
+    def __init__(self, *args: Any, **more: Any) -> None:
+        super().__init__(*args, **more)
+        self.help, _, examples = (self.help or "").partition(_EXAMPLES)
+        self.examples = [line.strip() for line in examples.strip().splitlines()]
+
+    def format_help_text(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        super().format_help_text(ctx, formatter)
+        with formatter.section("Examples"):
+            for line in self.examples:
+                formatter.write(f"  {line}\n")
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Attach the context to usage errors that lack it, so that their hint names this command."""
+        try:
+            return super().parse_args(ctx, args)
+        except click.UsageError as error:
+            error.ctx = error.ctx or ctx
+            raise
+
+
+class NodeCommand(DocumentedCommand):
+    """A command that may accept the node flags. Only `up` lists them; the others refer to its help."""
 
     def get_params(self, ctx: click.Context) -> list[click.Parameter]:
         if hasattr(self.callback, "takes_settings") and not isinstance(self.params[-1], SettingOption):
@@ -29,15 +61,27 @@ class NodeCommand(click.Command):
         return super().get_params(ctx)
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        for title, is_setting in (("Options", False), ("Node settings", True)):
-            options = [one for one in self.get_params(ctx) if isinstance(one, click.Option)]
-            rows = [one.get_help_record(ctx) for one in options if isinstance(one, SettingOption) is is_setting]
-            if shown := [row for row in rows if row is not None]:
-                with formatter.section(title):
-                    formatter.write_dl(shown)
+        options = [one for one in self.get_params(ctx) if isinstance(one, click.Option)]
+        settings = [one for one in options if isinstance(one, SettingOption)]
+        with formatter.section("Options"):
+            _write_options([one for one in options if one not in settings], ctx, formatter)
+        if not settings:
+            return
+        with formatter.section("Node flags"):
+            if self.name == "up":
+                _write_options(settings, ctx, formatter)
+                return
+            text = "This command also accepts the node flags, such as --peer and --upstream. See `p2pmods up --help`."
+            if self.name in _WITH_RUNNING_NODE:
+                text += f" If a node is already running, {_WITH_RUNNING_NODE[self.name]}."
+            formatter.write_text(text)
 
 
-class CommandGroup(click.Group):
+def _write_options(options: Sequence[click.Option], ctx: click.Context, formatter: click.HelpFormatter) -> None:
+    formatter.write_dl([row for one in options if (row := one.get_help_record(ctx)) is not None])
+
+
+class CommandGroup(DocumentedCommand, click.Group):
     """Lists its commands, each with its whole first sentence."""
 
     command_class = NodeCommand
@@ -49,7 +93,9 @@ class CommandGroup(click.Group):
         shown = [(name, self.commands[name]) for name in names if not self.commands[name].hidden]
         with formatter.section(title):
             longest = max(map(len, self.commands))  # all sections have the same columns
-            formatter.write_dl([(name.ljust(longest), one.get_short_help_str(limit=1000)) for name, one in shown])
+            formatter.write_dl(
+                [(name.ljust(longest), one.get_short_help_str(limit=1000).removesuffix(".")) for name, one in shown]
+            )
 
 
 class AppGroup(CommandGroup):
@@ -79,7 +125,8 @@ class AppGroup(CommandGroup):
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         if args and args[0] in _INSTEAD:
-            ctx.fail(f"there is no command {args[0]}: {_INSTEAD[args[0]]}")
+            advice, command = _INSTEAD[args[0]]
+            raise UsageError(f"unknown command {args[0]!r}\nhint: {advice} with `{hint(command)}`")
         return super().resolve_command(ctx, args)
 
 
@@ -90,7 +137,10 @@ class AlarmGroup(CommandGroup):
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         if args and args[0] not in self.commands:
-            ctx.fail(f"{printable(args[0])!r} is neither show nor clear: p2pmods alarms show ID tells of one alarm")
+            raise UsageError(
+                f"unknown command {printable(args[0])!r}\n"
+                f"hint: show an alarm with `{hint('alarms show ID')}`, or clear it with `{hint('alarms clear ID')}`"
+            )
         return super().resolve_command(ctx, args)
 
 
@@ -101,7 +151,7 @@ def show_help(ctx: click.Context, names: tuple[str, ...]) -> None:
     for name in names:
         group = above.command
         if not isinstance(group, click.Group):
-            ctx.fail(f"{above.command_path} has no commands")
+            above.fail(f"`{above.command_path}` has no subcommands")
         _, command, _ = group.resolve_command(above, [name])
         assert command is not None  # else it has complained
         above = command.context_class(command, info_name=name, parent=above)

@@ -1,4 +1,4 @@
-"""Entry point of the `p2pmods` command: turns every error into one line on stderr and an exit status."""
+"""Entry point of the `p2pmods` command: turns every error into a message on stderr and an exit status."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import click
 from p2pmods.cli.output import FailureLine, shown
 from p2pmods.cli.signals import interrupted, treat_sigterm_as_ctrl_c
 from p2pmods.cli.streams import flush_or_give_up, give_up_stdout, has_lost_reader, prepare
-from p2pmods.errors import P2pmodsError, UsageError, UserError, leaves, printable
+from p2pmods.errors import P2pmodsError, UsageError, UserError, leaves, printable, words
 from p2pmods.onefile import free_children, hold_unpacked
 
 COMPLETE: Final = "_P2PMODS_COMPLETE"  # as click names it; set by a shell at each TAB
@@ -78,7 +78,7 @@ def _complete(app: click.Group, instruction: str) -> int:
 
     if shell_complete(app, {}, "p2pmods", COMPLETE, instruction):
         shells = "bash_source, zsh_source, fish_source, powershell_source"
-        raise UsageError(f"{COMPLETE}: {printable(instruction)!r} will not do; allowed: {shells}")
+        raise UsageError(f"invalid value {printable(instruction)!r} for {COMPLETE}\nhint: use one of {shells}")
     return 0
 
 
@@ -89,7 +89,9 @@ def _explain(error: BaseException) -> int:
         return interrupted()
     for leaf in found:
         if isinstance(leaf, click.UsageError):
-            return _complain(leaf.format_message(), USAGE)
+            from p2pmods.cli.usage_errors import describe_usage_error
+
+            return _complain(describe_usage_error(leaf), USAGE)
         if isinstance(leaf, P2pmodsError):
             return _complain(str(leaf), leaf.exit_code if isinstance(leaf, UserError) else FAILED)
         if isinstance(leaf, OSError):
@@ -107,14 +109,14 @@ def _explain_system(error: BaseException, leaf: OSError) -> int:
     if os.environ.get(LOG_VARIABLE) == "debug":
         raise error
     flush_or_give_up()
-    name = f" ({printable(str(leaf.filename))})" if leaf.filename is not None else ""
-    return _complain(f"{leaf.strerror or leaf}{name}", FAILED)
+    name = f"{printable(str(leaf.filename))}: " if leaf.filename is not None else ""
+    return _complain(f"{name}{words(leaf)}", FAILED)
 
 
 def _complain(text: str, status: int) -> int:
-    problem, _, advice = text.partition("\nhint: ")
+    problem, *hints = text.split("\nhint: ")
     with contextlib.suppress(OSError):  # stderr cannot be written to
         print(shown(FailureLine(f"p2pmods: {' '.join(problem.split())}"), sys.stderr), file=sys.stderr)
-        if advice:
+        for advice in hints:
             print(shown(f"hint: {' '.join(advice.split())}", sys.stderr), file=sys.stderr)
     return status

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import functools
+import sys
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
@@ -19,7 +20,7 @@ Flags = dict[str, Any]
 def _directory(text: str) -> Path:
     """Refuse "", which Path takes for the current directory: `--data "$DIR"` with an unset DIR."""
     if not text:
-        raise click.BadParameter("it is empty; allowed: a directory")
+        raise click.BadParameter("the directory name is empty")
     return Path(text)
 
 
@@ -30,14 +31,23 @@ def complete_files(_ctx: click.Context, _param: click.Parameter, incomplete: str
     return [CompletionItem(incomplete, type="file")]
 
 
+def with_default(text: str, default: str) -> str:
+    """Return the help of a flag whose default is computed later, in the format of click's `show_default`."""
+    return f"{text}  [default: {default}]"
+
+
+_DEFAULT_DATA: Final = {"darwin": "~/Library/Application Support/p2pmods", "win32": r"%LOCALAPPDATA%\p2pmods"}.get(
+    sys.platform, "~/.local/share/p2pmods"
+)
+
 data_option = click.option(
     "--data",
     metavar="DIR",
-    help="The node's data directory (or P2PMODS_DATA).",
+    help=with_default("Use this data directory.", f"P2PMODS_DATA, or {_DEFAULT_DATA}"),
     type=_directory,
     shell_complete=complete_files,
 )
-json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+json_option = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 
 
 class SettingOption(click.Option):
@@ -54,7 +64,7 @@ def setting_options() -> Iterator[SettingOption]:
                 [flag.name if flag.metavar else f"{flag.name}/--no-{flag.name[2:]}", setting.key],
                 default=None,
                 metavar=flag.metavar or None,
-                help=flag.help,
+                help=with_default(flag.help, flag.default),
                 multiple=flag.is_repeated,
                 shell_complete=complete_files if setting.is_path else None,
             )

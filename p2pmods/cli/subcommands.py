@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import click
 
 from p2pmods.cli.command_group import AlarmGroup, CommandGroup
-from p2pmods.cli.options import Flags, data_option, json_option, with_settings
+from p2pmods.cli.options import Flags, data_option, json_option, with_default, with_settings
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -16,9 +16,15 @@ if TYPE_CHECKING:
 @click.group(cls=CommandGroup, invoke_without_command=True)
 @click.pass_context
 def swarm(ctx: click.Context) -> None:
-    """Open module caches to colleagues.
+    """Create, join and manage teams (private swarms).
 
-    Members of a swarm of your own give each other what a go.sum names, also with everything outside down.
+    A team is a group of nodes that share a secret. Teammates can download from each other any module that is listed
+    in their go.sum, including the team's private modules, even when the internet or your Git host is down. A node
+    stays in the public swarm when it joins a team.
+
+    Examples:
+      p2pmods swarm create office  # on one machine; prints an invite
+      p2pmods swarm join INVITE    # on the others
     """
     if ctx.invoked_subcommand is None:
         click.echo(ctx.get_help())
@@ -26,20 +32,39 @@ def swarm(ctx: click.Context) -> None:
 
 @swarm.command(name="create")
 @click.argument("name", metavar="NAME")
-@click.option("--private", metavar="LIST", help="Private paths that members share; else those of GOPRIVATE.")
+@click.option(
+    "--private",
+    metavar="LIST",
+    help=with_default("Share the private modules that match these patterns; '' shares none.", "your GOPRIVATE"),
+)
 @data_option
 def swarm_create(name: str, private: str | None, data: Path | None) -> None:
-    """Make a swarm, or show its line again: others type that to join."""
+    """Create a team and print its invite.
+
+    The last line of the output is the command that teammates run to join. Anyone who has it can join, so keep it
+    secret. If this node is already in the team NAME, its invite is printed again.
+
+    Examples:
+      p2pmods swarm create office
+      p2pmods swarm create office --private git.corp.example
+    """
     from p2pmods.cli.commands.swarm import create
 
     create(name, data, private)
 
 
 @swarm.command(name="join")
-@click.argument("line", metavar="LINE", nargs=-1, required=True)
+@click.argument("line", metavar="INVITE", nargs=-1, required=True)
 @data_option
 def swarm_join(line: tuple[str, ...], data: Path | None) -> None:
-    """Join the swarm whose line `create` printed."""
+    """Join a team with an invite.
+
+    INVITE is printed by `p2pmods swarm create` and `p2pmods swarm invite`; NAME:SECRET works too. If the team
+    shares private modules, their patterns are added to your GOPRIVATE.
+
+    Examples:
+      p2pmods swarm join office:vxxi4kabhqzg...
+    """
     from p2pmods.cli.commands.swarm import join
 
     join(" ".join(line), data)
@@ -49,7 +74,13 @@ def swarm_join(line: tuple[str, ...], data: Path | None) -> None:
 @click.argument("name", metavar="NAME")
 @data_option
 def swarm_invite(name: str, data: Path | None) -> None:
-    """Show the line by which others join."""
+    """Print the invite for a team.
+
+    Any teammate can print an invite. Anyone who has it can join, so keep it secret.
+
+    Examples:
+      p2pmods swarm invite office
+    """
     from p2pmods.cli.commands.swarm import invite
 
     invite(name, data)
@@ -57,10 +88,22 @@ def swarm_invite(name: str, data: Path | None) -> None:
 
 @swarm.command(name="rotate")
 @click.argument("name", metavar="NAME")
-@click.option("--without", metavar="NODE", help="Put this member out: its node id, or how that begins.")
+@click.option(
+    "--without",
+    metavar="NODE",
+    help=with_default("Revoke the teammate with this node ID or ID prefix (see `p2pmods swarm list`).", "none"),
+)
 @data_option
 def swarm_rotate(name: str, without: str | None, data: Path | None) -> None:
-    """Change the secret, and tell it to the members."""
+    """Revoke a lost machine or a leaked invite.
+
+    Replaces the team's secret and sends the new one to all connected teammates, except the one given with
+    --without. Teammates who are offline must join again with the new invite.
+
+    Examples:
+      p2pmods swarm rotate office --without fpqapaj7  # revoke a machine
+      p2pmods swarm rotate office                     # revoke old invites
+    """
     from p2pmods.cli.commands.swarm import rotate
 
     rotate(name, data, without)
@@ -70,7 +113,13 @@ def swarm_rotate(name: str, without: str | None, data: Path | None) -> None:
 @data_option
 @json_option
 def swarm_list(data: Path | None, as_json: bool) -> None:
-    """The swarms of this node, and how many members are connected."""
+    """List this node's swarms and connected teammates.
+
+    Also shows this node's address in each swarm and the private module patterns that each team shares.
+
+    Examples:
+      p2pmods swarm list
+    """
     from p2pmods.cli.commands.swarm import show
 
     show(data, as_json=as_json)
@@ -80,7 +129,14 @@ def swarm_list(data: Path | None, as_json: bool) -> None:
 @click.argument("name", metavar="NAME")
 @data_option
 def swarm_leave(name: str, data: Path | None) -> None:
-    """Leave a swarm and forget its secret."""
+    """Leave a team.
+
+    Deletes the team's secret from this machine, and removes the patterns that were added to your GOPRIVATE for the
+    team.
+
+    Examples:
+      p2pmods swarm leave office
+    """
     from p2pmods.cli.commands.swarm import leave
 
     leave(name, data)
@@ -89,17 +145,41 @@ def swarm_leave(name: str, data: Path | None) -> None:
 @click.group(name="build-cache", cls=CommandGroup, invoke_without_command=True)
 @click.pass_context
 def build_cache(ctx: click.Context) -> None:
-    """Take what colleagues compiled, and give what you did."""
+    """Share compiled packages with your team.
+
+    The node copies packages that teammates have compiled into your build cache (GOCACHE), so that `go` does not
+    have to compile them again. This is off by default.
+
+    Examples:
+      p2pmods build-cache on --trimpath
+      p2pmods build-cache off
+    """
     if ctx.invoked_subcommand is None:
         click.echo(ctx.get_help())
 
 
 @build_cache.command(name="on")
-@click.option("--trimpath/--no-trimpath", default=None, help="Write -trimpath into GOFLAGS, which modules need.")
-@click.option("--yes", "is_sure", is_flag=True, help="Do not ask.")
+@click.option(
+    "--trimpath/--no-trimpath",
+    default=None,
+    help=with_default(
+        "Add -trimpath to GOFLAGS. Without it, only the standard library is shared.",
+        "ask on a terminal, otherwise no",
+    ),
+)
+@click.option("--yes", "is_sure", is_flag=True, help="Do not ask for confirmation.")
 @data_option
 def build_cache_on(trimpath: bool | None, is_sure: bool, data: Path | None) -> None:
-    """Share compiled packages with the members of your own swarms."""
+    """Enable the shared build cache.
+
+    The node shares compiled packages of the standard library and of your dependencies with teammates, never your
+    project's own code. No checksum covers compiled code, so a teammate could use it to run programs as you. Enable
+    it only if you trust your team.
+
+    Examples:
+      p2pmods build-cache on
+      p2pmods build-cache on --trimpath --yes
+    """
     from p2pmods.cli.commands.build_cache import on
 
     on(data, trimpath=trimpath, is_sure=is_sure)
@@ -108,7 +188,13 @@ def build_cache_on(trimpath: bool | None, is_sure: bool, data: Path | None) -> N
 @build_cache.command(name="off")
 @data_option
 def build_cache_off(data: Path | None) -> None:
-    """End that, and remove what was taken."""
+    """Disable the shared build cache.
+
+    Removes teammates' packages from your build cache, and removes -trimpath from GOFLAGS if p2pmods added it.
+
+    Examples:
+      p2pmods build-cache off
+    """
     from p2pmods.cli.commands.build_cache import off
 
     off(data)
@@ -119,7 +205,15 @@ def build_cache_off(data: Path | None) -> None:
 @json_option
 @click.pass_context
 def alarms(ctx: click.Context, data: Path | None, as_json: bool) -> None:
-    """Wrong bytes, and what else a person has to look at."""
+    """List, show and clear security alarms.
+
+    The node raises an alarm when something needs your attention, such as a checksum mismatch or a version that was
+    withdrawn as malware. Without a subcommand, lists the open alarms and what to do about each.
+
+    Examples:
+      p2pmods alarms
+      p2pmods alarms show ID
+    """
     from p2pmods.cli.commands.alarms import list_alarms
 
     if ctx.invoked_subcommand is None:
@@ -132,7 +226,14 @@ def alarms(ctx: click.Context, data: Path | None, as_json: bool) -> None:
 @data_option
 @json_option
 def show_alarm(alarm: str, data: Path | None, as_json: bool) -> None:
-    """All that is known of one."""
+    """Show the details of an alarm.
+
+    Shows the hashes, the source, who received the file and where the evidence is saved. `p2pmods alarms` lists the
+    IDs. Cleared alarms can be shown too.
+
+    Examples:
+      p2pmods alarms show 3f9a1c07
+    """
     from p2pmods.cli.commands.alarms import show_alarm
 
     show_alarm(alarm, data, as_json=as_json)
@@ -140,11 +241,19 @@ def show_alarm(alarm: str, data: Path | None, as_json: bool) -> None:
 
 @alarms.command(name="clear")
 @click.argument("names", metavar="[ID...]", nargs=-1)
-@click.option("--all", "everything", is_flag=True, help="Every one; asks on a terminal.")
+@click.option("--all", "everything", is_flag=True, help="Clear all alarms. Asks for confirmation on a terminal.")
 @data_option
 @json_option
 def clear_alarms(names: tuple[str, ...], everything: bool, data: Path | None, as_json: bool) -> int:
-    """End them, once you have looked. The evidence stays, and a poisoned version may be served again."""
+    """Clear alarms that you have investigated.
+
+    The evidence is kept. A version that was blocked because of conflicting checksums can be served again. The alarm
+    returns if the problem recurs.
+
+    Examples:
+      p2pmods alarms clear 3f9a1c07
+      p2pmods alarms clear --all
+    """
     from p2pmods.cli.commands.alarms import clear
 
     return clear(list(names), data, everything=everything, as_json=as_json)
@@ -153,7 +262,15 @@ def clear_alarms(names: tuple[str, ...], everything: bool, data: Path | None, as
 @click.group(cls=CommandGroup, invoke_without_command=True)
 @click.pass_context
 def service(ctx: click.Context) -> None:
-    """Have the system start the node at login and after a crash."""
+    """Run the node as a background service.
+
+    The service starts the node at login and restarts it after a crash. It is a systemd user unit on Linux, a
+    launchd agent on macOS and a scheduled task on Windows.
+
+    Examples:
+      p2pmods service install
+      p2pmods service status
+    """
     if ctx.invoked_subcommand is None:
         click.echo(ctx.get_help())
 
@@ -161,7 +278,15 @@ def service(ctx: click.Context) -> None:
 @service.command(name="install")
 @with_settings
 def service_install(flags: Flags) -> None:
-    """Install and start it, with these flags and the settings of this shell."""
+    """Install and start the service.
+
+    Saves the given node flags and this shell's p2pmods, Go, Git and proxy environment variables for the service.
+    Run the command again to change them. A node that is already running is stopped first.
+
+    Examples:
+      p2pmods service install
+      p2pmods service install --peer 10.1.2.3
+    """
     from p2pmods.cli.commands.service import install
 
     install(flags)
@@ -169,7 +294,13 @@ def service_install(flags: Flags) -> None:
 
 @service.command(name="remove")
 def service_remove() -> None:
-    """Stop the node, and have nothing start it again. Its data stay."""
+    """Stop and remove the service.
+
+    The cache and your Go settings are kept. To remove those too, use `p2pmods uninstall`.
+
+    Examples:
+      p2pmods service remove
+    """
     from p2pmods.cli.commands.service import remove
 
     remove()
@@ -178,7 +309,13 @@ def service_remove() -> None:
 @service.command(name="status")
 @json_option
 def service_status(as_json: bool) -> int:
-    """Whether it is installed and running, and since when."""
+    """Show whether the service is installed and running.
+
+    Exits with status 1 unless it is both installed and running.
+
+    Examples:
+      p2pmods service status
+    """
     from p2pmods.cli.commands.service import status
 
     return status(as_json=as_json)
@@ -186,7 +323,13 @@ def service_status(as_json: bool) -> int:
 
 @service.command(name="run", hidden=True)
 def service_run() -> int:
-    """Run the node, and again when it failed."""
+    """Run the service's node and restart it after a crash.
+
+    The scheduled task on Windows runs this command.
+
+    Examples:
+      p2pmods service run
+    """
     from p2pmods.cli.commands.service import run
 
     return run()

@@ -313,7 +313,7 @@ class Config:
         values.parse_bool,
         _BOOL,
         default=False,
-        option=Flag("--seed", "", "Cache a copy of every public module that peers download.", "off"),
+        option=Flag("--seed", "", "Run as a seed: keep copies of the modules that peers download.", "off"),
         unset="`false`",
         meaning="If true, the node is a [seed](../guides/seed.md). It copies the verified modules that its peers "
         "download, so that they stay available when those peers are offline.",
@@ -363,17 +363,18 @@ class Config:
         default="auto",
         option=Flag("--name", "NAME", "Show this name to teammates and peers on your subnet, or 'off'.", "host name"),
         unset="`auto`: the host name without its domain",
-        meaning="Teammates and peers on your subnet [see this machine under this name](../SECURITY.md). It is one "
+        meaning="Teammates and peers on your subnet [see this machine under this "
+        "name](../SECURITY.md#what-others-on-your-network-can-see). It is one "
         "line of up to 63 characters. With `off`, the node sends no name.",
     )
     signers: tuple[str, ...] = setting(  # none: all
         values.parse_signers,
-        "a comma-separated list of full node IDs (`p2pmods status` on a machine shows its ID)",
+        "a comma-separated list of full node IDs, as `p2pmods status` shows on each machine",
         default=(),
         may_be_empty=True,
         unset="all teammates",
-        meaning="The node trusts [signatures](../SECURITY.md) on private modules and compiled packages only from "
-        "these teammates. Each entry is a full node ID.",
+        meaning="The node trusts [signatures](../SECURITY.md#private-modules) on private modules and compiled "
+        "packages only from these teammates. Each entry is a full node ID.",
     )
     need: int = setting(
         values.parse_need,

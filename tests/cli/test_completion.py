@@ -33,6 +33,8 @@ def offered(line: str) -> list[str]:
         ("p2pmods swarm l", ["plain,leave", "plain,list"]),
         ("p2pmods help pe", ["plain,peers"]),
         ("p2pmods run --fr", ["plain,--fresh"]),
+        ("p2pmods run --upl", ["plain,--upload-limit"]),
+        ("p2pmods service install --no-md", ["plain,--no-mdns"]),
         ("p2pmods run -- cat READ", ["file,READ"]),
         ("p2pmods get --data /tm", ["file,/tm"]),
     ],
@@ -73,5 +75,5 @@ def test_the_line_for_bash_switches_it_on(tmp_path: Path) -> None:
 def test_another_shell_is_refused_with_those_that_will_do(instruction: str) -> None:
     done = p2pmods_here(env={COMPLETE: instruction})
     assert done.status == 2
-    assert "allowed: bash_source, zsh_source, fish_source, powershell_source" in done.err
+    assert "bash_source, zsh_source, fish_source, powershell_source" in done.err
     assert "\x1b" not in done.err
