@@ -248,7 +248,7 @@ def pwrite(descriptor: int, offset: int, data: bytes) -> None:
     while view:
         written = _write_at(descriptor, offset, view)
         if written <= 0:
-            raise OSError(errno.EIO, "the disk took no bytes")
+            raise OSError(errno.EIO, "short write")
         view = view[written:]
         offset += written
 

@@ -90,7 +90,7 @@ def run_go(go: Path, arguments: Sequence[str], environ: Mapping[str, str], *, de
             check=False,
         )
     except subprocess.TimeoutExpired as error:
-        raise UserError(f"`{shown}` ({go}) did not answer in {deadline:.0f} s") from error
+        raise UserError(f"`{shown}` ({go}) timed out after {deadline:.0f} s") from error
     except OSError as error:
         raise UserError(f"cannot run {go}: {error.strerror or error}") from error
     if done.returncode != 0:
@@ -115,9 +115,9 @@ def read_go_env(go: Path, names: Iterable[str], environ: Mapping[str, str]) -> d
     try:
         table = json.loads(output)
     except (ValueError, RecursionError) as error:
-        raise UserError(f"`go env -json` ({go}) printed no JSON") from error
+        raise UserError(f"`go env -json` ({go}) printed invalid JSON") from error
     if not isinstance(table, dict):
-        raise UserError(f"`go env -json` ({go}) printed no JSON object")
+        raise UserError(f"`go env -json` ({go}) did not print a JSON object")
     # go leaves the CR of an env file with CRLF in a value, and ignores it in these two.
     texts = {str(name): value for name, value in table.items() if isinstance(value, str)}
     return texts | {name: texts[name].strip() for name in ("GOPROXY", "GOSUMDB") if name in texts}

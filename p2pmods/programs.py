@@ -62,7 +62,7 @@ def _for_cmd(word: str, environ: Mapping[str, str]) -> str:
     if _PLAIN_WORD.fullmatch(word):
         return word
     if set(word) & set("\r\n") or any(_variable(name, environ) for name in re.findall("%([^%:]+)(?=[%:])", word)):
-        raise OSError(errno.EINVAL, "a .bat or .cmd file takes no argument with a line end or a %VARIABLE%")
+        raise OSError(errno.EINVAL, "cannot pass a newline or a %VARIABLE% to a .bat or .cmd file")
     return '"' + re.sub(r'(\\*)("|\Z)', r"\1\1\2\2", word) + '"'
 
 

@@ -28,7 +28,7 @@ def plan_trimpath(environ: Mapping[str, str]) -> GoflagsEdit:
     """Return the edit that appends `-trimpath`. Nothing is written. Raises UserError."""
     settings = _saved_settings(environ)
     if settings.get("GOENV", "") in ("", "off"):
-        raise UserError(f"Cannot save -trimpath: `go` is not installed, or GOENV is off.\n{_ADD_BY_HAND}")
+        raise UserError(f"cannot save -trimpath: `go` is not installed, or GOENV is off\n{_ADD_BY_HAND}")
     file = Path(settings["GOENV"]).absolute()
     lines = _read_lines(file)
     if (index := _effective_line(lines)) is None:
@@ -49,7 +49,7 @@ def add_trimpath(edit: GoflagsEdit, environ: Mapping[str, str]) -> None:
     has_open_quote = any(flag[0] in "'\"" and not flag[1:].endswith(flag[0]) for flag in flags)
     if has_open_quote or flags[-1:] != [_FLAG]:
         raise UserError(
-            f"Cannot add -trimpath to GOFLAGS in {edit.file}: `go` does not accept the result.\n"
+            f"cannot add -trimpath to GOFLAGS in {edit.file}: `go` does not accept the result\n"
             "hint: check the quotes in `go env GOFLAGS`"
         )
 
@@ -108,4 +108,4 @@ def _write_lines(file: Path, lines: list[str]) -> None:
             opened.write("\n".join(lines).encode("utf-8", "surrogateescape"))
             opened.truncate()
     except OSError as error:
-        raise UserError(f"Cannot write {file}: {words(error)}.\nhint: make it writable, then try again") from error
+        raise UserError(f"cannot write {file}: {words(error)}\nhint: make it writable, then try again") from error

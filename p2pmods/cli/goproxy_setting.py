@@ -49,11 +49,14 @@ def read_setting(environ: Mapping[str, str]) -> GoProxySetting:
     """UserError without a go command, or with GOENV=off."""
     go = find_go(environ)
     if go is None:
-        raise UserError("there is no go command on PATH to set up")
+        raise UserError("cannot find the `go` command\nhint: install Go, or add it to PATH")
     values = read_go_env(go, ["GOPROXY", "GOENV"], environ)
     file = values.get("GOENV", "")
     if file in ("", "off"):
-        raise UserError("go keeps no settings here (GOENV=off): put the node into the GOPROXY variable yourself")
+        raise UserError(
+            "cannot change Go's settings: GOENV is off\n"
+            "hint: unset GOENV, or add the node to the GOPROXY environment variable"
+        )
     return GoProxySetting(go, values.get("GOPROXY", ""), read_env_file(Path(file)))
 
 
@@ -65,7 +68,7 @@ def read_env_file(path: Path) -> dict[str, str]:
     except FileNotFoundError:
         return {}
     except OSError as error:
-        raise UserError(f"cannot read go's settings in {path}: {error.strerror}") from error
+        raise UserError(f"cannot read Go's settings in {path}: {error.strerror}") from error
     pairs = (line.removesuffix("\r").partition("=") for line in text.split("\n"))
     return {name: value for name, equals, value in pairs if equals and "A" <= name[:1] <= "Z"}
 
@@ -96,7 +99,7 @@ def _cleaned(value: str | None, own: OwnAddresses) -> str | None:
         kept, removed = without_own(parse_goproxy(value), own)
     except MalformedData as error:
         raise UserError(
-            f"GOPROXY={shown_goproxy(value)}: {error.reason}; put that right first (go env -w GOPROXY=…)"
+            f"invalid GOPROXY={shown_goproxy(value)}: {error.reason}\nhint: fix it with `go env -w GOPROXY=…`"
         ) from error
     if not removed:
         return value
@@ -162,7 +165,7 @@ def way_back(record: SetupRecord, config: Config, private: Mapping[str, str | No
     line = " && ".join(command_line(*command) for command in restore_commands(values))
     if record.before is None or shown_value(record.before, config) == record.before:
         return line
-    return f"{line}   (… stands for what {config.data / FILE_NAME} keeps)"
+    return f"{line}   (replace … with the credentials saved in {config.data / FILE_NAME})"
 
 
 def winning_variable(wanted: str, environ: Mapping[str, str]) -> str | None:

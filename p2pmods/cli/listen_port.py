@@ -17,7 +17,7 @@ from urllib.parse import urlsplit
 from p2pmods.cli.client import find_node
 from p2pmods.cli.context import data_directory_of_flags
 from p2pmods.cli.goproxy_setting import read_setting, write
-from p2pmods.cli.output import note
+from p2pmods.cli.output import note, warn
 from p2pmods.config.ownfile import make_data_directory
 from p2pmods.config.saved_port import LISTEN_PORT_FILE, read_port
 from p2pmods.config.setup_record import read_setup_record, write_setup_record
@@ -48,12 +48,11 @@ def keep_free_port(flags: Mapping[str, object]) -> None:
         write_whole(data / LISTEN_PORT_FILE, f"{port}\n".encode())
     except OSError:
         return  # The command itself reports the unusable directory or the port.
-    note(f"p2pmods: port {taken} is in use by another user or program, so your node uses port {port} from now on.")
+    note(f"p2pmods: port {taken} is in use by another user or program, so your node uses port {port} from now on")
     try:
         _move_goproxy(data, taken, port)
     except UserError as error:
-        note(f"p2pmods: GOPROXY still points to port {taken}: {error}")
-        note(f"hint: run `{hint('setup')}` again")
+        warn(f"GOPROXY still points to port {taken}: {error}\nhint: run `{hint('setup')}` again")
 
 
 def replacement_port(flags: Mapping[str, object]) -> int | None:
@@ -108,4 +107,4 @@ def _move_goproxy(data: Path, old_port: int, new_port: int) -> None:
     except UserError:
         write_setup_record(data, record)
         raise
-    note(f"p2pmods: GOPROXY now points to {node}.")
+    note(f"p2pmods: GOPROXY now points to {node}")

@@ -32,7 +32,7 @@ MARK: Final = "# written by p2pmods service install"
 DEADLINE: Final = 60.0  # seconds for systemctl and its like
 UNLOADING: Final = 20.0  # seconds; bootout returns before launchd has let go of the agent (its ExitTimeOut)
 _NO_PROGRAM: Final = re.compile(r"""["'\\\x00-\x1f\x7f]""")  # string_is_safe in systemd's config_parse_exec
-DESCRIPTION: Final = "p2pmods: Go modules from the machines around you"
+DESCRIPTION: Final = "p2pmods: peer-to-peer Go module proxy"
 
 
 class ServiceManager(Protocol):
@@ -55,8 +55,8 @@ class ServiceManager(Protocol):
     def log(self, data: Path) -> str:
         """Where to read what the node of `data` said."""
 
-    def advice(self) -> list[tuple[str, str]]:
-        """What else a person should know after `install`: rows of a table."""
+    def advice(self) -> list[str]:
+        """Return the hints to print after `install`, without the `hint:` prefix."""
 
 
 def service_manager(platform: str = sys.platform) -> ServiceManager:
@@ -65,7 +65,7 @@ def service_manager(platform: str = sys.platform) -> ServiceManager:
     try:
         return managers.get(platform, Systemd)()
     except RuntimeError as error:
-        raise UserError("there is no home directory: set HOME, or P2PMODS_DATA") from error
+        raise UserError("cannot find your home directory\nhint: set HOME") from error
 
 
 def node_arguments() -> list[str]:
@@ -84,10 +84,11 @@ class Systemd:
 
     def check(self) -> None:
         if not self._answers():
-            in_wsl = "; or have systemd=true below [boot] in /etc/wsl.conf" * ("WSL_DISTRO_NAME" in os.environ)
+            in_wsl = ", or set systemd=true under [boot] in /etc/wsl.conf" * ("WSL_DISTRO_NAME" in os.environ)
             raise UserError(
-                "no systemd answers here for your user (a container, WSL, or after su), so nothing was installed: "
-                f"have the container or your shell's start-up file run {hint('up')}{in_wsl}"
+                "cannot install the service: systemd is not running for your user "
+                "(common in containers, in WSL and after `su`)\n"
+                f"hint: run `{hint('up')}` from the container's entrypoint or your shell's startup file{in_wsl}"
             )
 
     def installed(self) -> str | None:
@@ -95,11 +96,14 @@ class Systemd:
 
     def install(self, program: Path) -> str:
         if self._unit.exists() and not self._is_ours():
-            raise UserError(f"{self._unit} was written by somebody else: move it away, then run this again")
+            raise UserError(
+                f"cannot install the service: {self._unit} was not created by p2pmods\n"
+                "hint: move that file, then run this command again"
+            )
         if _NO_PROGRAM.search(str(program)):
             raise UserError(
-                f"systemd starts no program with a quote, a backslash or a control character in its path: install "
-                f"p2pmods elsewhere than in {printable(str(program.parent), 500)}"
+                "cannot install the service: systemd does not allow a quote, a backslash or a control character in "
+                f"a program's path\nhint: install p2pmods outside {printable(str(program.parent), 500)}"
             )
         self._unit.parent.mkdir(parents=True, exist_ok=True)
         self._unit.write_text(systemd_unit([str(program), *node_arguments()]), "utf-8")
@@ -134,13 +138,12 @@ class Systemd:
     def log(self, data: Path) -> str:
         return f"journalctl --user -u {NAME}"
 
-    def advice(self) -> list[tuple[str, str]]:
+    def advice(self) -> list[str]:
         import getpass
 
         if (Path("/var/lib/systemd/linger") / getpass.getuser()).exists():
             return []
-        effect = "starts it with the machine; else it runs while you are logged in"
-        return [("no login", f"loginctl enable-linger    ({effect})")]
+        return ["run `loginctl enable-linger` to start the node at boot and keep it running after you log out"]
 
     def _is_ours(self) -> bool:
         try:
@@ -214,9 +217,9 @@ class Launchd:
     def log(self, data: Path) -> str:
         return str(data / LOG_FILE)
 
-    def advice(self) -> list[tuple[str, str]]:
-        text = f"macOS may keep it from other machines: {macos.ALLOW}; {hint('doctor')} tells"
-        return [("network", text)] if macos.guards_local_network() else []
+    def advice(self) -> list[str]:
+        text = f"if `{hint('doctor')}` reports that macOS blocks the LAN, {macos.ALLOW}"
+        return [text] if macos.guards_local_network() else []
 
 
 def launchd_agent(command: Sequence[str]) -> bytes:
@@ -230,7 +233,9 @@ def launchd_agent(command: Sequence[str]) -> bytes:
     try:
         return plistlib.dumps(table)
     except ValueError as error:
-        raise UserError(f"launchd takes no such path: {printable(' '.join(command), 1000)}") from error
+        raise UserError(
+            f"cannot install the service: invalid path for launchd: {printable(' '.join(command), 1000)}"
+        ) from error
 
 
 class TaskScheduler:
@@ -267,7 +272,7 @@ class TaskScheduler:
     def log(self, data: Path) -> str:
         return str(data / LOG_FILE)
 
-    def advice(self) -> list[tuple[str, str]]:
+    def advice(self) -> list[str]:
         return []
 
 
@@ -321,7 +326,7 @@ def _do(*command: str, patience: float = 0.0) -> None:
         said = printable(
             (done.stderr or done.stdout).decode("oem" if os.name == "nt" else "utf-8", "replace").strip(), 500
         )
-        raise UserError(f"{' '.join(command[:3])} failed: {said or done.returncode}")
+        raise UserError(f"`{' '.join(command[:3])}` failed: {said or f'exit status {done.returncode}'}")
 
 
 def _run(*command: str) -> subprocess.CompletedProcess[bytes]:
@@ -329,7 +334,8 @@ def _run(*command: str) -> subprocess.CompletedProcess[bytes]:
         return subprocess.run(invocation(command, os.environ), capture_output=True, check=False, timeout=DEADLINE)
     except FileNotFoundError as error:
         raise UserError(
-            f"this system has no {command[0]}, which would start the node: run {hint('up')} by its own means"
+            f"cannot manage the service: {command[0]} was not found\n"
+            f"hint: run `{hint('up')}` from your system's service manager"
         ) from error
     except subprocess.TimeoutExpired as error:
-        raise UserError(f"{' '.join(command[:3])} did not end within {DEADLINE:.0f} s") from error
+        raise UserError(f"`{' '.join(command[:3])}` timed out after {DEADLINE:.0f} s") from error

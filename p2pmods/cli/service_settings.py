@@ -20,6 +20,7 @@ from p2pmods.config.ownfile import make_data_directory, write_own
 from p2pmods.config.sources import user_config_file
 from p2pmods.errors import UserError
 from p2pmods.files import reading
+from p2pmods.hints import hint
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -80,7 +81,7 @@ def read_settings(path: Path) -> ServiceSettings | None:
     except OSError as error:
         raise UserError(f"cannot read {path}: {error.strerror}") from error
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
-        raise UserError(f"{path} is damaged: p2pmods service install writes it anew") from error
+        raise UserError(f"{path} is damaged\nhint: run `{hint('service install')}` again") from error
     return settings
 
 
@@ -91,7 +92,7 @@ def enter_service(path: Path) -> dict[str, Any]:
     """
     settings = read_settings(path)
     if settings is None:
-        raise UserError(f"there is no {path}: p2pmods service install writes it")
+        raise UserError(f"{path} does not exist\nhint: run `{hint('service install')}` again")
     os.environ.update(settings.environ)
     if sys.platform != "linux":
         make_data_directory(settings.data)

@@ -26,8 +26,10 @@ class Unit:
     def what_follows(self) -> str:
         """What happens after the process ended by itself."""
         if self.restarts:
-            return f"systemd starts it again in a moment: {self.control} stop {self.name} keeps it off"
-        return f"{self.control} start {self.name} starts it again"
+            return (
+                f"systemd will restart it in a moment.\nhint: keep it stopped with `{self.control} stop {self.name}`"
+            )
+        return f"hint: start it again with `{self.control} start {self.name}`"
 
 
 def unit_of(pid: int, proc: Path = Path("/proc")) -> Unit | None:

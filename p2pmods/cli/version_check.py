@@ -6,7 +6,7 @@ import json
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from p2pmods.cli.output import note
+from p2pmods.cli.output import warn
 from p2pmods.config.ownfile import MAX_NODE_FILE, NODE_FILE
 from p2pmods.errors import UserError, printable
 from p2pmods.files import reading
@@ -29,8 +29,7 @@ def warn_if_node_differs(data: Path) -> None:
         from p2pmods.cli.client import find_node  # Importing the HTTP client would slow down every command.
 
         if find_node(data) is not None:
-            note(f"p2pmods: {describe_mismatch(running)}.")
-            note(f"hint: {restart_hint()}")
+            warn(f"{describe_mismatch(running)}\nhint: {restart_hint()}")
 
 
 def describe_mismatch(running: str) -> str:
@@ -45,4 +44,4 @@ def describe_mismatch(running: str) -> str:
 
 
 def restart_hint() -> str:
-    return f"restart the node: run `{hint('stop')}`, then start it again"
+    return f"stop the node with `{hint('stop')}`, then start it again"

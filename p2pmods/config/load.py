@@ -133,7 +133,7 @@ class _Loader:
             try:
                 self._go_values = self._go()
             except UserError as error:  # such as a version manager's `go` outside a project
-                self.notices.append(f"{error}. Go's settings are taken from its files")
+                self.notices.append(f"reading Go's settings from its env files instead of `go env`: {error}")
                 self._go_values = self._go_files.like_go_env()
         return None if self._go_values is None else self._go_values.get(name, "")
 
@@ -148,14 +148,17 @@ class _Loader:
         if listen.is_loopback or (self.values["allow_remote"] and self.values["api_token"]):
             return
         raise UsageError(
-            f"listen ({self.origins['listen']}): {str(listen)!r} is not this machine alone; "
-            "another address needs allow_remote = true and an api_token"
+            f"invalid value {str(listen)!r} for listen ({self.origins['listen']}): not a loopback address\n"
+            "hint: set allow_remote = true and an api_token in config.toml to serve other machines"
         )
 
     def _check_signers(self) -> None:
         named, need = len(self.values["signers"]), self.values["need"]
         if need > max(named, 1):
-            raise UsageError(f"need ({self.origins['need']}): {need}, but signers names {named or 'nobody'}")
+            raise UsageError(
+                f"invalid value {need} for need ({self.origins['need']}): signers lists {named or 'no'} "
+                f"node{'s' * (named != 1)}\nhint: list at least {need} node IDs in signers, or lower need"
+            )
 
     def _upstream(self, record: SetupRecord | None) -> None:
         if "upstream" in self.given:
@@ -165,8 +168,8 @@ class _Loader:
         else:
             found = self._go_value("GOPROXY")
             if not found:
-                why = "no go command found" if found is None else "GOPROXY is not known"
-                self.notices.append(f"{why}: upstream is off (set it with --upstream or P2PMODS_UPSTREAM)")
+                why = "the `go` command was not found" if found is None else "GOPROXY is unknown"
+                self.notices.append(f"upstream is off: {why}\nhint: set one with --upstream or P2PMODS_UPSTREAM")
             self._take("upstream", Given(found or "off", "default" if found is None else "go env GOPROXY"))
         own = OwnAddresses(self.values["listen"], record.node if record else None)
         kept, removed = without_own(self.values["upstream"], own)
@@ -179,7 +182,10 @@ class _Loader:
             self._put("upstream", kept, origin, _text_of(kept, None))
         else:
             self._take("upstream", Given("off", origin))
-            self.notices.append(f"upstream ({origin}) named only this node itself: upstream is off")
+            self.notices.append(
+                f"upstream is off: its value ({origin}) lists only this node\n"
+                "hint: set another one with --upstream or P2PMODS_UPSTREAM"
+            )
 
     def _sumdb(self) -> None:
         if "sumdb" in self.given:

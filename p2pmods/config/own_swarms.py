@@ -49,9 +49,7 @@ _ADDRESS_SIZES: Final = (6, 18)  # bytes, of IPv4 and IPv6, each with a port
 _COMMAND: Final = re.compile(r".*\bswarm\s+join\s+", re.DOTALL)  # people copy the whole line
 _AROUND: Final = re.compile(r"""[\s"'`<>*_]|[.,;!?]+$""")  # spaces, quotes, mail quoting, emphasis, a full stop
 _QUOTES: Final = ("Cf", "Pi", "Pf", "Ps")  # Unicode's quotation marks, and characters without width
-NOT_WHOLE: Final = (
-    "that is not a whole line of `p2pmods swarm create`: copy it again, from `NAME:` to its last letter"
-)
+NOT_WHOLE: Final = "invalid invite: it is incomplete or mistyped\nhint: copy it again, from the team name to the end"
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +67,7 @@ class OwnSwarm:
     def __post_init__(self) -> None:
         check_patterns(str(self.patterns))
         if parse_swarm(f"{self.name}:{self.secret.hex()}").secret is None or len(self.peers) > MAX_ADDRESSES:
-            raise ValueError("no swarm of one's own, or too many addresses")
+            raise ValueError("not a private swarm, or too many addresses")
 
     @property
     def setting(self) -> SwarmSetting:
@@ -91,7 +89,7 @@ class OwnSwarm:
             case {"name": str(name), "secret": str(secret), "peers": list(peers)}:
                 patterns = table.get("patterns", "")  # a swarm of an earlier version has none
                 return cls(name, bytes.fromhex(secret), parse_peers(peers), check_patterns(patterns))
-        raise ValueError("a swarm has a name, a secret and peers")
+        raise ValueError("a team needs a name, a secret and peers")
 
 
 def new_secret(old: bytes | None = None) -> bytes:
@@ -131,7 +129,7 @@ def parse_invitation(pasted: str) -> OwnSwarm:
     except ValueError:
         return _decoded(name, code)
     if setting.secret is None:
-        raise UserError("the public swarm needs no invitation: the setting `swarm` is `public` by default")
+        raise UserError("the public swarm needs no invite: nodes join it by default")
     return OwnSwarm(setting.name, setting.secret)
 
 
@@ -142,20 +140,23 @@ def _decoded(name: str, code: str) -> OwnSwarm:
         if not body or data[:_CHECK] != _check(name, body):
             raise UserError(NOT_WHOLE)
         if body[0] not in (_FORMAT, _FORMAT_WITH_PATTERNS):
-            raise UserError("a later version of p2pmods made that line: this node needs that version too")
+            raise UserError("cannot read the invite: it is from a newer version of p2pmods\nhint: upgrade p2pmods")
         secret, rest = body[1 : 1 + _SECRET], body[1 + _SECRET :]
         patterns = ""
         if body[0] == _FORMAT_WITH_PATTERNS:
             end = 2 + int.from_bytes(rest[:2], "big")
             if len(rest) < end:
-                raise ValueError("no room for the patterns")
+                raise ValueError("truncated patterns")
             patterns, rest = rest[2:end].decode("ascii"), rest[end:]
         swarm = OwnSwarm(name, secret, tuple(_addresses(rest)), check_patterns(patterns))
     except ValueError as error:
         raise UserError(NOT_WHOLE) from error
     for pattern in str(swarm.patterns).split(","):
         if (problem := why_too_wide(pattern)) is not None:
-            raise UserError(f"that swarm would make your builds worse: {problem}")
+            raise UserError(
+                f"cannot join the team: its private pattern {problem}\n"
+                "hint: ask a teammate for an invite with narrower patterns"
+            )
     return swarm
 
 
@@ -169,7 +170,7 @@ def _addresses(data: bytes) -> Iterable[Address]:
         size, packed, data = data[0], data[1 : 1 + data[0]], data[1 + data[0] :]
         port = int.from_bytes(packed[-2:], "big")
         if size not in _ADDRESS_SIZES or len(packed) != size or port == 0:
-            raise ValueError("no address")
+            raise ValueError("invalid address")
         yield Address(str(ipaddress.ip_address(packed[:-2])), port)
 
 
@@ -186,10 +187,10 @@ def read_own_swarms(data: Path) -> dict[str, OwnSwarm]:
     try:
         found = [OwnSwarm.from_json(table) for table in json.loads(raw)["swarms"]]
         if len(found) > MAX_SWARMS:
-            raise ValueError("too many")
+            raise ValueError("too many teams")
         return {swarm.name: swarm for swarm in found}
     except (ValueError, KeyError, TypeError, RecursionError) as error:
-        raise UserError(f"{path} is damaged: delete it, then join your swarms again") from error
+        raise UserError(f"{path} is damaged\nhint: delete it, then join your teams again") from error
 
 
 def write_own_swarms(data: Path, swarms: Iterable[OwnSwarm]) -> None:
@@ -211,15 +212,21 @@ def with_own_swarm(swarms: dict[str, OwnSwarm], new: OwnSwarm, setting: SwarmSet
     old = swarms.get(new.name)
     if old is None and new.name == setting.name:
         if new.secret == setting.secret:
-            raise UserError(f"this node is in {new.name} already, by the setting `swarm`")
-        raise UserError(f"the setting `swarm` names another swarm {new.name}: nothing was changed")
+            raise UserError(f"this node is already in team {new.name} through the `swarm` setting")
+        raise UserError(
+            f"cannot join team {new.name}: the `swarm` setting has a different team with that name\n"
+            "hint: change that setting, or use another team name"
+        )
     if old is not None and new.secret not in (old.secret, _following(old.secret, new.secret[:_RANDOM])):
         raise UserError(
-            f"this node is in another swarm {new.name}: nothing was changed; "
-            f"`{hint(f'swarm leave {new.name}')}` first"
+            f"cannot join team {new.name}: this node is in a different team with that name\n"
+            f"hint: leave it first with `{hint(f'swarm leave {new.name}')}`"
         )
     if old is None and len(swarms) >= MAX_SWARMS:
-        raise UserError(f"this node is in {MAX_SWARMS} swarms, which is the most: leave one first")
+        raise UserError(
+            f"cannot join team {new.name}: a node can be in at most {MAX_SWARMS} teams\n"
+            f"hint: leave one first with `{hint('swarm leave NAME')}`"
+        )
     if old is not None and old.secret == new.secret and not new.peers:
         new = replace(new, peers=old.peers)
     return {**swarms, new.name: new}

@@ -34,12 +34,12 @@ def check_link(data: Path) -> None:
         return
     if hasattr(os, "geteuid") and (owner := data.lstat().st_uid) not in (os.geteuid(), 0):
         raise StoreError(
-            f"{data} is a symbolic link that belongs to user {owner}."
+            f"{data} is a symbolic link that belongs to user {owner}"
             "\nhint: create the link yourself, or choose another directory with --data"
         )
     if not data.exists():
         raise StoreError(
-            f"{data} is a symbolic link to {data.readlink()}, which does not exist."
+            f"{data} is a symbolic link to {data.readlink()}, which does not exist"
             "\nhint: mount the disk or create that directory"
         )
 
@@ -72,7 +72,7 @@ def warn_of_readers(path: Path) -> str | None:
     by_group = file.st_mode & stat.S_IRGRP and directory.st_mode & stat.S_IXGRP and _is_shared_group(file)
     if not (by_all or by_group):
         return None
-    return f"{path} holds a secret, and others on this machine may read it: chmod 600 {shlex.quote(str(path))}"
+    return f"{path} contains a secret and is readable by other users\nhint: run `chmod 600 {shlex.quote(str(path))}`"
 
 
 def _is_shared_group(file: os.stat_result) -> bool:

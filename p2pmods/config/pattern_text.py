@@ -63,8 +63,8 @@ def problem_of_gos(name: str, text: str) -> str | None:
     if not idle:
         return None
     meant = ",".join(understand(text).patterns)
-    cure = f": write {name}={meant}" if meant else ""
-    return f"{name} holds {idle[0]!r}, which matches no module path for go{cure}"
+    cure = f"\nhint: set {name}={meant}" if meant else ""
+    return f"{name} contains {idle[0]!r}, which matches no module path for the `go` command{cure}"
 
 
 def understand(text: str) -> Understood:
@@ -85,14 +85,14 @@ def _advice(part: str) -> str:
     """Why the part matches nothing, and what to write instead."""
     host, colon, rest = part.partition(":")
     if colon and can_match(host) and can_match(rest):
-        return f"{part!r} matches no module path: write {host},{rest}"
+        return f"{part!r} matches no module path (did you mean {host},{rest}?)"
     cleaned = _FOREIGN.sub("", part)
     if can_match(cleaned):
-        return f"{part!r} matches no module path: write {cleaned}"
+        return f"{part!r} matches no module path (did you mean {cleaned}?)"
     name = _FOREIGN.sub("", _split(part)[0]).lower()
     if name and can_match(f"*.{name}"):
-        return f"{part!r} matches no module path, for {name} is no whole host name: write {name}.example or *.{name}"
-    return f"{part!r} matches no module path: write one that begins with a host name, such as git.corp.example"
+        return f"{part!r} matches no module path: {name} is not a full host name, like {name}.example or *.{name}"
+    return f"{part!r} matches no module path: a pattern must start with a host name, like git.corp.example"
 
 
 def _spellings(part: str) -> Iterator[str]:

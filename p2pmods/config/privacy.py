@@ -120,7 +120,7 @@ class Privacy:
                 try:
                     write_own(self._file, [lists.to_json() for lists in self._remembered])
                 except OSError as error:
-                    log.warning("what a command calls private is forgotten at the next start", reason=str(error))
+                    log.warning("failed to save private patterns; they last only until a restart", reason=str(error))
 
     @property
     def state(self) -> tuple[object, ...]:
@@ -156,7 +156,7 @@ class Privacy:
         if values is not self._values:
             own = (*self._lists_of(values), *self._fixed)
             if own[0] != self._own[0]:
-                log.info("go's settings changed", private=str(own[0].private) or "nothing")
+                log.info("private patterns changed in Go's settings", private=str(own[0].private) or "none")
             self._own, self._values = own, values
         return self._own
 
@@ -181,5 +181,7 @@ def _read(file: Path) -> tuple[PrivateLists, ...]:
     except FileNotFoundError:
         return ()
     except (OSError, ValueError, TypeError, RecursionError) as error:
-        log.warning("what commands called private cannot be read: nothing is named unasked", reason=str(error))
+        log.warning(
+            "cannot read saved private patterns; no module path is sent out unless requested", reason=str(error)
+        )
         return (EVERYTHING,)

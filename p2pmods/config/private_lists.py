@@ -45,9 +45,9 @@ class PrivateLists:
     def from_json(cls, table: Any) -> PrivateLists:
         """The inverse of `to_json`. Raises ValueError."""
         if not isinstance(table, dict) or not set(table) <= set(KEYS):
-            raise ValueError("private needs lists named private, no_proxy and no_sumdb")
+            raise ValueError("private must be an object with only the keys private, no_proxy and no_sumdb")
         if not all(isinstance(text, str) and len(text) <= MAX_TEXT for text in table.values()):
-            raise ValueError("a list of patterns must be a text, and no endless one")
+            raise ValueError(f"a pattern list must be a string of at most {MAX_TEXT} characters")
         private, no_proxy, no_sumdb = (Patterns(table.get(key, "")) for key in KEYS)
         return cls(private, no_proxy, no_sumdb)
 

@@ -37,6 +37,7 @@ def make_publish_token(data: Path) -> str:
             write_own(data / FILE_NAME, {"token": token})
         except OSError as error:
             raise UserError(
-                f"cannot write {data / FILE_NAME}: {error.strerror or error}; choose another directory with --data"
+                f"cannot write {data / FILE_NAME}: {error.strerror or error}\n"
+                "hint: choose another data directory with --data"
             ) from error
     return token

@@ -48,13 +48,13 @@ def read_setup_record(data: Path) -> SetupRecord | None:
     try:
         return _from_json(json.loads(raw))
     except (ValueError, KeyError, TypeError, RecursionError) as error:
-        raise UserError(f"{path} is damaged: set GOPROXY by hand (go env -w), then delete it") from error
+        raise UserError(f"{path} is damaged\nhint: restore GOPROXY with `go env -w`, then delete the file") from error
 
 
 def _from_json(table: dict[str, object]) -> SetupRecord:
     before, token = table["before"], table["token"]
     if not (before is None or isinstance(before, str)) or not (token is None or isinstance(token, str)):
-        raise TypeError("before and token are texts or null")
+        raise TypeError("before and token must be strings or null")
     node, written, upstream = (str(table[name]) for name in ("node", "written", "upstream"))
     return SetupRecord(node, written, before, upstream, token, str(table.get("team_patterns", "")))
 
@@ -66,7 +66,8 @@ def write_setup_record(data: Path, record: SetupRecord) -> None:
         write_own(data / FILE_NAME, asdict(record))
     except OSError as error:
         raise UserError(
-            f"cannot write {data / FILE_NAME}: {error.strerror or error}; choose another directory with --data"
+            f"cannot write {data / FILE_NAME}: {error.strerror or error}\n"
+            "hint: choose another data directory with --data"
         ) from error
 
 

@@ -59,10 +59,10 @@ class SharedPaths:
         names = [swarm.name for swarm in self.swarms]
         *earlier, mine = self.swarms[: names.index(name) + 1]
         notes = [
-            f"{taken} belongs to the swarm {swarm.name}, which this node joined before"
+            f"{taken} is shared only with team {swarm.name}, which this node joined first"
             for swarm in earlier
             if (taken := _overlap(swarm.patterns, mine.patterns))
         ]
         if closed := _overlap(self.closed, mine.patterns):
-            notes.append(f"{closed} stays closed, for the setting `private` names it")
+            notes.append(f"{closed} is not shared, because it matches the `private` setting")
         return notes

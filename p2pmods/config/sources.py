@@ -54,7 +54,7 @@ def _of_user(directory: Callable[..., Path]) -> Path:
     except RuntimeError:
         found = Path()
     if not found.is_absolute():
-        raise UserError("there is no home directory: set P2PMODS_DATA, or HOME")
+        raise UserError("cannot find your home directory\nhint: set HOME or P2PMODS_DATA")
     return found
 
 
@@ -112,19 +112,19 @@ def read_config_file(path: Path) -> dict[str, Given] | None:
     except OSError as error:
         raise UserError(f"cannot read {path}: {error.strerror}") from error
     if len(data) > MAX_CONFIG_FILE:
-        raise UsageError(f"{path}: larger than {MAX_CONFIG_FILE} bytes")
+        raise UsageError(f"cannot read {path}: larger than {MAX_CONFIG_FILE} bytes")
     try:
         table = tomllib.loads(data.decode("utf-8-sig"))  # some editors begin a file with a mark
     except UnicodeDecodeError as error:
-        kind = (
-            "UTF-16, as Windows PowerShell writes it" if data.startswith(_UTF16) else "in another encoding than UTF-8"
-        )
-        raise UsageError(f"{path} is {kind}: save it as UTF-8") from error
+        kind = "UTF-16 (the default of Windows PowerShell)" if data.startswith(_UTF16) else "not valid UTF-8"
+        raise UsageError(f"cannot read {path}: the file is {kind}\nhint: save it as UTF-8") from error
     except (ValueError, RecursionError) as error:  # of its text, its TOML, or a number with thousands of digits
-        raise UsageError(f"{path}: {printable(str(error))}{_syntax_hint(data, error)}") from error
+        raise UsageError(f"cannot parse {path}: {printable(str(error))}{_syntax_hint(data, error)}") from error
     for key in table:
         if key not in BY_KEY:
-            raise UsageError(f"{path}: unknown key {printable(key)}{closest(key, list(BY_KEY))}")
+            raise UsageError(
+                f"{path}: unknown setting {printable(key)}{closest(key, list(BY_KEY))}\nhint: correct or remove it"
+            )
     return {key: Given(raw, str(path)) for key, raw in table.items()}
 
 
@@ -150,7 +150,10 @@ def collect(flags: Mapping[str, object], environ: Mapping[str, str]) -> tuple[di
     own_path = data_path(upper["data"])
     own_file = read_config_file(own_path / "config.toml")
     if own_file is not None and "data" in own_file:
-        raise UsageError(f"{own_path / 'config.toml'}: data cannot be set in the data directory's own config.toml")
+        raise UsageError(
+            f"{own_path / 'config.toml'}: data cannot be set in the data directory's own config.toml\n"
+            "hint: remove that line, and use --data or P2PMODS_DATA instead"
+        )
     if own_file is None and shared_file is None:
         shared_file = read_user_config()
     lower = own_file if own_file is not None else shared_file or {}
@@ -216,10 +219,11 @@ def parse_given(setting: Setting, given: Given) -> object:
         return setting.parse(given.raw)
     except ValueError as error:
         text = str(given.raw) if setting.key not in _WITH_URLS else without_login(str(given.raw))
-        shown = "the secret value" if setting.secret else repr(printable(text))
+        shown = "" if setting.secret else f" {printable(text)!r}"
+        reason, _, advice = str(error).partition("\nhint: ")
         raise UsageError(
-            f"{setting.key} ({given.origin}): {shown} will not do, {printable(str(error))}; "
-            f"allowed: {setting.allowed}"
+            f"invalid value{shown} for {setting.key} ({given.origin}): {printable(reason)}\n"
+            f"hint: {printable(advice, MAX_PLACE) or f'use {setting.allowed}'}"
         ) from error
 
 

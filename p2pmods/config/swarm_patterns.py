@@ -23,11 +23,11 @@ _PUBLIC_HOSTS: Final = (
 def check_patterns(text: object) -> Patterns:
     """Patterns in go's syntax from a file or an invitation. Raises ValueError for any that matches no module path."""
     if not isinstance(text, str) or len(text) > MAX_PATTERNS:
-        raise ValueError("patterns are a text, and no endless one")
+        raise ValueError(f"patterns must be a string of at most {MAX_PATTERNS} characters")
     if not text.isascii() or not text.isprintable() or " " in text:
-        raise ValueError("a character that no pattern needs")
+        raise ValueError("a pattern contains an invalid character")
     if text and not all(map(can_match, text.split(","))):
-        raise ValueError("a pattern that matches no module path")
+        raise ValueError("a pattern matches no module path")
     return Patterns(text)
 
 
@@ -39,17 +39,17 @@ def parse_shared(text: str) -> Patterns:
             raise ValueError(problem)
     together = ",".join(patterns)
     if len(together) > MAX_PATTERNS:
-        raise ValueError(f"the line for others has room for {MAX_PATTERNS} characters of patterns")
+        raise ValueError(f"the patterns are too long for an invite (at most {MAX_PATTERNS} characters)")
     return check_patterns(together)
 
 
 def shared_by_go(text: str) -> tuple[Patterns, list[str]]:
     """The patterns of GOPRIVATE that a swarm can have, and a line for each that it cannot."""
     patterns = list(filter(can_match, understand(text).patterns))
-    notes = [f"not shared, though in GOPRIVATE: {why}" for one in patterns if (why := why_too_wide(one)) is not None]
+    notes = [f"a GOPRIVATE pattern is not shared: {why}" for one in patterns if (why := why_too_wide(one))]
     together = ",".join(one for one in patterns if why_too_wide(one) is None)
     if len(together) > MAX_PATTERNS:
-        return NO_PATTERNS, ["GOPRIVATE is too long for the line below, and not shared: choose some by --private"]
+        return NO_PATTERNS, ["GOPRIVATE is not shared: it is too long for an invite (--private selects patterns)"]
     return check_patterns(together), notes
 
 
@@ -58,9 +58,9 @@ def why_too_wide(pattern: str) -> str | None:
     host, _, rest = pattern.partition("/")
     hosts, owner = Patterns(host), rest.partition("/")[0]
     if any(map(hosts.matches, _PUBLIC_HOSTS)):
-        return f"{pattern!r} matches public modules: write a host of your own, such as git.corp.example"
+        return f"{pattern!r} matches public modules (expected a host of your own, like git.corp.example)"
     if any(map(hosts.matches, _OPEN_HOSTS)) and (not owner or any(character in owner for character in "*?[\\")):
-        return f"{pattern!r} matches public modules: write whose are meant, such as {_OPEN_HOSTS[0]}/corp"
+        return f"{pattern!r} matches public modules (expected an organization, like {_OPEN_HOSTS[0]}/corp)"
     return None
 
 

@@ -75,9 +75,9 @@ class DiskLimit:
 
     def __post_init__(self) -> None:
         if self.size is not None and self.size <= 0:
-            raise ValueError(f"{self.size} bytes are no limit")
+            raise ValueError(f"invalid disk limit of {self.size} bytes")
         if self.share is not None and not 0 < self.share <= 1:
-            raise ValueError(f"{self.share} is no part of a disk")
+            raise ValueError(f"invalid share of the disk: {self.share}")
 
     def of(self, total: int | None) -> int | None:
         """The limit in bytes on a file system of `total` bytes (None if unknown); None without a limit."""
@@ -114,11 +114,11 @@ def is_loopback_host(host: str) -> bool:
 def parse_text(raw: object) -> str:
     """A string without control characters."""
     if not isinstance(raw, str):
-        raise ValueError("it must be a string")  # noqa: TRY004 - every parser here says ValueError
+        raise ValueError("not a string")  # noqa: TRY004 - every parser here says ValueError
     if len(raw) > MAX_VALUE:
-        raise ValueError("it is too long")
+        raise ValueError("too long")
     if _CONTROL.search(raw):
-        raise ValueError("it holds a control character")
+        raise ValueError("contains a control character")
     return raw
 
 
@@ -131,7 +131,7 @@ def parse_bool(raw: object) -> bool:
         return True
     if text in _FALSE:
         return False
-    raise ValueError("it is neither true nor false")
+    raise ValueError("not a boolean")
 
 
 def parse_bool_or_auto(raw: object) -> bool | None:
@@ -144,9 +144,9 @@ def parse_list(raw: object) -> tuple[str, ...]:
     if isinstance(raw, str):
         raw = raw.split(",")
     if not isinstance(raw, (list, tuple)):
-        raise ValueError("it must be a list")  # noqa: TRY004
+        raise ValueError("not a list")  # noqa: TRY004
     if len(raw) > MAX_LIST:
-        raise ValueError(f"it has more than {MAX_LIST} elements")
+        raise ValueError(f"more than {MAX_LIST} elements")
     return tuple(item for item in (parse_text(one).strip() for one in raw) if item)
 
 
@@ -160,7 +160,7 @@ def parse_patterns_text(raw: object) -> str:
 def parse_port(text: str) -> int:
     """0 to 65535, plain ASCII digits."""
     if not (text.isascii() and text.isdigit() and int(text[:6]) <= 65535 and len(text) <= 5):
-        raise ValueError(f"{text!r} is no port")
+        raise ValueError(f"invalid port {text!r}")
     return int(text)
 
 
@@ -169,11 +169,11 @@ def parse_address(raw: object, *, any_host: bool = False) -> Address:
     text = parse_text(raw)
     host, colon, port = text.rpartition(":")
     if not colon:
-        raise ValueError("it has no port")
+        raise ValueError("missing port")
     if host.startswith("[") and host.endswith("]"):
         host = str(ipaddress.IPv6Address(host[1:-1]))
     elif not (host == "" and any_host) and not _HOST.fullmatch(host):
-        raise ValueError(f"{host!r} is no host")
+        raise ValueError(f"invalid host {host!r}")
     return Address(host, parse_port(port))
 
 
@@ -185,7 +185,7 @@ def parse_any_address(raw: object) -> Address:
 def parse_peer(text: str) -> Address:
     """`HOST:PORT`, or a host alone for the default port of nodes."""
     if "//" in text:
-        raise ValueError("it is a URL, as of the API for go; `found at` in p2pmods status is for peers")
+        raise ValueError("expected a peer address, not a URL")
     if ":" not in text or text.endswith("]"):
         return parse_address(f"{text}:{PEER_PORT}")
     try:
@@ -199,7 +199,7 @@ def parse_peers(raw: object) -> tuple[Address, ...]:
     peers = tuple(parse_peer(item) for item in parse_list(raw))
     for peer in peers:
         if peer.port == 0:
-            raise ValueError(f"{peer} has no port")
+            raise ValueError(f"{peer}: the port must not be 0")
     return peers
 
 
@@ -208,7 +208,7 @@ def parse_hosts(raw: object) -> tuple[str, ...]:
     hosts = parse_list(raw)
     for host in hosts:
         if not _HOST.fullmatch(host):
-            raise ValueError(f"{host!r} is no host name")
+            raise ValueError(f"invalid host name {host!r}")
     return tuple(host.lower() for host in hosts)
 
 
@@ -216,7 +216,7 @@ def parse_token(raw: object) -> str:
     """A token of letters, digits, `-` and `_`, which is safe and unambiguous in a URL path."""
     text = parse_text(raw)
     if not _TOKEN.fullmatch(text) or text == "cached-only":
-        raise ValueError("it has another form")
+        raise ValueError("unrecognized format")
     return text
 
 
@@ -227,9 +227,9 @@ def parse_swarm(raw: object) -> SwarmSetting:
     if text == "public":
         return SwarmSetting("public", None)
     if not colon or name == "public" or not _SWARM_SECRET.fullmatch(secret):
-        raise ValueError("it has another form")
+        raise ValueError("unrecognized format")
     if not _SWARM_NAME.fullmatch(name):
-        raise ValueError("the name of a swarm holds small letters, digits and -, 63 at most")
+        raise ValueError("a team name must be at most 63 lowercase letters, digits or hyphens")
     return SwarmSetting(name, bytes.fromhex(secret))
 
 
@@ -238,7 +238,7 @@ def parse_signers(raw: object) -> tuple[str, ...]:
     nodes = tuple(dict.fromkeys(node.lower() for node in parse_list(raw)))
     for node in nodes:
         if not _NODE_ID.fullmatch(node):
-            raise ValueError(f"{node!r} is no whole node id: `p2pmods status` shows the one of its machine")
+            raise ValueError(f"{node!r} is not a full node ID")
     return nodes
 
 
@@ -246,7 +246,7 @@ def parse_need(raw: object) -> int:
     """A number of nodes."""
     text = str(raw).strip()
     if isinstance(raw, bool) or not re.fullmatch(r"[1-9][0-9]{0,3}", text):
-        raise ValueError("it must be a number from 1 on")
+        raise ValueError("not a number in the allowed range")
     return int(text)
 
 
@@ -256,7 +256,7 @@ def parse_name(raw: object) -> str | None:
     if text.lower() in ("auto", "off"):
         return None if text.lower() == "auto" else ""
     if not is_machine_name(text):
-        raise ValueError("it has another form")
+        raise ValueError("unrecognized format")
     return text
 
 
@@ -267,12 +267,14 @@ def parse_upload_limit(raw: object) -> UploadLimit:
         return UploadLimit(None, is_automatic=text.lower() == "auto")
     found = _RATE.fullmatch(text)
     if found is None:
-        raise ValueError("it has another form")
+        raise ValueError("unrecognized format")
     amount = float(found[1]) * _SCALES[found[2].lower()]
     rate = amount / 8 if _means_bits(found) else amount
     # Earlier versions read every `b` as bytes. A value that they accepted is raised to the minimum, not refused.
     if (amount if len(found[3]) == 1 else rate) < MIN_RATE:
-        raise ValueError(f"so little is of no use to anybody: {hint('pause')} gives nothing")
+        raise ValueError(
+            f"below the minimum of 64 kB/s\nhint: use a higher rate, or stop uploads with `{hint('pause')}`"
+        )
     return UploadLimit(max(rate, MIN_RATE), is_automatic=False)
 
 
@@ -286,17 +288,19 @@ def unit_warning(text: str, *, is_rate: bool) -> str | None:
     """Return a warning if a valid rate or size may not mean what its author intended, and None otherwise."""
     if not is_rate:
         size = re.fullmatch(r"([0-9.]+) ?([MGT])b", text)
-        return size and f"is read as bytes, not bits. Write {size[1]}{size[2]}B to confirm this."
+        return size and f"is read as bytes, not bits\nhint: write {size[1]}{size[2]}B to confirm this"
     found = _RATE.fullmatch(text)
     if found is None:
         return None
     number, prefix, unit, per_second = found.groups()
     if _means_bits(found):
         is_raised = float(number) * _SCALES[prefix.lower()] / 8 < MIN_RATE
-        return "is below the minimum, so 512kbit applies. Write at least that." if is_raised else None
+        return "is below the minimum, so 512kbit applies\nhint: write 512kbit or more" if is_raised else None
     if unit == "b" or per_second == "PS":
         scaled = number + prefix.upper()
-        return f"is ambiguous and is read as bytes per second. Write {scaled}B for bytes or {scaled}bit for bits."
+        return (
+            f"is ambiguous and is read as bytes per second\nhint: write {scaled}B for bytes or {scaled}bit for bits"
+        )
     return None
 
 
@@ -304,10 +308,10 @@ def parse_size(raw: object) -> int:
     """Bytes, of a number with a unit: `500GB`, `1.5TB`."""
     found = _SIZE.fullmatch(parse_text(raw).strip().lower())
     if found is None:
-        raise ValueError("it has another form")
+        raise ValueError("unrecognized format")
     size = int(float(found[1]) * _SIZES[found[2]])
     if size < MIN_SIZE:
-        raise ValueError("so little is of no use to anybody")
+        raise ValueError("below the minimum of 1GB")
     return size
 
 
@@ -323,7 +327,7 @@ def parse_disk_limit(raw: object) -> DiskLimit:
         return DiskLimit(parse_size(text), None)
     percent = float(found[1])
     if not MIN_PERCENT <= percent <= 100:
-        raise ValueError(f"a share is {MIN_PERCENT} to 100 percent")
+        raise ValueError(f"the percentage must be between {MIN_PERCENT} and 100")
     return DiskLimit(None, percent / 100)
 
 
@@ -334,10 +338,10 @@ def parse_cooldown(raw: object) -> int:
         return 0
     found = _DAYS.fullmatch(text)
     if found is None:
-        raise ValueError("it is no number of days")
+        raise ValueError("not a number of days or weeks")
     days = int(found[1]) * (1 if found[2] else 7)
     if days > MAX_COOLDOWN:
-        raise ValueError("a year is the most")
+        raise ValueError(f"longer than {MAX_COOLDOWN} days")
     return days
 
 
@@ -345,7 +349,7 @@ def parse_path(raw: object) -> Path:
     """An absolute path; `~` is the home directory, and relative paths start at the current directory."""
     text = parse_text(raw)
     if not text:
-        raise ValueError("it is empty")
+        raise ValueError("empty path")
     try:
         return Path(text).expanduser().absolute()
     except RuntimeError as error:

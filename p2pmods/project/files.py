@@ -173,15 +173,15 @@ def read_bounded(path: Path, limit: int) -> bytes:
     try:
         before = path.stat()
         if not stat.S_ISREG(before.st_mode):
-            raise UserError(f"cannot read {path}: it is no file")
+            raise UserError(f"cannot read {path}: not a regular file")
         with reading(path) as file:
             data = file.read(min(before.st_size, limit) + 1)
     except OSError as error:
         raise UserError(f"cannot read {path}: {error.strerror or error}") from error
     if len(data) > limit:
-        raise UserError(f"{path} is larger than {limit} bytes")
+        raise UserError(f"cannot read {path}: larger than {limit} bytes")
     if len(data) != before.st_size:
-        raise UserError(f"{path} changed while it was read")
+        raise UserError(f"{path} changed while it was being read\nhint: try again")
     return data
 
 

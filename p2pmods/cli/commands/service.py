@@ -15,6 +15,7 @@ from p2pmods.cli.listen_port import keep_free_port
 from p2pmods.cli.output import date, duration, note, say, say_json, table
 from p2pmods.cli.service_manager import service_manager, start_without_window
 from p2pmods.cli.service_settings import (
+    LOG_FILE,
     ServiceSettings,
     kept_environment,
     read_settings,
@@ -52,7 +53,10 @@ def install(flags: Mapping[str, object]) -> None:
     keep_free_port(flags)  # The node would do this too, but its message would only reach the log.
     node = find_node(config.data)
     if node is not None and is_leased(config.data):
-        raise UserError("a p2pmods run or get uses the node now: run this again when that has ended")
+        raise UserError(
+            "cannot install the service: another p2pmods command, such as `run` or `get`, is using the node\n"
+            "hint: wait for that command to finish, then try again"
+        )
     given = {key: value for key, value in flags.items() if value is not None}
     for key in ("data", "module_cache"):  # the service starts in another directory
         if (path := getattr(config, key)) is not None and (key in given or key == "data"):
@@ -64,17 +68,26 @@ def install(flags: Mapping[str, object]) -> None:
         place = manager.install(program)
     node = wait_for_node(config.data)
     if node is None:
-        raise UserError(f"installed, but the node does not answer yet; what it says: {manager.log(config.data)}")
+        raise UserError(
+            f"the service was installed, but the node is not responding\nhint: {_log_hint(manager, config.data)}"
+        )
     rows = [
-        ("installed", f"{place}: starts the node at login and after a crash"),
+        ("installed", place),
         ("running", node.api),
-        ("settings", f"flags and variables as they are now, kept in {settings_file()}; config.toml as it will be"),
-        *manager.advice(),
+        ("settings", f"flags and environment saved in {settings_file()}; config.toml is read at each start"),
     ]
+    hints = manager.advice()
     if read_setup_record(config.data) is None:
-        rows.append(("always", f"{hint('setup')}    (go asks the node first)"))
-    for line in table(rows):
+        hints.append(f"run `{hint('setup')}` to make the `go` command use the node")
+    say("Installed the service. It starts the node at login and restarts it after a crash.")
+    for line in [*table(rows), *(f"hint: {advice}" for advice in hints)]:
         say(line)
+
+
+def _log_hint(manager: ServiceManager, data: Path) -> str:
+    """Say how to read the service's log, which is a file in `data` or the output of a command."""
+    log = manager.log(data)
+    return f"read the log in {log}" if log.endswith(LOG_FILE) else f"read the log with `{log}`"
 
 
 @contextmanager
@@ -96,8 +109,8 @@ def lasting_program(executable: str, prefix: Path) -> Path:
     """This Python. An upgrade by pip, pipx or uv leaves it where it is, but `uvx` and `pipx run` work in a cache."""
     if is_in_cache(prefix):
         raise UserError(
-            f"this p2pmods lies in a cache, {prefix}, which may be emptied: install it first, "
-            "by pipx install p2pmods or uv tool install p2pmods"
+            f"cannot install the service: p2pmods is running from a temporary cache ({prefix})\n"
+            "hint: install it permanently first, with `pipx install` or `uv tool install`"
         )
     return Path(executable)
 
@@ -118,15 +131,16 @@ def wait_for_node(data: Path) -> RunningNode | None:
 def remove() -> None:
     """Stop the service's node and have nothing start it again. The data stay."""
     if not is_there():
-        say("there is no service to remove")
+        say("The service is not installed.")
         return
     settings = take_away()
-    say("removed: nothing starts the node by itself any more")
+    say("Removed the service. The node no longer starts automatically.")
     if settings is not None:
-        say(f"its data stay in {settings.data}")
+        say(f"Its data is still in {settings.data}.")
         if read_setup_record(settings.data) is not None:
             speak_of(settings.data)
-            say(f"go still asks it first: {hint('setup --undo')} ends that")
+            say("GOPROXY still lists the node.")
+            say(f"hint: restore your previous GOPROXY with `{hint('setup --undo')}`")
 
 
 def is_there() -> bool:
@@ -163,12 +177,16 @@ def status(*, as_json: bool) -> int:
     if as_json:
         say_json({"installed": place, "running": node is not None, "since": since, "data": str(data)})
     else:
-        running = f"no; {manager.start} starts it, {manager.log(data)} has its log" if place else "no"
+        running = "no"
         if node is not None and since is not None:
             running = f"{node.api}, since {date(since)} ({duration(time.time() - since)})"
-        rows = [("installed", place or "no: p2pmods service install"), ("running", running), ("data", str(data))]
+        rows = [("installed", place or "no"), ("running", running), ("data", str(data))]
         for line in table(rows):
             say(line)
+        if place is None:
+            say(f"hint: install the service with `{hint('service install')}`")
+        elif node is None:
+            say(f"hint: start it with `{manager.start}`, or {_log_hint(manager, data)}")
     return 0 if place is not None and node is not None else 1
 
 
@@ -184,17 +202,18 @@ def stop(data: Path | None) -> None:
     directory = data_directory(data)
     node = _find_settled_node(directory)
     if node is None:
-        say("no node runs")
+        say("The node is not running.")
         return
     unit, is_used = unit_of(node.pid), is_leased(directory)
     end(node, directory)
-    say(f"stopped: the node on {directory}")
+    say(f"Stopped the node (data directory {directory}).")
     if is_used:
-        say("a p2pmods run or get used it, and may fail now")
+        say("Another p2pmods command, such as `run` or `get`, was using it and may now fail.")
     settings = read_settings(settings_file())
     if settings is not None and settings.data == directory:
         manager = service_manager()
-        say(f"the service starts it again at your next login; {manager.start} does it now")
+        say("The service will start it again at your next login.")
+        say(f"hint: start it now with `{manager.start}`")
     elif unit is not None:
         say(unit.what_follows)
 
@@ -203,7 +222,7 @@ def end(node: RunningNode, data: Path) -> None:
     """Have the node finish what it does, and wait until it has left `data`. UserError when it does not end."""
     node.post("stop", {})
     notice = f"Waiting for downloads in progress.\nhint: terminate process {node.pid} to cancel them"
-    error = f"the node has not stopped within {STOP_DEADLINE:.0f} s.\nhint: kill process {node.pid}"
+    error = f"the node did not stop within {STOP_DEADLINE:.0f} s\nhint: kill process {node.pid}"
     for _ in _while_locked(data, notice, error):
         time.sleep(BETWEEN_LOOKS)
 
@@ -213,7 +232,7 @@ def _find_settled_node(data: Path) -> RunningNode | None:
     if (node := find_node(data)) is not None:
         return node
     notice = f"Waiting for the p2pmods process that is using {data}."
-    error = f"a p2pmods process is using {data}, but it does not answer.\nhint: wait for it to finish, or kill it"
+    error = f"a p2pmods process is using {data}, but is not responding\nhint: wait for it to finish, or kill it"
     for _ in _while_locked(data, notice, error):
         time.sleep(BETWEEN_LOOKS)
         if (node := find_node(data)) is not None:

@@ -28,6 +28,7 @@ from p2pmods.cli.goproxy_setting import (
 from p2pmods.cli.listen_port import keep_free_port, replacement_port
 from p2pmods.cli.output import say, say_json
 from p2pmods.cli.port_holder import find_listener
+from p2pmods.cli.version_check import restart_hint
 from p2pmods.config.gosettings import GoSettings
 from p2pmods.config.ownself import OwnAddresses
 from p2pmods.config.setup_record import FILE_NAME, delete_setup_record, read_setup_record, write_setup_record
@@ -37,7 +38,7 @@ from p2pmods.gomod.patterns import Patterns
 from p2pmods.hints import hint
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Iterable, Mapping
     from pathlib import Path
 
     from p2pmods.cli.goproxy_setting import GoProxySetting
@@ -56,12 +57,13 @@ def setup(flags: Mapping[str, object], *, strict: bool) -> None:
     wanted = _plan(config, setting, record, strict=strict)
     if (variable := winning_variable(wanted.written, os.environ)) is not None:
         raise UserError(
-            f"the environment variable GOPROXY={shown_value(variable, config)} wins over go's settings: unset it "
-            "(look in your shell's start-up files), then run this again"
+            f"cannot set GOPROXY: the environment variable GOPROXY={shown_value(variable, config)} overrides "
+            "`go env -w`\nhint: unset it (check your shell's startup files), then run this command again"
         )
     private = [] if strict else route_private(config.data, os.environ, is_alone=False)  # before another one follows
     if _is_done(setting, record, wanted):
-        say(f"already set up: GOPROXY={shown_value(wanted.written, config)}")
+        say("The `go` command is already set up to use p2pmods.")
+        say(f"GOPROXY      {shown_value(wanted.written, config)}")
     else:
         write_setup_record(config.data, wanted)
         try:
@@ -69,17 +71,26 @@ def setup(flags: Mapping[str, object], *, strict: bool) -> None:
         except UserError:
             _restore_record(config.data, setting, record)
             raise
-        say(f"GOPROXY was  {shown_value(setting.in_force, config)}")
-        say(f"GOPROXY is   {shown_value(wanted.written, config)}")
+        say("The `go` command now uses p2pmods.")
+        say(f"old GOPROXY  {shown_value(setting.in_force, config)}")
+        say(f"new GOPROXY  {shown_value(wanted.written, config)}")
     try:
         private += add_to_go(config.data, shared_paths(config.data), os.environ)
         private += route_private(config.data, os.environ, is_alone=strict)
     finally:
         now = read_setting(os.environ)
         manual = way_back(wanted, config, private_settings_to_restore(setting, now, strict=strict))
-        say(f"to undo      {hint('setup --undo')}   or, without p2pmods:  {manual}")
-    for line in [*private, *node_lines(config), *sharing_lines(config)]:
+        say(f"to undo      `{hint('setup --undo')}`, or without p2pmods: {manual}")
+    _say_lines([*sharing_lines(config), *node_lines(config), *private])
+
+
+def _say_lines(texts: Iterable[str]) -> None:
+    """Print texts that may contain external input, each hint on its own line."""
+    for text in texts:
+        line, *hints = text.split("\nhint: ")
         say(printable(line, MAX_LINE))
+        for advice in hints:
+            say(f"hint: {printable(advice, MAX_LINE)}")
 
 
 def node_lines(config: Config) -> list[str]:
@@ -90,14 +101,17 @@ def node_lines(config: Config) -> list[str]:
         return [f"node         {error}"]
     address = urlsplit(node_url(config))
     if node is not None:
-        elsewhere = f"node         runs at {node.api} until it is started again: go does not find it there"
+        elsewhere = f"node         running at {node.api}, which is not the address in GOPROXY\nhint: {restart_hint()}"
         return [] if urlsplit(node.api).port == address.port else [elsewhere]
     assert address.hostname is not None
     assert address.port is not None
     holder = find_listener(address.hostname, address.port)
-    if holder is not None:
-        return [f"node         not running, and {address.netloc} is taken by {holder}: that is what go asks now"]
-    return [f"node         not running: {hint('up')} starts it"]
+    if holder is None:
+        problem, advice = "", f"start it with `{hint('up')}`, or as a service with `{hint('service install')}`"
+    else:
+        problem = f", and `go` now sends its requests to {holder} at {address.netloc}"
+        advice = f"stop that program, or set listen to a free port and run `{hint('setup')}` again"
+    return [f"node         not running{problem}\nhint: {advice}"]
 
 
 def sharing_lines(config: Config) -> list[str]:
@@ -107,10 +121,10 @@ def sharing_lines(config: Config) -> list[str]:
     problem = why_no_mesh(config)
     if problem is not None or config.sumdb is None:
         return [f"peers        none: {problem}"]
-    private = f": {printable(str(config.private))}" if str(config.private) else ", and there is none"
+    private = f"except {config.private}" if str(config.private) else "(no private patterns are set)"
     return [
-        f"asked        of peers: whatever no private pattern matches{private}",
-        f"offered      to peers: only what {config.sumdb.name} proves   (mesh = false turns both off)",
+        f"requests     peers can see the path of every module you request {private}",
+        f"uploads      peers can download modules verified by {config.sumdb.name}; mesh = false turns off both",
     ]
 
 
@@ -118,8 +132,8 @@ def _write_and_check(setting: GoProxySetting, wanted: SetupRecord, config: Confi
     now = write(setting, wanted.written, os.environ)
     if now != wanted.written:
         raise UserError(
-            f"go env GOPROXY still says {shown_value(now, config)}: something wins over go's settings; "
-            f"to undo: {way_back(wanted, config, {})}"
+            f"cannot set GOPROXY: `go env GOPROXY` still reports {shown_value(now, config)}, so something overrides "
+            f"Go's env file\nhint: undo the change with {way_back(wanted, config, {})}"
         )
 
 
@@ -153,9 +167,11 @@ def undo(flags: Mapping[str, object], *, everything: bool = False) -> None:
         known = GoSettings(os.environ).get("GOPRIVATE")
         if removed and (paths := without(shared_paths(config.data), Patterns(known))):
             private = f"{known},{paths}".lstrip(",")
-            removed.append(f"go names these to public servers now, until you type  {set_go('GOPRIVATE', private)}")
-        for line in removed:
-            say(printable(line, MAX_LINE))
+            removed.append(
+                f"warning: `go` can now send your team's private module paths ({paths}) to public servers\n"
+                f"hint: keep them private with `{set_go('GOPRIVATE', private)}`"
+            )
+        _say_lines(removed)
 
 
 def is_in_go_settings(data: Path) -> bool:
@@ -175,19 +191,23 @@ def _undo_goproxy(config: Config) -> None:
     if value == setting.in_file:
         delete_setup_record(config.data)
         now = shown_value(setting.in_force, config)
-        say(f"nothing to undo: go's settings do not name this node; go env GOPROXY is {now}")
+        say("Nothing to undo: Go's settings do not list this node.")
+        say(f"GOPROXY      {now}")
         return
-    say(shown_command(value, config))
+    say(f"Restoring GOPROXY with `{shown_command(value, config)}`.")
     now = write(setting, value, os.environ)
     delete_setup_record(config.data)
-    say(f"GOPROXY is   {shown_value(now, config)}")
+    say(f"GOPROXY      {shown_value(now, config)}")
     if (variable := winning_variable(value or "", os.environ)) is not None:
         raise UserError(
-            f"go's settings are as they were, but the environment variable GOPROXY={shown_value(variable, config)} "
-            "wins: unset it"
+            f"Go's settings were restored, but the environment variable GOPROXY={shown_value(variable, config)} "
+            "overrides them\nhint: unset it"
         )
     if value and now != value:
-        raise UserError(f"go env GOPROXY still says {shown_value(now, config)} and not {shown_value(value, config)}")
+        raise UserError(
+            f"cannot restore GOPROXY: `go env GOPROXY` reports {shown_value(now, config)} "
+            f"instead of {shown_value(value, config)}"
+        )
 
 
 def show(flags: Mapping[str, object], *, strict: bool, as_json: bool) -> None:
@@ -214,12 +234,13 @@ def show(flags: Mapping[str, object], *, strict: bool, as_json: bool) -> None:
         )
         return
     is_done = _is_done(setting, record, wanted)
-    say(f"GOPROXY is        {shown_value(setting.in_force, config)}")
-    say(f"setup would run   {'nothing: that is done' if is_done else shown_command(wanted.written, config)}")
-    say(f"and undo          {way_back(wanted, config, private)}")
+    say(f"current GOPROXY   {shown_value(setting.in_force, config)}")
+    say(f"setup would run   {'nothing (already set up)' if is_done else shown_command(wanted.written, config)}")
+    say(f"to undo           {way_back(wanted, config, private)}")
     if (variable := winning_variable(wanted.written, os.environ)) is not None:
         shown = shown_value(variable, config)
-        say(f"but               GOPROXY={shown} in the environment wins: setup refuses until that is unset")
+        say(f"warning: setup would fail, because the environment variable GOPROXY={shown} overrides `go env -w`")
+        say("hint: unset it (check your shell's startup files)")
 
 
 def _command(value: str | None, others: Mapping[str, str | None], config: Config, own: list[str]) -> list[str]:
@@ -249,7 +270,10 @@ def _plan(config: Config, setting: GoProxySetting, record: SetupRecord | None, *
 def node_url(config: Config) -> str:
     """The URL of this node for go. UsageError for port 0, which changes at every start."""
     if config.listen.port == 0:
-        raise UsageError("setup needs a port that stays: listen is port 0 now (set listen in config.toml)")
+        raise UsageError(
+            "cannot set GOPROXY: listen has port 0, which changes at every start\n"
+            "hint: set listen to a fixed port in config.toml"
+        )
     listen = config.listen
     host = "127.0.0.1" if listen.host in ("0.0.0.0", "::") else str(listen).rpartition(":")[0]  # noqa: S104
     return f"http://{host}:{listen.port}"

@@ -21,7 +21,7 @@ from p2pmods.config.build_cache import is_on
 from p2pmods.config.setup_record import FILE_NAME as SETUP_RECORD
 from p2pmods.config.sources import default_data, user_config_file
 from p2pmods.errors import P2pmodsError, UsageError, UserError, printable, words
-from p2pmods.hints import command_line
+from p2pmods.hints import command_line, hint
 from p2pmods.onefile import one_file
 from p2pmods.store.data_directory import delete, is_locked, why_not_own
 from p2pmods.store.only_here import contents
@@ -54,52 +54,57 @@ def uninstall(data: Path | None, *, is_sure: bool) -> int:
     own = {directory: contents(directory) for directory in used if directory not in foreign}
     parts = [*_running(used), *_settings_of_go(directories), *_files(own)]
     if parts:
-        say("this removes")
+        say("This will remove:")
         for line in [*table([(part.name, part.text) for part in parts], indent="  "), *map(FailureLine, _last(own))]:
             say(line)
         if not is_sure and not sys.stdin.isatty():
-            raise UsageError("nothing was removed: without a terminal to ask on, p2pmods uninstall takes --yes")
-        if not is_sure and not confirmed("remove it?"):
-            raise UserError("nothing was removed")
+            raise UsageError(
+                "nothing was removed: cannot ask for confirmation without a terminal\n"
+                f"hint: run `{hint('uninstall --yes')}`"
+            )
+        if not is_sure and not confirmed("Continue?"):
+            raise UserError("canceled: nothing was removed")
     staying = [part for part in parts if not _is_removed(part)]
+    if parts and not staying:
+        say("Removed everything listed above.")
     for directory, reason in foreign.items():
-        note(FailureLine(f"{_shown(directory)} stays, {reason}"))
+        note(FailureLine(f"p2pmods: did not remove {_shown(directory)} {reason}"))
     for line in _left_to_the_user(directories):
         say(line)
     if not parts and not foreign:
-        say("nothing else of p2pmods is on this machine")
-    say(f"the program itself:  {removal_of_program()}")
+        say("Found no p2pmods service, settings or data to remove.")
+    say(f"hint: remove the program itself with `{removal_of_program()}`")
     return int(bool(staying or foreign))
 
 
 def _running(directories: Iterable[Path]) -> Iterator[_Part]:
     if service.is_there():
-        yield _Part("the service", "that starts a node at login", service.take_away, "try p2pmods service remove")
+        yield _Part("service", "starts the node at login", service.take_away, "try `p2pmods service remove`")
     for directory in directories:
         if is_locked(directory):
-            yield _Part("the node", f"that runs on {_shown(directory)}", partial(_stop, directory), "end it yourself")
+            yield _Part("node", f"running on {_shown(directory)}", partial(_stop, directory), "stop its process")
 
 
 def _settings_of_go(directories: Iterable[Path]) -> Iterator[_Part]:
     for directory in directories:
         if setupcmd.is_in_go_settings(directory):
             undo = partial(setupcmd.undo, {"data": str(directory)}, everything=True)
-            by_hand = f"look at go env; {_shown(directory / SETUP_RECORD)} may have the old GOPROXY, and stays too"
-            yield _Part("go's settings", "GOPROXY and GOPRIVATE become what they were", undo, by_hand)
+            by_hand = f"check `go env`; {_shown(directory / SETUP_RECORD)} is kept and may contain your old GOPROXY"
+            yield _Part("Go settings", "p2pmods's changes to GOPROXY and GOPRIVATE", undo, by_hand)
         if is_on(directory):
-            text = "packages of others leave go's cache, and a -trimpath of p2pmods its settings"
-            yield _Part("build-cache", text, partial(build_cache.undo, directory), "try go clean -cache")
+            text = "teammates' packages in Go's build cache, and -trimpath in GOFLAGS if p2pmods added it"
+            yield _Part("shared build cache", text, partial(build_cache.undo, directory), "try `go clean -cache`")
 
 
 def _files(data: Mapping[Path, Contents]) -> Iterator[_Part]:
     for directory, found in data.items():
-        held = "" if found.modules is None else f": {plural(found.modules, 'module')}, {size(found.size)}"
+        held = "" if found.modules is None else f" ({plural(found.modules, 'module')}, {size(found.size)})"
         # The record is gone when go's settings are what they were.
         remove = partial(delete, directory, keep=SETUP_RECORD)
-        yield _Part("data", f"{_shown(directory)}{held}", remove, "delete the directory yourself")
+        yield _Part("data", f"{_shown(directory)}{held}", remove, "delete the directory manually")
     config = user_config_file()
     if config.is_file() and config.parent not in data:
-        yield _Part("settings", _shown(config), partial(_delete_config, config), "delete it yourself")
+        yield _Part("settings", _shown(config), partial(_delete_config, config), "delete the file manually")
 
 
 def _last(data: Mapping[Path, Contents]) -> Iterator[str]:
@@ -107,9 +112,10 @@ def _last(data: Mapping[Path, Contents]) -> Iterator[str]:
     for directory, found in data.items():
         if found.published:
             more = f" and {len(found.published) - MAX_NAMED} more" * (len(found.published) > MAX_NAMED)
-            yield f"published here, and perhaps held nowhere else: {', '.join(found.published[:MAX_NAMED])}{more}"
+            names = ", ".join(found.published[:MAX_NAMED])
+            yield f"warning: modules published on this machine may exist nowhere else: {names}{more}"
         if found.evidence:
-            yield f"evidence of alarms, which is only in {_shown(directory / 'evidence')}"
+            yield f"warning: the only copy of the evidence for alarms is in {_shown(directory / 'evidence')}"
 
 
 def _is_removed(part: _Part) -> bool:
@@ -118,7 +124,9 @@ def _is_removed(part: _Part) -> bool:
     except (P2pmodsError, OSError) as error:
         place = f"{_shown(error.filename)}: " if isinstance(error, OSError) and error.filename else ""
         reason = f"{place}{words(error)}" if isinstance(error, OSError) else str(error)
-        note(FailureLine(f"{part.name} stays: {reason}; {part.by_hand}"))
+        cause, _, advice = reason.partition("\nhint: ")
+        note(FailureLine(f"p2pmods: cannot remove the {part.name}: {cause}"))
+        note(f"hint: {advice or part.by_hand}")
         return False
     return True
 
@@ -126,12 +134,12 @@ def _is_removed(part: _Part) -> bool:
 def _stop(directory: Path) -> None:
     node = find_node(directory)
     if node is None and is_locked(directory):
-        raise UserError("it does not say where it answers")
+        raise UserError("it is not responding")
     if node is None:  # it was the service's
         return
     unit = unit_of(node.pid)
     if unit is not None and unit.restarts:
-        raise UserError(f"systemd would start it again: {unit.control} disable --now {unit.name}")
+        raise UserError(f"systemd would restart it\nhint: run `{unit.control} disable --now {unit.name}`")
     service.end(node, directory)
 
 
@@ -144,13 +152,14 @@ def _delete_config(file: Path) -> None:
 def _left_to_the_user(removed: Iterable[Path]) -> Iterator[str]:
     """Other data, and lines that people have written into the start-up files of their shells."""
     if default_data() not in removed and default_data().is_dir():
-        yield f"there are other data too: {command_line('p2pmods', 'uninstall', '--data', str(default_data()))}"
+        command = command_line("p2pmods", "uninstall", "--data", str(default_data()))
+        yield f"hint: remove the default data directory too with `{command}`"
     for name in START_UP:
         with suppress(OSError, RuntimeError):  # the second without a home
             file = Path.home() / name
             for number, line in enumerate(file.read_text("utf-8", "replace").splitlines(), 1):
                 if "P2PMODS_" in line:
-                    yield f"{_shown(file)} names p2pmods in line {number}: delete that"
+                    yield f"hint: delete line {number} of {_shown(file)}, which mentions p2pmods"
 
 
 def removal_of_program() -> str:
