@@ -101,7 +101,7 @@ def no_checksums(config: Config) -> Finding:
 
 def check_clock(error: float | None) -> Finding:
     if error is None:
-        return fine("clock", "not checked (no response from upstream yet)")
+        return fine("clock", "not checked (the upstream has not reported the time yet)")
     if abs(error) > WRONG_CLOCK:
         side = "ahead of" if error > 0 else "behind"
         cure = f"enable time synchronization{' with `timedatectl set-ntp true`' * (sys.platform == 'linux')}"

@@ -169,10 +169,11 @@ def _traffic(report: dict[str, Any]) -> list[tuple[str, str]]:
     if today := report.get("today"):  # Older nodes do not report it.
         peers, local = today["peer"]["bytes"], today["store"]["bytes"] + today["module-cache"]["bytes"]
         share = f" ({size(peers)} came from peers)" if peers else ""
-        rows.append(("Saved today", f"{size(peers + local)} of upstream downloads{share}"))
-    rows.append(("Peer uploads", _amount(report["given"])))
+        saved = f"{size(peers + local)} of upstream downloads{share}" if peers + local else "nothing yet"
+        rows.append(("Saved today", saved))
+    rows.append(("Sent to peers", _amount(report["given"])))
     if received := report["mesh"].get("received"):
-        rows.append(("Peer downloads", f"{_amount(received)} since the node started"))
+        rows.append(("Received from peers", f"{_amount(received)} since the node started"))
     return rows
 
 

@@ -163,15 +163,17 @@ def join(line: str, data: Path | None) -> None:
     joined = _join(directory, swarm)
     members = 0 if joined.problem else _wait_for_members(directory, swarm.name)
     if joined.problem is not None:
+        advice = ""
         _say_all([f"Joined team {swarm.name}.", joined.problem])
     elif members:
+        advice = f"build with `{hint('run -- go build ./...')}` to download modules from your teammates"
         say(f"Joined team {swarm.name} ({plural(members, 'teammate')} online).")
-        say(f"hint: build with `{hint('run -- go build ./...')}` to download modules from your teammates")
     else:
+        advice = "check that p2pmods is running on the machine that created the invite"
         say(f"Joined team {swarm.name}, but no teammate is online yet.")
-        say("hint: check that p2pmods is running on the machine that created the invite")
     _say_shared(swarm, joined.notes)
     _tell_go(directory, swarm.patterns)
+    _say_all(hint_lines(advice))
 
 
 def _tell_go(directory: Path, new: Patterns) -> None:

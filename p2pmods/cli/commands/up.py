@@ -182,7 +182,7 @@ def _mesh(node: Node, status: dict[str, Any]) -> list[tuple[str, str]]:
     teams = [one["name"] for one in status["swarms"][1:]]
     uploads = ["public modules that the checksum database has verified"]
     if teams or config.swarm.secret is not None:
-        uploads.append("to teammates, also the team's private modules and files that their go.sum lists")
+        uploads.append("teammates also get the team's private modules, and any file that their go.sum lists")
     name = f"{status['name']} (visible to teammates and on the LAN; change it with --name)"
     return [
         ("Swarm", swarm_text(config.swarm.name)),
