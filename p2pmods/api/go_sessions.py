@@ -142,6 +142,7 @@ class GoSessions:
         if session.private:
             await trio.to_thread.run_sync(self._privacy.remember, session.private)
         self._list(session, command, editor)
+        session.tally.record_targets(command.targets if command.name in ("get", "install", "run") else ())
         plan, has_go_sum = Plan(on_fetched=session.tally.record_ahead), trio.Event()
         session.ahead = None if session.is_offline else plan
         self.searches.add(session, command)

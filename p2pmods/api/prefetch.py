@@ -81,7 +81,7 @@ class Prefetch:
             self._tell(key, "URL too long")
             return
         reason: str | None = None
-        with border("fetching ahead", file=str(key)) as one:
+        with border("prefetch", file=str(key)) as one:
             response = await self._download.answer(
                 FileRoute(key), self._access, only_held=False, client="", target=f"/{key.url_path}"
             )

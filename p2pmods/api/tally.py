@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
@@ -9,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 import trio
 
 from p2pmods.fetch.outcome import FailureVerdict
-from p2pmods.fetch.recent_failures import NEEDED, RECORD, shorter_names, split_name
+from p2pmods.fetch.prefix_probes import find_probes, may_be_probe
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.trust.evidence import SourceKind
 
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
 MAX_MISSING: Final = 200  # failures that one tally keeps
 MAX_NAMED: Final = 3  # of what a command waits for, or missed, where there is one line for it
 MAX_LISTINGS: Final = 20_000  # names of lists and queries that it keeps
+MAX_TARGETS: Final = 200  # import paths from command lines that it keeps
 
 
 @dataclass(slots=True, eq=False)
@@ -31,6 +33,8 @@ class Tally:
     requests: int = 0
     givers: set[str] = field(default_factory=set)  # peers
     _files: dict[FileKey, tuple[SourceKind, int, bool]] = field(default_factory=dict)
+    _giver_of: dict[FileKey, str] = field(default_factory=dict)
+    _targets: set[str] = field(default_factory=set)
     _ahead: dict[FileKey, int] = field(default_factory=dict)
     _missing: dict[str, dict[str, Any]] = field(default_factory=dict)
     _listings: set[str] = field(default_factory=set)
@@ -57,6 +61,14 @@ class Tally:
             tally._files.setdefault(served.key, (served.source, served.size, proven))
             if served.source is SourceKind.PEER and served.giver:
                 tally.givers.add(served.giver)
+                tally._giver_of.setdefault(served.key, served.giver)
+
+    def record_targets(self, targets: Collection[str]) -> None:
+        """Record the `PATH[@QUERY]` arguments for which the command probes every path prefix."""
+        for tally in self._changed():
+            for target in targets:
+                if len(tally._targets) < MAX_TARGETS:
+                    tally._targets.add(target.partition("@")[0].removesuffix("/..."))
 
     def record_ahead(self, served: Served) -> None:
         """It was fetched before the command asked for it."""
@@ -116,6 +128,7 @@ class Tally:
         return {
             "awaited": self._awaited[:MAX_NAMED],
             "modules": len({key.module for key in files}),
+            "zip_count": sum(key.kind is FileKind.ZIP for key in files),
             "bytes": sum(size for _, size, _ in files.values()),
         }
 
@@ -128,6 +141,8 @@ class Tally:
         """A part of `report`, which is made anew only after a change."""
         self._brief = self._brief or self.report()
         counts = {name: self._brief[name] for name in ("modules", "bytes", "sources")}
+        for name in ("zips", "go_mods"):
+            counts[name] = {part: self._brief[name][part] for part in ("count", "sources", "peers")}
         return {**counts, "missing": self._brief["missing"][:MAX_NAMED], "waited_s": round(self._waited, 3)}
 
     def report(self, is_public: Callable[[str], bool] = lambda _: True) -> dict[str, Any]:
@@ -135,6 +150,9 @@ class Tally:
 
         `private` counts the modules whose paths are not `is_public`, so that nothing can prove them, and `unproven`
         the files of others. It may be called in a worker thread, while requests go on.
+
+        `modules` counts every version of which any file was served. `zips` counts only those that `go` reports as
+        downloads, and `go_mods` those of which it needed just the go.mod.
         """
         files, ahead = self._files.copy(), self._ahead.copy()
         vain = [size for key, size in ahead.items() if key not in files]
@@ -149,11 +167,27 @@ class Tally:
         for source in origin_of.values():
             sources[source.value]["modules"] += 1
         private = {path for path in {path for path, _ in origin_of} if not is_public(path)}
+        zips = [key for key in files if key.kind is FileKind.ZIP]
+        with_zip = {key.module for key in zips}
+        go_mods = [key for key in files if key.kind is FileKind.MOD and key.module not in with_zip]
+        giver_of = self._giver_of.copy()
+
+        def count(keys: list[FileKey]) -> dict[str, Any]:
+            return {
+                "count": len(keys),
+                "sources": dict(Counter(files[key][0].value for key in keys)),
+                "peers": len({giver_of[key] for key in keys if key in giver_of}),
+                "private": sum(key.module.path in private for key in keys),
+                "unproven": sum(not files[key][2] and key.module.path not in private for key in keys),
+            }
+
         return {
             "requests": self.requests,
             "modules": len(origin_of),
             "bytes": sum(size for _, size, _ in files.values()),
             "sources": sources,
+            "zips": count(zips),
+            "go_mods": count(go_mods),
             "private": sum(path in private for path, _ in origin_of),
             "unproven": sum(not proven and key.module.path not in private for key, (_, _, proven) in files.items()),
             "missing": self._telling(files, self._missing.copy()),
@@ -168,24 +202,27 @@ class Tally:
         }
 
     def _telling(self, files: Collection[FileKey], missing: dict[str, dict[str, Any]]) -> list[dict[str, Any]]:
-        """The failures without wrong guesses: to find a package's module go asks for every prefix of its path.
+        """Return the failures without the path prefixes that `go` probed while looking for a package's module."""
+        found = [*(str(key) for key in files if key.kind is FileKind.INFO), *self._listings.copy()]
+        probes = find_probes({name: failure["reason"] for name, failure in missing.items()}, found)
+        targets, failed_paths = self._targets.copy(), set(map(_path_of, missing))
 
-        A module that was found for the same version or query ends the search, and so does one that is known but
-        cannot be delivered; else the longest path was meant. `.mod`, `.zip` and records are never guesses. A path
-        that failed as "unavailable" is a guess only if it is a prefix of the one that ended the search.
-        """
-        found = {split_name(str(key)) for key in files if key.kind is FileKind.INFO}
-        found.update(map(split_name, self._listings.copy()))
-        known = {split_name(name) for name, failure in missing.items() if failure["reason"] != failure["verdict"]}
-        above = {guess for split in (*found, *known) for guess in shorter_names(*split)}
-        shorter = above.union(*(shorter_names(*split_name(name)) for name in missing))
-
-        def is_guess(name: str, verdict: FailureVerdict) -> bool:
-            split = split_name(name)
-            if name.endswith(NEEDED) or name.startswith(RECORD):
+        def is_probe_for_target(name: str, reason: str) -> bool:
+            """`go` probes the prefixes of a target even if it gets the target itself from its cache or from Git."""
+            path = _path_of(name)
+            longer = {target for target in targets if target.startswith(f"{path}/")}
+            if not longer or path in targets or not may_be_probe(name):
                 return False
-            if verdict == FailureVerdict.UNAVAILABLE:
-                return split in above
-            return split in shorter or not found.isdisjoint(shorter_names(*split))
+            is_unavailable_version = reason == FailureVerdict.UNAVAILABLE and name.endswith(".info")
+            return reason == FailureVerdict.NOT_FOUND or (is_unavailable_version and longer.isdisjoint(failed_paths))
 
-        return [failure for name, failure in missing.items() if not is_guess(name, failure["verdict"])]
+        return [
+            failure
+            for name, failure in missing.items()
+            if name not in probes and not is_probe_for_target(name, failure["reason"])
+        ]
+
+
+def _path_of(name: str) -> str:
+    """Return the module path in the name of a file, a version list or a query."""
+    return name.partition("@")[0].removesuffix("/")
