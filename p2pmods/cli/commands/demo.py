@@ -39,14 +39,17 @@ def demo() -> int:
     """Run the demo. UserError when a step does not go as announced."""
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.CRITICAL))
     with scratch_directory("demo") as place:
-        say(f"Everything below happens on this machine, in {place}, which is removed at the end.")
+        say("This demo shows how p2pmods nodes share Go modules, reject tampered ones and keep working offline.")
+        say("It runs three nodes on this machine, needs no network and changes none of your settings.")
+        say(f"Its files are in {place} and are removed at the end.")
         trio.run(_with_deadline, place)
     if was_signalled():
         return interrupted()
     say("")
     program = typed(sys.argv[0])
-    say(f"In a Go project, type next:  {program} run -- go build ./...")
-    say("Machines of one network share what they have while each runs p2pmods up.")
+    say("Next steps:")
+    say(f"  Build a Go project through p2pmods:      {program} run -- go build ./...")
+    say(f"  Share modules with others on your LAN:   {program} up")
     return 0
 
 
@@ -62,7 +65,7 @@ async def _with_deadline(place: Path) -> None:
             with trio.fail_after(DEADLINE):
                 await _story(place)
         except trio.TooSlowError as error:
-            raise UserError(f"the demo did not finish in {DEADLINE:.0f} s") from error
+            raise UserError(f"the demo timed out after {DEADLINE:.0f} s") from error
 
 
 async def _story(place: Path) -> None:
@@ -76,10 +79,10 @@ async def _story(place: Path) -> None:
             node, stop = await nursery.start(_run_node, config)
             running = read_node_file(config.data)
             if running is None or running.peer is None:
-                raise UserError(f"the node {name} has no address for peers")
+                raise UserError(f"demo failed: node {name} is not listening for peers")
             return DemoNode(name, node, running, stop)
 
-        client = "the go command" if go else "this demo's own client"
+        client = "`go mod download`" if go else "a built-in client (Go is not installed)"
         story = Story(world, downloader(go, world.log, place), client, start, stop_upstream)
         await story.tell(has_go=go is not None)
         nursery.cancel_scope.cancel()

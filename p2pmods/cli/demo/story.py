@@ -9,7 +9,7 @@ import trio
 
 from p2pmods.cli.demo.world import DATABASE, FORGED, HONEST, ask
 from p2pmods.cli.last_line import summary
-from p2pmods.cli.output import plural, say, size, table
+from p2pmods.cli.output import plural, say, table
 from p2pmods.cli.sessions import open_session
 from p2pmods.errors import UserError, printable
 from p2pmods.fetch.store_report import why_report
@@ -63,37 +63,35 @@ class Story:
         self._asked = 0  # requests that the upstream had seen when the step began
 
     async def tell(self, *, has_go: bool) -> None:
-        upstream, log = self._world.upstream, self._world.log
-        say(f"\n1. An upstream, {upstream.url}: a module proxy with {len(HONEST)} modules,")
-        say(f"   and the checksum database {DATABASE}, whose log of {log.size} records is signed.")
-        say("\n2. Two nodes that hold nothing yet, in a swarm of their own:")
-        ann = await self._new("ann")
-        bob = await self._new("bob", ann)
-        await self._see_each_other(ann, bob)
-        say(f"\n3. {self._client.capitalize()}, with an empty cache, downloads them through ann.")
-        await self._download_all(ann, "upstream")
+        say("\n1. Start a mock upstream. It stands in for the public Go module proxy and the checksum database.")
+        say(f"     {self._world.upstream.url}  module proxy and checksum database ({DATABASE})")
+        say("\n2. Start two nodes with empty caches. Each node stands for one developer's machine in a team.")
+        alice = await self._new("alice")
+        bob = await self._new("bob", alice)
+        await self._see_each_other(alice, bob)
+        say(f"\n3. Alice downloads {len(HONEST)} modules with {self._client}. No peer has them yet.")
+        await self._download_all(alice, "upstream")
         await self._see_offered(bob)
-        say("\n4. The same on bob, with an empty cache.")
+        say("\n4. Bob downloads the same modules. His node gets them from Alice and verifies them itself.")
         await self._download_all(bob, "peer")
-        say("\n5. The upstream begins to lie: it serves other bytes than the database signed.")
+        say("\n5. Bob requests a module that was tampered with: its hash differs from the checksum database.")
         await self._ask_for_the_forged(bob)
-        say("\n6. The upstream is switched off, and the checksum database with it.")
+        say("\n6. Shut down the upstream and the checksum database, as in an internet outage.")
         await self._stop_upstream()
         await self._see_that_it_is_gone()
-        say("\n7. A third node, which holds nothing, joins bob and ann.")
-        eve = await self._new("eve", bob)
-        await self._see_each_other(eve, bob, ann)
-        await self._see_offered(eve)
-        say(f"   {self._client.capitalize()}, with an empty cache, and with the checksum database required:")
-        await self._download_all(eve, "peer")
+        say("\n7. Carol joins with an empty cache. Her peers send the modules and their signed checksum records.")
+        carol = await self._new("carol", bob)
+        await self._see_each_other(carol, bob, alice)
+        await self._see_offered(carol)
+        await self._download_all(carol, "peer")
         if has_go:
-            await self._tell_of_files(ann, bob, eve)
+            await self._tell_of_files(alice, bob, carol)
         self._tell_copies()
 
     async def _new(self, name: str, *known: DemoNode) -> DemoNode:
         machine = await self._start(name, *known)
         self._names[machine.node.node_id] = name
-        say(f"     {name}  {machine.node.url} for go, {machine.running.peer} for other nodes")
+        say(f"     {name:5}  GOPROXY={machine.node.url}  (peer address {machine.running.peer})")
         return machine
 
     async def _see_each_other(self, *machines: DemoNode) -> None:
@@ -113,19 +111,20 @@ class Story:
         session = await trio.to_thread.run_sync(open_session, one.running, None, None)
         problem = await trio.to_thread.run_sync(self._download, session.url)
         if problem:
-            raise UserError(f"the download through {one.name} failed: {problem}")
+            raise UserError(f"demo failed: cannot download through {one.name}: {problem}")
         report = await trio.to_thread.run_sync(session.end)
         await one.node.commands.wait_written()  # answers do not wait for the disk, but `why` looks there
         for line in table([await self._row(one, module) for module in HONEST]):
             say(f"     {line}")
         say(f"   {summary(report)}")
         if report["sources"].get(expected, {}).get("modules") != len(HONEST):
-            raise UserError(f"not every module came from where it should: {report['sources']}")
+            raise UserError(f"demo failed: modules came from unexpected sources: {report['sources']}")
         if report["unproven"]:
-            raise UserError(f"{plural(report['unproven'], 'file')} came without proof")
+            raise UserError(f"demo failed: {plural(report['unproven'], 'file')} could not be verified")
         asked = self._world.upstream.requests[self._asked :]
         zips = sum(path.endswith(".zip") for path in asked)
-        say(f"   Meanwhile the upstream was asked for {plural(zips, 'zip')}, and {len(asked) - zips} small files.")
+        counts = f"{zips} for modules, {len(asked) - zips} for metadata and checksums" if asked else "none"
+        say(f"   Requests to the upstream: {counts}")
 
     async def _row(self, one: DemoNode, module: ModuleVersion) -> tuple[str, str, str]:
         """The source of the module's zip, and its proof."""
@@ -134,25 +133,24 @@ class Story:
             proofs = [item for item in file["evidence"] if item["kind"] == "sumdb"]
             if file["name"] == "zip" and proofs:
                 source = file["source"]
-                where = self._names[source["id"]] if source["kind"] == "peer" else "the upstream"
-                proof = f"proven: record {proofs[0]['record']} of {proofs[0]['tree']}"
-                return str(module), f"from {where}", proof
-        raise UserError(f"{module}: nothing proves its zip")
+                where = self._names[source["id"]] if source["kind"] == "peer" else "upstream"
+                return str(module), f"from {where}", "checksum verified"
+        raise UserError(f"demo failed: {module} was not verified")
 
     async def _ask_for_the_forged(self, one: DemoNode) -> None:
         for kind in (FileKind.MOD, FileKind.ZIP):
             path = FileKey(FORGED, kind).url_path
             status, body = await trio.to_thread.run_sync(ask, one.node.url, path)
         if status != REFUSED:
-            raise UserError(f"{one.name} answered {status} when asked for the forged {FORGED}")
-        say(f"     {FORGED}.zip: refused with {status}, and not a byte of it reached the client, or another node:")
+            raise UserError(f"demo failed: {one.name} returned HTTP status {status} for the tampered {FORGED}")
         for line in body.decode("utf-8", "replace").splitlines()[:8]:
-            say(f"       {printable(line, 300)}")
+            say(f"     {printable(line, 300)}")
+        say(f"   His node refused it (HTTP {status}), so neither his build nor any peer received the tampered code.")
 
     async def _see_that_it_is_gone(self) -> None:
         status, reason = await trio.to_thread.run_sync(ask, self._world.upstream.url, "example.com/greet/@v/list")
         if status:
-            raise UserError("the upstream still answers")
+            raise UserError("demo failed: the upstream is still running")
         say(f"     {self._world.upstream.url}: {printable(reason)}")
 
     async def _tell_of_files(self, *machines: DemoNode) -> None:
@@ -160,22 +158,21 @@ class Story:
         modules = machines[-1].node.store.modules
         for one in machines:
             one.stop.cancel()
-        say(f"\n8. All nodes are off too. The files of {machines[-1].name} are enough for go, proofs and all:")
+        name = machines[-1].name.title()
+        say(f"\n8. Stop all nodes. The `go` command can read {name}'s cache directly, without p2pmods.")
         say(f"     GOPROXY={modules.as_uri()}")
         problem = await trio.to_thread.run_sync(self._download, modules.as_uri())
         if problem:
-            raise UserError(f"the download from the files failed: {problem}")
-        say(f"   {plural(len(HONEST), 'module')}, from the files")
+            raise UserError(f"demo failed: cannot download from the cache directory: {problem}")
+        say(f"   {plural(len(HONEST), 'module')} from the cache directory, all verified by `go`")
 
     def _tell_copies(self) -> None:
         upstream = self._world.upstream
         zips = [path for path in upstream.requests if path.endswith(".zip")]
         sent = sum(len(upstream.files[path.replace("%21", "!")]) for path in zips)
         distinct = sum(len(upstream.files[path.replace("%21", "!")]) for path in set(zips))
-        say(
-            f"\nIn all the upstream sent {size(sent)} of zips to {len(self._names)} nodes: "
-            f"{sent / distinct:.2f} copies of each."
-        )
+        times = "only once" if sent == distinct else f"{sent / distinct:.2f} times on average"
+        say(f"\nResult: {len(self._names)} machines got the modules, and the upstream sent each module {times}.")
 
 
 def _alive(one: DemoNode) -> set[str]:

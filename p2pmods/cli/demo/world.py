@@ -27,10 +27,10 @@ LICENCE: Final = b"Do as you like with this example.\n"
 
 HONEST: Final = (
     ModuleVersion("example.com/greet", "v1.0.0"),
-    ModuleVersion("example.com/colour/v2", "v2.3.1"),
+    ModuleVersion("example.com/color/v2", "v2.3.1"),
     ModuleVersion("example.org/Clock", "v0.4.0"),
 )
-FORGED: Final = ModuleVersion("example.org/trap", "v1.0.0")
+FORGED: Final = ModuleVersion("example.org/tampered", "v1.0.0")
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +49,7 @@ def make_world() -> DemoWorld:
         mod = f"module {module.path}\n\ngo 1.21\n".encode()
         honest = _zip(module, mod, b"as its author wrote it")
         log.add(module, _h1(module, honest), hash_go_mod(mod))
-        upstream.add(module, honest if module is not FORGED else _zip(module, mod, b"with a back door"), mod=mod)
+        upstream.add(module, honest if module is not FORGED else _zip(module, mod, b"with a backdoor"), mod=mod)
     log.grow(5)
     return DemoWorld(upstream, log)
 
@@ -98,10 +98,10 @@ def _run(command: list[str], directory: Path, environ: Mapping[str, str]) -> str
             check=False,
         )
     except subprocess.TimeoutExpired:
-        return f"go did not finish in {DEADLINE:.0f} s"
+        return f"`go` timed out after {DEADLINE:.0f} s"
     except OSError as error:
         return str(error)
-    return printable(done.stderr.strip(), 500) or "go failed" if done.returncode else ""
+    return printable(done.stderr.strip(), 500) or "`go` failed" if done.returncode else ""
 
 
 def download_without_go(url: str) -> str:
@@ -119,7 +119,7 @@ def download_without_go(url: str) -> str:
         except ZipRefused as error:
             return str(error)
         if status != 200 or f"{module.path} {module.version} {h1}\n".encode() not in record:
-            return f"{module}: its record does not state {h1}"
+            return f"{module}: the checksum database does not have the hash {h1}"
     return ""
 
 
