@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from p2pmods.cli.module_targets import LATEST, split_target
-from p2pmods.cli.sum_needs import toolchain_of
+from p2pmods.cli.sum_needs import no_project, toolchain_of
 from p2pmods.config.gosettings import GoSettings
-from p2pmods.errors import InvalidPath, InvalidVersion, UsageError, UserError, printable
+from p2pmods.errors import InvalidPath, InvalidVersion, UsageError, printable
 from p2pmods.gomod.latest_version import is_of_list
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion, escape_path, escape_version
 from p2pmods.gomod.paths import check_path, paths_above, split_path_version
@@ -147,8 +147,8 @@ def _add_module(plan: GetPlan, target: str) -> None:
     path, version = split_target(target)
     if not path or not version or "." not in path.partition("/")[0].strip("."):
         raise UsageError(
-            f"{printable(target)!r} is no target: a module or package, with @VERSION or without, a go.mod, a go.sum "
-            "or a directory that holds them"
+            f"invalid target {printable(target)!r}\nhint: specify a module or package (optionally with @VERSION), "
+            "a go.mod or go.sum file, or a project directory"
         )
     try:
         module = ModuleVersion(path, version)
@@ -177,7 +177,7 @@ def _add_directory(plan: GetPlan, directory: Path, environ: Mapping[str, str], *
     """Add what go.sum lists, the `.info` of every zip (`go mod download` requests it), and the toolchain."""
     files = find_go_files(directory, environ)
     if files is None:
-        raise UserError(f"there is no go.mod or go.sum in {directory.absolute()} or above it")
+        raise no_project(directory)
     project = files.read()
     mods, sums, required = project.mods, project.sums, project.required
     if files.sums:

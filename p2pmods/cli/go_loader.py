@@ -219,7 +219,7 @@ class GoLoader:
                 check=False,
             )
         except subprocess.TimeoutExpired as error:
-            raise UserError(f"`go {arguments[0]}` did not end in {DEADLINE:.0f} s") from error
+            raise UserError(f"`go {arguments[0]}` timed out after {DEADLINE:.0f} s") from error
         except OSError as error:
             raise UserError(f"cannot run {self._go}: {error.strerror or error}") from error
 
@@ -234,4 +234,4 @@ def _complaints(stderr: bytes) -> tuple[str, ...]:
             found[-1] = f"{found[-1]} {printable(line.strip(), 500)}"
         else:
             found.append(printable(line.strip(), 500))
-    return tuple(found) or ("go failed, and did not say why",)
+    return tuple(found) or ("`go` failed without an error message",)

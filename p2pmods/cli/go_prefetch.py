@@ -5,9 +5,9 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Any, Final
 
+from p2pmods.cli.failure_report import MAX_SOURCES
 from p2pmods.cli.go_loader import GoLoader, Loaded
-from p2pmods.cli.last_line import MAX_ASKED
-from p2pmods.cli.output import note
+from p2pmods.cli.output import warn
 from p2pmods.cli.progress import SessionText, shown_while
 from p2pmods.cli.scratch import scratch_directory
 from p2pmods.errors import printable
@@ -45,9 +45,9 @@ def prefetch_with_go(
         return [], failed
     go = find_go_itself(os.environ)
     if go is None:
-        note("p2pmods: there is no go command to ask what else is needed: go.mod and go.sum had to do")
+        warn("`go` command not found, so only the modules listed in go.mod and go.sum were downloaded")
         return [], failed
-    with shown_while(SessionText("asking go what else is needed", session)):
+    with shown_while(SessionText("loading packages", session)):
         loaded = _load(go, named, projects, session)
     if all(one.is_complete and one.packages for one in loaded.values()):
         failed = {name: reason for name, reason in failed.items() if name not in optional}
@@ -82,7 +82,7 @@ def _missing(session: ProxySession, endings: tuple[str, ...]) -> dict[str, str]:
 
 
 def _reason(item: dict[str, Any]) -> str:
-    tried = [f"{source}: {reason}" for source, reason in item["tried"][:MAX_ASKED]]
+    tried = [f"{source}: {reason}" for source, reason in item["tried"][:MAX_SOURCES]]
     return printable("; ".join([item["reason"].removeprefix(f"{item['name']}: "), *tried]))
 
 
@@ -95,4 +95,4 @@ def _note_complaints(loaded: dict[str, Loaded]) -> None:
     """Print go's errors when every file was fetched: they are faults of the project."""
     for name, one in loaded.items():
         if one.complaints:
-            note(f"p2pmods: {printable(name, 500)}: all was fetched, but go says: {one.complaints[0]}")
+            warn(f"downloaded all modules for {printable(name, 500)}, but `go` reports: {one.complaints[0]}")

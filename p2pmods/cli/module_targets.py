@@ -22,7 +22,9 @@ def parse_module_version(text: str) -> ModuleVersion:
     """Parse `path@version`, both as Go accepts them. Raises UsageError."""
     path, at, version = text.partition("@")
     if not at or not path or not version:
-        raise UsageError(f"{printable(text)!r} is no MODULE@VERSION, such as golang.org/x/text@v0.3.0")
+        raise UsageError(
+            f"invalid module version {printable(text)!r}\nhint: use MODULE@VERSION, such as golang.org/x/text@v0.3.0"
+        )
     try:
         return ModuleVersion(path, version)
     except (InvalidPath, InvalidVersion) as error:

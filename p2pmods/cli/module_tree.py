@@ -62,7 +62,10 @@ def open_tree(directory: Path) -> ModuleTree:
             return GitTree(directory)
         other = next((name for name in _OTHER_SYSTEMS if (above / name).exists()), None)
         if other is not None:
-            raise UserError(f"{above} has {other}, and only git is understood: export the commit and publish that")
+            raise UserError(
+                f"cannot publish from {above}: found {other}, but only Git repositories are supported"
+                "\nhint: export the commit to a directory outside the repository and publish that"
+            )
     return DirectoryTree(directory)
 
 
@@ -98,7 +101,10 @@ class DirectoryTree:
                 yield file.name, file.size, opened
 
     def check_pseudo_version(self, path: str, version: str) -> None:
-        raise UserError(f"{version} names a commit, and {self._directory} is in no git repository: take v1.2.3, say")
+        raise UserError(
+            f"cannot publish the pseudo-version {version}: {self._directory} is not in a Git repository"
+            "\nhint: use a release version, such as v1.2.3"
+        )
 
 
 class GitTree:
@@ -121,8 +127,8 @@ class GitTree:
         if names:
             more = f" and {plural(len(names) - 1, 'more file')}" if len(names) > 1 else ""
             raise UserError(
-                f"{printable(names[0])}{more} not committed: commit first, or put away by `git stash -u`, "
-                "as a version is what the last commit has"
+                f"cannot publish: uncommitted changes in {printable(names[0])}{more}"
+                "\nhint: commit them or run `git stash -u`, because only the last commit is published"
             )
 
     def _list(self, tree: str, *names: str) -> list[SourceFile]:
@@ -187,7 +193,7 @@ class GitTree:
                 except tarfile.TarError as error:
                     process.wait()
                     complaints.seek(0)
-                    raise UserError(f"git archive: {_one_line(complaints.read(4096)) or error}") from error
+                    raise UserError(f"`git archive` failed: {_one_line(complaints.read(4096)) or error}") from error
                 finally:
                     process.kill()
 
@@ -195,22 +201,27 @@ class GitTree:
         """As modfetch.codeRepo.validatePseudoVersion."""
         stamp = f"{time.strftime('%Y%m%d%H%M%S', self._at)}-{self._commit[:12]}"
         if not version.endswith(stamp):
-            raise UserError(f"{version} is not the last commit: for that it ends in {stamp}")
+            raise UserError(
+                f"pseudo-version {version} does not match the last commit\nhint: use a version that ends in {stamp}"
+            )
         base = pseudo_version_base(version)
         if not base:
             if version.startswith("v1.") and (split_path_version(path) or ("", ""))[1] == "":
-                raise UserError(f"{version}: without a tag before the commit it is v0.0.0-{stamp}")
+                raise UserError(
+                    f"invalid pseudo-version {version}: the major version must be v0 without a preceding tag"
+                    f"\nhint: use v0.0.0-{stamp}"
+                )
             return
         major = (split_path_version(path) or ("", ""))[1].strip("/")
         directory = os.fsdecode(self._prefix).rstrip("/")
         directory = "" if directory == major else directory.removesuffix(f"/{major}")
         tag = f"{directory}/{base}" if directory else base
         if self._git("tag", "--points-at", self._commit, "--list", tag):
-            raise UserError(f"{version}: the commit has the tag {tag}, so publish {base}")
+            raise UserError(f"invalid pseudo-version {version}: the commit is tagged {tag}\nhint: publish {base}")
         try:
             self._git("merge-base", "--is-ancestor", f"refs/tags/{tag}", self._commit)
         except UserError as error:
-            raise UserError(f"{version}: there is no tag {tag} before the last commit") from error
+            raise UserError(f"invalid pseudo-version {version}: no tag {tag} precedes the last commit") from error
 
     def _git(self, *arguments: str) -> bytes:
         """What the command prints. UserError with git's complaint and advice."""
@@ -225,11 +236,14 @@ class GitTree:
                 check=False,
             )
         except FileNotFoundError as error:
-            raise UserError(f"{self._directory} is in a git repository, and there is no git command") from error
+            raise UserError(
+                f"cannot read the Git repository of {self._directory}: `git` command not found"
+                "\nhint: install Git, or add it to PATH"
+            ) from error
         except subprocess.TimeoutExpired as error:
-            raise UserError(f"git {arguments[0]} did not answer in {GIT_DEADLINE:.0f} s") from error
+            raise UserError(f"`git {arguments[0]}` timed out after {GIT_DEADLINE:.0f} s") from error
         if done.returncode != 0:
-            raise UserError(f"git {arguments[0]}: {_one_line(done.stderr)}")
+            raise UserError(f"`git {arguments[0]}` failed: {_one_line(done.stderr)}")
         return done.stdout
 
 

@@ -41,15 +41,17 @@ def module_zip(tree: ModuleTree, version: str) -> Iterator[tuple[ModuleVersion, 
             file.seek(0)
             yield module, file
     except ZipRefused as error:
-        raise UserError(error.reason) from error
+        raise UserError(f"cannot create the module zip: {error.reason}") from error
 
 
 def _read_go_mod(tree: ModuleTree) -> bytes:
     found = next((file for file in tree.files if file.name == _GO_MOD and file.is_regular), None)
     if found is None:
-        raise UserError("no go.mod here: name the directory of the module, or make one by `go mod init PATH`")
+        raise UserError(
+            "no go.mod file found\nhint: specify the module's directory, or create a go.mod with `go mod init PATH`"
+        )
     if found.size > MAX_GO_MOD:
-        raise UserError(f"the go.mod has {found.size} bytes, more than the {MAX_GO_MOD} that Go allows")
+        raise UserError(f"go.mod is too large: {found.size} bytes, but Go allows at most {MAX_GO_MOD}")
     return tree.read_go_mod()
 
 
@@ -57,13 +59,15 @@ def _name(mod: ModFile, version: str) -> ModuleVersion:
     try:
         return ModuleVersion(mod.module_path, version)
     except InvalidPath as error:
-        raise UserError(f"the module line of go.mod: {error}; it is like git.example.com/team/lib") from error
+        raise UserError(
+            f"invalid module directive in go.mod: {error}\nhint: use a path such as git.example.com/team/lib"
+        ) from error
     except InvalidVersion as error:
-        advice = "; a version is like v1.2.3"
+        advice = "\nhint: use a version such as v1.2.3"
         if semver.is_valid(version):
             major = semver.major(version)
             is_later = major not in ("v0", "v1") and error.reason.startswith("should be v0 or v1")
-            advice = f"; for {major} the module line of go.mod ends in /{major}" if is_later else ""
+            advice = f"\nhint: add /{major} to the module path in go.mod" if is_later else ""
         raise UserError(f"{error}{advice}") from error
 
 
@@ -77,19 +81,22 @@ def _write(file: IO[bytes], module: ModuleVersion, tree: ModuleTree, chosen: lis
             missing.remove(name)
             left -= size
             if left < 0:
-                raise ZipTooLarge(f"more than the {MAX_UNPACKED >> 20} MB that Go allows")
+                raise ZipTooLarge(f"module exceeds Go's limit of {MAX_UNPACKED >> 20} MB")
             if name == _GO_MOD:
                 data = content.read(size)
                 # `eol=crlf` changes line ends. go takes this file as it is, and the `.mod` as it was committed.
                 if mod not in (data, data.replace(b"\r\n", b"\n")):
-                    raise UserError(".gitattributes changes go.mod on its way out of git: add `go.mod -ident` there")
+                    raise UserError(
+                        "cannot publish: .gitattributes makes `git archive` modify go.mod"
+                        "\nhint: add the line `go.mod -ident` to .gitattributes"
+                    )
                 content = io.BytesIO(data)
             entry = zipfile.ZipInfo(f"{module}/{name.decode()}")
             entry.compress_type = zipfile.ZIP_DEFLATED
             with archive.open(entry, "w") as packed:
                 _copy(name, size, content, packed)
     if missing:
-        raise UserError(f"{printable(missing.pop())} could not be read: publish again")
+        raise UserError(f"cannot read {printable(missing.pop())}\nhint: run the command again")
 
 
 def _copy(name: bytes, size: int, content: IO[bytes], packed: IO[bytes]) -> None:
@@ -97,4 +104,4 @@ def _copy(name: bytes, size: int, content: IO[bytes], packed: IO[bytes]) -> None
         packed.write(data)
         size -= len(data)
     if size or content.read(1):
-        raise UserError(f"{printable(name)} changed while it was read: publish again")
+        raise UserError(f"{printable(name)} changed while it was being read\nhint: run the command again")

@@ -48,8 +48,8 @@ def find_program(name: str, environ: Mapping[str, str]) -> str:
         raise NotExecutable(f"{printable(name)}: {reason}")
     if found is None:
         here = f".{os.sep}{name}"
-        advice = f"; {printable(here)} is the one in this directory" if look_path(here, environ) else ""
-        raise NoSuchProgram(f"{printable(name)}: command not found{advice}")
+        advice = f"\nhint: use `{printable(here)}` to run the program in the current directory"
+        raise NoSuchProgram(f"{printable(name)}: command not found{advice if look_path(here, environ) else ''}")
     return found
 
 

@@ -6,15 +6,18 @@ import contextlib
 import sys
 import threading
 import time
+from collections import Counter
 from typing import TYPE_CHECKING, Final, Protocol
 
+from p2pmods.cli.module_counts import count_files, counted_files
 from p2pmods.cli.output import columns, duration, plural, size
 from p2pmods.errors import UserError, printable
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterable, Iterator
 
     from p2pmods.cli.sessions import ProxySession
+    from p2pmods.gomod.module import FileKey
 
 AFTER: Final = 0.5  # seconds that a wait may take unseen
 EVERY: Final = 0.5  # seconds between two looks at what is waited for
@@ -89,7 +92,7 @@ def waiting(what: str) -> contextlib.AbstractContextManager[None]:
 
 
 class SessionText:
-    """`go build, 12 s: waiting for golang.org/x/text@v0.3.0; 3 modules, 4.8 MB until now`.
+    """`go build, 12 s: waiting for golang.org/x/text@v0.3.0; 3 modules, 4.8 MB so far`.
 
     Without `always` there is a text only while the session's command waits for the node.
     """
@@ -113,30 +116,38 @@ class SessionText:
         text = f"{self._what}, {duration(time.monotonic() - self._began)}"
         if slow:
             text += f": waiting for {printable(slow[0])}"
-        if now["modules"]:
-            text += f"; {plural(now['modules'], 'module')}, {size(now['bytes'])} until now"
+        if "zip_count" not in now and now["modules"]:  # An older node does not count zips.
+            text += f"; {size(now['bytes'])} so far"
+        elif now.get("zip_count"):
+            text += f"; {plural(now['zip_count'], 'module')}, {size(now['bytes'])} so far"
         return text
 
 
 @contextlib.contextmanager
-def progress(doing: str, total: int) -> Iterator[Callable[[int], None]]:
-    """Show `DOING: 12 of 300 files` during the block, if stderr is a terminal.
+def progress(doing: str, files: Iterable[FileKey]) -> Iterator[Callable[[FileKey], None]]:
+    """Show `DOING: 12 of 90 modules, 30 of 200 go.mod files` during the block, if stderr is a terminal.
 
-    Yields what to call with the number of files that are done.
+    Yields a function to call with each file that is done.
     """
     from p2pmods.logs import may_rewrite_lines
 
     if not may_rewrite_lines():
         yield lambda _: None
         return
-    line, done = OwnLine(), 0
+    line, left = OwnLine(), set(counted_files(files))
+    totals, done = dict(zip(("module", "go.mod file"), count_files(left), strict=True)), Counter[str]()
 
-    def step(count: int) -> None:
-        nonlocal done
-        done += count
-        line.show(f"{doing}: {done:,} of {plural(total, 'file')}")
+    def show() -> None:
+        parts = [f"{done[noun]:,} of {plural(total, noun)}" for noun, total in totals.items() if total]
+        line.show(f"{doing}: {', '.join(parts)}" if parts else doing)
 
-    step(0)
+    def step(key: FileKey) -> None:
+        if (name := str(key)) in left:
+            left.remove(name)
+            done["module" if name.endswith(".zip") else "go.mod file"] += 1
+            show()
+
+    show()
     try:
         yield step
     finally:

@@ -38,7 +38,9 @@ class ProxyTree:
     def __init__(self, root: Path) -> None:
         """UserError when there is no such directory: a stick that is not plugged in, most likely."""
         if not root.is_dir():
-            raise UserError(f"there is no directory {printable(str(root))}: plug the disk in, or make it")
+            raise UserError(
+                f"{printable(str(root))}: no such directory\nhint: connect the disk, or create the directory"
+            )
         self.root = root.absolute()
         self._device = root.stat().st_dev
         self._unsynced: list[Path] = []
@@ -50,7 +52,7 @@ class ProxyTree:
         try:
             os.close(self._create(self.root / name))
         except OSError as error:
-            raise UserError(f"{self._shown} takes no files: {words(error)}") from error
+            raise UserError(f"cannot write to {self._shown}: {words(error)}") from error
         fs.remove(self.root / name)
 
     def check_room(self, files: Iterable[tuple[str, int]]) -> None:
@@ -61,7 +63,10 @@ class ProxyTree:
         if missing > free:
             from p2pmods.cli.output import size
 
-            raise UserError(f"{self._shown} has {size(free)} free, and what is missing there needs {size(missing)}")
+            raise UserError(
+                f"not enough space in {self._shown}: {size(missing)} needed, {size(free)} free"
+                "\nhint: free up some space, or use a larger disk"
+            )
 
     def read(self, name: str, limit: int) -> bytes:
         """The file's bytes; none when it is missing, a link, unreadable or longer than `limit`."""
@@ -116,7 +121,10 @@ class ProxyTree:
                 for entry in entries:
                     seen += 1
                     if seen > most:
-                        raise UserError(f"{self._shown} holds millions of files: name the directory with the modules")
+                        raise UserError(
+                            f"cannot search {self._shown}: too many files"
+                            "\nhint: specify the directory that contains the modules"
+                        )
                     if path.endswith(f"/{VERSIONS}"):
                         names += [entry.name] if entry.is_file(follow_symlinks=False) else []
                     elif _may_lead_to_modules(path, entry.name) and entry.is_dir(follow_symlinks=False):
@@ -185,10 +193,12 @@ class ProxyTree:
         except OSError as error:
             is_missing = error.errno == errno.ENOENT  # exFAT by FUSE says this too of a name that it cannot hold
             if ":" in name and (error.errno == errno.EINVAL or (is_missing and self.is_there())):
-                why = f"it is FAT or exFAT, and cannot hold {printable(name)}"
+                why = f"FAT and exFAT do not allow the file name {printable(name)}"
+                advice = "use a disk with another file system"
             else:
-                why = "it was pulled out" if is_missing else words(error)
-            raise UserError(f"{self._shown} takes no more: {why}; export again goes on where it ended") from error
+                why = "the disk was disconnected" if is_missing else words(error)
+                advice = "check the disk, then run the command again to resume the export"
+            raise UserError(f"cannot write to {self._shown}: {why}\nhint: {advice}") from error
 
 
 def _may_lead_to_modules(path: str, name: str) -> bool:

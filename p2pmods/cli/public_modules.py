@@ -32,8 +32,9 @@ def refuse_public(data: Path, patterns: Patterns, environ: Mapping[str, str]) ->
             if patterns.matches(path) and not private.matches(path):
                 pattern = next(one for one in str(patterns).split(",") if Patterns(one).matches(path))
                 raise UserError(
-                    f"{pattern} also matches {path}, which is public: this swarm would take it from the checksum "
-                    f"database; nothing was changed. If that is meant, add {pattern} to GOPRIVATE first"
+                    f"the pattern {pattern} also matches the public module {path}, which the team would then use "
+                    "without verifying it against the checksum database (nothing was changed)"
+                    f"\nhint: use a narrower pattern, or add {pattern} to GOPRIVATE first if this is intended"
                 )
 
 

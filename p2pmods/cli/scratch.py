@@ -7,7 +7,7 @@ import tempfile
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from p2pmods.cli.output import note
+from p2pmods.cli.output import warn
 from p2pmods.store.fs import remove_tree
 
 if TYPE_CHECKING:
@@ -23,4 +23,4 @@ def scratch_directory(purpose: str) -> Iterator[Path]:
     finally:
         remove_tree(directory)
         if directory.exists():
-            note(f"p2pmods: could not remove all of {directory}")
+            warn(f"cannot remove the temporary directory {directory}")

@@ -69,8 +69,8 @@ class ProxySession:
         try:
             status, body = exchange(self.url, "GET", f"/{key.url_path}", {"Range": "bytes=0-0"}, None, LIMITS.upload)
         except OSError as error:
-            return f"the node hung up: {error}"
-        return None if status in (200, 206) else reason_of(body.decode("utf-8", "replace")) or f"status {status}"
+            return f"lost the connection to the node: {error}"
+        return None if status in (200, 206) else reason_of(body.decode("utf-8", "replace")) or f"HTTP status {status}"
 
     def progress(self) -> dict[str, Any]:
         """What the command waits for now, and what it got: see Tally.progress."""
@@ -125,13 +125,17 @@ def open_session(
         },
     )
     if is_offline and answer.get("offline") is not True:
-        raise UserError("the node that runs is of an earlier version, and would ask the upstream: restart it")
+        raise UserError(
+            "cannot run offline: the running node is an older version that would still contact the upstream"
+            "\nhint: restart the node"
+        )
     patterns = str(answer.get("patterns", ""))  # a node of an earlier version has none
     return ProxySession(node, str(answer["token"]), str(answer["url"]), patterns)
 
 
 def reason_of(answer: str) -> str:
-    """The node's error text in one line, without its prefix `p2pmods: NAME:`, which the caller prints."""
+    """The node's error text in one line, without its prefix `p2pmods: NAME:`; a `hint:` stays on its own line."""
     lines = [printable(line, 300) for line in answer.splitlines() if line.strip()]
-    text = "; ".join(lines[:3])
-    return text.removeprefix("p2pmods: ").partition(": ")[2] or text
+    advice = [line for line in lines[1:] if line.startswith("hint: ")]
+    text = "; ".join([line for line in lines if line not in advice][:3])
+    return "\n".join([text.removeprefix("p2pmods: ").partition(": ")[2] or text, *advice[:1]])

@@ -15,6 +15,7 @@ from p2pmods.project.files import GoFiles, load_go_mod
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
+    from pathlib import Path
 
     from p2pmods.gomod.h1 import GoSum
     from p2pmods.gomod.modfile import ModFile
@@ -33,6 +34,14 @@ class Needs:
         return self.files if self.toolchain_file is None else (*self.files, self.toolchain_file)
 
 
+def no_project(directory: Path) -> UserError:
+    """Return the error for a directory that belongs to no Go project."""
+    return UserError(
+        f"no go.mod or go.sum found in {directory.absolute()} or any parent directory"
+        "\nhint: run this command in a Go project, or pass the project's directory"
+    )
+
+
 def needs_of(files: GoFiles, environ: Mapping[str, str]) -> Needs:
     """The files of every go.sum line, and the toolchain; only the latter if vendor/ has the modules.
 
@@ -45,11 +54,11 @@ def needs_of(files: GoFiles, environ: Mapping[str, str]) -> Needs:
         return Needs((), name, file)
     keys = listed_files(sums)
     if not keys and required:
-        raise UserError(f"{files.root} requires modules, but there is no go.sum: run `go mod tidy` first")
+        raise UserError(f"{files.root} has dependencies but no go.sum\nhint: run `go mod tidy` first")
     unlisted = next((str(module) for module in required if sums.mod_h1(module) is None), None)
     unlisted = next((f"{path}@{query}" for mod in mods for path, query in mod.queries), unlisted)
     if unlisted is not None:
-        raise UserError(f"{files.root} requires {unlisted}, which go.sum lacks: run `go mod tidy` first")
+        raise UserError(f"{files.root}: missing go.sum entry for {unlisted}\nhint: run `go mod tidy` first")
     return Needs(tuple(keys), name, file)
 
 
@@ -77,7 +86,7 @@ def toolchain_of(
     try:
         return name, FileKey(toolchain_module(name, local), FileKind.ZIP)
     except (InvalidPath, InvalidVersion) as error:
-        raise UserError(f"toolchain {name}: {error}") from error
+        raise UserError(f"invalid toolchain {name}: {error}") from error
 
 
 def go_of_machine(environ: Mapping[str, str]) -> LocalGo:

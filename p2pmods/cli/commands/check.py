@@ -12,13 +12,15 @@ from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.cli.client import find_node
 from p2pmods.cli.context import data_directory, load
+from p2pmods.cli.failure_report import display_name
 from p2pmods.cli.go_loader import GoLoader, Loaded
 from p2pmods.cli.local_proxy import local_proxy
 from p2pmods.cli.mesh_text import short
-from p2pmods.cli.output import FailureLine, plural, say, say_json
+from p2pmods.cli.module_counts import count_files, count_parts, counted_files, joined
+from p2pmods.cli.output import FailureLine, plural, say, say_json, table
 from p2pmods.cli.scratch import scratch_directory
 from p2pmods.cli.sessions import FILES_PER_REQUEST, open_session
-from p2pmods.cli.sum_needs import Needs, listed_files, needs_of
+from p2pmods.cli.sum_needs import Needs, listed_files, needs_of, no_project
 from p2pmods.cli.toolchain import TOOLCHAIN_PATH, toolchain_name
 from p2pmods.config.load import load_private
 from p2pmods.config.machine_names import read_names, told_apart
@@ -70,10 +72,10 @@ class BuildVerdict:
 def check(directory: Path, data: Path | None, *, as_json: bool) -> int:
     """Print the verdict, and where each needed file is; 0 only when the build would pass."""
     if not directory.is_dir():
-        raise UserError(f"{directory} is no directory")
+        raise UserError(f"{directory}: not a directory")
     files = find_go_files(directory, os.environ)
     if files is None:
-        raise UserError(f"there is no go.mod or go.sum in {directory.absolute()} or above it")
+        raise no_project(directory)
     place = data_directory(data)
     verdict = _by_go(files, directory, place) or _by_go_sum(files, place)
     if as_json:
@@ -142,7 +144,7 @@ def _by_go_sum(files: GoFiles, data: Path) -> BuildVerdict:
     """The verdict without go: the files of every go.sum line must be here."""
     needs = needs_of(files, os.environ)
     states, holders = _states(data, needs, files)
-    why = "there is no package to load" if find_go(os.environ) else "there is no go command"
+    why = "there are no packages to load" if find_go(os.environ) else "the `go` command was not found"
     return BuildVerdict(not states["peer"] and not states["nowhere"], needs, states, holders, why_not_go=why)
 
 
@@ -198,50 +200,58 @@ def human(verdict: BuildVerdict, directory: Path, called: Mapping[str, str]) -> 
 
     `called`: the names of holders by node id.
     """
-    source = f" ({verdict.why_not_go}, so the go.sum decided)" if verdict.why_not_go else ""
     if verdict.complaints:
         return _complaint_lines(verdict, directory)
-    what = _amount(verdict.needs)
+    notes = [f"Only go.sum was checked, because {verdict.why_not_go}."] if verdict.why_not_go else []
+    needs, states = verdict.needs, verdict.states
     if verdict.builds:
-        amount = f"{what}, all here" if what else "nothing is needed from outside"
-        return [f"this would build with everything outside gone: {amount}{source}"]
-    states, holders = verdict.states, verdict.holders
-    counts = [f"{len(states['here']):,} here"]
-    counts += [f"{len(states['peer']):,} only on a peer"] if states["peer"] else []
-    counts += [f"{len(states['nowhere']):,} nowhere"] if states["nowhere"] else []
-    would = "may" if verdict.why_not_go else "would"
-    lines: list[str] = [
-        FailureLine(f"this {would} NOT build with everything outside gone: of {what}: {', '.join(counts)}{source}")
-    ]
-    for state, title in (("peer", "only on a peer"), ("nowhere", "nowhere")):
-        names = states[state]
-        lines += [f"  {title}  {_held(name, holders, called)}" for name in names[:MAX_SHOWN]]
-        lines += (
-            [f"  {title}  … and {len(names) - MAX_SHOWN:,} more (--json has all)"] if len(names) > MAX_SHOWN else []
-        )
-    if holders is None:
-        lines.append(f"no node runs, so no peer was asked: {hint('up')} starts one")
-    return [*lines, _cure(directory)]
+        what = joined([*count_parts(needs.files), *_toolchain(needs, map(str, needs.all))])
+        cached = f"{what} {_is_or_are(needs.all)} cached" if what else "the project needs no downloads"
+        return [f"Ready to build offline: {cached}.", *notes]
+    missing = counted_files([*states["peer"], *states["nowhere"]])
+    nowhere = {name.rpartition(".")[0] for name in states["nowhere"]}
+    on_peers = [name for name in missing if name.rpartition(".")[0] not in nowhere]
+    elsewhere = [name for name in missing if name.rpartition(".")[0] in nowhere]
+    verdict_text = "Possibly not ready" if verdict.why_not_go else "Not ready"
+    peers = f" (peers have {len(on_peers):,})" if on_peers else ""
+    lines: list[str] = [FailureLine(f"{verdict_text} to build offline: {_missing(needs, missing)}{peers}.")]
+    unknown = "" if verdict.holders is None else "not on any peer"
+    rows = [(display_name(name), _held(name, verdict.holders, called)) for name in on_peers[:MAX_SHOWN]]
+    rows += [(display_name(name), unknown) for name in elsewhere[:MAX_SHOWN]]
+    lines += table(rows, indent="  ")
+    if len(missing) > len(rows):
+        lines.append(f"  … and {len(missing) - len(rows):,} more (use --json to list all)")
+    if verdict.holders is None:
+        notes.append(f"Peers were not checked, because the node is not running (start it with `{hint('up')}`).")
+    return [*lines, *notes, _cure(directory)]
 
 
-def _amount(needs: Needs) -> str:
-    """`3 zips, 2 go.mods and go1.26.1`; empty when nothing is needed."""
-    zips = sum(key.kind is FileKind.ZIP for key in needs.files)
-    mods = len(needs.files) - zips
-    parts = [plural(count, noun) for count, noun in ((zips, "zip"), (mods, "go.mod")) if count]
-    parts += [needs.toolchain] if needs.toolchain else []
-    return " and ".join([", ".join(parts[:-1]), parts[-1]] if len(parts) > 1 else parts)
+def _missing(needs: Needs, missing: list[str]) -> str:
+    """`3 of 4 modules, 2 go.mod files and the go1.26.1 toolchain are missing`."""
+    modules, go_mods = count_files(name for name in missing if name != str(needs.toolchain_file))
+    parts = [f"{modules:,} of {plural(count_files(needs.files)[0], 'module')}"] if modules else []
+    parts += [plural(go_mods, "go.mod file")] if go_mods else []
+    return f"{joined([*parts, *_toolchain(needs, missing)])} {_is_or_are(missing)} missing"
+
+
+def _toolchain(needs: Needs, names: Iterable[str]) -> list[str]:
+    """Name the toolchain if its zip is among `names`."""
+    return [f"the {needs.toolchain} toolchain"] if needs.toolchain and str(needs.toolchain_file) in names else []
+
+
+def _is_or_are(files: Iterable[object]) -> str:
+    return "is" if len(counted_files(files)) == 1 else "are"
 
 
 def _complaint_lines(verdict: BuildVerdict, directory: Path) -> list[str]:
     """The lines for a build that fails although no module file is missing."""
-    when = "with everything outside gone" if verdict.needs_network else "with or without a network"
-    lines: list[str] = [FailureLine(f"this would NOT build {when}; go says:")]
+    problem = "Not ready to build offline" if verdict.needs_network else "The project does not build, even online"
+    lines: list[str] = [FailureLine(f"{problem}. The `go` command reports:")]
     lines += [f"  {line}" for line in verdict.complaints[:MAX_COMPLAINTS]]
     if len(verdict.complaints) > MAX_COMPLAINTS:
-        lines.append(f"  … and {len(verdict.complaints) - MAX_COMPLAINTS:,} more (--json has all)")
+        lines.append(f"  … and {len(verdict.complaints) - MAX_COMPLAINTS:,} more (use --json to list all)")
     if any(sign in line for line in verdict.complaints for sign in _UNTIDY):
-        lines.append(f"{hint('run -- go mod tidy')} puts go.mod and go.sum right")
+        lines.append(f"hint: run `{hint('run -- go mod tidy')}` to update go.mod and go.sum")
     elif verdict.needs_network:
         lines.append(_cure(directory))
     return lines
@@ -249,11 +259,11 @@ def _complaint_lines(verdict: BuildVerdict, directory: Path) -> list[str]:
 
 def _cure(directory: Path) -> str:
     command = f"get {quoted(printable(str(directory), 500))}"
-    return f"{hint(command)} fetches what is missing"
+    return f"hint: run `{hint(command)}` while you are online"
 
 
 def _held(name: str, holders: dict[str, list[str]] | None, called: Mapping[str, str]) -> str:
     nodes = (holders or {}).get(name, [])
     more = f" and {len(nodes) - MAX_HOLDERS} more" if len(nodes) > MAX_HOLDERS else ""
     who = ", ".join(called.get(node, short(node)) for node in nodes[:MAX_HOLDERS])
-    return f"{printable(name, 500)}{f'  held by {who}{more}' * bool(nodes)}"
+    return f"available from {who or 'a peer'}{more}"

@@ -15,7 +15,8 @@ import httpx
 
 from p2pmods.cli.commands.get import CONNECT_DEADLINE, FAILED, fetched, note_failures
 from p2pmods.cli.context import data_directory_of_flags, load
-from p2pmods.cli.output import plural, say, size
+from p2pmods.cli.module_counts import count_parts, count_text, joined
+from p2pmods.cli.output import say, size
 from p2pmods.cli.progress import progress
 from p2pmods.cli.proxy_tree import ProxyTree
 from p2pmods.cli.sessions import reason_of
@@ -38,16 +39,26 @@ if TYPE_CHECKING:
 
 NOTE: Final = "HOW-TO-BUILD.txt"
 MAX_SHOWN: Final = 5  # private modules that are named
+_RECORDS: Final = "cannot export the checksum records"
 _TEXT: Final = """\
-Go modules, by p2pmods export. go builds from here without p2pmods and without a network.
+This directory contains Go modules, exported by p2pmods. The `go` command can use it as a
+module proxy, so you can build without a network connection and without installing p2pmods.
 
-In a terminal, go to this directory, type one line, and then build your project in the same terminal.
+1. Open a terminal and change to this directory.
 
-Linux, macOS:  export GOPROXY="file://$PWD"{unix}
-PowerShell:    $env:GOPROXY = "file:///" + $PWD.Path.Replace("\\", "/"){powershell}
-cmd:           set "GOPROXY=file:///%CD:\\=/%"{cmd}
+2. Set GOPROXY with the command for your shell:
 
-A machine with p2pmods can keep them: p2pmods import DIRECTORY
+   Linux, macOS:  export GOPROXY="file://$PWD"{unix}
+   PowerShell:    $env:GOPROXY = "file:///" + $PWD.Path.Replace("\\", "/"){powershell}
+   cmd:           set "GOPROXY=file:///%CD:\\=/%"{cmd}
+
+3. In the same terminal, change to your project and build it:
+
+   go build ./...
+
+If p2pmods is installed, you can copy the modules into its cache instead:
+
+   p2pmods import DIRECTORY
 """
 
 
@@ -72,10 +83,10 @@ class SessionFiles:
             with self._client.stream("GET", f"{self._url}/{name}") as response:
                 if response.status_code != HTTPStatus.OK:
                     reason = reason_of(response.read().decode("utf-8", "replace"))
-                    raise NotGiven(reason or f"status {response.status_code}", response.status_code)
+                    raise NotGiven(reason or f"HTTP status {response.status_code}", response.status_code)
                 yield from response.iter_raw(1 << 20)
         except httpx.HTTPError as error:
-            raise NotGiven(f"the node hung up: {words(error)}") from error
+            raise NotGiven(f"lost the connection to the node: {words(error)}") from error
 
     def read(self, name: str) -> bytes:
         """All of it. Raises NotGiven."""
@@ -101,16 +112,19 @@ def export(flags: Mapping[str, object], directory: Path, targets: list[str]) -> 
         if sumdb is not None:
             failed |= _write_records(tree, files, parse_verifier(sumdb.verifier_key), modules)
         tree.sync()
-        found.session.end()
+        report = found.session.end()
     failed = {**found.failed, **failed}
     there = [key for key in sizes if str(key) not in failed]
-    amount = f"{plural(len({key.module for key in there}), 'module')}, {size(sum(sizes[key] for key in there))}"
-    say(f"{printable(str(directory), 500)} has {amount}: {plural(written, 'file')} written, {len(there) - written:,} "
-        f"there already; {NOTE} says how to build")  # fmt: skip
+    total = size(sum(sizes[key] for key in there))
+    say(f"Exported {count_text(there)} ({total}) to {printable(str(directory), 500)}.")
+    if unchanged := count_parts(key for key in there if key.module not in written):
+        say(f"Already up to date: {joined(unchanged)}.")
+    say(f"See {NOTE} in that directory for how to build from it.")
     if private:
         more = f" and {len(private) - MAX_SHOWN} more" if len(private) > MAX_SHOWN else ""
-        say(f"private modules are on it, for whoever has it: {', '.join(map(str, private[:MAX_SHOWN]))}{more}")
-    note_failures(failed)
+        names = ", ".join(map(str, private[:MAX_SHOWN]))
+        say(f"warning: anyone with access to the directory can read these private modules: {names}{more}")
+    note_failures(failed, report["missing"], action="export", is_offline=found.is_offline)
     return FAILED if failed else 0
 
 
@@ -127,19 +141,21 @@ def _text(*, has_private: bool) -> bytes:
     return _TEXT.format_map(extra if has_private else dict.fromkeys(extra, "")).encode()
 
 
-def _write_files(tree: ProxyTree, files: SessionFiles, keys: Sequence[FileKey]) -> tuple[dict[str, str], int]:
-    """Write what is not there, or is there with other bytes. Returns the failures, and how many were written."""
+def _write_files(
+    tree: ProxyTree, files: SessionFiles, keys: Sequence[FileKey]
+) -> tuple[dict[str, str], set[ModuleVersion]]:
+    """Write the files that are missing or differ. Return the failures, and the versions with a file written."""
     failed: dict[str, str] = {}
-    written = 0
-    with progress("writing", len(keys)) as step:
+    written: set[ModuleVersion] = set()
+    with progress("exporting", keys) as step:
         for key in keys:
             try:
                 if not tree.has(key.url_path, files.stream(key.url_path)):
                     tree.write(key.url_path, files.stream(key.url_path))
-                    written += 1
+                    written.add(key.module)
             except NotGiven as error:
                 failed[str(key)] = str(error)
-            step(1)
+            step(key)
     return failed, written
 
 
@@ -170,16 +186,19 @@ def _write_records(
                 records[module] = parse_lookup(files.read(f"{database}/lookup/{lookup_path(module)}"))[0]
             except NotGiven as error:
                 if error.status != HTTPStatus.FORBIDDEN:  # private: the database is not asked
-                    failed[f"checksum record of {module}"] = str(error)
+                    failed[f"sumdb lookup/{module}"] = str(error)
         head = files.read(f"{database}/latest")
         newest = open_head(head, verifier).size
         if newest < older:
-            return {"checksum records": "those on the disk are newer than this node can connect with its own now"}
+            return {
+                _RECORDS: "the directory has a newer copy of the checksum database than this node"
+                "\nhint: export again while you are online, or export to an empty directory"
+            }
         tiles = {tile for record in records.values() for tile in chain(record.id, newest)}
         for tile in sorted(tiles.union(tiles_for_head(newest, 0), tiles_for_head(newest, older))):
             tree.put(f"{database}/tile/{tile.path}", files.read(f"{database}/tile/{tile.path}"))
     except (NotGiven, MalformedData) as error:
-        return {**failed, "checksum records": str(error)}
+        return {**failed, _RECORDS: str(error)}
     for module, record in records.items():
         tree.put(f"{database}/lookup/{lookup_path(module)}", format_lookup(record, head))
     tree.put(f"{database}/latest", head)

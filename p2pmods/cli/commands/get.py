@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import re
 import sys
 from collections import Counter
 from dataclasses import dataclass, field
@@ -13,12 +12,13 @@ from typing import TYPE_CHECKING, Any, Final
 import httpx
 import trio
 
+from p2pmods.cli.failure_report import failure_lines
 from p2pmods.cli.get_plan import GetPlan, Query, plan_targets
 from p2pmods.cli.go_prefetch import prefetch_with_go
 from p2pmods.cli.last_line import summary
 from p2pmods.cli.node_lease import leased_node
 from p2pmods.cli.outage_note import outage_noted
-from p2pmods.cli.output import FailureLine, note, plural, say, say_json, size
+from p2pmods.cli.output import note, plural, say, say_json, size, warn
 from p2pmods.cli.progress import progress, waiting
 from p2pmods.cli.sessions import open_session, reason_of
 from p2pmods.config.load import load_offline, load_private
@@ -29,11 +29,12 @@ from p2pmods.gomod.latest_version import chosen_of_list, is_of_list, latest_of_l
 from p2pmods.gomod.modfile import parse_go_mod
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.semver import is_pseudo_version, is_valid
+from p2pmods.hints import hint
 from p2pmods.project.files import find_go_files, load_go_sum
 from p2pmods.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
     from pathlib import Path
 
     from p2pmods.cli.client import RunningNode
@@ -44,7 +45,7 @@ FAILED: Final = 1
 MAX_REQUESTS: Final = 24  # concurrent requests; the node itself limits those to one upstream
 MAX_TEXT: Final = 16 << 20  # bytes of an .info or a list
 MAX_SHOWN: Final = 20  # failures on a terminal; --json has all
-_KIND: Final = re.compile(r"\.(info|mod|zip)$")
+_JSON_COUNTS: Final = ("modules", "bytes", "sources", "zips", "go_mods", "unproven")
 CONNECT_DEADLINE: Final = 10.0  # seconds, on loopback. The node has its own deadlines for answers
 
 
@@ -68,11 +69,11 @@ class GetRun:
     def _fetch(self, files: Sequence[FileKey]) -> None:
         # Small files first, so that the node looks for the zips' proofs while the zips arrive.
         files = sorted(files, key=lambda key: key.kind is FileKind.ZIP)
-        with progress("fetching", len(files)) as step:
+        with progress("downloading", files) as step:
             for key, reason in self.session.fetch(files):
                 if reason is not None:
                     self.failed[str(key)] = reason
-                step(1)
+                step(key)
 
     async def resolve(self, query: Query) -> ModuleVersion | None:
         """The current version for a query; None, with the failure recorded, if it cannot be resolved.
@@ -148,7 +149,7 @@ class GetRun:
                 if len(body) < MAX_TEXT:
                     body += piece
         if response.status_code != 200:
-            raise UserError(reason_of(body.decode("utf-8", "replace")) or f"status {response.status_code}")
+            raise UserError(reason_of(body.decode("utf-8", "replace")) or f"HTTP status {response.status_code}")
         return bytes(body)
 
 
@@ -161,29 +162,31 @@ class Fetched:
     unproven: int | None
     node: RunningNode
     projects: list[Path]
+    is_offline: bool
 
 
 def get(flags: Mapping[str, object], targets: list[str], *, build: bool = False, as_json: bool) -> int:
     """Fetch all of `targets`, and what they need, through the node; 1 when anything failed."""
     with fetched(flags, targets) as found:
         compiled = {"compiled": _compiled(found)} if build and not found.failed else {}
-        with waiting("waiting for the last proofs"):
+        with waiting("verifying checksums"):
             report = found.session.end()
         failed, unproven = found.failed, found.unproven
         if _has_downloaded(report) and (trouble := report.get("trouble")):
+            cause = printable(trouble.partition("\nhint: ")[0], 500)
             advice = "hint: run this again once the data directory is writable and has free space"
-            failed = {**failed, "cache": f"{printable(trouble, 500)}\n{advice}"}
+            failed = {**failed, "cache": f"{cause}\n{advice}"}
         if unproven is not None:
             report["unproven"] = min(report["unproven"], unproven)  # some got their proof since they were served
         if as_json:
             failures = [{"name": name, "reason": reason} for name, reason in failed.items()]
-            say_json({"modules": report["modules"], "bytes": report["bytes"], "sources": report["sources"],
-                      "unproven": report["unproven"], "failed": failures, **compiled})  # fmt: skip
-        elif report["modules"] or not failed:
-            say(summary(report) or "no module is needed from outside")
-        for counts in () if as_json else compiled.values():
-            say(f"{plural(counts['taken'], 'compiled package')} from colleagues, {size(counts['bytes'])}")
-        note_failures({} if as_json else failed)
+            counts = {name: report[name] for name in _JSON_COUNTS if name in report}  # An older node lacks some.
+            say_json({**counts, "failed": failures, **compiled})
+        elif (text := summary(report)) or not failed:
+            say(text or "no modules to download")
+        for taken in () if as_json else compiled.values():
+            say(f"{plural(taken['taken'], 'compiled package')} from teammates ({size(taken['bytes'])})")
+        note_failures({} if as_json else failed, report["missing"], is_offline=found.is_offline)
         sys.stdout.flush()  # before the node ends, which takes a while
     return FAILED if failed else 0
 
@@ -196,9 +199,11 @@ def _has_downloaded(report: Mapping[str, Any]) -> bool:
 def _compiled(found: Fetched) -> Counter[str]:
     """Have the node take what members compiled of the projects' packages, and return its counts."""
     go, counts = find_go(os.environ), Counter[str]()
-    if go is None or not found.projects:
-        raise UserError("--build needs a go command, and the directory of a project")
-    with waiting("getting compiled packages"):
+    if go is None:
+        raise UserError("--build needs the `go` command\nhint: install Go, or add it to PATH")
+    if not found.projects:
+        raise UserError(f"--build needs a project directory\nhint: run `{hint('get --build .')}` in your project")
+    with waiting("downloading compiled packages"):
         for directory in found.projects:
             wanted = {"go": str(go.absolute()), "directory": str(directory.absolute()), "environ": dict(os.environ)}
             counts.update(*found.node.post_for_lines("compiled", wanted))
@@ -236,9 +241,9 @@ def fetched(flags: Mapping[str, object], targets: list[str], *, must_prove: bool
             files = [key for key in files if pins.h1_to_ask_by(key) is None]
         modules = [str(module) for module in dict.fromkeys(key.module for key in files)]
         wanted = {"modules": modules, **({"offline": True} if is_offline else {})}
-        with waiting("waiting for proofs"):
+        with waiting("verifying checksums"):
             unproven = node.post("prove", wanted)["unproven"] if modules else 0
-        yield Fetched(session, failed, unproven, node, list(plan.projects))
+        yield Fetched(session, failed, unproven, node, list(plan.projects), is_offline)
 
 
 def _pins(plan: GetPlan) -> tuple[GoSum | None, str | None]:
@@ -247,19 +252,22 @@ def _pins(plan: GetPlan) -> tuple[GoSum | None, str | None]:
     try:
         return load_go_sum(b"".join(map(bytes, plan.sums.values())), origin) if origin else None, origin
     except UserError as error:
-        note(f"p2pmods: not used as a pin: {error}")
+        warn(f"not checking downloads against go.sum: {error}")
         return None, None
 
 
-def note_failures(failed: Mapping[str, str]) -> None:
-    """Print the first failure of each module on stderr, for the first of them."""
-    lines: dict[str, str] = {}
-    for name, reason in failed.items():
-        lines.setdefault(_KIND.sub("", name), f"p2pmods: {printable(name, 500)}: {reason}")
-    for line in list(lines.values())[:MAX_SHOWN]:
-        note(FailureLine(line))
-    if len(lines) > MAX_SHOWN:
-        note(f"p2pmods: … and {plural(len(lines) - MAX_SHOWN, 'more module')} (--json has all failures)")
+def note_failures(
+    failed: Mapping[str, str],
+    missing: Iterable[Mapping[str, Any]] = (),
+    *,
+    action: str = "download",
+    is_offline: bool = False,
+) -> None:
+    """Print the failures on stderr. `missing`, from the session's report, adds what each source answered."""
+    details = {failure["name"]: failure for failure in missing}
+    failures = [details.get(name, {"name": name, "reason": reason}) for name, reason in failed.items()]
+    for line in failure_lines(failures, action=action, limit=MAX_SHOWN, is_offline=is_offline):
+        note(line)
 
 
 async def _download(
@@ -273,14 +281,21 @@ async def _download(
     timeout = httpx.Timeout(None, connect=CONNECT_DEADLINE)
     async with httpx.AsyncClient(limits=limits, timeout=timeout, trust_env=False, verify=False) as client:  # noqa: S501
         download = GetRun(client, session)
-        with waiting("looking up versions"):
+        with waiting("resolving versions"):
             async with trio.open_nursery() as nursery:
                 for query in plan.queries:
                     nursery.start_soon(_add_resolved, download, query, plan)
         await trio.to_thread.run_sync(allow, plan.modules)
-        await download.fetch(list(plan.files))
+        # A typed path may be a package. Finding its module first keeps its .mod and .zip out of the node's failures.
+        infos = [FileKey(module, FileKind.INFO) for module in plan.named]
+        await download.fetch(infos)
+        with waiting("resolving versions"):
+            for key in infos:
+                if download.failed.get(str(key), "").startswith("not found"):
+                    await _replace_package(download, plan, key.module)
+        await download.fetch([key for key in plan.files if key not in infos])
         for further in (_modules_above, _required):
-            with waiting("looking for what is needed"):
+            with waiting("resolving dependencies"):
                 files = await further(download, plan)
             await download.fetch(files)
         return download.failed
@@ -299,17 +314,22 @@ async def _add_resolved(download: GetRun, query: Query, plan: GetPlan) -> None:
 async def _modules_above(download: GetRun, plan: GetPlan) -> list[FileKey]:
     """Named modules may turn out to be packages: find the modules that contain them, and return their files."""
     files = []
-    for module, path in list(plan.named.items()):
-        names = [str(FileKey(module, kind)) for kind in FileKind]
-        if not all(name in download.failed for name in names):
-            continue
-        above = await download.resolve_above(Query(module.path, module.version))
-        if above is not None:
-            plan.drop(module)
-            files += plan.name(above, path)
-            for name in names:
-                del download.failed[name]
+    for module in list(plan.named):
+        if all(str(FileKey(module, kind)) in download.failed for kind in FileKind):
+            files += await _replace_package(download, plan, module)
     return files
+
+
+async def _replace_package(download: GetRun, plan: GetPlan, package: ModuleVersion) -> list[FileKey]:
+    """Replace `package` in the plan by the module that contains it, if there is one, and return the new files."""
+    above = await download.resolve_above(Query(package.path, package.version))
+    if above is None:
+        return []
+    path = plan.named[package]
+    plan.drop(package)
+    for kind in FileKind:
+        download.failed.pop(str(FileKey(package, kind)), None)
+    return plan.name(above, path)
 
 
 async def _required(download: GetRun, plan: GetPlan) -> list[FileKey]:

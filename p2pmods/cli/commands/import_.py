@@ -8,12 +8,14 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.commands.get import FAILED, note_failures
 from p2pmods.cli.limits import LIMITS
+from p2pmods.cli.module_counts import count_parts, count_text, counted_files, joined
 from p2pmods.cli.node_lease import leased_node
-from p2pmods.cli.output import plural, say, size
+from p2pmods.cli.output import say, size
 from p2pmods.cli.progress import progress
 from p2pmods.cli.proxy_tree import ProxyTree
 from p2pmods.config.load import load_offline
 from p2pmods.errors import UserError, printable
+from p2pmods.hints import hint
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -29,11 +31,14 @@ def import_directory(flags: Mapping[str, object], directory: Path) -> int:
     tree = ProxyTree(directory)
     keys = tree.module_files()
     if not keys:
-        raise UserError(f"there are no modules in {printable(str(directory), 500)}: name the directory of the export")
-    counts: dict[str, int] = {}
+        raise UserError(
+            f"no modules found in {printable(str(directory), 500)}"
+            f"\nhint: specify a directory that `{hint('export')}` wrote"
+        )
+    outcomes: dict[str, str] = {}
     refused: dict[str, str] = {}
     taken = 0
-    with leased_node(flags) as node, progress("importing", len(keys)) as step:
+    with leased_node(flags) as node, progress("importing", keys) as step:
         for some in _parts(keys):
             wanted = {
                 "directory": str(tree.root),
@@ -41,16 +46,21 @@ def import_directory(flags: Mapping[str, object], directory: Path) -> int:
                 "offline": load_offline(flags, os.environ),
             }
             for name, outcome, length, reason in node.post("import", wanted, deadline=LIMITS.upload)["files"]:
-                counts[outcome] = counts.get(outcome, 0) + 1
+                outcomes[name] = outcome
                 taken += length if outcome == "taken" else 0
                 if reason:
                     refused[name] = reason
             if refused and not tree.is_there():
                 place = printable(str(directory), 500)
-                raise UserError(f"{place} is gone; what came before is kept: import it again")
-            step(len(some))
-    say(_summary(counts, taken))
-    note_failures(refused)
+                raise UserError(
+                    f"cannot read {place}: it disappeared during the import"
+                    "\nhint: reconnect the disk and run the command again (modules already imported are kept)"
+                )
+            for key in some:
+                step(key)
+    for line in _summary(outcomes, taken):
+        say(line)
+    note_failures(refused, action="import")
     return FAILED if refused else 0
 
 
@@ -65,8 +75,20 @@ def _parts(keys: Sequence[FileKey]) -> Iterator[list[FileKey]]:
         yield part
 
 
-def _summary(counts: Mapping[str, int], taken: int) -> str:
-    """`120 files taken in, 34 MB · 12 were here · 2 for builds whose go.sum names them · 1 refused`."""
-    names = {"held": "were here", "pinned": "for builds whose go.sum names them", "refused": "refused"}
-    others = [f"{counts[outcome]:,} {text}" for outcome, text in names.items() if outcome in counts]
-    return " · ".join([f"{plural(counts.get('taken', 0), 'file')} taken in, {size(taken)}", *others])
+def _summary(outcomes: Mapping[str, str], taken: int) -> list[str]:
+    """Return `Imported 40 modules (34 MB).`, and a line for each other outcome. `outcomes` is keyed by file name."""
+
+    def files(outcome: str) -> list[str]:
+        counted = [name for name in counted_files(outcomes) if outcomes[name] == outcome]
+        # A rejected go.mod is reported even if its zip was accepted.
+        return [name for name in outcomes if outcomes[name] == outcome] if outcome == "refused" else counted
+
+    labels = {
+        "held": "Already cached",
+        "pinned": "Unverified, and used only by builds whose go.sum has a matching hash",
+        "refused": "Rejected",
+    }
+    others = [
+        f"{label}: {joined(parts)}." for outcome, label in labels.items() if (parts := count_parts(files(outcome)))
+    ]
+    return [f"Imported {count_text(files('taken'))} ({size(taken)}).", *others]

@@ -11,7 +11,7 @@ from p2pmods.cli.context import data_directory_of_flags
 from p2pmods.cli.module_tree import open_tree
 from p2pmods.cli.module_zip import module_zip
 from p2pmods.cli.node_lease import leased_node
-from p2pmods.cli.output import note, say, say_json
+from p2pmods.cli.output import say, say_json, warn
 from p2pmods.cli.sessions import open_session
 from p2pmods.config.load import load_offline, load_private
 from p2pmods.config.publish_token import make_publish_token
@@ -54,17 +54,20 @@ def _user() -> str:
 
 def _explain(report: dict[str, Any]) -> None:
     name = printable(f"{report['module']}@{report['version']}", 500)
-    say(f"published {name}" if report["new"] else f"{name} is published already, with the same content")
-    command = hint(f"run -- go get {name}")
+    say(f"Published {name}." if report["new"] else f"{name} is already published with the same content.")
     if report["public"]:
-        say(f"the checksum database has it too, so everybody can get it here: {command}")
+        say("It matches the checksum database, so any peer can download it from this node:")
     elif report["swarms"]:
         swarms = " and ".join(map(printable, report["swarms"]))
-        say(f"colleagues in {swarms} get it while a node runs here ({hint('up')}): {command}")
+        say(f"Teammates in {swarms} can download it while this node is running (`{hint('up')}`):")
     else:
-        say(f"on this machine: {command}")
-        create = hint("swarm create NAME")
-        note(f"p2pmods: colleagues cannot get it yet: `{create}` makes a swarm that shares GOPRIVATE")
+        say("You can use it on this machine:")
+    say(f"  {hint(f'run -- go get {name}')}")
+    if not report["public"] and not report["swarms"]:
+        warn(
+            "other machines cannot download it, because no team shares this module path"
+            f"\nhint: run `{hint('swarm create NAME')}` to create a team that shares your GOPRIVATE modules"
+        )
 
 
 def show_token(flags: Mapping[str, object]) -> None:

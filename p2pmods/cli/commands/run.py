@@ -12,7 +12,7 @@ from p2pmods.cli.last_line import last_lines
 from p2pmods.cli.mesh_text import unreached
 from p2pmods.cli.node_lease import leased_node
 from p2pmods.cli.outage_note import outage_noted
-from p2pmods.cli.output import FailureLine, note
+from p2pmods.cli.output import note, warn
 from p2pmods.cli.process import execute, find_program
 from p2pmods.cli.progress import SessionText, shown_while, waiting
 from p2pmods.cli.scratch import scratch_directory
@@ -64,30 +64,30 @@ def run(flags: Mapping[str, object], command: list[str], *, fresh: bool) -> int:
             environ = {**os.environ, **changes, "GOPROXY": session.url}
             status = execute(program, command, environ, on_signal=interrupts.append)
         was_interrupted = status != 0 and interrupts  # go ends with 1 then
-        _tell(session, 128 + interrupts[0] if was_interrupted else status, fresh=fresh, pass_on=not is_quiet)
+        outcome = 128 + interrupts[0] if was_interrupted else status
+        lines = _end(session, outcome, fresh=fresh, is_offline=is_offline, pass_on=not is_quiet)
         if flags.get("peers"):
             _note_unreached(node)
+        for line in lines:
+            note(line)
     return status
 
 
-def _tell(session: ProxySession, status: int, *, fresh: bool, pass_on: bool) -> None:
-    """Print what came from where, or why something did not; the last line is for all."""
+def _end(session: ProxySession, status: int, *, fresh: bool, is_offline: bool, pass_on: bool) -> list[str]:
+    """End the session and return the summary, or the report of what could not be downloaded."""
     try:
-        with waiting("waiting for the last proofs"):
+        with waiting("verifying checksums"):
             report = session.end(pass_on=pass_on)
-        lines = last_lines(report, status, fresh=fresh)
     except UserError as error:
-        lines = [f"the node was gone before it could say what came from where: {error}"]
-    for line in lines:
-        said = f"p2pmods: {line}"
-        note(FailureLine(said) if status != 0 else said)
+        return f"p2pmods: warning: cannot get the download summary: {error}".splitlines()
+    return last_lines(report, status, fresh=fresh, is_offline=is_offline)
 
 
 def _note_unreached(node: RunningNode) -> None:
     """Print the configured peers that do not answer."""
     with contextlib.suppress(UserError):
         for text in unreached(node.get("peers")["mesh"]):
-            note(f"p2pmods: {text}")
+            warn(text)
 
 
 def _project(go: GoCommand) -> Project | None:
@@ -96,7 +96,7 @@ def _project(go: GoCommand) -> Project | None:
         files = go.find_files()
         return files.read() if files is not None and files.sums else None
     except (P2pmodsError, OSError) as error:
-        note(f"p2pmods: not used as a pin: {words(error) if isinstance(error, OSError) else error}")
+        warn(f"not checking downloads against go.sum: {words(error) if isinstance(error, OSError) else error}")
         return None
 
 
@@ -109,5 +109,5 @@ def _module_cache(*, fresh: bool) -> Iterator[dict[str, str]]:
     with contextlib.ExitStack() as at_end:
         directory = at_end.enter_context(scratch_directory("fresh"))
         yield {"GOMODCACHE": str(directory)}
-        with waiting("removing the module cache of --fresh"):
+        with waiting("removing the temporary module cache"):
             at_end.close()
