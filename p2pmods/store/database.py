@@ -21,10 +21,10 @@ import os
 import sqlite3
 import threading
 import zlib
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from p2pmods.errors import StoreError
+from p2pmods.errors import P2pmodsError, StoreError
 from p2pmods.files import rename
 from p2pmods.store import fs
 from p2pmods.store.stored import FILE_COLUMNS
@@ -129,6 +129,15 @@ class Damaged(Exception):
     """The index does not contain what was written into it."""
 
 
+@contextmanager
+def decoding() -> Iterator[None]:
+    """Raise Damaged if the block cannot convert a row's values: only valid ones are ever written."""
+    try:
+        yield
+    except (ValueError, TypeError, P2pmodsError) as error:
+        raise Damaged("a row") from error
+
+
 class Newer(StoreError):
     """The index was written by a newer p2pmods."""
 
@@ -160,13 +169,15 @@ class Database:
         return self.query(lambda connection: connection.execute(sql, values).fetchall())
 
     def read_as(self, make: Callable[[Row], T], sql: str, values: Sequence[object] = ()) -> list[T]:
-        """Convert each row with `make`, outside the lock. `make` may raise Damaged. Raises StoreError."""
+        """Convert each row with `make`, outside the lock. A row that it rejects is damage. Raises StoreError."""
 
-        def rows() -> list[Row]:
+        def convert() -> list[T]:
             with self._read_lock:
-                return self._reader.execute(sql, values).fetchall()
+                rows = self._reader.execute(sql, values).fetchall()
+            with decoding():
+                return [make(row) for row in rows]
 
-        return self._run_or_rebuild(lambda: [make(row) for row in rows()])
+        return self._run_or_rebuild(convert)
 
     def read_many(self, sql: str, values: Iterable[Sequence[object]]) -> Iterator[list[Row]]:
         """The rows of one quick query for each of many `values`, in batches, so that other queries get a turn.

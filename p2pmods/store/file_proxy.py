@@ -73,7 +73,7 @@ class FileProxy:
             if is_synthesised:
                 synthesised.add(version)
             else:
-                held.setdefault(version, set()).add(FileKind(kind))
+                held.setdefault(version, set()).add(kind)
         return held, synthesised
 
     def _synthesise(self, module: ModuleVersion) -> None:

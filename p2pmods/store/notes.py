@@ -18,6 +18,8 @@ if TYPE_CHECKING:
 
     from p2pmods.store.limits import StoreLimits
 
+_REFUSALS: Final = "SELECT path, version, kind, source_kind, source_id, at, reason FROM refusals"
+
 
 class WithdrawnState(StrEnum):
     """Why a module version is not served."""
@@ -150,27 +152,12 @@ class Notes:
 
     def refusals(self, module: ModuleVersion) -> list[RefusedBytes]:
         """The refused files of `module`, oldest first."""
-
-        def look(connection: sqlite3.Connection) -> list[RefusedBytes]:
-            rows = connection.execute(
-                "SELECT kind, source_kind, source_id, at, reason FROM refusals WHERE path = ? AND version = ?"
-                " ORDER BY id",
-                (module.path, module.version),
-            )
-            return [_refusal(module, row) for row in rows]
-
-        return self._database.query(look)
+        sql = f"{_REFUSALS} WHERE path = ? AND version = ? ORDER BY id"
+        return self._database.read_as(_refusal, sql, (module.path, module.version))
 
     def all_refusals(self) -> list[RefusedBytes]:
         """All that are kept, oldest first."""
-
-        def look(connection: sqlite3.Connection) -> list[RefusedBytes]:
-            rows = connection.execute(
-                "SELECT path, version, kind, source_kind, source_id, at, reason FROM refusals ORDER BY id"
-            )
-            return [_refusal(ModuleVersion(path, version), row) for path, version, *row in rows]
-
-        return self._database.query(look)
+        return self._database.read_as(_refusal, f"{_REFUSALS} ORDER BY id")
 
     def add_pinned(self, key: FileKey, h1: str, source: Source) -> None:
         """Record who gave a file that only a go.sum vouches for."""
@@ -183,20 +170,21 @@ class Notes:
 
         self._database.write(put)
 
-    def pinned(self, module: ModuleVersion) -> list[tuple[str, str, Source]]:
+    def pinned(self, module: ModuleVersion) -> list[tuple[FileKind, str, Source]]:
         """Kind, h1 and giver of such files of `module`."""
         if not self._database.read("SELECT 1 FROM sqlite_master WHERE name = 'pinned'"):
             return []
         sql = "SELECT kind, h1, peer, at FROM pinned WHERE path = ? AND version = ?"
-        rows = self._database.read(sql, (module.path, module.version))
-        return [(kind, h1, _giver(peer, at)) for kind, h1, peer, at in rows]
+        return self._database.read_as(
+            lambda row: (FileKind(row[0]), row[1], _giver(*row[2:])), sql, (module.path, module.version)
+        )
 
     def all_pinned(self) -> list[tuple[FileKey, str]]:
         """Every such file, with its h1."""
         if not self._database.read("SELECT 1 FROM sqlite_master WHERE name = 'pinned'"):
             return []
-        rows = self._database.read("SELECT path, version, kind, h1 FROM pinned")
-        return [(FileKey(ModuleVersion(path, version), FileKind(kind)), h1) for path, version, kind, h1 in rows]
+        sql = "SELECT path, version, kind, h1 FROM pinned"
+        return self._database.read_as(lambda row: (_key(*row[:3]), row[3]), sql)
 
     def put_alarms(self, alarms: Sequence[Alarm]) -> None:
         def put(connection: sqlite3.Connection) -> None:
@@ -233,9 +221,10 @@ def _source_columns(source: Source) -> tuple[str, str, float]:
     return (source.kind.value, source.id, source.at)
 
 
-def _refusal(module: ModuleVersion, row: Sequence[Any]) -> RefusedBytes:
-    kind, source_kind, source_id, at, reason = row
-    try:
-        return RefusedBytes(FileKey(module, FileKind(kind)), Source(SourceKind(source_kind), source_id, at), reason)
-    except ValueError as error:
-        raise Damaged("a row of refusals") from error
+def _key(path: str, version: str, kind: str) -> FileKey:
+    return FileKey(ModuleVersion(path, version), FileKind(kind))
+
+
+def _refusal(row: Sequence[Any]) -> RefusedBytes:
+    *name, source_kind, source_id, at, reason = row
+    return RefusedBytes(_key(*name), Source(SourceKind(source_kind), source_id, at), reason)

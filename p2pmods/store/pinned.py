@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.bounded_dict import BoundedDict
 from p2pmods.errors import MalformedData, StoreError, ZipRefused
 from p2pmods.gomod.h1 import h1_digest
-from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.gomod.module import FileKey, ModuleVersion
 from p2pmods.store import fs
 from p2pmods.store.space import shortage_of
 from p2pmods.store.stored import StoredFile
@@ -117,7 +117,7 @@ class PinnedFiles:
         """The files that were kept for `module`, as they were named then: none is read. Raises StoreError."""
         found = []
         for kind, h1, source in self._notes.pinned(module):
-            key = FileKey(module, FileKind(kind))
+            key = FileKey(module, kind)
             path = self._path(key, h1)
             if path is not None and path.exists():
                 found.append(StoredFile(key, path, path.stat().st_size, "", h1, source, (Pin("go.sum"),), ""))

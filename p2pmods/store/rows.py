@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import itertools
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.errors import P2pmodsError
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.store.database import Damaged, Database, Row, seal_of
+from p2pmods.store.database import Damaged, Database, Row, decoding, seal_of
 from p2pmods.store.stored import FILE_COLUMNS, Amount, HeldZip, StoredFile
 from p2pmods.trust.evidence import SourceKind
 
@@ -105,12 +104,14 @@ class FileRows:
     def which_unproven(self, modules: Sequence[ModuleVersion]) -> set[FileKey]:
         """The `.mod`s and zips of these that are in the store or the module cache, and have a proof in neither."""
         sql = (
-            "SELECT kind FROM files WHERE path = ? AND version = ? AND kind != 'info'"
+            "SELECT kind = 'zip' FROM files WHERE path = ? AND version = ? AND kind IN ('mod', 'zip')"
             " GROUP BY kind HAVING MAX(proven) = 0"
         )
         found = self._database.read_many(sql, ((module.path, module.version) for module in modules))
         return {
-            FileKey(module, FileKind(kind)) for module, rows in zip(modules, found, strict=True) for (kind,) in rows
+            FileKey(module, FileKind.ZIP if is_zip else FileKind.MOD)
+            for module, rows in zip(modules, found, strict=True)
+            for (is_zip,) in rows
         }
 
     def page(self, after: FileKey | None, limit: int, *, in_module_cache: bool = False) -> list[StoredFile]:
@@ -188,12 +189,14 @@ class FileRows:
         while page := self.page(None, batch, in_module_cache=True):
             self.delete(page)
 
-    def of_path(self, path: str) -> list[tuple[str, str, bool]]:
+    def of_path(self, path: str) -> list[tuple[str, FileKind, bool]]:
         """(version, kind, synthesised) of each file of a module path in the store."""
-        rows = self._database.read(
-            "SELECT version, kind, synthesised FROM files WHERE path = ? AND place = 0", (path,)
-        )
-        return [(version, kind, bool(synthesised)) for version, kind, synthesised in rows]
+
+        def summary(row: Row) -> tuple[str, FileKind, bool]:
+            named = _checked_columns(row)
+            return named["version"], FileKind(named["kind"]), bool(named["synthesised"])
+
+        return self._database.read_as(summary, f"{_SELECT} WHERE path = ? AND place = 0", (path,))
 
     def totals(self) -> tuple[int, int, int]:
         """(module versions, files, bytes) in the store, synthesised files excluded."""
@@ -231,8 +234,10 @@ class FileRows:
             until_now = connection.execute(f"{sql} <= ? ORDER BY proof_next", (now,))
             too_far = connection.execute(f"{sql} > ?", (now + LONGEST_WAIT,))  # the clock was set back
             for path, version in itertools.chain(until_now, too_far):
+                with decoding():
+                    module = ModuleVersion(path, version)
                 if wanted(path):
-                    due[_module(path, version)] = None
+                    due[module] = None
                     if len(due) >= limit:
                         break
             return list(due)
@@ -278,35 +283,30 @@ class FileRows:
     def zips(self, after: FileKey | None, limit: int) -> list[HeldZip]:
         """The next verified zips in the store that may be evicted, ordered by key."""
         last = (after.module.path, after.module.version) if after else ("", "")
-        rows = self._database.read(
-            f"{_ZIPS} AND (path, version) > (?, ?) ORDER BY path, version LIMIT ?", (*last, limit)
-        )
-        return [_held_zip(*row) for row in rows]
+        sql = f"{_ZIPS} AND (path, version) > (?, ?) ORDER BY path, version LIMIT ?"
+        return self._database.read_as(_held_zip, sql, (*last, limit))
 
     def zip(self, key: FileKey) -> HeldZip | None:
         """The same for one zip, or None."""
-        rows = self._database.read(f"{_ZIPS} AND path = ? AND version = ?", (key.module.path, key.module.version))
-        return _held_zip(*rows[0]) if rows else None
+        sql = f"{_ZIPS} AND path = ? AND version = ?"
+        return next(iter(self._database.read_as(_held_zip, sql, (key.module.path, key.module.version))), None)
 
     def _stored(self, row: Row, key: FileKey | None = None) -> StoredFile:
-        *values, seal = row
-        if seal_of(*values) != seal:
-            raise Damaged("a row of files")
-        named = dict(zip(FILE_COLUMNS, values, strict=True))
-        try:
+        named = _checked_columns(row)
+        with decoding():
             key = key or FileKey(ModuleVersion(named["path"], named["version"]), FileKind(named["kind"]))
             return StoredFile.from_row(key, named, self._layout)
-        except (ValueError, TypeError, P2pmodsError) as error:
-            raise Damaged("a row of files") from error
 
 
-def _held_zip(path: str, version: str, size: int, sha256: str, used: float, is_cached: int, kind: str) -> HeldZip:
-    key = FileKey(_module(path, version), FileKind.ZIP)
+def _checked_columns(row: Row) -> dict[str, Any]:
+    """Return the values of a whole row by column name. Raises Damaged if its checksum does not match."""
+    *values, seal = row
+    if seal_of(*values) != seal:
+        raise Damaged("a row of files")
+    return dict(zip(FILE_COLUMNS, values, strict=True))
+
+
+def _held_zip(row: Row) -> HeldZip:
+    path, version, size, sha256, used, is_cached, kind = row
+    key = FileKey(ModuleVersion(path, version), FileKind.ZIP)
     return HeldZip(key, size, sha256, used, bool(is_cached), kind == SourceKind.VCS)
-
-
-def _module(path: str, version: str) -> ModuleVersion:
-    try:
-        return ModuleVersion(path, version)
-    except P2pmodsError as error:
-        raise Damaged("a name in files") from error

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.errors import StoreError
 from p2pmods.gomod.listing import latest
-from p2pmods.store.database import Damaged, Database, seal_of
+from p2pmods.store.database import Damaged, Database, Row, seal_of
 from p2pmods.store.stored import RememberedAnswer
 from p2pmods.trust.evidence import Source, SourceKind
 
@@ -54,19 +54,14 @@ class UpstreamLists:
         self._database.write(keep)
 
     def recall(self, path: str, query: str) -> RememberedAnswer | None:
-        def look(connection: sqlite3.Connection) -> RememberedAnswer | None:
-            row = connection.execute(
-                "SELECT body, source_kind, source_id, at, seal FROM answers WHERE path = ? AND query = ?",
-                (path, query),
-            ).fetchone()
-            if row is None:
-                return None
+        def answer(row: Row) -> RememberedAnswer:
             body, kind, source_id, at, seal = row
             if seal_of(path, query, kind, source_id, at, zlib.crc32(body)) != seal:
                 raise Damaged("a row of answers")
             return RememberedAnswer(body, Source(SourceKind(kind), source_id, at))
 
-        return self._database.query(look)
+        sql = "SELECT body, source_kind, source_id, at, seal FROM answers WHERE path = ? AND query = ?"
+        return next(iter(self._database.read_as(answer, sql, (path, query))), None)
 
     def highest(self, path: str) -> str | None:
         """The version that go would pick as the latest of all ever seen, or None."""

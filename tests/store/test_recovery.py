@@ -267,6 +267,28 @@ async def test_a_flipped_bit_inside_a_value_is_noticed(data: Path, flip: str) ->
     again.close()
 
 
+@pytest.mark.parametrize(
+    "damage",
+    [
+        "files SET kind = 'nod' WHERE kind = 'mod'",
+        "files SET kind = CAST(kind AS BLOB) WHERE kind = 'mod'",
+        "files SET version = CAST(version AS BLOB) WHERE kind = 'mod'",
+        "files SET path = CAST(path AS BLOB)",
+        "files SET path = '!' || path WHERE kind = 'zip'",
+        "refusals SET version = 'w1.2.3'",
+        "answers SET body = CAST(body AS TEXT)",
+    ],
+)
+async def test_a_value_that_cannot_be_decoded_rebuilds_the_index(store: Store, data: Path, damage: str) -> None:
+    fill(store)
+    store.remember(WIDGET.path, "list", RememberedAnswer(b"v1.2.3\n", UPSTREAM))
+    assert store._core.database.write(lambda connection: connection.execute(f"UPDATE {damage}").rowcount)
+    assert WIDGET in [held.key.module for held in store._core.rows.zips(None, 10)]
+    assert [refusal.key for refusal in store._core.notes.all_refusals()] == [key("zip")]
+    await check_nothing_is_wrong(store)
+    assert (data / "index.sqlite.damaged").exists()
+
+
 async def test_an_index_that_is_damaged_while_the_store_is_open_heals(data: Path) -> None:
     store = Store.open(data)
     fill(store)
