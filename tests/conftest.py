@@ -8,6 +8,7 @@ import signal
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+import hypothesis
 import pytest
 import structlog
 
@@ -123,6 +124,10 @@ def _have_go_on_path() -> None:
         os.environ["PATH"] = os.pathsep.join([os.environ.get("PATH", os.defpath), str(go.parent)])
 
 
+# Property tests are seeded. `--hypothesis-profile explore` draws new examples on each run.
+hypothesis.settings.register_profile("explore", derandomize=False, deadline=None)
+hypothesis.settings.register_profile("default", derandomize=True, deadline=None, database=None)
+hypothesis.settings.load_profile("default")
 _have_go_on_path()
 # A shell starts a background job with SIGINT ignored, which the programs that tests interrupt would inherit.
 signal.signal(signal.SIGINT, signal.default_int_handler)
