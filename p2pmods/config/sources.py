@@ -218,7 +218,9 @@ def parse_given(setting: Setting, given: Given) -> object:
             return setting.parse(_from_file(setting, given))
         return setting.parse(given.raw)
     except ValueError as error:
-        text = str(given.raw) if setting.key not in _WITH_URLS else without_login(str(given.raw))
+        text = ",".join(map(str, given.raw)) if isinstance(given.raw, list) else str(given.raw)
+        if setting.key in _WITH_URLS:
+            text = without_login(text)
         shown = "" if setting.secret else f" {printable(text)!r}"
         reason, _, advice = str(error).partition("\nhint: ")
         raise UsageError(

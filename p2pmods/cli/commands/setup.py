@@ -124,7 +124,7 @@ def sharing_lines(config: Config) -> list[str]:
     private = f"except {config.private}" if str(config.private) else "(no private patterns are set)"
     return [
         f"requests     peers can see the path of every module you request {private}",
-        f"uploads      peers can download modules verified by {config.sumdb.name}; mesh = false turns off both",
+        f"uploads      peers can download modules verified by {config.sumdb.name} (mesh = false turns off sharing)",
     ]
 
 
@@ -191,7 +191,7 @@ def _undo_goproxy(config: Config) -> None:
     if value == setting.in_file:
         delete_setup_record(config.data)
         now = shown_value(setting.in_force, config)
-        say("Nothing to undo: Go's settings do not list this node.")
+        say("Nothing to undo in GOPROXY: it does not list this node.")
         say(f"GOPROXY      {now}")
         return
     say(f"Restoring GOPROXY with `{shown_command(value, config)}`.")
