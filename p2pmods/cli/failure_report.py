@@ -5,9 +5,10 @@ The failures have the form of `missing` in a session's report. Only `name` and `
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.cli.output import FailureLine, plural
+from p2pmods.cli.output import HINT, FailureLine, plural
 from p2pmods.errors import printable
 from p2pmods.hints import hint, quoted
 
@@ -23,7 +24,8 @@ _FILES: Final = (".zip", ".mod", ".info")
 _LIST: Final = "/@v/list"
 _RECORD: Final = "sumdb lookup/"
 _CACHE_MISSES: Final = ("not cached", "not there")  # The second comes from older nodes.
-_HINT: Final = "\nhint: "
+_DURATION: Final = re.compile(r"\b[0-9.]+ (?:s|min)\b")  # "next attempt in 4 s" differs between equal failures
+_DENIED: Final = re.compile(r"\b(?:401|403|451) [A-Z]")  # an upstream's HTTP status
 
 
 def failure_lines(
@@ -32,9 +34,11 @@ def failure_lines(
     """Return the lines of the report. Modules that failed for the same cause share one entry."""
     groups: dict[tuple[str, ...], list[Failure]] = {}
     for failure in _one_per_module(failures):
-        groups.setdefault((_cause(failure), *_answers(failure)), []).append(failure)
+        key = tuple(_DURATION.sub("", text) for text in (_cause(failure), *_answers(failure)))
+        groups.setdefault(key, []).append(failure)
     lines: list[str] = []
-    for (cause, *answers), (first, *others) in list(groups.items())[:limit]:
+    for first, *others in list(groups.values())[:limit]:
+        cause, answers = _cause(first), _answers(first)
         verb = f"cannot {action} " if "@" in first["name"] or "verdict" in first else ""
         lines.append(FailureLine(f"p2pmods: {verb}{display_name(first['name'])}: {cause}"))
         lines += [f"  {answer}" for answer in answers[:MAX_SOURCES]]
@@ -90,7 +94,7 @@ def _module_of(name: str) -> str:
 
 
 def _cause(failure: Failure) -> str:
-    reason = failure["reason"].partition(_HINT)[0].removeprefix(f"{failure['name']}: ")
+    reason = failure["reason"].partition(HINT)[0].removeprefix(f"{failure['name']}: ")
     return printable(reason, 1000)
 
 
@@ -104,11 +108,13 @@ def _answers(failure: Failure) -> list[str]:
 
 def _advice(failures: Sequence[Failure], *, is_offline: bool) -> list[str]:
     """Return the advice that came with the failures, or else general advice for the first one."""
-    given = (failure.get("advice") or failure["reason"].partition(_HINT)[2] for failure in failures)
+    given = (failure.get("advice") or failure["reason"].partition(HINT)[2] for failure in failures)
     specific = dict.fromkeys(printable(advice.removeprefix("hint: "), 500) for advice in given if advice)
     first = next((failure for failure in _one_per_module(failures) if "verdict" in failure), None)
     if specific or first is None:
         return list(specific)[:MAX_CAUSES]
+    if any(map(_DENIED.search, _answers(first))):
+        return ["check the module path and version, and that the upstream allows you to download it"]
     if first["verdict"] == "refused" and first["name"].endswith(_FILES):
         module = quoted(printable(_module_of(first["name"]), 500))
         return [f"run `{hint(f'why {module}')}` for details"]

@@ -36,12 +36,21 @@ def last_lines(
     if status in _FROM_OUTSIDE:
         text = f"interrupted after downloading {came}" if came else "interrupted, no modules downloaded"
     elif report["missing"]:
-        return [*lines, *failure_lines(report["missing"], is_offline=is_offline)]
+        return [*lines, *failure_lines(_missing(report), is_offline=is_offline)]
     elif came:
         text = f"the command failed, but its downloads succeeded: {came}"
     else:
-        text = "the command failed, and downloaded no modules through p2pmods"
+        text = "the command failed (no download errors)"
     return [*lines, FailureLine(f"p2pmods: {text}")]
+
+
+def _missing(report: dict[str, Any]) -> list[dict[str, Any]]:
+    """Return the report's failures. An older node also lists some of the path prefixes that `go` probed."""
+    from p2pmods.fetch.prefix_probes import find_probes
+
+    missing = report["missing"]
+    probes = set() if "zips" in report else find_probes({one["name"]: one["reason"] for one in missing}, ())
+    return [one for one in missing if one["name"] not in probes] or missing
 
 
 def summary(report: dict[str, Any], seconds: float | None = None) -> str:

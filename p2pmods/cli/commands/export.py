@@ -118,7 +118,7 @@ def export(flags: Mapping[str, object], directory: Path, targets: list[str]) -> 
     total = size(sum(sizes[key] for key in there))
     say(f"Exported {count_text(there)} ({total}) to {printable(str(directory), 500)}.")
     if unchanged := count_parts(key for key in there if key.module not in written):
-        say(f"Already up to date: {joined(unchanged)}.")
+        say(f"Unchanged since the last export: {joined(unchanged)}.")
     say(f"See {NOTE} in that directory for how to build from it.")
     if private:
         more = f" and {len(private) - MAX_SHOWN} more" if len(private) > MAX_SHOWN else ""
