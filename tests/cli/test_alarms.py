@@ -17,6 +17,7 @@ from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.store import Store
 from p2pmods.store.stored import Alarm
 from p2pmods.trust.evidence import Source, SourceKind, SumdbProof
+from tests.cli.reports import is_one_error, row, squeezed
 from tests.cli.runner import Ended, p2pmods_here
 
 if TYPE_CHECKING:
@@ -68,31 +69,34 @@ def listed() -> list[dict[str, Any]]:
 
 def test_without_alarms_one_plain_line_says_so(data: Path) -> None:
     for _ in range(2):
-        assert alarms() == Ended(0, "no alarms\n", "")
-        assert alarms("clear", "--all") == Ended(0, "no alarms\n", "")
+        assert alarms() == Ended(0, "No alarms.\n", "")
+        assert alarms("clear", "--all") == Ended(0, "No alarms.\n", "")
         assert listed() == []
         change(data)
 
 
-def test_each_alarm_has_one_line_and_the_newest_is_last(data: Path) -> None:
+def test_each_alarm_has_a_row_with_a_hint_and_the_newest_is_last(data: Path) -> None:
     change(data, forged(WIDGET), forged(OTHER, "https://mirror.example", "127.0.0.1"))
-    first, second = alarms().out.splitlines()
+    head, first, first_hint, second, second_hint = squeezed(alarms().out).splitlines()
+    assert head.startswith("ID ")
     assert [alarm["short"] for alarm in listed()] == [first.split()[0], second.split()[0]]
-    assert f"wrong bytes for {WIDGET}.zip from https://mirror.example: find out why" in first
+    assert f"checksum mismatch for {WIDGET}.zip from https://mirror.example" in first
+    assert first_hint.startswith("hint: do not use that source")
     assert f"{OTHER}.zip" in second
-    assert "given to 127.0.0.1, so see that no go.sum lists them" in second
+    assert "go.sum" in second_hint
+    assert "served to 127.0.0.1" in second_hint
 
 
 def test_show_tells_hashes_record_source_receivers_and_evidence(data: Path) -> None:
     change(data, forged(WIDGET, "https://mirror.example", "127.0.0.1", "/src/go.sum"))
     [alarm] = listed()
-    said = alarms("show", alarm["short"][:4]).out
+    said = squeezed(alarms("show", alarm["short"][:4]).out)
     for part in (
-        f"stated    {STATED}",
-        "by sum.example, record 942 of tree 71,999,284",
-        f"found     {FOUND}",
-        "from      upstream https://mirror.example, 2001-",
-        "given to  127.0.0.1, 2001-",
+        f"Expected hash {STATED}",
+        "sum.example (record 942, tree size 71,999,284)",
+        f"Actual hash {FOUND}",
+        "Source upstream https://mirror.example, 2001-",
+        "Served to 127.0.0.1, 2001-",
         "/src/go.sum, 2001-",
         str(data / "evidence" / alarm["evidence"]),
         f"p2pmods alarms clear {alarm['short']}",
@@ -133,7 +137,7 @@ def test_a_disk_that_takes_no_evidence_still_gets_the_alarm(data: Path, monkeypa
     change(data, forged(WIDGET))
     [alarm] = listed()
     said = alarms("show", alarm["short"]).out
-    assert "evidence  none could be kept" in said
+    assert row(said, "Evidence") == "could not be saved"
     assert FOUND in said
 
 
@@ -147,7 +151,7 @@ def test_what_was_cleared_stays_cleared_when_the_index_is_lost(data: Path) -> No
     assert len(listed()) == 2
     ended = alarms("clear", "--all")
     assert (ended.status, ended.err) == (0, "")
-    assert f"{WIDGET} is allowed again" in ended.out
+    assert f"{WIDGET} can be served again" in ended.out
     (data / "index.sqlite").unlink()
     assert listed() == []
     assert json.loads(p2pmods_here("status", "--json").out)["alarms"] == []
@@ -171,13 +175,13 @@ def test_an_unknown_or_ambiguous_id_clears_nothing(data: Path) -> None:
     change(data, lambda store: store.raise_alarm(one, "look"), lambda store: store.raise_alarm(other, "look"))
     good = listed()[0]["short"]
     for bad, said in (
-        ("01234567", "no alarm has"),
-        ("", "no alarm has"),
-        (good[:3], "no alarm has"),
-        (start, "2 al"),
+        ("01234567", "no alarm with ID"),
+        ("", "no alarm with ID"),
+        (good[:3], "no alarm with ID"),
+        (start, "matches 2 alarms"),
     ):
         ended = alarms("clear", good, bad)
-        assert (ended.status, ended.out, ended.err.count("\n")) == (1, "", 1)
+        assert (ended.status, ended.out, is_one_error(ended.err)) == (1, "", True)
         assert said in ended.err
         assert len(listed()) == 2
     assert alarms("clear").status == alarms("clear", good, "--all").status == alarms(good).status == 2
@@ -186,10 +190,11 @@ def test_an_unknown_or_ambiguous_id_clears_nothing(data: Path) -> None:
 def test_an_alarm_may_be_cleared_twice(data: Path) -> None:
     change(data, forged(WIDGET), lambda store: store.poison(FileKey(WIDGET, FileKind.ZIP), "two"))
     ids = [alarm["short"] for alarm in listed()]
-    assert "2 alarms cleared" in alarms("clear", *ids, *ids).out
+    assert "Cleared 2 alarms" in alarms("clear", *ids, *ids).out
     again = alarms("clear", *ids)
-    assert again == Ended(0, "".join(f"{one} was cleared before\n" for one in ids), "")
-    assert "nothing, it was cleared" in alarms("show", ids[0]).out
+    assert again == Ended(0, "".join(f"Alarm {one} was already cleared.\n" for one in ids), "")
+    assert row(shown := alarms("show", ids[0]).out, "Status") == "cleared"
+    assert "hint:" not in shown
 
 
 @pytest.mark.parametrize(("answer", "left"), [("y\n", 0), ("n\n", 2), ("\n", 2), ("", 2)])
@@ -200,7 +205,7 @@ def test_on_a_terminal_all_are_cleared_only_after_a_yes(
     monkeypatch.setattr(sys.stdin, "isatty", lambda: True, raising=False)
     monkeypatch.setattr(sys.stdin, "readline", lambda: answer, raising=False)
     ended = alarms("clear", "--all")
-    assert ended.err.startswith("clear 2 alarms and allow 1 poisoned version again? [y/N] ")
+    assert ended.err.startswith("Clear 2 alarms and serve 1 quarantined version again? [y/N] ")
     assert (ended.status, len(listed())) == (1 if left else 0, left)
 
 
@@ -211,12 +216,12 @@ def test_a_freeze_can_be_cleared_once_a_person_has_decided(data: Path) -> None:
     frozen.write_text("{}")
     ended = alarms("clear", "--all")
     assert ended.status == 1
-    assert "1 alarm cleared" in ended.out
-    assert f"delete {frozen} and clear this again" in ended.err
+    assert "Cleared 1 alarm." in ended.out
+    assert f"delete {frozen} and clear" in ended.err
     [alarm] = listed()
     said = alarms("show", alarm["short"]).out
-    assert f"{frozen} to go on with the tree held here" in said
-    assert f"{frozen.parent} and {data / 'modules' / 'sumdb' / 'sum.example'} if they have the other one" in said
+    assert f"local tree, delete {frozen}" in said
+    assert f"conflicting tree, delete {frozen.parent} and {data / 'modules' / 'sumdb' / 'sum.example'}" in said
     frozen.unlink()
     assert alarms("clear", alarm["short"]).status == 0
     assert listed() == []
@@ -225,8 +230,8 @@ def test_a_freeze_can_be_cleared_once_a_person_has_decided(data: Path) -> None:
 def test_a_thousand_alarms_are_listed_and_cleared(data: Path) -> None:
     change(data, *(lambda store, n=n: store.raise_alarm(f"hash:{WIDGET}.zip:h1:{n}", "look") for n in range(1000)))
     ids = [alarm["short"] for alarm in listed()]
-    assert len(alarms().out.splitlines()) == 1000
-    assert "999 alarms cleared" in alarms("clear", *ids[1:]).out
+    assert alarms().out.count(str(WIDGET)) == 1000
+    assert "Cleared 999 alarms" in alarms("clear", *ids[1:]).out
     assert [alarm["short"] for alarm in listed()] == ids[:1]
 
 
@@ -243,9 +248,9 @@ def test_a_node_that_is_too_old_is_named_in_one_line(data: Path, monkeypatch: py
     monkeypatch.setattr("p2pmods.cli.any_node.find_node", lambda _: Older())
     for arguments in ((), ("show", "x"), ("clear", "x"), ("clear", "--all")):
         ended = alarms(*arguments)
-        assert (ended.status, ended.out, ended.err.count("\n")) == (1, "", 1)
+        assert (ended.status, ended.out, is_one_error(ended.err)) == (1, "", True)
         assert "process 4711" in ended.err
-        assert "restart it" in ended.err
+        assert "restart the node" in ended.err
 
 
 def test_flags_may_stand_before_show_and_clear(data: Path, home: Path) -> None:

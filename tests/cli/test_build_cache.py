@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import json
 import os
+import re
 import subprocess
 import sys
 from types import SimpleNamespace
@@ -41,7 +42,7 @@ def test_off_takes_back_the_trimpath_that_on_wrote(tmp_path, env, before):
     assert "runtime.Caller" in said
     assert "runtime.GOROOT()" in said
     subprocess.run([GO, "list", "errors"], env=os.environ | env, cwd=tmp_path, capture_output=True, check=True)
-    assert "standard library and modules" in said
+    assert "standard library and dependencies" in said
     assert (tmp_path / "env").read_text().rstrip().endswith("-trimpath")
     assert "runtime.Caller" not in p2pmods_here("build-cache", "on", env=env).out
     assert is_on(tmp_path / "data")
@@ -96,9 +97,9 @@ def test_a_trimpath_of_the_user_stays(tmp_path, env):
 @pytest.mark.parametrize(
     ("flags", "variable", "said"), [([], "", "--trimpath"), (["--trimpath"], "-v", "your shell")]
 )
-def test_one_line_says_when_modules_are_not_shared(tmp_path, env, flags, variable, said):
-    last = p2pmods_here("build-cache", "on", *flags, env=env | {"GOFLAGS": variable}).out.splitlines()[-1]
-    assert "standard library alone" in last
+def test_a_hint_says_what_to_do_when_modules_are_not_shared(tmp_path, env, flags, variable, said):
+    *_, result, last = p2pmods_here("build-cache", "on", *flags, env=env | {"GOFLAGS": variable}).out.splitlines()
+    assert "standard library only" in result
     assert said in last
     assert (tmp_path / "env").exists() is bool(flags)
 
@@ -123,21 +124,21 @@ async def test_before_leaving_the_office(tmp_path):
             assert done.status == 0, done.err
             return done.out
 
-        assert "3 compiled packages from colleagues" in await typed("get", ".", "--build")
+        assert "3 compiled packages from teammates" in await typed("get", ".", "--build")
         assert json.loads(await typed("get", "--build", "--json"))["compiled"] == {
             "taken": 0,
             "bytes": 0,
         }
-        assert "0 packages here; 3 by colleagues" in await typed("status")
+        assert "0 packages compiled locally, 3 downloaded" in await typed("status")
         for name in ("unicode/utf8", HIGH.path, str(HIGH)):
-            assert "compiled by annes" in await typed("why", name)
+            assert re.search(r"COMPILED BY\n.* annes", await typed("why", name))
         assert await bob.build() == set()
-        assert "3 packages of others left" in await typed("build-cache", "off")
+        assert "removed 3 downloaded packages" in await typed("build-cache", "off")
         assert await bob.build() == SHARED
         await ann.forge()
         await typed("build-cache", "on")
         await typed("get", "--build")
         await until(bob.alarms)
         shown = await typed("alarms", "show", (await bob.alarms())[0]["short"])
-        assert f"{HIGH.path} of {HIGH}" in shown
+        assert f"{HIGH.path} in {HIGH}" in shown
         assert "by annes" in shown

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import socket
 import subprocess
 import sys
@@ -63,8 +64,11 @@ async def test_nothing_is_wrong_with_a_node_that_works(world: World) -> None:
         await trio.to_thread.run_sync(read_until, process, "ready ")
         assert (await world.p2pmods("get", str(GREET))).status == 0
         assert await crosses(world) == {}
-        names = [line.split()[1] for line in (await world.p2pmods("doctor")).out.splitlines()]
-    assert {"port", "GOPROXY", "disk", "upstream", "checksums", "clock", "peers"} <= set(names)
+        said = (await world.p2pmods("doctor")).out
+    for label in ("Proxy port", "GOPROXY", "Disk", "Upstream", "Checksum database", "Clock", "Peers"):
+        assert f"✓ {label}  " in said
+    assert said.endswith("No problems found.\n")
+    assert "network checks were skipped" in (await world.p2pmods("doctor")).out
 
 
 async def test_a_taken_port_is_a_cross_that_names_its_holder(world: World) -> None:
@@ -72,10 +76,11 @@ async def test_a_taken_port_is_a_cross_that_names_its_holder(world: World) -> No
         env = {"P2PMODS_LISTEN": f"127.0.0.1:{taken.getsockname()[1]}"}
         done = await world.p2pmods("doctor", **env)
         assert list(await crosses(world, **env)) == ["port"]
-    [line, cure] = [text for text in done.out.splitlines() if not text.startswith("✓")]
-    assert line.startswith("✗ port ")
-    assert "is taken by" in line
-    assert cure.strip().startswith("stop that")
+    line, cure, _, summary, *_ = [text for text in done.out.splitlines() if not text.startswith("✓")]
+    assert line.startswith("✗ Proxy port ")
+    assert "is in use by" in line
+    assert cure.strip().startswith("hint: stop that")
+    assert summary == "Found 1 problem."
 
 
 async def test_odd_settings_of_go_get_the_command_that_mends_them(world: World) -> None:
@@ -87,6 +92,7 @@ async def test_odd_settings_of_go_get_the_command_that_mends_them(world: World) 
         "GOPRIVATE": "export GOPRIVATE=git.corp.example",
         "SSL_CERT_FILE": "unset SSL_CERT_FILE",
     }
+    assert "hint: run `unset GOFLAGS`\n" in (await world.p2pmods("doctor", GOFLAGS="-mod=vendor")).out
     assert await crosses(world, GOPROXY="off", P2PMODS_UPSTREAM="", GOSUMDB="off", P2PMODS_SUMDB="") == {
         "GOPROXY": "unset GOPROXY",
         "checksums": "unset GOSUMDB",
@@ -152,8 +158,8 @@ def test_go_asks_where_no_node_is(home: Path) -> None:
     elsewhere: Any = SimpleNamespace(api="http://127.0.0.1:4000")
     ours = {"GOPROXY": "http://127.0.0.1:3070|direct"}
     assert check_goproxy(config, ours, there).cure is None
-    assert check_goproxy(config, ours, None).cure == "p2pmods up, or for each login: p2pmods service install"
-    assert check_goproxy(config, ours, elsewhere).cure == "p2pmods stop, then start it again"
+    assert re.search("`p2pmods up`.*`p2pmods service install`", check_goproxy(config, ours, None).cure or "")
+    assert "`p2pmods stop`" in (check_goproxy(config, ours, elsewhere).cure or "")
     assert check_goproxy(config_of(home, listen="127.0.0.1:4000"), ours, elsewhere).cure == "p2pmods setup"
     assert check_goproxy(config, {"GOPROXY": "direct"}, there).cure == "p2pmods setup"
     assert check_goproxy(config_of(home, cooldown="7d"), ours, there).cure == "p2pmods setup --strict"
@@ -171,7 +177,7 @@ def report_of(**changes: Any) -> dict[str, Any]:
         "held": {"unproven": 3},
         "upstream": {"state": "online"},
         "sumdb": {"name": "sum.golang.org", "state": "ok"},
-        "mesh": {"state": "on", "role": "director", "mdns": True, "unreached": [], "reluctance": None},
+        "mesh": {"state": "on", "role": "director", "mdns": True, "unreached": [], "reluctance": None, "offered": 0},
         "peers": [{"state": "alive", "node_id": "fpqapaj7xx", "name": "ada-laptop", "version": "9.9"}],
         "health": {
             "clock_error": 2.0,
@@ -214,9 +220,9 @@ EXPIRED = [{"host": "proxy.example:443", "reason": "certificate verify failed: c
         ({"sumdb__state": "frozen"}, "checksums", "p2pmods alarms"),
         ({"sumdb__state": "off"}, "checksums", "p2pmods stop"),
         ({"sumdb__state": "unreached"}, "checksums", "mirror"),
-        ({"health__clock_error": -4000.0}, "clock", "set it"),
-        ({"mesh__unreached": [{"address": "h:1", "reason": "refused"}]}, "peers", "is p2pmods up there"),
-        ({"mesh__role": "leaf"}, "firewall", "open port 3071 here, TCP and UDP"),
+        ({"health__clock_error": -4000.0}, "clock", "time synchronization"),
+        ({"mesh__unreached": [{"address": "h:1", "reason": "refused"}]}, "peers", "running on that peer"),
+        ({"mesh__role": "leaf"}, "firewall", "TCP and UDP on port 3071"),
         ({"health__silent": 2, "health__vpn": None}, "network", "--peer"),
         ({"health__silent": 2}, "network", "VPN"),
         ({"health__mdns": "Address already in use"}, "mDNS", "5353"),
@@ -259,15 +265,15 @@ def test_a_network_file_system_is_told_from_what_lies_in_it(tmp_path: Path) -> N
 def test_a_full_slow_or_closed_disk_is_a_cross(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert check_disk(tmp_path, None).cure is None
     assert check_disk(tmp_path / "not yet" / "there", None).cure is None
-    assert "make room" in (check_disk(tmp_path, "No space left on device").cure or "")
+    assert "free up" in (check_disk(tmp_path, "No space left on device").cure or "")
     monkeypatch.setattr(disk_check, "write_time", lambda _: 3.0)
-    assert "takes 3.0 s" in check_disk(tmp_path, None).text
+    assert "took 3.0 s" in check_disk(tmp_path, None).text
 
     def closed(_: Path) -> float:
         raise PermissionError(13, os.strerror(13))
 
     monkeypatch.setattr(disk_check, "write_time", closed)
-    assert "cannot be written" in check_disk(tmp_path, None).text
+    assert "cannot write" in check_disk(tmp_path, None).text
     monkeypatch.setattr(disk_check.shutil, "disk_usage", lambda _: SimpleNamespace(free=10_000_000))
     assert "only 10 MB" in check_disk(tmp_path, None).text
 
@@ -276,5 +282,5 @@ def test_it_names_who_runs_another_version_and_who_needs_one(home: Path) -> None
     def versions(report: dict[str, Any]) -> str:
         return next(one.text for one in node_findings(report, config_of(home)) if one.name == "versions")
 
-    assert versions(report_of()) == f"each peer understands this node, {__version__}; others: ada-laptop 9.9"
-    assert versions(report_of(health__outdated=["fpqapaj7xx"])) == "1 peer did not know a question: ada-laptop"
+    assert versions(report_of()) == f"{__version__}, no incompatible peers (other versions: ada-laptop 9.9)"
+    assert re.fullmatch("1 peer too old.*: ada-laptop", versions(report_of(health__outdated=["fpqapaj7xx"])))

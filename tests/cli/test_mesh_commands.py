@@ -14,6 +14,7 @@ from p2pmods.cli.commands.mesh import human_offered, human_peers
 from p2pmods.cli.live_status import status_line
 from p2pmods.cli.node_lease import _environment, node_command
 from p2pmods.testing import upstream_faults as faults
+from tests.cli.reports import row, squeezed
 from tests.cli.world import COLOUR, GREET, World, read_until
 
 if TYPE_CHECKING:
@@ -89,7 +90,7 @@ async def test_peers_shows_who_is_there_and_what_went_to_and_fro(room: Room) -> 
     await room.told("ann", "get", str(GREET))
     await room.wait("ann", "offered", lambda report: len(report["files"]) == 2)
     got = await room.told("bob", "get", str(GREET))
-    assert "1 module from 1 colleague (" in got
+    assert "1 module from 1 teammate (" in got
     [ann] = (await room.say("bob", "peers"))["peers"]
     assert ann["node_id"] == room.facts("ann")["node_id"]
     assert ann["address"] == room.facts("ann")["peer"]
@@ -108,18 +109,18 @@ async def test_peers_shows_who_is_there_and_what_went_to_and_fro(room: Room) -> 
 async def test_a_peer_is_called_by_its_name_wherever_a_person_reads_of_it(world: World) -> None:
     room = Room(world)
     with room.up("bob"), room.up("ann", "bob", flags=("--name", "Ada's laptop")) as said:
-        assert "called        Ada's laptop, by colleagues and on this network" in "\n".join(said)
-        assert "name         Ada's laptop" in await room.told("ann", "status")
+        assert row("\n".join(said), "Node name").startswith("Ada's laptop (visible to")
+        assert row(await room.told("ann", "status"), "Name") == "Ada's laptop"
         await room.told("ann", "get", str(GREET))
         await room.wait("ann", "offered", lambda report: len(report["files"]) == 2)
         [ann] = (await room.wait("bob", "peers", lambda report: any(p["name"] for p in report["peers"])))["peers"]
         await room.told("bob", "get", str(GREET))
-        assert "\nAda's laptop  alive" in await room.told("bob", "peers")
-        assert "1 there: Ada's laptop (" in await room.told("bob", "status")
-        assert "1 other node there: Ada's laptop\n" in await room.told("bob", "doctor")
-        assert "known (Ada's laptop)" in await room.told("bob", "get", "example.com/none@v1.0.0", status=1)
+        assert "\nAda's laptop  online" in await room.told("bob", "peers")
+        assert "1 online (Ada's laptop)" in await room.told("bob", "status")
+        assert "1 online (Ada's laptop)\n" in await room.told("bob", "doctor")
+        assert "not available from Ada's laptop" in await room.told("bob", "get", "example.com/none@v1.0.0", status=1)
     why = await room.told("bob", "why", str(GREET))
-    assert f"from    peer Ada's laptop ({ann['node_id'][:8]}), 2" in why, "also after both have stopped"
+    assert f"peer Ada's laptop ({ann['node_id'][:8]}), 2" in why, "also after both have stopped"
 
 
 async def test_status_is_as_scripts_expect_it_and_tells_of_the_mesh(room: Room) -> None:
@@ -130,7 +131,7 @@ async def test_status_is_as_scripts_expect_it_and_tells_of_the_mesh(room: Room) 
     assert report["given"] == {"files": 0, "bytes": 0}
     assert report["mesh"]["state"] == "on"
     said = await room.told("ann", "status")
-    assert "peers        1 there" in said
+    assert row(said, "Peers").startswith("1 online")
     assert SECRET not in said
     assert SECRET not in await room.told("ann", "status", "--json")
 
@@ -153,20 +154,20 @@ async def test_what_is_paused_is_neither_offered_nor_given_until_resumed(room: R
 async def test_what_a_laptop_fetched_is_at_the_seed_when_the_laptop_and_the_upstream_are_gone(world: World) -> None:
     room = Room(world)
     with room.up("seed", flags=("--seed", "--disk-limit", "2GB")) as said:
-        assert "0 modules, 0 B of at most 2.0 GB" in "\n".join(said)
-        assert "seed          keeps copies of what others fetch" in "\n".join(said)
+        assert row("\n".join(said), "Cache") == "0 modules, 0 B (limit 2.0 GB)"
+        assert "replicates" in row("\n".join(said), "Seed")
         with room.up("ann", "seed"):
             await room.wait("seed", "peers", lambda report: [p["state"] for p in report["peers"]] == ["alive"])
             assert "1 module from upstream" in await room.told("ann", "get", str(GREET))
             report = await room.wait("seed", "status", lambda report: report["mesh"]["seed"]["copied"] == 1)
             assert report["mesh"]["seed"] == {"copied": 1, "waiting": 0, "problem": None}
-            assert "seed         1 module copied, 0 waiting" in await room.told("seed", "status")
+            assert row(await room.told("seed", "status"), "Seed") == "1 module replicated, 0 queued"
             await room.wait("seed", "offered", lambda report: len(report["files"]) == 2)
         asked = list(world.upstream.requests)
         world.upstream.fault("", faults.status(500))
         with room.up("bob", "seed"):
             await room.wait("bob", "peers", lambda report: "alive" in [p["state"] for p in report["peers"]])
-            assert "1 module from 1 colleague (" in await room.told("bob", "get", str(GREET))
+            assert "1 module from 1 teammate (" in await room.told("bob", "get", str(GREET))
     assert sum(path.endswith("greet/@v/v1.0.0.zip") for path in asked) == 1
     assert (room.data("seed") / "seed.json").is_file()
 
@@ -193,7 +194,7 @@ async def test_the_source_of_a_peers_files_is_its_node_id(room: Room) -> None:
     assert files["zip"]["source"]["kind"] == "peer"
     assert files["zip"]["source"]["id"] == ann
     assert {item["kind"] for item in files["zip"]["evidence"]} == {"sumdb"}
-    assert f"from    peer {ann}" in await room.told("bob", "why", str(GREET))
+    assert f"Source peer {ann}" in squeezed(await room.told("bob", "why", str(GREET)))
 
 
 async def test_what_is_missing_names_who_held_it_last(world: World) -> None:
@@ -214,32 +215,36 @@ async def test_up_says_the_swarm_where_it_is_found_and_what_it_shares(world: Wor
     with room.up("ann"), room.up("bob", "ann") as lines:
         said = "\n".join(lines)
         peer = room.facts("bob")["peer"]
-    assert "swarm         tests, whose members need its secret" in said
-    assert f"found at      {peer} (TCP and UDP), and not by mDNS, which is off" in said
-    assert "shares        gives others what the checksum database proves" in said
-    assert "asks them for all but what a private pattern matches" in said
+    assert row(said, "Swarm") == "tests (team)"
+    assert row(said, "Peer address") == f"{peer} (TCP and UDP)"
+    assert row(said, "Discovery").startswith("mDNS is off; configured peers: 127.0.0.1:")
+    assert "verified" in row(said, "Uploads")
+    assert "private pattern" in row(said, "Requests")
     assert SECRET not in said
 
 
 async def test_alone_off_and_without_a_node_are_three_clear_answers(world: World) -> None:
     room = Room(world)
-    assert "no mesh: no node runs" in await room.told("ann", "peers")
-    assert await room.say("ann", "peers") == {"mesh": {"state": "off", "problem": "no node runs"}, "peers": []}
-    assert "no node runs" in await room.told("ann", "pause", status=1)
-    assert "no node runs" in await room.told("ann", "offered", status=1)
+    assert "not running" in await room.told("ann", "peers")
+    assert await room.say("ann", "peers") == {
+        "mesh": {"state": "off", "problem": "the node is not running"},
+        "peers": [],
+    }
+    assert "not running" in await room.told("ann", "pause", status=1)
+    assert "not running" in await room.told("ann", "offered", status=1)
     with room.up("ann"):
-        assert "no other node is there" in await room.told("ann", "peers")
-        assert "nothing is offered yet" in await room.told("ann", "offered")
+        assert "none online" in await room.told("ann", "peers")
+        assert "Nothing is offered yet" in await room.told("ann", "offered")
     with world.started("up", "--data", room.data("ann")) as process:
         await trio.to_thread.run_sync(read_until, process, "ready ")
-        assert "no mesh: switched off" in await room.told("ann", "peers")
-        assert "nothing to pause" in await room.told("ann", "pause", status=1)
+        assert "--no-mesh" in row(await room.told("ann", "peers"), "Peer sharing")
+        assert "cannot pause" in await room.told("ann", "pause", status=1)
         assert (await room.say("ann", "status"))["peer"] is None
 
 
 async def test_the_public_swarm_is_not_joined_with_another_checksum_database(world: World) -> None:
     ended = [line async for line in _start_lines(world, **{**MESHED, "P2PMODS_SWARM": "public"})]
-    assert any("mesh          off (the public swarm has the public checksum database" in line for line in ended)
+    assert row("\n".join(ended), "Peer sharing").startswith("off: this node uses a custom checksum database")
 
 
 async def _start_lines(world: World, **env: Any) -> AsyncIterator[str]:
@@ -279,8 +284,22 @@ def test_nothing_of_a_peer_reaches_the_terminal_as_it_is() -> None:
 def test_what_is_not_offered_for_a_while_is_not_said_to_lack_a_proof() -> None:
     why = "the connection is metered"
     said = human_offered({"mesh": mesh(reluctance=why), "files": [], "bytes": 0})
-    assert said == [f"nothing is offered now: {why}"]
-    assert "has a proof" in human_offered({"mesh": mesh(reluctance=None), "files": [], "bytes": 0})[0]
+    assert said == [f"Nothing is offered because uploads are suspended ({why})."]
+    assert "verified" in human_offered({"mesh": mesh(reluctance=None), "files": [], "bytes": 0})[0]
+
+
+def test_offered_counts_go_mod_files_without_a_zip_separately() -> None:
+    names = (("a", "mod"), ("a", "zip"), ("b", "mod"), ("c", "mod"))
+    files = [{"module": module, "version": "v1.0.0", "kind": kind, "bytes": 5} for module, kind in names]
+    assert "1 module and 2 separate go.mod files" in human_offered({"mesh": mesh(), "files": files, "bytes": 20})[-1]
+
+
+@pytest.mark.parametrize(("new_keys", "count"), [({"zips": 2}, 4), ({}, 10)], ids=["current node", "older node"])
+def test_the_live_line_counts_modules_that_have_a_zip(new_keys: dict[str, int], count: int) -> None:
+    amount = {"modules": 5, "bytes": 1, **new_keys}
+    held = {**amount, "unproven": 0, "module_cache": amount}
+    status = {"held": held, "traffic": {}, "upstream": {"state": "online"}, "peers": [], "mesh": mesh(), "alarms": []}
+    assert f" {count} modules cached" in status_line(status)
 
 
 def test_the_live_line_counts_the_peers_that_are_there() -> None:
@@ -293,11 +312,11 @@ def test_the_live_line_counts_the_peers_that_are_there() -> None:
         "mesh": mesh(state="paused"),
         "alarms": [],
     }
-    assert "2 peers · giving is paused" in status_line(status)
-    short = status_line({**status, "alarms": [{}]}, 79)
-    assert short.startswith("1 ALARM: p2pmods alarms · 2 peers · giving is paused · 1 module, 1 B held")
-    assert len(short) < 80
+    assert "2 peers · uploads paused" in status_line(status)
+    short = status_line({**status, "alarms": [{}]}, 89)
+    assert short.startswith("1 ALARM (run `p2pmods alarms`) · 2 peers · uploads paused · 1 module cached")
+    assert len(short) < 90
     seed = {"copied": 120, "waiting": 3, "problem": EVIL}
     line = status_line({**status, "mesh": mesh(seed=seed)})
-    assert "seed: 120 modules copied, 3 waiting; copies nothing now: " in line
+    assert "seed: 120 modules replicated, 3 queued (suspended: " in line
     assert "\x1b" not in line

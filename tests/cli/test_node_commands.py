@@ -19,6 +19,7 @@ import trio
 from p2pmods.config.setup_record import SetupRecord, write_setup_record
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.trust.evidence import SourceKind
+from tests.cli.reports import is_one_error, row
 from tests.cli.world import COLOUR, GREET, NEWER, World, read_until, wait_for
 from tests.scripts import script
 
@@ -50,7 +51,7 @@ async def test_up_says_what_it_found_and_that_it_is_ready(world: World) -> None:
         assert url.startswith("http://127.0.0.1:")
         said = "\n".join(lines)
         assert "p2pmods run -- go build ./..." in said
-        assert f"always        P2PMODS_DATA={world.data} p2pmods setup " in said
+        assert f"`P2PMODS_DATA={world.data} p2pmods setup`" in said
         assert world.upstream.url in said
         node = json.loads((world.data / "node.json").read_text())
         assert node["api"] == url
@@ -64,10 +65,9 @@ async def test_up_says_what_it_found_and_that_it_is_ready(world: World) -> None:
         assert not (world.data / "node.json").exists()
 
 
-async def held_lines(world: World, env: dict[str, str]) -> list[str]:
-    """What `status` says from `held` on, without its columns."""
-    lines = [" ".join(line.split()) for line in (await world.p2pmods("status", **env)).out.splitlines()]
-    return lines[next(index for index, line in enumerate(lines) if line.startswith("held ")) :][:2]
+async def cached_modules(world: World, env: dict[str, str]) -> str:
+    """Return what `status` says about the cached modules."""
+    return row((await world.p2pmods("status", **env)).out, "Modules")
 
 
 async def test_what_lies_in_the_module_cache_is_held_and_said_to_lie_there(world: World) -> None:
@@ -79,17 +79,15 @@ async def test_what_lies_in_the_module_cache_is_held_and_said_to_lie_there(world
     env = {"P2PMODS_MODULE_CACHE": str(cache)}
     with world.started("up", **env) as process:
         lines = await trio.to_thread.run_sync(read_until, process, "ready ")
-        assert any(line.startswith(f"module cache  {cache}: 2 modules, ") for line in lines)
-        told = await held_lines(world, env)
-        assert told[0].startswith("held 2 modules, 3 files, ")
-        assert told[0].endswith(": all in go's module cache")
+        assert row("\n".join(lines), "Go's module cache").startswith(f"{cache} (1 module, "), "a go.mod is no module"
+        assert (await cached_modules(world, env)).startswith("1 (all served from Go's module cache, ")
         assert (await world.p2pmods("get", str(GREET), str(NEWER), **env)).status == 0
-        running = await held_lines(world, env)
+        running = await cached_modules(world, env)
         held = json.loads((await world.p2pmods("status", "--json", **env)).out)["held"]
     assert (held["modules"], held["module_cache"]["modules"], held["module_cache"]["files"]) == (2, 1, 1)
-    assert running[0].startswith("held 3 modules, 7 files, ")
-    assert running[1] == "1 module of it in go's module cache alone"
-    assert await held_lines(world, env) == running  # from disk
+    assert (held["zips"], held["module_cache"]["zips"]) == (1, 1)
+    assert running.startswith("2 (1 of them served from Go's module cache, ")
+    assert await cached_modules(world, env) == running  # from disk
     without = json.loads((await world.p2pmods("status", "--json", P2PMODS_MODULE_CACHE="off")).out)["held"]
     assert (without["modules"], without["module_cache"]) == (2, None)
 
@@ -103,7 +101,7 @@ async def test_a_node_json_that_leads_to_the_node_of_another_is_left_behind(
     (restored / "node.json").write_text(json.dumps({**facts, "token": "of an earlier job"}))
     done = await world.p2pmods("run", "--data", restored, "--", sys.executable, "-c", "")
     assert (done.status, done.err.count("\n")) == (0, 1)
-    assert "no module was needed" in done.err
+    assert "no modules downloaded" in done.err
 
 
 @pytest.mark.posix("a variable before a command")
@@ -111,9 +109,9 @@ async def test_up_does_not_ask_for_a_set_up_that_was_done(world: World) -> None:
     write_setup_record(world.data, SetupRecord("http://127.0.0.1:3070", "", None, world.upstream.url, None))
     with world.started("up") as process:
         lines = await trio.to_thread.run_sync(read_until, process, "ready ")
-    [said] = [line for line in lines if line.startswith("always ")]
-    undo = f"P2PMODS_DATA={world.data} p2pmods setup --undo"
-    assert said == f"always        set up, go asks this node first    ({undo} ends that)"
+    said = "\n".join(lines)
+    assert f"`P2PMODS_DATA={world.data} p2pmods setup --undo`" in said
+    assert "p2pmods setup`" not in said
 
 
 @pytest.mark.posix("signals")
@@ -129,7 +127,7 @@ async def test_up_ends_cleanly_on_ctrl_c(world: World, up: subprocess.Popen[str]
 async def test_a_second_node_on_the_same_data_is_refused_in_one_line(world: World, up: subprocess.Popen[str]) -> None:
     ended = await world.p2pmods("up")
     assert ended.status == 1
-    assert len(ended.err.splitlines()) == 1
+    assert is_one_error(ended.err)
     assert str(up.pid) in ended.err
 
 
@@ -138,8 +136,8 @@ async def test_a_taken_port_says_by_whom_and_what_to_do(world: World) -> None:
         port = taken.getsockname()[1]
         ended = await world.p2pmods("up", "--listen", f"127.0.0.1:{port}")
     assert ended.status == 1
-    assert len(ended.err.splitlines()) == 1
-    assert f"127.0.0.1:{port} is taken by" in ended.err
+    assert is_one_error(ended.err)
+    assert f"127.0.0.1:{port}: the port is in use by" in ended.err
     assert "--listen" in ended.err
     if sys.platform == "linux":
         assert f"process {os.getpid()}" in ended.err
@@ -156,23 +154,23 @@ async def test_get_fetches_and_status_why_verify_and_rm_tell_of_it(world: World,
     got = await world.p2pmods("get", str(GREET), "example.com/Colour/v2@latest")
     assert got.status == 0, got.err
     assert got.out.startswith("2 modules from upstream (")
-    assert got.out.endswith("), all proven\n")
+    assert got.out.endswith("), all verified\n")
     report = json.loads((await world.p2pmods("status", "--json")).out)
     assert report["held"]["modules"] == 2
     assert report["held"]["unproven"] == 0
     assert report["traffic"]["upstream"]["files"] == 6
     assert report["upstream"]["state"] == "online"
     human = (await world.p2pmods("status")).out
-    assert "2 modules" in human
+    assert row(human, "Modules") == "2"
     assert 0 < report["held"]["bytes"] < report["held"]["limit"] <= 10 * 10**9
     why = json.loads((await world.p2pmods("why", str(COLOUR), "--json")).out)
     assert [file["name"] for file in why["files"]] == ["info", "mod", "zip"]
     said = (await world.p2pmods("why", str(COLOUR))).out
-    assert "proven by sum.test.example: record 1 of tree 6" in said
+    assert "yes, against sum.test.example (record 1, tree size 6)" in said
     assert world.upstream.url in said
     verified = await world.p2pmods("verify", "--all")
     assert verified.status == 0
-    assert "6 files read again" in verified.out
+    assert "Checked 6 files" in verified.out
     removed = await world.p2pmods("rm", str(GREET))
     assert removed.status == 0
     assert (await world.p2pmods("rm", "example.com/other@v1.0.0")).status == 1
@@ -190,8 +188,8 @@ async def test_the_same_from_disk_when_no_node_runs(world: World) -> None:
     assert report["held"]["modules"] == 1
     assert report["traffic"]["upstream"]["files"] == 3
     assert 0 < report["held"]["bytes"] < report["held"]["limit"] <= 10 * 10**9
-    assert "this is from disk" in (await world.p2pmods("status")).out
-    assert "proven by" in (await world.p2pmods("why", str(GREET))).out
+    assert "not running" in (await world.p2pmods("status")).out
+    assert "yes, against" in (await world.p2pmods("why", str(GREET))).out
     assert (await world.p2pmods("why", str(COLOUR))).status == 1
     assert (await world.p2pmods("verify", str(GREET))).status == 0
     [zip_file] = (world.data / "modules").rglob("*.zip")
@@ -199,7 +197,7 @@ async def test_the_same_from_disk_when_no_node_runs(world: World) -> None:
     zip_file.write_bytes(zip_file.read_bytes()[:-1] + b"x")
     damaged = await world.p2pmods("verify", "--all")
     assert damaged.status == 1
-    assert f"BAD  {GREET}.zip" in damaged.out
+    assert f"{GREET}.zip  corrupt" in damaged.out
     assert (await world.p2pmods("rm", str(GREET))).status == 0
     assert json.loads((await world.p2pmods("status", "--json")).out)["held"]["files"] == 0
 
@@ -211,7 +209,7 @@ async def test_where_no_node_ever_ran_nothing_is_made_by_looking(world: World) -
     for command in (["why", str(GREET)], ["verify", "--all"], ["rm", str(GREET)]):
         ended = await world.p2pmods(*command)
         assert ended.status == 1
-        assert len(ended.err.splitlines()) == 1
+        assert is_one_error(ended.err)
     assert not world.data.exists()
 
 
@@ -238,7 +236,7 @@ async def test_get_says_what_it_could_not_have(world: World, up: subprocess.Pope
         "example.com/a@b/../c",
     ):
         ended = await world.p2pmods("get", wrong)
-        assert (ended.status, len(ended.err.splitlines())) == (2, 1), wrong
+        assert (ended.status, is_one_error(ended.err)) == (2, True), wrong
 
 
 @pytest.mark.posix("a variable before a command")
@@ -291,7 +289,7 @@ async def test_why_without_a_version_lists_what_is_held(world: World, is_up: boo
         assert (await world.p2pmods("get", str(GREET), str(NEWER), str(COLOUR))).status == 0
         for name, modules in ((GREET.path, {GREET, NEWER}), ("colour", {COLOUR})):
             found = await world.p2pmods("why", name)
-            assert {line.split()[0] for line in found.out.splitlines()[:-1]} == set(map(str, modules))
+            assert {line.split()[0] for line in found.out.splitlines()[1:-1]} == set(map(str, modules))
             assert "p2pmods why MODULE@VERSION" in found.out
         nothing = await world.p2pmods("why", "nothing")
         assert (nothing.status, nothing.out) == (1, "")
@@ -306,9 +304,9 @@ async def test_run_tells_what_came_from_where(world: World) -> None:
     assert first.err.splitlines()[-1].startswith("p2pmods: 2 modules from upstream (")
     assert json.loads(first.out[: first.out.index("\n}") + 2])["Path"] == "example.com/greet" or first.out
     again = await world.p2pmods("run", "go", "mod", "download", cwd=project)
-    assert again.err == "p2pmods: no module was needed from here (run --fresh shows a download)\n"
+    assert again.err == "p2pmods: no modules downloaded (`--fresh` bypasses Go's module cache)\n"
     fresh = await world.p2pmods("run", "--fresh", "go", "mod", "download", cwd=project)
-    assert fresh.err.splitlines()[-1].startswith("p2pmods: 2 modules from this machine (")
+    assert fresh.err.splitlines()[-1].startswith("p2pmods: 2 modules from the local cache (")
 
 
 @pytest.mark.go
@@ -316,7 +314,7 @@ async def test_run_uses_the_node_that_runs(world: World, up: subprocess.Popen[st
     project = world.project(GREET)
     ended = await world.p2pmods("run", "--no-mesh", "--peer", "127.0.0.1:9", "go", "mod", "download", cwd=project)
     assert ended.status == 0
-    assert "a node is running already; --no-mesh, --peer changes nothing" in ended.err
+    assert "warning: ignoring --no-mesh, --peer" in ended.err
     assert json.loads((await world.p2pmods("status", "--json")).out)["held"]["modules"] == 1
     assert up.poll() is None
 
@@ -368,7 +366,7 @@ async def test_what_the_shell_of_a_command_calls_private_is_so_to_the_node_that_
     world.add(SECRET)
     done = await world.p2pmods("check", world.project(SECRET), **said)
     assert done.status == 1
-    assert f"{SECRET.path} (said by a command's shell, or a former swarm)" in (await world.p2pmods("status")).out
+    assert f"{SECRET.path} (from a command's environment" in (await world.p2pmods("status")).out
     ask = "import os, sys, urllib.request as u; u.urlopen(os.environ['GOPROXY'] + sys.argv[1])"
     done = await world.p2pmods("run", "--", sys.executable, "-c", ask, f"/{SECRET.path}/@v/list", **said)
     assert done.status == 1
@@ -381,7 +379,7 @@ async def test_a_private_flag_counts_for_a_node_that_runs(world: World, up: subp
     world.add(SECRET)
     done = await world.p2pmods("get", str(SECRET), "--private", f"https://{SECRET.path}.git")
     assert done.status == 1
-    assert "changes nothing" not in done.err
+    assert "ignoring" not in done.err
     assert not [path for path in world.upstream.requests if "secret" in path]
 
 
@@ -420,7 +418,7 @@ async def test_run_has_the_commands_status_and_stdout(world: World) -> None:
 async def test_a_command_that_does_not_exist_is_127_and_starts_nothing(world: World) -> None:
     ended = await world.p2pmods("run", "no-such-command-anywhere")
     assert ended.status == 127
-    assert len(ended.err.splitlines()) == 1
+    assert is_one_error(ended.err)
     assert not world.data.exists()
 
 
@@ -429,8 +427,8 @@ async def test_a_node_that_cannot_start_is_one_line(world: World) -> None:
         taken = f"127.0.0.1:{server.getsockname()[1]}"
         ended = await world.p2pmods("run", "--listen", taken, sys.executable, "-c", "")
     assert ended.status == 1
-    assert f"the node did not start: {taken} is taken by" in ended.err
-    assert len(ended.err.splitlines()) == 1
+    assert f"failed to start the node: cannot listen on {taken}: the port is in use" in ended.err
+    assert is_one_error(ended.err)
 
 
 @pytest.mark.parametrize("command", [("run", sys.executable, "-c", ""), ("get", str(GREET))])
@@ -439,8 +437,8 @@ async def test_a_wrong_setting_is_wrong_usage_of_whatever_starts_the_node(
 ) -> None:
     ended = await world.p2pmods(command[0], "--sumdb", "rubbish", *command[1:])
     assert ended.status == 2
-    assert "the node did not start: sumdb" in ended.err
-    assert len(ended.err.splitlines()) == 1
+    assert "failed to start the node: invalid" in ended.err
+    assert is_one_error(ended.err)
 
 
 WAITING = "import sys; print('waiting', flush=True); sys.stdin.read(); import time; time.sleep(60)"

@@ -67,9 +67,10 @@ def test_the_table_of_peers_fits() -> None:
     counts = {"files": 1201, "bytes": 181_000_000}
     peer = {"node_id": NODE, "name": "adas-thinkpad-x1", "version": "0.1.0", "state": "suspect", "rtt_ms": 1.2}
     peer["address"] = "192.168.1.20:38125"
-    mesh = {"state": "on", "swarm": "public", "role": "director", "mdns": True}
+    mesh = {"state": "on", "swarm": "public", "role": "director", "mdns": True, "offered": 0}
     report = {"mesh": mesh, "peers": [{**peer, "given": counts, "received": counts}]}
-    narrow, wide = (human_peers(report, "10.0.0.1:3071", width)[-1] for width in (80, None))
-    assert len(narrow) <= 80 < len(wide)
+    narrow, medium, wide = (human_peers(report, "10.0.0.1:3071", width)[-1] for width in (80, 100, None))
+    assert len(narrow) <= 80 < len(medium) <= 100 < len(wide)
     assert "1,201 files" in wide
-    assert narrow.endswith("181 MB  181 MB    0.1.0")
+    assert medium.split()[-5:] == ["181", "MB", "181", "MB", "0.1.0"]
+    assert narrow.endswith("181 MB  181 MB")

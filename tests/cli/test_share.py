@@ -10,6 +10,7 @@ import pytest
 import trio
 
 from p2pmods.gomod.module import ModuleVersion
+from tests.cli.reports import is_one_error
 from tests.cli.world import GREET, World, read_until
 
 if TYPE_CHECKING:
@@ -43,7 +44,7 @@ async def test_go_alone_gets_and_builds_with_the_line(world: World, tmp_path: Pa
         assert done.returncode == 0, done.stderr.decode()
         assert "v1.1.0" in (pupil / "go.sum").read_text()
         assert len(world.upstream.requests) == asked
-        await trio.to_thread.run_sync(read_until, teacher, "127.0.0.1 is here")
+        await trio.to_thread.run_sync(read_until, teacher, "127.0.0.1 started")
         teacher.send_signal(signal.SIGINT)
         said, complaints = await trio.to_thread.run_sync(teacher.communicate)
     assert said, complaints
@@ -80,13 +81,13 @@ async def test_the_release_of_this_machines_go_is_fetched(world: World, go_comma
 @pytest.mark.parametrize(
     ("flags", "complaint"),
     [
-        (["--get", "go1.99", "--for", "plan9"], "--for takes windows, macos, linux"),
-        (["--get", "go1.98"], "no release of go1.98 is known"),
-        (["--address", "192.0.2.1"], "this machine has no such address"),
+        (["--get", "go1.99", "--for", "plan9"], "windows, macos, linux"),
+        (["--get", "go1.98"], "no release of go1.98"),
+        (["--address", "192.0.2.1"], "192.0.2.1"),
     ],
 )
 async def test_what_cannot_be_shared_is_said_in_a_line(world: World, flags: list[str], complaint: str) -> None:
     done = await world.p2pmods("share", *flags)
     assert done.status != 0
     assert complaint in done.err
-    assert done.err.count("\n") == 1
+    assert is_one_error(done.err)

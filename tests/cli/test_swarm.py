@@ -16,6 +16,7 @@ from p2pmods.cli.main import run
 from p2pmods.config.own_swarms import parse_invitation
 from p2pmods.hints import command_line
 from p2pmods.testing import upstream_faults as faults
+from tests.cli.reports import is_one_error
 from tests.cli.world import GREET, World, read_until
 
 if TYPE_CHECKING:
@@ -76,17 +77,17 @@ async def test_two_commands_open_a_colleagues_cache(world: World, ann: Person, b
         line = created.out.splitlines()[-1]
         assert line.startswith("p2pmods swarm join office:")
         joined = await bob.types("swarm", "join", line)
-        assert (joined.status, joined.out.splitlines()[0]) == (0, "joined office: 1 member connected"), joined
+        assert (joined.status, joined.out.splitlines()[0]) == (0, "Joined team office (1 teammate online)."), joined
         assert [(one["name"], one["members"]) for one in await bob.swarms()] == [("bob", 0), ("office", 1)]
         got = await bob.types("get", str(project))
-        assert "from 1 colleague" in got.out + got.err, got
-        assert (await bob.types("swarm", "leave", "office")).out == "left office, and forgot its secret\n"
+        assert "from 1 teammate" in got.out + got.err, got
+        assert (await bob.types("swarm", "leave", "office")).out == "Left team office and deleted its secret.\n"
         assert [one["name"] for one in await bob.swarms()] == ["bob"]
 
 
 async def test_without_a_node_the_line_names_where_the_next_one_will_be(ann: Person, bob: Person) -> None:
     created = await ann.types("swarm", "create", "office")
-    assert "no node runs" in created.out
+    assert "not running" in created.out
     [peer] = parse_invitation(created.out.splitlines()[-1]).peers
     assert (await bob.types("swarm", "join", created.out.splitlines()[-1])).status == 0
     with ann.up() as process:
@@ -108,23 +109,23 @@ async def test_a_new_secret_reaches_who_is_there_and_the_line_who_is_not(
             await trio.to_thread.run_sync(read_until, process, "ready ")
         await ann.types("swarm", "create", "office", "--private", "git.corp.example")
         old = (await ann.types("swarm", "invite", "office")).out.splitlines()[-1]
-        assert (await bob.types("swarm", "join", old)).out.startswith("joined office: 1 member connected")
+        assert (await bob.types("swarm", "join", old)).out.startswith("Joined team office (1 teammate")
         await cat.types("swarm", "join", old)
         changed = await bob.types("swarm", "rotate", "office")
-        assert changed.out.splitlines()[0] == "office has a new secret; 1 connected member took it"
+        assert "sent it to 1 online teammate." in changed.out.splitlines()[0]
         new = changed.out.splitlines()[-1]
         shown = (await ann.types("swarm", "invite", "office")).out.splitlines()[-1]
         assert parse_invitation(shown).secret == parse_invitation(new).secret != parse_invitation(old).secret
-        assert "joined office" in (await cat.types("swarm", "join", new)).out, "in place of the old one"
+        assert "Joined team office" in (await cat.types("swarm", "join", new)).out, "in place of the old one"
         refused = await ann.types("swarm", "join", old)
         assert "another swarm office: nothing was changed" in refused.err, "the old line leads nowhere"
         for without in ("", "zzz"):  # an unset variable of the shell puts nobody out, and nobody's secret changes
             ended = await ann.types("swarm", "rotate", "office", "--without", without)
-            assert (ended.status in (1, 2), ended.out, ended.err.count("\n")) == (True, "", 1)
+            assert (ended.status in (1, 2), ended.out, is_one_error(ended.err)) == (True, "", True)
         assert (await ann.types("swarm", "invite", "office")).out.splitlines()[-1] == shown
         out = json.loads((await bob.types("status", "--json")).out)["node_id"]
         changed = await ann.types("swarm", "rotate", "office", "--without", out[:8])
-        assert re.fullmatch(rf".*\b{out[:8]}\b.* is out", changed.out.splitlines()[0])
+        assert re.fullmatch(rf"Revoked .*\b{out[:8]}\b.*", changed.out.splitlines()[0])
         assert parse_invitation((await bob.types("swarm", "invite", "office")).out.splitlines()[-1]).secret == (
             parse_invitation(shown).secret
         )
@@ -133,7 +134,7 @@ async def test_a_new_secret_reaches_who_is_there_and_the_line_who_is_not(
 async def test_without_a_node_a_new_secret_is_for_the_next_start(ann: Person) -> None:
     old = parse_invitation((await ann.types("swarm", "create", "office")).out.splitlines()[-1])
     changed = await ann.types("swarm", "rotate", "office")
-    assert "0 connected members took it" in changed.out
+    assert "0 online teammates" in changed.out
     assert parse_invitation(changed.out.splitlines()[-1]).secret != old.secret
     assert (await ann.types("swarm", "rotate", "office", "--without", "abc")).status == 1
 
@@ -168,8 +169,8 @@ async def test_who_is_invited_has_the_private_paths_in_gos_settings_until_leavin
 ) -> None:
     Path(go_env["GOENV"]).write_text("GOPRIVATE=*.corp.example, lib.example\n")
     created = await ann.types("swarm", "create", "office", **go_env)
-    shared = "private paths that its members share with each other, and nobody else: *.corp.example,lib.example"
-    assert created.out.splitlines()[1] == shared
+    shared = "Private modules shared within the team only: *.corp.example,lib.example"
+    assert shared in created.out.splitlines()
     assert settings(go_env) == ["GOPRIVATE=*.corp.example, lib.example"], "create changes nothing"
 
     Path(go_env["GOENV"]).write_text("GOPRIVATE=git.corp.example,mine.example\nGONOSUMDB=none\n")
@@ -208,7 +209,8 @@ async def test_what_another_swarm_still_shares_stays_in_gos_settings(
     await bob.types("swarm", "leave", "one", **go_env)
     assert settings(go_env) == ["GOPRIVATE=git.corp.example"]
     left = await bob.types("swarm", "leave", "two", **go_env)
-    assert (settings(go_env), left.out.splitlines()[-1]) == ([], "taken out of go's settings: go env -u GOPRIVATE")
+    assert settings(go_env) == []
+    assert "Ran `go env -u GOPRIVATE`" in left.out
 
 
 async def test_a_variable_that_wins_over_gos_settings_is_named(
@@ -216,10 +218,11 @@ async def test_a_variable_that_wins_over_gos_settings_is_named(
 ) -> None:
     line = (await ann.types("swarm", "create", "office", "--private", "git.corp.example")).out.splitlines()[-1]
     joined = await bob.types("swarm", "join", line, **go_env, GOPRIVATE="mine.example")
-    assert "the variable GOPRIVATE of this shell wins over go's settings: add git.corp.example to it" in joined.out
+    assert "warning: the GOPRIVATE variable" in joined.out
+    assert "hint: add git.corp.example to GOPRIVATE" in joined.out
     assert settings(go_env) == ["GOPRIVATE=git.corp.example"]
     off = await bob.types("swarm", "join", line, **{**go_env, "GOENV": "off"})
-    assert "set GOPRIVATE=git.corp.example yourself" in off.out
+    assert "hint: set GOPRIVATE=git.corp.example" in off.out
 
 
 async def test_a_swarm_takes_no_module_from_the_database_that_is_in_use_here(
@@ -235,7 +238,7 @@ async def test_a_swarm_takes_no_module_from_the_database_that_is_in_use_here(
     (lookup / "rubbish").touch()
     for arguments in (("join", line), ("create", "mine", "--private", "github.com/Corp")):
         refused = await bob.types("swarm", *arguments, **env)
-        assert (refused.status, refused.out, refused.err.count("\n")) == (1, "", 1)
+        assert (refused.status, refused.out, is_one_error(refused.err)) == (1, "", True)
         assert "github.com/Corp also matches github.com/Corp/open, which is public" in refused.err
     assert await bob.swarms() == []
     Path(go_env["GOENV"]).write_text("GOPRIVATE=github.com/Corp\n")
@@ -301,7 +304,7 @@ async def test_an_old_line_takes_no_patterns_away(ann: Person) -> None:
 async def test_a_wrong_word_gets_one_clear_line(ann: Person, arguments: tuple[str, ...]) -> None:
     ended = await ann.types("swarm", *arguments)
     assert ended.status in (1, 2)
-    assert (ended.out, ended.err.count("\n")) == ("", 1), ended
+    assert (ended.out, is_one_error(ended.err)) == ("", True), ended
     assert "\x1b" not in ended.err
     assert not (ann.world.home / "ann" / "swarms.json").exists()
 
@@ -314,7 +317,7 @@ async def test_the_word_alone_lists_what_can_follow(ann: Person) -> None:
 
 async def test_where_the_mesh_is_off_it_stays_off_and_that_is_said(ann: Person) -> None:
     created = await ann.types("swarm", "create", "office", P2PMODS_MESH="off")
-    assert "this node will not be in it: no mesh: switched off" in created.out
+    assert re.search("will not connect to the team: .*--no-mesh", created.out)
 
 
 def test_a_node_of_an_earlier_version_is_to_be_restarted(
@@ -328,5 +331,5 @@ def test_a_node_of_an_earlier_version_is_to_be_restarted(
 
     monkeypatch.setattr("p2pmods.cli.any_node.find_node", lambda _: Earlier())
     assert run(["swarm", "create", "office", "--data", str(home / "data")]) == 1
-    assert "is of an earlier version: restart it" in capsys.readouterr().err
+    assert "too old for this command\nhint: restart" in capsys.readouterr().err
     assert not (home / "data").exists()

@@ -37,7 +37,7 @@ async def test_the_first_machine_that_compiles_it_raises_the_alarm_on_all(office
     for machine in (cid, bob, eve):
         await until(machine.alarms)
         [alarm] = await machine.alarms()
-        assert alarm["what"] == f"two members compiled {HIGH.path} differently"
+        assert alarm["what"] == f"two teammates compiled {HIGH.path} differently"
         assert {one["by"] for one in alarm["facts"]["results"]} == {eve.id, cid.id}
         kept = machine.client.node.config.data / "evidence" / alarm["evidence"]
         assert sorted(b"forged high" in path.read_bytes() for path in kept.glob("*.a")) == [False, True]

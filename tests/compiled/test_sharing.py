@@ -301,7 +301,7 @@ async def test_nothing_is_written_into_a_cache_that_is_not_as_known(office, ann,
     if trouble == "layout":
         assert (await bob.client.control("POST", "compiled", asked))["taken"] == 0
     else:
-        with pytest.raises(AssertionError, match=r"no build cache in a directory|network file system"):
+        with pytest.raises(AssertionError, match=r"no build cache directory|network file system"):
             await bob.client.control("POST", "compiled", asked)
     assert not bob.holds(b"honest high")
 

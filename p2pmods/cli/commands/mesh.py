@@ -46,11 +46,11 @@ def human_peers(report: dict[str, Any], own: str | None, width: int | None = Non
     lines, advice = table(mesh_rows(report, own)), hint_lines(*mesh_advice(report))
     if not found:
         return [*lines, *advice]
-    head = ("PEER", "STATE", "ADDRESS", "LATENCY", "UPLOADED", "DOWNLOADED", "VERSION")
+    head = ("PEER", "STATE", "ADDRESS", "LATENCY", "SENT", "RECEIVED", "VERSION")
     ordered = sorted(found, key=lambda peer: (peer not in living(found), peer["rtt_ms"] is None, peer["rtt_ms"]))
-    rows = table([head, *map(_peer_row, ordered)])
-    if width is not None and max(map(len, rows)) > width:
-        rows = table([head, *(_peer_row(peer, _bytes) for peer in ordered)])
+    full, brief = ([head, *(_peer_row(peer, amount) for peer in ordered)] for amount in (_counts, _bytes))
+    layouts = table(full), table(brief), table(row[:-1] for row in brief)
+    rows = next((rows for rows in layouts if width is None or max(map(len, rows)) <= width), layouts[-1])
     return [*lines, "", *rows, *advice]
 
 
@@ -62,7 +62,7 @@ def _bytes(counts: dict[str, int]) -> str:
     return size(counts["bytes"]) if counts["bytes"] else "-"
 
 
-def _peer_row(peer: dict[str, Any], amount: Callable[[dict[str, int]], str] = _counts) -> tuple[str, ...]:
+def _peer_row(peer: dict[str, Any], amount: Callable[[dict[str, int]], str]) -> tuple[str, ...]:
     return (
         called(peer),
         _STATES.get(peer["state"], printable(peer["state"])),
