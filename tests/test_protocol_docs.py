@@ -18,7 +18,7 @@ from p2pmods.protocol.wire.codec import MAX_ELEMENTS, MAX_MESSAGE, decode, encod
 from p2pmods.protocol.wire.frames import PREFACE, FrameDecoder, FrameKind, encode_frame
 
 PAGES = sorted((Path(__file__).parents[1] / "docs" / "protocol").glob("*.md"))
-FENCE = re.compile(r"^```(hex|frame) (\w+)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+FENCE = re.compile(r"^\*\*(\w+)\*\*\n\n```(hex|frame)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 ROW = re.compile(r"^\| (\d+) \| (\w+)", re.MULTILINE)
 
 
@@ -30,7 +30,7 @@ class Example(NamedTuple):
 
 def examples() -> list[Example]:
     texts = [page.read_text("utf-8") for page in PAGES]
-    return [Example(what, name, bytes.fromhex(data)) for text in texts for what, name, data in FENCE.findall(text)]
+    return [Example(what, name, bytes.fromhex(data)) for text in texts for name, what, data in FENCE.findall(text)]
 
 
 def messages() -> dict[str, type]:
