@@ -1,15 +1,12 @@
-"""How many copies of a zip the upstream sends when a whole room wants it in the same second.
+"""Simulate how many copies of a zip the upstream sends when all nodes on a LAN request it in the same second.
 
-    python -m simulations.leases [SEEDS]
-
-For rooms of several sizes and for several kinds of trouble: downloads from upstream that were begun for a zip; what
-upstream sent for them, in zips, mean and worst of the seeds; seconds until 99 % had it, and everybody. A room wants
-one zip.
+For several swarm sizes and failures, the table shows how many upstream downloads were started, how many copies the
+upstream sent (the mean and the worst of SEEDS runs), and the time until 99% and 100% of the nodes had the zip.
 """
 
 from __future__ import annotations
 
-import sys
+import argparse
 from dataclasses import dataclass
 from statistics import mean
 from typing import TYPE_CHECKING, Final
@@ -100,11 +97,11 @@ class Scenario:
 
 SCENARIOS: Final = (
     Scenario("undisturbed"),
-    Scenario("5 % of messages up to 2 s late", conditions=Outliers()),
+    Scenario("5% of messages up to 2 s late", conditions=Outliers()),
     Scenario("fetcher killed", kill_fetcher),
     Scenario("fetcher loses power", kill_silently),
     Scenario("home killed", kill_home),
-    Scenario("home just lost", before=kill_home),
+    Scenario("home killed just before", before=kill_home),
     Scenario("some avoid the first home, all claim at once", before=avoid_the_first_home, spread=0.01),
     Scenario("some do not know the first home", before=hide_the_first_home),
 )
@@ -126,7 +123,8 @@ def play(size: int, seed: int, scenario: Scenario) -> LeaseOutcome:
 
 def rows(seeds: int) -> Iterator[str]:
     """The table in Markdown."""
-    yield "| nodes | trouble | begun, mean | sent, mean | worst | allowed | 99 % have it, s | all, worst, s |"
+    copies = "downloads started, mean | copies, mean | copies, max | copies allowed"
+    yield f"| nodes | scenario | {copies} | p99 time, mean (s) | time, max (s) |"
     yield "| --- | --- | --- | --- | --- | --- | --- | --- |"
     for scenario in SCENARIOS:
         for size in SIZES:
@@ -139,5 +137,9 @@ def rows(seeds: int) -> Iterator[str]:
 
 
 if __name__ == "__main__":
-    for row in rows(int(sys.argv[1]) if len(sys.argv) > 1 else SEEDS):
+    parser = argparse.ArgumentParser(prog="python -m simulations.leases", description=__doc__)
+    parser.add_argument(
+        "seeds", type=int, nargs="?", default=SEEDS, metavar="SEEDS", help="run with this many seeds (default: 20)"
+    )
+    for row in rows(parser.parse_args().seeds):
         print(row, flush=True)

@@ -1,14 +1,12 @@
-"""What slow lines and slow peers cost a room: the judges of the rule for "too slow".
+"""Simulate how slow uplinks and slow peers affect a LAN, to evaluate the rule that detects slow peers.
 
-    python -m simulations.slow [SEEDS [PART OF A NAME]]
-
-For each story: what the upstream sent, in copies of each zip, and the seconds until everybody had everything; the
-mean of the seeds and the worst. Who misbehaves or has a bad line of its own is not waited for.
+For each scenario, the table shows how many copies of each zip the upstream sent, and the time until every node had
+all zips, as the mean and the worst of SEEDS runs. The time excludes the node that is faulty or has a bad connection.
 """
 
 from __future__ import annotations
 
-import sys
+import argparse
 from dataclasses import dataclass
 from statistics import mean
 from typing import TYPE_CHECKING, Final
@@ -103,18 +101,18 @@ STORIES: Final = {
     "429 for 200 s, 2 zips": Story(pause=refuses(200), zips=2),
     "upstream silent for 6 s": Story(pause=is_silent(6)),
     "upstream silent for 30 s": Story(pause=is_silent(30)),
-    "fetcher's own line has 256 kbit/s": Story(odd=fetches(256 * KBIT)),
-    "fetcher's own line has 8 kbit/s": Story(odd=fetches(8 * KBIT)),
-    "fetcher's own line is dead": Story(odd=fetches(0)),
+    "fetcher's uplink has 256 kbit/s": Story(odd=fetches(256 * KBIT)),
+    "fetcher's uplink has 8 kbit/s": Story(odd=fetches(8 * KBIT)),
+    "fetcher's uplink is dead": Story(odd=fetches(0)),
     "fetcher loses power": Story(pause=loses_power),
     "fetcher loses power, 10 zips at 5 Mbit/s": Story(pause=loses_power, zips=10, uplink=5 * MBIT),
-    "fetcher gives nothing": Story(odd=gives(0), takes=20),
+    "fetcher uploads nothing": Story(odd=gives(0), takes=20),
     "fetcher trickles": Story(odd=gives(56 * KBIT), size=SMALL, takes=20),
     "fetcher trickles pieces": Story(odd=gives(256 * KBIT), takes=20),
     "fetcher trickles, 10 zips at 5 Mbit/s": Story(odd=fetches(8 * KBIT), zips=10, uplink=5 * MBIT),
-    "fetcher promises and gives nothing": Story(odd=fetches(0, Lie.PROMISES)),
-    "fetcher promises and trickles": Story(odd=fetches(100, Lie.PROMISES)),
-    "provider gives nothing": Story(odd=gives(0), is_held=True),
+    "fetcher fakes progress and uploads nothing": Story(odd=fetches(0, Lie.PROMISES)),
+    "fetcher fakes progress and trickles": Story(odd=fetches(100, Lie.PROMISES)),
+    "provider uploads nothing": Story(odd=gives(0), is_held=True),
     "provider trickles": Story(odd=gives(56 * KBIT), size=SMALL, is_held=True),
     "provider trickles pieces": Story(odd=gives(256 * KBIT), is_held=True),
 }
@@ -153,7 +151,7 @@ def play(story: Story, seed: int) -> tuple[float, float]:
 
 def rows(seeds: int, part: str) -> Iterator[str]:
     """The table in Markdown."""
-    yield "| story | copies, mean | worst | seconds, mean | worst |"
+    yield "| scenario | upstream copies, mean | upstream copies, max | time, mean (s) | time, max (s) |"
     yield "| --- | --- | --- | --- | --- |"
     for name, story in [item for item in STORIES.items() if part in item[0]]:
         copies, seconds = zip(*(play(story, seed) for seed in range(seeds)), strict=True)
@@ -161,5 +159,11 @@ def rows(seeds: int, part: str) -> Iterator[str]:
 
 
 if __name__ == "__main__":
-    for row in rows(int(sys.argv[1]) if len(sys.argv) > 1 else SEEDS, "".join(sys.argv[2:])):
+    parser = argparse.ArgumentParser(prog="python -m simulations.slow", description=__doc__)
+    parser.add_argument(
+        "seeds", type=int, nargs="?", default=SEEDS, metavar="SEEDS", help="run with this many seeds (default: 8)"
+    )
+    parser.add_argument("part", nargs="?", default="", metavar="TEXT", help="run only scenarios that contain TEXT")
+    options = parser.parse_args()
+    for row in rows(options.seeds, options.part):
         print(row, flush=True)

@@ -1,4 +1,4 @@
-"""`python -m simulations.bench`: prints one table of what the node costs. See README.md."""
+"""Benchmark a p2pmods node and print a table of the results. See simulations/bench/README.md."""
 
 from __future__ import annotations
 
@@ -71,23 +71,33 @@ def main(arguments: list[str]) -> int:
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m simulations.bench", description=__doc__)
-    parser.add_argument("--quick", action="store_true", help="a small version without network, for CI")
-    parser.add_argument("--json", type=Path, metavar="FILE", help="write all figures there too")
+    parser.add_argument("--quick", action="store_true", help="run a short version that needs no network, for CI")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="also write every round's results to FILE")
     known = ", ".join(KNOWN)
     parser.add_argument(
         "--graph",
         metavar="NAME",
-        help=f"{known}, or MODULE@VERSION with a go.sum; default: prometheus, and for `far` all that have a name",
+        help=f"download this project's dependencies: {known}, or a MODULE@VERSION that has a go.sum "
+        "(default: prometheus; `far` runs both named projects)",
     )
-    parser.add_argument("--upstream", metavar="LIST", help="in GOPROXY syntax; default: what `go env GOPROXY` says")
+    parser.add_argument(
+        "--upstream", metavar="LIST", help="use this upstream, in GOPROXY syntax (default: `go env GOPROXY`)"
+    )
     parser.add_argument(
         "--peer-proxy",
         action="append",
         default=[],
         metavar="COMMAND",
-        help="for `far`: another module proxy to measure; {listen}, {upstream} and {data} in it are replaced",
+        help="also measure the module proxy that COMMAND starts, in `far`; "
+        "{listen}, {upstream} and {data} in COMMAND are substituted",
     )
-    parser.add_argument("--only", type=_parts, default=DEFAULT, metavar="PART,…", help=f"of {', '.join(PARTS)}")
+    parser.add_argument(
+        "--only",
+        type=_parts,
+        default=DEFAULT,
+        metavar="PART,…",
+        help=f"run only these parts: {', '.join(PARTS)} (default: all except held and far)",
+    )
     return parser
 
 
@@ -95,7 +105,7 @@ def _parts(text: str) -> tuple[str, ...]:
     wanted = tuple(text.split(","))
     unknown = [part for part in wanted if part not in PARTS]
     if unknown:
-        raise argparse.ArgumentTypeError(f"{unknown[0]!r} is none of {', '.join(PARTS)}")
+        raise argparse.ArgumentTypeError(f"unknown part {unknown[0]!r} (choose from {', '.join(PARTS)})")
     return wanted
 
 
@@ -141,7 +151,7 @@ def _graph_rows(workshop: Workshop, graph: Graph, proxy: Proxy, only: frozenset[
         "mesh": lambda: [cold_mesh_row(workshop, graph, proxy), warm_mesh_row(workshop, graph, proxy)],
     }
     if "cold" not in only and only & GRAPH_PARTS:
-        _say("filling a store")
+        _say("filling the cache")
         cold_run(workshop, graph, proxy)
     return _rows(parts, only)
 

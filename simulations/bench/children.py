@@ -130,7 +130,7 @@ class Child:
         self._process.wait()
         name = " ".join(self.arguments)[:120]
         if time.monotonic() - self.started >= self.deadline:
-            return f"{name}: not done within {self.deadline:.0f} s"
+            return f"{name}: timed out after {self.deadline:.0f} s"
         self._complaints.seek(0)
         lines = self._complaints.read().decode("utf-8", "replace").strip().splitlines()
         return f"{name}: {printable(lines[-1]) if lines else f'exit status {self._process.returncode}'}"

@@ -56,21 +56,27 @@ def _cpu(runs: list[ColdRun]) -> tuple[str, ...]:
     if last.ready is None or last.answered is None or last.proven is None:
         return ()
     answering, proving = last.answered.cpu - last.ready.cpu, last.proven.cpu - last.answered.cpu
-    return (f"node's CPU {answering:.1f} s, then {proving:.1f} s until all was proven",)
+    return (f"node CPU {answering:.1f} s, plus {proving:.1f} s for deferred verification",)
 
 
 def _proofs(workshop: Workshop, runs: list[ColdRun]) -> Row:
-    late = "" if all(run.proven_after < float("inf") for run in runs) else "some still unproven at the deadline"
+    late = (
+        ""
+        if all(run.proven_after < float("inf") for run in runs)
+        else "some files were still unverified at the deadline"
+    )
     notes = (late or "from the end of the cold download", f"deadline {workshop.plan.proof_deadline:.0f} s")
-    return Row("until nothing is unproven", "s", tuple(run.proven_after for run in runs), (), Reach("≤", 60), notes)
+    return Row(
+        "time until all files are verified", "s", tuple(run.proven_after for run in runs), (), Reach("≤", 60), notes
+    )
 
 
 def _peak(runs: list[ColdRun]) -> list[Row]:
     peaks = tuple(float(run.proven.peak) for run in runs if run.proven is not None)
     reach = Reach("≤", 130e6)
     if not peaks:
-        return [Row("memory, cold download", reach=reach, failed="no /proc here")]
-    return [Row("memory, cold download", "MB", peaks, (), reach, ("peak resident, proofs included",))]
+        return [Row("memory, cold download", reach=reach, failed="needs Linux's /proc")]
+    return [Row("memory, cold download", "MB", peaks, (), reach, ("peak RSS, including verification",))]
 
 
 def cold_run(workshop: Workshop, graph: Graph, proxy: Proxy) -> ColdRun:
@@ -104,7 +110,7 @@ def _warm(workshop: Workshop, graph: Graph, proxy: Proxy, node: BenchNode) -> Ro
         nodes.append(download(workshop, graph, through_node))
         files.append(download(workshop, graph, through_files))
     after = node.usage()
-    cpu = f"node's CPU {amount((after.cpu - before.cpu) / len(nodes), 's')} a round" if before and after else ""
+    cpu = f"node CPU {amount((after.cpu - before.cpu) / len(nodes), 's')} per round" if before and after else ""
     notes = (cpu,) if cpu else ()
     return Row("warm download / file://", "s", tuple(nodes), tuple(files), Reach("≤", 1.07), notes)
 
@@ -112,7 +118,7 @@ def _warm(workshop: Workshop, graph: Graph, proxy: Proxy, node: BenchNode) -> Ro
 def _idle(node: BenchNode) -> Row:
     usage, reach = node.usage(), Reach("≤", 90e6)
     if usage is None:
-        return Row("memory, idle", reach=reach, failed="no /proc here")
+        return Row("memory, idle", reach=reach, failed="needs Linux's /proc")
     held = node.status()["held"]
-    notes = (f"resident at rest, {held['modules']} modules held, peak {amount(usage.peak, 'MB')}",)
+    notes = (f"RSS with {held['modules']} module versions cached, peak {amount(usage.peak, 'MB')}",)
     return Row("memory, idle", "MB", (float(usage.resident),), (), reach, notes)

@@ -162,7 +162,7 @@ def _wait_for(child: Child) -> None:
             if time.monotonic() - child.started > START:
                 child.kill()
                 child.finish()  # raises with its last words
-                raise BenchFailed(f"nobody listens on {LISTEN[0]}:{LISTEN[1]}") from error
+                raise BenchFailed(f"the other proxy is not listening on {LISTEN[0]}:{LISTEN[1]}") from error
             time.sleep(POLL)
         else:
             return
@@ -188,4 +188,6 @@ def format_far(rows: Sequence[FarRow]) -> str:
                 line.append("" if ratio is None else f"{ratio:.2f}")
         lines.append([*line, *(str(row.bytes.get(way, "")) for way in (NODE, RUN))])
     failures = [f"{row.graph}, {row.distance.round_trip} ms, {failure}" for row in rows for failure in row.failures]
-    return "\n".join([align(lines), "MB: fetched / asked for by go / fetched in vain", *failures])
+    return "\n".join(
+        [align(lines), "MB: downloaded by the node / requested by go / prefetched but unused", *failures]
+    )

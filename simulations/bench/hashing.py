@@ -25,7 +25,7 @@ def hash_rows(workshop: Workshop) -> list[Row]:
     modules = store_for(workshop) / "modules"
     zips = sorted(modules.rglob("@v/*.zip"))
     if not zips:
-        raise BenchFailed("the store holds no zips: the cold download did not run")
+        raise BenchFailed("the cache has no zips: the cold download did not run")
     rounds: list[tuple[float, ...]] = []
     arguments = [workshop.tool("gohash")]
     with Child(arguments, directory=ROOT, environ=workshop.environ(), deadline=HASH_LIFE) as go:
@@ -36,10 +36,10 @@ def hash_rows(workshop: Workshop) -> list[Row]:
             rounds.append(tuple(map(sum, zip(*times, strict=True))))
     fast, exact, gos = zip(*rounds, strict=True)
     megabytes = sum(path.stat().st_size for path in zips) / 1e6
-    notes = (f"{len(zips)} zips, {megabytes:.0f} MB, the same h1 from both",)
+    notes = (f"{len(zips)} zips, {megabytes:.0f} MB, identical hashes",)
     return [
-        Row("h1, what go would get itself", "s", fast, gos, Reach("≤", 0.5), (*notes, "against Go's dirhash")),
-        Row("h1, bytes from strangers", "s", exact, gos, None, ("the same zips, inflated by zlib",)),
+        Row("h1 hash, trusted source", "s", fast, gos, Reach("≤", 0.5), (*notes, "baseline is Go's dirhash")),
+        Row("h1 hash, untrusted source", "s", exact, gos, None, ("the same zips, decompressed with zlib",)),
     ]
 
 

@@ -63,8 +63,8 @@ def _rows(workshop: Workshop, count: int) -> list[Row]:
             before = _spent(node)
             told = work()
             _wait_quiet(node)
-            note = f"{_spent(node) - before:.2f} s of processor{told or ''}"
-            return Row(f"{count:,} held: {what}", "ms", (longest_pause(pauses),), (), Reach("≤", PAUSE), (note,))
+            note = f"{_spent(node) - before:.2f} s of node CPU{told or ''}"
+            return Row(f"{count:,} cached: {what}", "ms", (longest_pause(pauses),), (), Reach("≤", PAUSE), (note,))
 
         def check(some: list[list[str]]) -> None:
             for start in range(0, len(some), AT_ONCE):
@@ -83,28 +83,28 @@ def _rows(workshop: Workshop, count: int) -> list[Row]:
                 child.finish()
             after = os.times()
             spent = after.children_user + after.children_system - before.children_user - before.children_system
-            return f", and the command {spent:.2f} s"
+            return f", {spent:.2f} s of CLI CPU"
 
         rows = [
-            measured("pause while all is offered", lambda: None),
-            measured("pause when a peer joins", join),
-            measured("pause when it leaves", others.close),
-            measured("pause in a check of 100", lambda: check(files[-200:])),  # a go.mod and a zip each
-            measured("pause in a check of all", lambda: check(files)),
-            measured("pause in verify --all", verify),
-            measured("pause in a get of all", get),
+            measured("stall while advertising", lambda: None),
+            measured("stall when a peer joins", join),
+            measured("stall when a peer leaves", others.close),
+            measured("stall in `check` of 100", lambda: check(files[-200:])),  # a go.mod and a zip each
+            measured("stall in `check` of all", lambda: check(files)),
+            measured("stall in `verify --all`", verify),
+            measured("stall in `get` of all", get),
         ]
         usage = node.usage()
         if usage is not None:
-            rows.append(Row(f"{count:,} held: memory", "MB", (usage.resident,)))
-        return [Row(f"{count:,} held: until `up` is ready", "ms", (node.ready_after,)), *rows]
+            rows.append(Row(f"{count:,} cached: memory", "MB", (usage.resident,)))
+        return [Row(f"{count:,} cached: startup time", "ms", (node.ready_after,)), *rows]
 
 
 def _spent(node: BenchNode) -> float:
     """Processor seconds."""
     usage = node.usage()
     if usage is None:
-        raise BenchFailed("only Linux tells what a process has cost")
+        raise BenchFailed("measuring a process's CPU time needs Linux")
     return usage.cpu
 
 

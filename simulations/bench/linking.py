@@ -33,17 +33,17 @@ def link_rows(workshop: Workshop) -> list[Row]:
             _column(ours, "bytes_per_s"),
             _column(theirs, "bytes_per_s"),
             Reach("≥", 0.4),
-            (f"{megabytes} MB in one answer, against blocking TLS sockets",),
+            (f"{megabytes} MB in one response; baseline is blocking TLS sockets",),
         ),
         Row(
-            "link, answers/s",
+            "link, requests/s",
             "/s",
             _column(ours, "requests_per_s"),
             _column(theirs, "requests_per_s"),
             None,
-            (f"{trips} of 64 bytes, one after the other",),
+            (f"{trips} sequential requests of 64 bytes",),
         ),
-        Row("link, answers/s, 32 at once", "/s", _column(ours, "at_once_per_s")),
+        Row("link, requests/s, 32 concurrent", "/s", _column(ours, "at_once_per_s")),
     ]
 
 

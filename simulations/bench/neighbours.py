@@ -41,8 +41,8 @@ def cold_mesh_row(workshop: Workshop, graph: Graph, proxy: Proxy) -> Row:
         for in_mesh in (False, True) if number % 2 == 0 else (True, False):
             with _pair(workshop, proxy, in_mesh=in_mesh) as pair:
                 (meshed if in_mesh else alone).append(download(workshop, graph, Proxy(pair.url, proxy.gosumdb)))
-    notes = (graph.name, "a neighbour that holds nothing, on the same processors")
-    return Row("cold download in a mesh / alone", "s", tuple(meshed), tuple(alone), Reach("≤", 1.2), notes)
+    notes = (graph.name, "one peer with an empty cache, on the same CPUs")
+    return Row("cold download with a peer / alone", "s", tuple(meshed), tuple(alone), Reach("≤", 1.2), notes)
 
 
 def warm_mesh_row(workshop: Workshop, graph: Graph, proxy: Proxy) -> Row:
@@ -56,7 +56,7 @@ def warm_mesh_row(workshop: Workshop, graph: Graph, proxy: Proxy) -> Row:
                 through_node = Proxy(pair.url, proxy.gosumdb)
                 download(workshop, graph, through_node)  # not counted: fills the page cache
                 (meshed if in_mesh else alone).append(download(workshop, graph, through_node))
-    return Row("warm download in a mesh / alone", "s", tuple(meshed), tuple(alone), Reach("≤", 1.03))
+    return Row("warm download with a peer / alone", "s", tuple(meshed), tuple(alone), Reach("≤", 1.03))
 
 
 def small_mesh_rows(workshop: Workshop, built_in: BuiltIn) -> list[Row]:
@@ -74,9 +74,9 @@ def small_mesh_rows(workshop: Workshop, built_in: BuiltIn) -> list[Row]:
         with _neighbour_with_all(workshop, built_in.proxy) as node:
             hits.append(median(_modules(node)))
     of_three = "p50 of .info, .mod and zip together"
-    without = f"p50 of a file; {amount(median(base), 'ms')} without a mesh"
+    without = f"p50 per file; {amount(median(base), 'ms')} without a peer"
     return [
-        Row("cost of a mesh on a miss", "ms", tuple(costs), (), Reach("≤", 0.010), (without,)),
+        Row("peer overhead per cache miss", "ms", tuple(costs), (), Reach("≤", 0.010), (without,)),
         Row(
             "small module from a peer",
             "ms",
@@ -128,7 +128,7 @@ def _wait_met(node: BenchNode) -> None:
     start = time.monotonic()
     while not any(peer["linked"] and peer["state"] == "alive" for peer in node.peers()):
         if time.monotonic() - start > MEET:
-            raise BenchFailed("two nodes on this machine did not meet")
+            raise BenchFailed("the two local nodes did not find each other")
         time.sleep(0.1)
     time.sleep(2.0)  # until what only a new node waits for is over
 

@@ -57,14 +57,14 @@ class BenchNode:
         start = time.monotonic()
         while (peer := json.loads((self.data / NODE_FILE).read_bytes())["peer"]) is None:
             if time.monotonic() - start > JOIN:
-                raise BenchFailed("the node is in no swarm")
+                raise BenchFailed("the node is not in a swarm")
             time.sleep(POLL)
         return str(peer)
 
     def _running(self) -> RunningNode:
         running = read_node_file(self.data)
         if running is None:
-            raise BenchFailed("the node has gone")
+            raise BenchFailed("the node has exited")
         return running
 
     def wait_proven(self, seconds: float) -> float:

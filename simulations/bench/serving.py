@@ -57,7 +57,7 @@ def small_rows(workshop: Workshop, proxy: Proxy) -> list[Row]:
             workshop, BenchServer(node.url, node.child), server, targets, ("-connections", str(SMALL_CONNECTIONS))
         )
     figures = [[result["requests_per_s"] for result in results] for results in (ours, theirs)]
-    return [Row("small file, requests/s", "/s", tuple(figures[0]), tuple(figures[1]), Reach("≥", 0.62), cpu)]
+    return [Row("metadata, requests/s", "/s", tuple(figures[0]), tuple(figures[1]), Reach("≥", 0.62), cpu)]
 
 
 def zip_rows(workshop: Workshop, proxy: Proxy) -> list[Row]:
@@ -86,7 +86,7 @@ def _crowd(node: BenchNode, proxy: Proxy, target: str) -> Row:
         raise BenchFailed(f"clients got {len(sizes)} different lengths of one zip")
     asked = float(read_text(f"{proxy.goproxy}{COUNT}{target}"))
     notes = (f"upstream requests; all served after {took:.1f} s",)
-    return Row(f"{CLIENTS} clients, one missing zip", "", (asked,), (), Reach("=", 1), notes)
+    return Row(f"{CLIENTS} clients, one uncached zip", "", (asked,), (), Reach("=", 1), notes)
 
 
 def huge_rows(workshop: Workshop, proxy: Proxy) -> list[Row]:
@@ -97,12 +97,12 @@ def huge_rows(workshop: Workshop, proxy: Proxy) -> list[Row]:
         size = read_all(node.url + _target(HUGE))
         took = time.monotonic() - start
         if read_all(node.url + _target(HUGE)) != size:
-            raise BenchFailed("the huge zip came with another length the second time")
+            raise BenchFailed("the huge zip had a different length the second time")
         node.wait_proven(workshop.plan.proof_deadline)
         usage = node.usage()
     if usage is None:
-        return [Row(what, reach=reach, failed="no /proc here")]
-    notes = (f"peak resident; downloaded, checked and served in {took:.1f} s, node's CPU {usage.cpu:.1f} s",)
+        return [Row(what, reach=reach, failed="needs Linux's /proc")]
+    notes = (f"peak RSS; downloaded, checked and served in {took:.1f} s, node CPU {usage.cpu:.1f} s",)
     return [Row(what, "MB", (float(usage.peak),), (), reach, notes)]
 
 
@@ -119,7 +119,7 @@ def small_targets(modules: Path) -> list[str]:
     """URL paths of small files in the store, spread evenly over it, percent-encoded as go sends them."""
     files = sorted(path for kind in ("mod", "info") for path in modules.rglob(f"@v/*.{kind}"))
     if not files:
-        raise BenchFailed("the store holds no small files: the cold download did not run")
+        raise BenchFailed("the cache has no metadata files: the cold download did not run")
     step = -(-len(files) // MAX_URLS)
     return [quote(f"/{path.relative_to(modules).as_posix()}", safe="/@") for path in files[::step]]
 
@@ -142,8 +142,8 @@ def _race(
         ours.append(_load(workshop, node, targets, arguments))
         theirs.append(_load(workshop, other, targets, arguments))
     costs = (_cpu(node, before[0], ours), _cpu(other, before[1], theirs))
-    one_core = "a processor each for server and load" if workshop.load_cores else "all processors shared"
-    return ours, theirs, (f"CPU a request: node {costs[0]}, other {costs[1]}", one_core)
+    one_core = "one CPU each for server and client" if workshop.load_cores else "CPUs shared"
+    return ours, theirs, (f"CPU per request: node {costs[0]}, baseline {costs[1]}", one_core)
 
 
 def _cpu(server: BenchServer, before: Usage | None, results: _Results) -> str:

@@ -26,7 +26,7 @@ def start_rows(workshop: Workshop, proxy: Proxy) -> list[Row]:
             ready.append(node.ready_after)
         shown.append(_help_seconds(workshop))
     return [
-        Row("until `up` is ready", "ms", tuple(ready[1:]), (), Reach("≤", 1.0)),
+        Row("startup time", "ms", tuple(ready[1:]), (), Reach("≤", 1.0)),
         Row("p2pmods --help", "ms", tuple(shown[1:]), (), Reach("≤", 0.25)),
     ]
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-HEADS: Final = ("what", "node", "against", "ratio", "reach", "", "notes")
+HEADS: Final = ("benchmark", "node", "baseline", "ratio", "target", "result", "notes")
 
 _SCALES: Final = {  # unit → (divisor, digits, what is printed behind the number)
     "s": (1.0, 2, " s"),

@@ -1,4 +1,4 @@
-"""`python -m simulations.lab`, as root: real nodes and real go commands in network namespaces. See README.md."""
+"""Run real nodes and `go` commands in network namespaces, as root. See simulations/lab/README.md."""
 
 from __future__ import annotations
 
@@ -88,15 +88,13 @@ def _neighbour(options: argparse.Namespace, base: Path) -> int:
     with _open(options, base) as (lab, project, environ):
         machines = _machines(lab, base / "neighbour", environ)
         found = build_from_a_neighbour(lab, machines, project, environ, PACKAGE)
-    print(
-        f"plain go filled its module cache in {found.filled:.0f} s; all of it was proven {found.proven:.0f} s later"
-    )
-    print(f"no way out: the empty machine met its neighbour {found.met:.1f} s after its node started")
-    print(found.failure or f"built {PACKAGE} in {found.built:.0f} s, without a go.sum, the checksum database on")
+    print(f"go filled its module cache in {found.filled:.0f} s; the node had verified it {found.proven:.0f} s later")
+    print(f"offline, the empty machine found its peer {found.met:.1f} s after its node started")
+    print(found.failure or f"built {PACKAGE} in {found.built:.0f} s, without a go.sum and with GOSUMDB on")
     print("served from:", ", ".join(f"{name} {row['files']}" for name, row in found.traffic.items() if row["files"]))
     for loss in found.losses:
-        ended = f"run ended {loss.seconds:.1f} s later, exit {loss.status}"
-        print(f"neighbour {loss.way} after {loss.files} files: {ended}")
+        ended = f"`p2pmods run` exited {loss.seconds:.1f} s later with status {loss.status}"
+        print(f"peer {loss.way} after {loss.files} files: {ended}")
         print(f"  {loss.line}")
     _write(options, asdict(found))
     return 1 if found.failure or not all(loss.status for loss in found.losses) else 0
@@ -126,7 +124,7 @@ def _breakages(options: argparse.Namespace, base: Path) -> int:
         rows = build_after_each(lab, base, _go(), environ_of_machines(_go()))
     print(_aligned(breakages.table(rows)))
     for row in rows:
-        print(f"  {row.breakage}, asked directly: {row.directly[-160:]}")
+        print(f"  {row.breakage}, without p2pmods: {row.directly[-160:]}")
         if row.after.complaint:
             print(f"  {row.breakage}: {row.after.complaint}")
     _write(options, [asdict(row) for row in rows])
@@ -204,7 +202,7 @@ def _chosen(only: str | None, known: Mapping[str, T]) -> list[T]:
     """Those that `--only` names, all without it."""
     names = list(known) if only is None else only.split(",")
     if unknown := set(names) - set(known):
-        raise BenchFailed(f"{min(unknown)!r} is none of {', '.join(known)}")
+        raise BenchFailed(f"unknown name {min(unknown)!r} (choose from {', '.join(known)})")
     return [known[name] for name in names]
 
 
@@ -224,7 +222,7 @@ def _project(options: argparse.Namespace, base: Path) -> Project:
 def _go() -> Path:
     go = find_go(os.environ)
     if go is None:
-        raise BenchFailed("no go command")
+        raise BenchFailed("cannot find the `go` command")
     return go
 
 
@@ -242,41 +240,76 @@ def _write(options: argparse.Namespace, document: object) -> None:
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m simulations.lab", description=__doc__)
-    parser.add_argument("scenario", choices=sorted(_SCENARIOS), nargs="?", default="room")
-    parser.add_argument("--machines", type=int, default=8)
-    parser.add_argument("--uplink", type=float, default=8.0, metavar="MBIT", help="both ways (default: 8)")
-    parser.add_argument("--lan", type=float, default=math.inf, metavar="MBIT", help="of each machine's cable")
-    parser.add_argument(
-        "--project", default="caddy", help="caddy, prometheus, bigzip, or MODULE@VERSION with a go.sum"
+    add = parser.add_argument
+    add("scenario", choices=sorted(_SCENARIOS), nargs="?", default="room", help="run this scenario (default: room)")
+    add("--machines", type=int, default=8, metavar="N", help="run N machines (default: 8)")
+    add("--uplink", type=float, default=8.0, metavar="MBIT", help="limit the shared uplink, in Mbit/s (default: 8)")
+    add(
+        "--lan",
+        type=float,
+        default=math.inf,
+        metavar="MBIT",
+        help="limit each machine's LAN port, in Mbit/s (default: no limit)",
     )
-    parser.add_argument("--package", default="./cmd/caddy", help="of the project, which `compiled` builds")
-    parser.add_argument("--round-trip", type=float, default=1.0, metavar="MS", help="in `compiled` (default: 1)")
-    parser.add_argument("--upstream", metavar="LIST", help="where the project comes from; default: `go env GOPROXY`")
-    parser.add_argument("--cache", type=Path, default=Path(tempfile.gettempdir()) / "p2pmods-lab-cache")
-    parser.add_argument("--only", metavar="NAME,…", help="ways of a room, or faults; default: all")
-    parser.add_argument(
-        "--mirror", default="outside", metavar="WHERE,…", help=f"a room's upstream: {', '.join(MIRRORS)}"
+    add(
+        "--project",
+        default="caddy",
+        help="use this project: caddy, prometheus, bigzip, or a MODULE@VERSION that has a go.sum (default: caddy)",
     )
-    parser.add_argument("--swarm", default="own", metavar="WHOSE,…", help=f"of a room: {', '.join(SWARMS)}")
+    add("--package", default="./cmd/caddy", help="build this package in `compiled` (default: %(default)s)")
+    add(
+        "--round-trip",
+        type=float,
+        default=1.0,
+        metavar="MS",
+        help="set the LAN's round-trip time in `compiled` (default: 1)",
+    )
+    add("--upstream", metavar="LIST", help="download the project from here (default: `go env GOPROXY`)")
+    add(
+        "--cache",
+        type=Path,
+        default=Path(tempfile.gettempdir()) / "p2pmods-lab-cache",
+        metavar="DIR",
+        help="cache downloaded projects in DIR (default: %(default)s)",
+    )
+    add("--only", metavar="NAME,…", help="run only these cases of `room`, `faults` or `canary` (default: all)")
+    add(
+        "--mirror",
+        default="outside",
+        metavar="KIND,…",
+        help=f"use these kinds of upstream in `room`: {', '.join(MIRRORS)} (default: outside)",
+    )
+    add(
+        "--swarm",
+        default="own",
+        metavar="KIND,…",
+        help="use these kinds of swarm in `room`: own (a team) or public (default: own)",
+    )
     nodes = parser.add_mutually_exclusive_group()
     nodes.add_argument(
-        "--older", type=Path, metavar="DIR", help="every second machine of a room runs this checkout of p2pmods"
+        "--older", type=Path, metavar="DIR", help="run the p2pmods checkout in DIR on every second machine"
     )
-    nodes.add_argument("--slower", type=float, default=1.0, metavar="TIMES", help="run the clocks of a room's mesh")
-    parser.add_argument("--keep", type=Path, metavar="DIR", help="keep every machine's files there")
-    parser.add_argument("--json", type=Path, metavar="FILE")
+    nodes.add_argument(
+        "--slower",
+        type=float,
+        default=1.0,
+        metavar="FACTOR",
+        help="slow the nodes' clocks by FACTOR in `room`, to emulate more CPU cores (default: 1)",
+    )
+    add("--keep", type=Path, metavar="DIR", help="keep each machine's files and logs in DIR")
+    add("--json", type=Path, metavar="FILE", help="also write all results to FILE")
     return parser
 
 
 def _table(storms: Sequence[Storm]) -> str:
     alone = {storm.mirror: storm.seconds for storm in storms if storm.way == "one node alone"}
     direct = {storm.mirror: storm.requests for storm in storms if storm.way == "everyone direct"}
-    heads = "way", "upstream", "swarm", "last has all", "/ alone", "/ bound", "upstream requests", "/ direct"
-    rows = [(*heads, "zip copies", "small copies", "upstream MB", "CPU", "")]
+    heads = "case", "upstream", "swarm", "time", "/ alone", "/ bound", "upstream requests", "/ direct"
+    rows = [(*heads, "zip copies", "metadata copies", "upstream MB", "CPU", "")]
     for storm in storms:
         ratio = f"{storm.seconds / alone[storm.mirror]:.2f}" if storm.mirror in alone else ""
         megabytes = f"{(storm.zip_bytes + storm.small_bytes) / 1e6:.1f}"
-        remark = "VOID: the processors were the limit" if storm.is_void else ""
+        remark = "VOID: CPU-bound" if storm.is_void else ""
         if storm.failures:
             remark = f"{len(storm.failures)} FAILED: {storm.failures[0].splitlines()[-1][:150]}"
         row = (

@@ -50,7 +50,7 @@ def compare(
         for machine in together:
             wait_until(partial(_knows_all, machine, len(together)), GIVEN_UP, 0.5)
         settled = time.time() - began
-        print(f"lab: all know all after {settled:.0f} s; now kept apart …", file=sys.stderr, flush=True)
+        print(f"lab: converged after {settled:.0f} s; measuring isolated nodes …", file=sys.stderr, flush=True)
         time.sleep(AFTER)
         used = list(map(_used, nodes))
         sent = fmean(counters(machine)[0] - at_first for machine, at_first in zip(together, before, strict=True))
@@ -105,9 +105,10 @@ def table(real: Arrival, simulated: Arrival) -> list[tuple[str, ...]]:
     both = real, simulated
     return [
         ("", "real", "simulated"),
-        ("the last is ready", *(f"{one.ready:.1f} s" for one in both)),
-        ("all know all", *(f"{one.settled:.1f} s" for one in both)),
-        ("sent by a node", *(f"{one.sent / 1e3:.0f} kB" for one in both)),
-        ("links of a node", *(f"{one.links:.1f}" for one in both)),
-        ("processor time on the others", f"{fmean(real.spent):.2f} s, at most {max(real.spent):.2f} s", ""),
+        ("last node ready", *(f"{one.ready:.1f} s" for one in both)),
+        ("all nodes know each other", *(f"{one.settled:.1f} s" for one in both)),
+        ("data sent per node", *(f"{one.sent / 1e3:.0f} kB" for one in both)),
+        ("links per node", *(f"{one.links:.1f}" for one in both)),
+        ("CPU time spent on peers, mean", f"{fmean(real.spent):.2f} s", ""),
+        ("CPU time spent on peers, max", f"{max(real.spent):.2f} s", ""),
     ]

@@ -93,7 +93,7 @@ def _build_after(
         with giver.node(*settings, "--module-cache", "off", environ=outside.environ):
             first = build(giver, outside.modules)
             if first.complaint:
-                raise BenchFailed(f"the first machine does not build: {first.complaint}")
+                raise BenchFailed(f"the build on the first machine failed: {first.complaint}")
             wait_until(lambda: control(giver, "status")["held"]["unproven"] == 0, PROVEN)
             breakage(outside)
             directly = _ask_in_vain(giver, outside)
@@ -111,7 +111,7 @@ def _ask_in_vain(machine: Machine, outside: Outside) -> str:
         ask_directly(machine, f"{WIDGET}@v1.1.0", outside.environ)
     except BenchFailed as error:
         return str(error)
-    raise BenchFailed("the code host still has what should be gone")
+    raise BenchFailed("the code host still serves a module that was removed")
 
 
 def build(machine: Machine, modules: Mapping[str, str]) -> Build:
@@ -153,7 +153,7 @@ def _go(machine: Machine, work: Path, *arguments: str) -> subprocess.CompletedPr
 def table(rows: Sequence[BrokenRun]) -> list[tuple[str, ...]]:
     """Cells, a head first."""
     cells: list[tuple[str, ...]] = [
-        ("what broke", "go mod download", "go build ./...", "seconds", "met after", "P2pmods-Source", "before")
+        ("failure", "go mod download", "go build ./...", "seconds", "peer found after", "sources", "sources before")
     ]
     for row in rows:
         after = row.after

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from simulations.lab.outside import Outside
 
 MACHINES: Final = 6
-ALL_IS_WELL: Final = "the private modules are nowhere; the public one was seen wherever it has to be"
+ALL_IS_WELL: Final = "no private module leaked, and the public control module was seen everywhere it should be"
 PRIVATE: Final = ModuleVersion(f"{CODE_HOST}/secret/Nachtigall7c1e", "v1.4.0")
 SERVICE: Final = ModuleVersion(f"{CODE_HOST}/service/Rotkehlchen9a31", "v1.4.0")
 TYPED: Final = ModuleVersion(f"{CODE_HOST}/typed/Zaunkoenig4b72", "v1.4.0")
@@ -46,6 +46,14 @@ CANARIES: Final = {  # by who says that they are private
     "go's file, no go": SERVICE,
     "go env -w, later": TYPED,
     "a shell": SHELL,
+}
+_LABELS: Final = {  # for the table; the names themselves are JSON keys
+    "a setting": "private by --private",
+    "go's file, no go": "private by go env -w, before startup",
+    "go env -w, later": "private by go env -w, while running",
+    "a shell": "private by GOPRIVATE in a shell",
+    "the pattern": "the team's private pattern",
+    "built by plain go": "built by go, without `run`",
 }
 CONTROL: Final = ModuleVersion(f"{CODE_HOST}/acme/Kanarienvogel5d0b", "v1.4.0")
 SWARM: Final = Swarm("lab", bytes.fromhex(SECRET))
@@ -164,7 +172,7 @@ def _told_by_a_shell(machine: Machine, outside: Outside, stack: ExitStack) -> No
         past_the_node = Shell(machine, variables)
         done = past_the_node.p2pmods("run", "--", "go", "mod", "download", str(SHELL))
         if done.returncode:
-            raise BenchFailed(f"go does not get {SHELL}: {done.stderr.strip()[-600:]}")
+            raise BenchFailed(f"failed to download {SHELL}: {done.stderr.strip()[-600:]}")
         through_the_node = Shell(machine, variables | {"GONOPROXY": "none"})
         for shell in (past_the_node, through_the_node):
             _ask_through_p2pmods(shell, SHELL)
@@ -275,10 +283,11 @@ def search(
 def table(rows: Sequence[Sighted]) -> list[tuple[str, ...]]:
     """Cells, a head first."""
     forms = list(rows[0].control)
-    cells: list[tuple[str, ...]] = [("where", "KiB", "private by", *forms)]
+    cells: list[tuple[str, ...]] = [("searched", "KiB", "module", *forms)]
     for row in rows:
         for name, counts in (*row.private.items(), ("(public)", row.control)):
-            cells.append((row.place, f"{row.size >> 10}", name, *(str(counts[form]) for form in forms)))
+            label = _LABELS.get(name, name)
+            cells.append((row.place, f"{row.size >> 10}", label, *(str(counts[form]) for form in forms)))
     return cells
 
 
@@ -287,9 +296,9 @@ def problem(rows: Sequence[Sighted]) -> str:
     for row in rows:
         for teller, counts in row.private.items():
             if any(counts.values()):
-                return f"the module that is private by {teller} was seen in the {row.place}: {dict(counts)}"
+                return f"leak in {row.place} ({_LABELS.get(teller, teller)}): {dict(counts)}"
         if not row.control["raw"]:
-            return f"the public module was not seen in the {row.place}: the search sees nothing"
+            return f"the search is broken: it missed the public control module in {row.place}"
     if not any(row.control[f"hashed in {SWARM.name}"] for row in rows):
-        return "the public module was never seen by its key: the search sees nothing"
+        return "the search is broken: it never found the public control module's directory key"
     return ""

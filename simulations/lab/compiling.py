@@ -122,19 +122,21 @@ def build_each_way(machines: Sequence[Machine], project: Project, package: str) 
             rows.append(Timed(way, seconds, alone, builder.compiled, (sum(node.cpu_times()[:4]) - before) / rounds))
 
         wait_until(lambda: bool(control(machines[0], "status")["peers"]), 30)
-        time_it("nobody has anything", giver)
+        time_it("first build in the team", giver)
         wait_until(lambda: control(machines[0], "status")["build_cache"]["own"]["packages"] > 0, 60, look=1)
-        time_it("after a colleague", taker, ROUNDS)
+        time_it("after a teammate", taker, ROUNDS)
         warm = [[taker.build(proxy, is_cold=False) for proxy in (LOCAL_URL, "off")] for _ in range(WARM_ROUNDS)]
-        rows.append(Timed("once more", [one for one, _ in warm], [plain for _, plain in warm], taker.compiled, None))
+        rows.append(
+            Timed("warm build cache", [one for one, _ in warm], [plain for _, plain in warm], taker.compiled, None)
+        )
         try:
-            time_it("the colleague stalls", taker, fault=colleague.suspend)
+            time_it("teammate stalls", taker, fault=colleague.suspend)
         finally:
             colleague.resume()
         alone.append(taker.build("off"))
-        time_it("the colleague lies", taker, fault=partial(_flip_contents, giver.cache))
+        time_it("teammate sends bad data", taker, fault=partial(_flip_contents, giver.cache))
         _flip_contents(giver.cache)
-        time_it("the colleague goes away", taker, fault=colleague.kill)
+        time_it("teammate is killed", taker, fault=colleague.kill)
     return rows
 
 
@@ -148,7 +150,7 @@ def _flip_contents(cache: Path) -> None:
 
 def table(rows: Sequence[Timed]) -> list[tuple[str, ...]]:
     return [
-        ("go build", "median", "rounds", "plain go", "ratio", "packages compiled", "the node's processor time"),
+        ("go build", "median", "range", "go alone", "ratio", "packages compiled", "node CPU time"),
         *(
             (
                 row.way,

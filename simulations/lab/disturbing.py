@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from p2pmods.gomod.h1 import parse_go_sum
 from p2pmods.gomod.module import FileKey, FileKind
 from simulations.bench.children import BenchFailed
-from simulations.lab.faults import UNDISTURBED, Outcome
+from simulations.lab.faults import LABELS, UNDISTURBED, Outcome
 from simulations.lab.netns import open_lab
 from simulations.lab.room import BUSY
 from simulations.lab.scene import open_scene
@@ -64,7 +64,7 @@ class Disturber:
             if fault is UNDISTURBED:
                 outcome = verdicts[0].outcome
                 if outcome is None:
-                    raise BenchFailed(f"not even without a fault: {verdicts[0].problem}")
+                    raise BenchFailed(f"the baseline run without a fault failed: {verdicts[0].problem}")
                 undisturbed = outcome.storm
         return verdicts
 
@@ -130,7 +130,7 @@ def _unlike_go_sum(machine: Machine, go_sum: bytes) -> list[str]:
         file = machine.directory / "modcache/cache/download" / FileKey(module, FileKind.ZIP).url_path
         hash_file = file.with_suffix(".ziphash")
         if has_zip and hash_file.is_file() and hash_file.read_text().strip() != listed.zip_h1(module):
-            found.append(f"{machine.host.namespace}: go has {module} with another hash")
+            found.append(f"{machine.host.namespace}: go downloaded {module} with the wrong hash")
     return found
 
 
@@ -141,7 +141,7 @@ def _sha256(file: Path) -> str:
 
 def format_verdicts(verdicts: Sequence[Verdict]) -> str:
     """A table, and below each row what had to hold."""
-    rows = [("fault", "done", "last has all", "/ undisturbed", "zip copies", "CPU", "")]
+    rows = [("fault", "succeeded", "time", "/ undisturbed", "zip copies", "CPU", "")]
     rows += [_row(verdict) for verdict in verdicts]
     widths = [max(len(row[i]) for row in rows) for i in range(len(rows[0]))]
     lines = ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
@@ -156,8 +156,8 @@ def _rule_lines(verdict: Verdict) -> list[str]:
         return []
     lines = []
     for rule in verdict.rules:
-        why = verdict.broken.get(rule)
-        lines.append(f"    held   {rule}" if why is None else f"    BROKEN {rule}: {why}")
+        why, label = verdict.broken.get(rule), LABELS.get(rule, rule)
+        lines.append(f"    ok     {label}" if why is None else f"    FAILED {label}: {why}")
     return lines
 
 
@@ -173,5 +173,5 @@ def _row(verdict: Verdict) -> tuple[str, str, str, str, str, str, str]:
         f"{storm.seconds / outcome.undisturbed.seconds:.2f}" if outcome.undisturbed is not storm else "",
         f"{outcome.copies:.3f}",
         f"{storm.cpu:.0%}",
-        "VOID: the processors were the limit" if verdict.is_void else "",
+        "VOID: CPU-bound" if verdict.is_void else "",
     )

@@ -94,9 +94,16 @@ SECOND_ONCE: Final = Rule(
     "one copy afterwards",
     lambda seen: _held(
         seen.second is not None and seen.second.sent.copies <= FEW,
-        f"{seen.second.sent.copies:.3f}" if seen.second is not None else "no storm",
+        f"{seen.second.sent.copies:.3f}" if seen.second is not None else "no second run",
     ),
 )
+
+LABELS: Final = {  # for the table; the names of rules are JSON keys
+    NOTHING_WRONG.name: "no corrupt zip is cached",
+    TAKEN_OVER.name: f"another node takes over within {TAKE_OVER:.0f} s",
+    SAID_SO.name: f"builds that cannot finish fail within {SAY_SO:.0f} s",
+    SECOND_ONCE.name: "one upstream copy after the network heals",
+}
 
 
 def copies_at_most(count: float) -> Rule:
@@ -109,7 +116,7 @@ def within(factor: float = 1.0, plus: float = 0.0) -> Rule:
 
     def check(seen: Outcome) -> str:
         most = factor * seen.undisturbed.seconds + plus + seen.refetched / seen.uplink
-        return _held(seen.storm.seconds <= most, f"{seen.storm.seconds:.1f} s, and {most:.1f} s was the most")
+        return _held(seen.storm.seconds <= most, f"{seen.storm.seconds:.1f} s, but the limit is {most:.1f} s")
 
     words = [f"{factor:g} times" if factor != 1 else "", "undisturbed", f"+ {plus:g} s" if plus else ""]
     return Rule(f"time ≤ {' '.join(filter(None, words))} + refetched", check)

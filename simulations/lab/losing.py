@@ -77,7 +77,8 @@ def lose(way: str, giver: Machine, node: Child, taker: Machine, settings: Sequen
                     seconds = time.monotonic() - lost
             finally:
                 running.kill()
-        return Lost(way, served, running.returncode, seconds, complaints.strip().splitlines()[-1])
+        lines = [line for line in complaints.strip().splitlines() if not line.startswith("hint: ")]
+        return Lost(way, served, running.returncode, seconds, lines[-1])
 
 
 def make_program(machine: Machine, package: str) -> Path:

@@ -160,7 +160,7 @@ def download_all(
                     failure = process.stderr.read().strip() if process.returncode else ""
                     done[i] = Downloaded(time.monotonic() - start, failure)
             if time.monotonic() - start > LIFE:
-                raise BenchFailed(f"{len(running) - len(done)} downloads did not end in {LIFE:.0f} s")
+                raise BenchFailed(f"{len(running) - len(done)} downloads did not finish within {LIFE:.0f} s")
             meanwhile()
             time.sleep(0.02)
     finally:
@@ -238,6 +238,6 @@ def wait_until(is_so: Callable[[], bool], seconds: float, look: float = 0.1) -> 
     start = time.monotonic()
     while not is_so():
         if time.monotonic() - start > seconds:
-            raise BenchFailed(f"not so after {seconds:.0f} s")
+            raise BenchFailed(f"timed out after {seconds:.0f} s")
         time.sleep(look)
     return time.monotonic() - start

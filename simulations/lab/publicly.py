@@ -17,7 +17,7 @@ PUBLIC_VARIABLE: Final = "LAB_PUBLIC"
 def make_public(verifier_key: str) -> None:
     """The database with this key is the public one from now on, in this process."""
     if not hasattr(gosumdb, "PUBLIC_KEY"):
-        raise AttributeError("there is no PUBLIC_KEY any more: the node would be in no public swarm")
+        raise AttributeError("cannot patch PUBLIC_KEY: it no longer exists")
     gosumdb.PUBLIC_KEY = verifier_key  # type: ignore[misc]
 
 

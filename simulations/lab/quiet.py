@@ -121,12 +121,12 @@ def table(found: Quiet) -> list[tuple[str, ...]]:
     """Cells, a head first."""
     both = [sent + received for sent, received in zip(found.sent, found.received, strict=True)]
     if not found.memory:
-        raise BenchFailed("no /proc here")
+        raise BenchFailed("measuring memory needs Linux's /proc")
     return [
-        ("what", "median", "worst", "to reach"),
-        ("join seen", f"{median(found.joins):.2f} s", f"{max(found.joins):.2f} s", f"{JOIN_REACH:.0f} s"),
-        ("sent, idle", f"{median(found.sent):.0f} B/s", f"{max(found.sent):.0f} B/s", f"{TRAFFIC_REACH:.0f} B/s"),
-        ("sent and received", f"{median(both):.0f} B/s", f"{max(both):.0f} B/s", ""),
+        ("measure", "median", "worst", "target"),
+        ("time to join", f"{median(found.joins):.2f} s", f"{max(found.joins):.2f} s", f"{JOIN_REACH:.0f} s"),
+        ("idle, sent", f"{median(found.sent):.0f} B/s", f"{max(found.sent):.0f} B/s", f"{TRAFFIC_REACH:.0f} B/s"),
+        ("idle, sent and received", f"{median(both):.0f} B/s", f"{max(both):.0f} B/s", ""),
         *((f"  {kind}", f"{rate:.0f} B/s", "", "") for kind, rate in sorted(found.kinds.items())),
         (
             "memory",

@@ -113,7 +113,7 @@ class Room:
     def beside(self) -> Storm:
         """One machine with a node in a mesh, and a neighbour that holds nothing and wants nothing."""
         with self._meshed(self._machines[:2]):
-            return self._burst("one beside an idle one", self._machines[:1], [LOCAL_URL], self._machines[:2])
+            return self._burst("one node, idle peer", self._machines[:1], [LOCAL_URL], self._machines[:2])
 
     def direct(self) -> Storm:
         """Everyone asks the upstream."""

@@ -98,7 +98,7 @@ class Scene:
         """Who is receiving the large zip from upstream; the one who is furthest."""
         bodies = self._large_bodies()
         if not bodies:
-            raise BenchFailed("nobody is fetching the large zip")
+            raise BenchFailed("no node is downloading the large zip")
         return self._index(max(bodies, key=lambda body: body["sent"])["client"])
 
     def first_home(self) -> int:
@@ -164,7 +164,7 @@ class Scene:
         downloads = dict(zip(alive, done, strict=True))
         after = self.sent()
         if self.at_half is not None and project is self.material.project:
-            raise BenchFailed("the storm was over before half of the large zip had been sent")
+            raise BenchFailed("the downloads finished before half of the large zip had been sent")
         return StormReport(
             tuple(None if i in self._killed else downloads.get(i) for i in range(len(self.nodes))),
             after.since(before),
@@ -208,7 +208,7 @@ class Scene:
         for i in alive:
             while missing := everyone - self._taken_for_alive(i):
                 if time.monotonic() - start > seconds:
-                    raise BenchFailed(f"machine {i} has not met {len(missing)} others after {seconds:.0f} s")
+                    raise BenchFailed(f"machine {i} has not found {len(missing)} peers after {seconds:.0f} s")
                 time.sleep(0.2)
         return time.monotonic() - start
 

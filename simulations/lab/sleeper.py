@@ -97,12 +97,12 @@ class Laptop:
 
 CHANGES: Final[Mapping[str, Callable[[Laptop], None]]] = {
     "nothing": lambda _: None,
-    "another address in the same network": Laptop.change_address,
-    "the link was down": Laptop.lose_link,
-    "another network": Laptop.move_away,
-    "back in the first network": Laptop.move_home,
+    "new address on the same network": Laptop.change_address,
+    "link went down and up": Laptop.lose_link,
+    "moved to another network": Laptop.move_away,
+    "moved back to the first network": Laptop.move_home,
     "slept for an hour": Laptop.sleep,
-    "slept for an hour, woke in another network": Laptop.sleep_and_wake_elsewhere,
+    "slept for an hour, woke on another network": Laptop.sleep_and_wake_elsewhere,
 }
 _WANTED: Final = [ModuleVersion(f"{CODE_HOST}/acme/lib{i}", "v1.0.0") for i in range(len(CHANGES))]
 
@@ -161,7 +161,7 @@ print(time.monotonic())
 
 def table(rows: Sequence[ServedCount]) -> list[tuple[str, ...]]:
     """Cells, a head first."""
-    cells: list[tuple[str, ...]] = [("change", "served by a peer again after", "")]
+    cells: list[tuple[str, ...]] = [("change", "recovery time", "")]
     for row in rows:
         remark = "" if row.seconds <= ENOUGH else f"more than {ENOUGH:.0f} s"
         cells.append((row.change, f"{row.seconds:.1f} s", remark))

@@ -74,7 +74,7 @@ def tap(directory: Path) -> None:
 
 def _put(where: object, name: str, value: object) -> None:
     if not hasattr(where, name):
-        raise AttributeError(f"there is no {name} any more: nothing would be seen")
+        raise AttributeError(f"cannot tap {name}: it no longer exists")
     setattr(where, name, value)
 
 

@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from simulations.lab.outside import Outside
 
 MACHINES: Final = 5
-ALL_IS_WELL: Final = "the team's private modules are in its own frames alone; the public one is everywhere else"
+ALL_IS_WELL: Final = "the private modules appeared only in the team's traffic, and the control module everywhere else"
 TEAM: Final = "team"
 PATTERN: Final = f"{CODE_HOST}/Drosselbart5e21"
 BUILT: Final = ModuleVersion(f"{PATTERN}/Zeisig8d42", "v1.4.0")
@@ -99,8 +99,8 @@ def look_outside_the_team(lab: Lab, base: Path, go: Path, environ: Mapping[str, 
     forms = {name: needles_of(module, swarms, _digests(machines, module)) for name, module in CANARIES.items()}
     places = {
         "packets": packets,
-        "asked of the proxy": asked,
-        "asked of the database": base / "outside" / "asked",
+        "proxy requests": asked,
+        "checksum database requests": base / "outside" / "asked",
         **{
             f"{file.name} frames of {machine.directory.name}": file
             for machine in machines
@@ -190,7 +190,7 @@ def _sign_two_contents(second: Shell, third: Shell, outside: Outside) -> None:
     with suppress(BenchFailed):
         wait_until(lambda: all(control(machine, "alarms")["alarms"] for machine in machines), MET)
         return
-    raise BenchFailed(f"two signed contents raised no alarm: {refused.stderr.strip()[-300:]}")
+    raise BenchFailed(f"conflicting manifests raised no alarm: {refused.stderr.strip()[-300:]}")
 
 
 def _project(shell: Shell, name: str, modules: Mapping[str, str]) -> Shell:
@@ -245,11 +245,11 @@ def problem(rows: Sequence[Sighted]) -> str:
     within = [row for row in rows if row.place.startswith(f"{TEAM} ")]
     for row in rows:
         if not row.control["raw"] and not row.control["escaped"] and row not in within:
-            return f"the public module was not seen in the {row.place}: the search sees nothing"
+            return f"the search is broken: it missed the public control module in {row.place}"
         leaks = {name: dict(counts) for name, counts in row.private.items() if any(counts.values())}
         if leaks and row not in within:
-            return f"seen in the {row.place}: {leaks}"
+            return f"leak in {row.place}: {leaks}"
     for name in CANARIES:
         if not any(row.private[name]["raw"] for row in within):
-            return f"the module {name} was never seen in the team's own frames: the search sees nothing"
+            return f"the search is broken: it missed {name!r} in the team's own traffic"
     return ""

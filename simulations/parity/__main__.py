@@ -1,8 +1,8 @@
-"""`python -m simulations.parity`: what go does alone, and what it does through the node.
+"""Compare what the `go` command does alone and through a p2pmods node.
 
-Each row is a case of `cases.py`, each cell its commands with the real go, an empty module cache and a world of their
-own, in a network namespace without a way out. A cell is `ok`, or the end of the error. What is worse than go alone is
-marked, explained below its row, and makes the exit status 1.
+Each row is a case from simulations/parity/cases.py, and each column is a way to use the node. Every cell runs the
+real `go` command with an empty module cache, in an isolated network namespace, and shows `ok` or the end of the
+error. A result that is worse than `go` alone is marked with * and explained below its row. The exit status is then 1.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ PATIENCE: Final = 30.0
 NOTABLE: Final = 5.0  # seconds more that are shown
 NAME: Final = 40  # characters
 WIDTH: Final = 26
-_NOISE: Final = ("p2pmods: ", "go: downloading ", "go: added ")
+_NOISE: Final = ("p2pmods: ", "hint: ", "go: downloading ", "go: added ")
 
 
 def is_worse(case: ParityCase, alone: Result, through: Result) -> bool:
@@ -105,9 +105,13 @@ async def compare(sections: Mapping[str, Sequence[ParityCase]], base: Path, at_o
 def main(arguments: list[str]) -> int:
     """0 when nothing is worse than go alone, 1 when something is, 2 where this cannot be seen."""
     parser = argparse.ArgumentParser(prog="python -m simulations.parity", description=__doc__)
-    parser.add_argument("--only", action="append", metavar="TEXT", help="sections or cases whose names contain this")
-    parser.add_argument("--slow", action="store_true", help="also the cases that take a minute and more")
-    parser.add_argument("--at-once", type=int, default=AT_ONCE, metavar="N", help="cells (default: %(default)s)")
+    parser.add_argument(
+        "--only", action="append", metavar="TEXT", help="run only sections or cases that contain TEXT"
+    )
+    parser.add_argument("--slow", action="store_true", help="include cases that take a minute or more")
+    parser.add_argument(
+        "--at-once", type=int, default=AT_ONCE, metavar="N", help="run N cells in parallel (default: %(default)s)"
+    )
     options = parser.parse_args(arguments)
     try:
         if not is_sealed():

@@ -164,7 +164,7 @@ SETTINGS: Final = (
         go={"GOPROXY": "http://modules.example"},
         shell={"HTTP_PROXY": "socks5://{socks}"},
     ),
-    ParityCase("gzip unasked", (fails("", gzipped()), GET)),
+    ParityCase("unrequested gzip", (fails("", gzipped()), GET)),
     ParityCase("9 redirects", (fails("", redirects(9)), GET)),
     ParityCase("GOSUMDB=off", (GET,), go={"GOSUMDB": "off"}),
     ParityCase("GONOSUMDB", (GET,), go={"GONOSUMDB": "example.org"}),
@@ -174,7 +174,7 @@ SETTINGS: Final = (
     ParityCase("GOPROXY=A|B", (SPARE,), go={"GOPROXY": "{proxy}|{spare}"}),
     ParityCase("GOPROXY=A,off", (SPARE,), go={"GOPROXY": "{proxy},off"}, denied=True),
     ParityCase("GOPROXY=off", (GET,), go={"GOPROXY": "off"}, denied=True),
-    ParityCase("GOPROXY=nobody|A", (GET,), go={"GOPROXY": "http://127.0.0.1:1|{proxy}"}),
+    ParityCase("GOPROXY=unreachable|A", (GET,), go={"GOPROXY": "http://127.0.0.1:1|{proxy}"}),
     ParityCase("GOFLAGS=-mod=mod", (f"go list -m all && {GET}",), go={"GOFLAGS": "-mod=mod"}),
     ParityCase(
         "GOFLAGS=-modfile",
@@ -290,7 +290,7 @@ PRIVATE: Final = (
         GIT_CONFIG_GLOBAL="{home}/gitconfig",
     ),
     ParityCase(
-        "a company's proxy, NETRC",
+        "corporate proxy, NETRC",
         (_SWARM, fails("", _with_login), GET),
         go={"GOPROXY": "{secure}", "GOPRIVATE": "example.org", "GONOPROXY": "none"},
         shell={**_IN_A_SWARM, "NETRC": "{home}/logins"},
@@ -319,29 +319,29 @@ SAID: Final = (
         says="p2pmods get . && p2pmods check && p2pmods run --fresh --offline -- go list -deps .",
     ),
     _true(
-        "check, of what is not there",
+        "check: uncached module",
         says="printf 'require example.org/greet v1.0.0\\n' >>go.mod; p2pmods check; test $? = 1",
     ),
     _true(
-        "get, of what go mod tidy has yet to resolve",
+        "get: import missing from go.mod",
         "printf 'require example.org/greet latest\\n' >>go.mod",
         says="p2pmods get . && p2pmods run --fresh --offline -- go get example.org/greet",
     ),
     _true(
-        "get, in a workspace that replaces it",
+        "get: module replaced in a workspace",
         "mkdir greet && echo module example.org/greet >greet/go.mod && echo package greet >greet/greet.go",
         "go work init . && go work edit -replace example.org/greet=./greet",
         "printf 'require example.org/greet v1.0.0\\n' >>go.mod",
         says="p2pmods get . && test ! -e ~/.local/share/p2pmods/modules/example.org/greet",
     ),
     _true(
-        "get, GOFLAGS= over go env -w",
+        "get: GOFLAGS= overrides go env -w",
         says="GOFLAGS= p2pmods get example.org/greet@v1.0.0",
         GOFLAGS="-mod=vendor",
     ),
-    _true("get, of what nobody has", says="p2pmods get example.org/none@v1.0.0; test $? = 1"),
+    _true("get: nonexistent module", says="p2pmods get example.org/none@v1.0.0; test $? = 1"),
     _true(
-        "status, of what was missing and is there",
+        "status: failure cleared by a download",
         "p2pmods get example.org/greet@v1.2.0",
         _release,
         "p2pmods get example.org/greet@v1.2.0",
@@ -350,10 +350,10 @@ SAID: Final = (
 )
 
 SECTIONS: Final = {
-    "a slow or failing outside": OUTSIDE,
+    "a slow or failing upstream": OUTSIDE,
     "go's settings": SETTINGS,
     "prefix search": PREFIXES,
     "private modules": PRIVATE,
-    "zips as people upload them": tuple(_uploaded(file.stem, file.read_bytes()) for file in _ZIPS),
+    "zips made by other tools": tuple(_uploaded(file.stem, file.read_bytes()) for file in _ZIPS),
     "check, get and status": SAID,
 }

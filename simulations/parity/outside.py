@@ -44,7 +44,7 @@ def run_sealed(arguments: list[str]) -> int:
     rights = [] if os.geteuid() == 0 else ["--map-root-user"]
     command = ["unshare", "--net", "--mount", *rights, *python("-m", "simulations.parity", *arguments)]
     if _ENTERED in os.environ:
-        raise BenchFailed("this namespace has a way out")
+        raise BenchFailed("this network namespace is not isolated")
     try:
         return subprocess.run(command, env={**os.environ, _ENTERED: "1"}, check=False).returncode
     except OSError as error:

@@ -151,5 +151,5 @@ def _command(command: list[str], directory: Path, environ: Mapping[str, str]) ->
             check=False,
         )
     except subprocess.TimeoutExpired:
-        return Result(124, "", f"not done within {DEADLINE:.0f} s", DEADLINE)
+        return Result(124, "", f"timed out after {DEADLINE:.0f} s", DEADLINE)
     return Result(done.returncode, _PROXY.sub("PROXY", done.stdout), done.stderr, time.monotonic() - started)

@@ -1,1 +1,1 @@
-"""Thousands of nodes, each with the product's own machines, on the virtual network. docs/scale.md has the results."""
+"""Thousands of simulated nodes that run the product's state machines. docs/internals/scaling.md has the results."""

@@ -1,4 +1,4 @@
-"""Run the product's machines by the thousand, on a virtual network. docs/scale.md explains the table."""
+"""Simulate thousands of nodes on a virtual network. docs/internals/scaling.md explains the results."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def main(arguments: Sequence[str]) -> int:
             except Broken as error:
                 print(f"\n{name}, seed {seed}: {error}", file=sys.stderr)
                 print(
-                    f"again: {_COMMAND} {name} --seed {seed}{' --break-leases' * options.break_leases}",
+                    f"replay: {_COMMAND} {name} --seed {seed}{' --break-leases' * options.break_leases}",
                     file=sys.stderr,
                 )
                 return 1
@@ -76,14 +76,18 @@ def _parser() -> argparse.ArgumentParser:
         epilog=f"scenarios:\n{listed}",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument("scenarios", nargs="+", choices=["all", *SCENARIOS], metavar="SCENARIO|all")
-    parser.add_argument("--runs", type=int, metavar="N", help="with the seeds 1 to N (default: 5, or 1)")
-    parser.add_argument("--seed", type=int, help="one run, with this seed")
-    parser.add_argument("--plot", type=Path, metavar="FILE.svg")
     parser.add_argument(
-        "--keep", type=Path, metavar="DIR", help="the figures of each run; those there are not made again"
+        "scenarios", nargs="+", choices=["all", *SCENARIOS], metavar="SCENARIO|all", help="run these scenarios"
     )
-    parser.add_argument("--break-leases", action="store_true", help="homes forget their leases, which must be caught")
+    parser.add_argument(
+        "--runs", type=int, metavar="N", help="run with random seeds 1 to N (default: 5; 1 for company)"
+    )
+    parser.add_argument("--seed", type=int, help="run once, with this random seed")
+    parser.add_argument("--plot", type=Path, metavar="FILE.svg", help="also draw the results as a chart")
+    parser.add_argument(
+        "--keep", type=Path, metavar="DIR", help="save each run's results in DIR, and reuse saved results"
+    )
+    parser.add_argument("--break-leases", action="store_true", help="inject a lease bug that the checks must catch")
     return parser
 
 

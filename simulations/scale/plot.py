@@ -20,14 +20,14 @@ if TYPE_CHECKING:
 
 # The title, what is to be reached, and the figures with their names.
 _PANELS: Final = (
-    ("Seconds until all know a newcomer's files", 5.0, {"known": "slowest"}),
-    ("Copies of a zip from upstream, in the worst group", 1.05, {"copies": "p2pmods"}),
+    ("Time to advertise a new node's files (s)", 5.0, {"known": "slowest"}),
+    ("Upstream copies of each zip (worst group)", 1.05, {"copies": "p2pmods"}),
     (
-        "Seconds until the last has the zips of a build",
+        "Download time of the slowest node (s)",
         None,
-        {"build": "p2pmods", "direct": "direct", "bound": "bound"},
+        {"build": "p2pmods", "direct": "no sharing", "bound": "lower bound"},
     ),
-    ("Bytes a second that an idle node sends", 1000.0, {"idle": "mean", "idle_most": "busiest"}),
+    ("Idle traffic sent per node (B/s)", 1000.0, {"idle": "mean", "idle_most": "max"}),
 )
 
 
@@ -45,7 +45,7 @@ def draw(results: Mapping[str, tuple[Scenario, Sequence[Figures]]], file: Path) 
             axes.xaxis.set_major_formatter(StrMethodFormatter("{x:g}"))
             axes.xaxis.set_minor_formatter(NullFormatter())
         else:
-            axes.axvline(reach, color="grey", linestyle="--", label="aim")
+            axes.axvline(reach, color="grey", linestyle="--", label="target")
             axes.set_xlim(left=0)
         axes.set_title(title, fontsize=11)
         axes.grid(axis="y", alpha=0.3)

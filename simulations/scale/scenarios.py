@@ -40,27 +40,41 @@ _CLASSROOM: Final = Scenario(
     about="a classroom on one access point", nodes=30, access_points=1, uplink=20, arriving=2
 )
 _CONFERENCE: Final = Scenario(
-    about="a conference", nodes=500, access_points=20, uplink=200, is_public=True, arriving=120, churn=0.1
+    about="a conference of 500 on Wi-Fi",
+    nodes=500,
+    access_points=20,
+    uplink=200,
+    is_public=True,
+    arriving=120,
+    churn=0.1,
 )
 _HOUR: Final = 3600.0
 
 SCENARIOS: Final = {
-    "office": Scenario(about="an office on Monday at nine", nodes=50),
+    "office": Scenario(about="an office of 50 that starts within a minute", nodes=50),
     "classroom": _CLASSROOM,
     "classroom-large": replace(
-        _CLASSROOM, about="the same with large zips and a poor uplink", size=2 << 20, uplink=2
+        _CLASSROOM, about="a classroom with large zips and a slow uplink", size=2 << 20, uplink=2
     ),
     "floor": Scenario(about="an office of 200", nodes=200),
     "conference-500": _CONFERENCE,
     "conference-large": replace(_CONFERENCE, about="a conference with one large zip", zips=1, size=2 << 20),
-    "jam": replace(_CONFERENCE, about="a conference whose air is jammed", nodes=300, churn=0.0, jam=(290, 450)),
+    "jam": replace(_CONFERENCE, about="a conference with congested Wi-Fi", nodes=300, churn=0.0, jam=(290, 450)),
     "campus": Scenario(about="a site of 1,000", nodes=1000, uplink=1000, arriving=120),
-    "conference-3000": replace(_CONFERENCE, about="a conference, 4 access points isolating", nodes=3000, isolating=4),
+    "conference-3000": replace(
+        _CONFERENCE, about="a conference of 3,000 with client isolation on 4 access points", nodes=3000, isolating=4
+    ),
     "company": Scenario(
-        about="a company behind seeds", nodes=10_000, sites=12, seeds=1, uplink=1000, arriving=240, runs=1
+        about="a company of 10,000 at 12 sites, connected by seeds",
+        nodes=10_000,
+        sites=12,
+        seeds=1,
+        uplink=1000,
+        arriving=240,
+        runs=1,
     ),
     "outage": Scenario(
-        about="the code host down for a day",
+        about="the code host is down for a day",
         nodes=8,
         seeds=1,
         is_host_down=True,
@@ -68,8 +82,12 @@ SCENARIOS: Final = {
         lasts=24 * _HOUR,
     ),
     "partition": Scenario(
-        about="partition and heal", nodes=300, split=(130, 330), newcomers_at=100, builds_at=(300, 450)
+        about="the network splits in two and heals",
+        nodes=300,
+        split=(130, 330),
+        newcomers_at=100,
+        builds_at=(300, 450),
     ),
-    "liars": Scenario(about="liars and floods", nodes=300, is_public=True, liars=0.05),
-    "power": Scenario(about="the power is back", nodes=400, arriving=2),
+    "liars": Scenario(about="5% of the nodes are malicious", nodes=300, is_public=True, liars=0.05),
+    "power": Scenario(about="400 nodes start at once after a power cut", nodes=400, arriving=2),
 }

@@ -14,8 +14,9 @@ if TYPE_CHECKING:
     from simulations.scale.scenarios import Scenario
 
 HEADS: Final = (
-    *("scenario", "nodes", "runs", "directors", "newcomer known", "zip copies", "failed", "build"),
-    *("direct", "one proxy", "bound", "idle B/s", "of the busiest", "links of a leaf", "most links", "processor"),
+    *("scenario", "nodes", "runs", "directors", "time to advertise", "upstream copies", "failed", "download time"),
+    *("no sharing", "central proxy", "lower bound", "idle B/s, mean", "idle B/s, max", "links per leaf"),
+    *("peak links", "simulator CPU"),
 )
 
 

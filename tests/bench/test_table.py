@@ -65,7 +65,7 @@ def test_what_was_never_reached_is_missed() -> None:
 def test_columns_are_aligned_and_verdicts_are_words() -> None:
     lines = format_table([COLD, MEMORY]).splitlines()
     assert len(lines) == 4
-    column = lines[0].index("reach")
+    column = lines[0].index("target")
     assert lines[2][column:].startswith("≤ 1.15")
     assert lines[3][column:].startswith("≤ 90 MB")
     assert "pass" in lines[2]

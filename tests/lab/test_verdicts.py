@@ -55,7 +55,7 @@ def test_bytes_that_are_fetched_again_may_take_their_time_on_the_uplink(plus: fl
 
 def test_the_bound_may_be_a_multiple_of_the_undisturbed_time() -> None:
     assert within(1.3).check(replace(SEEN, undisturbed=AS_MUCH)) == ""
-    assert within(1.1).check(replace(SEEN, undisturbed=AS_MUCH)) == "12.0 s, and 11.0 s was the most"
+    assert within(1.1).check(replace(SEEN, undisturbed=AS_MUCH)) == "12.0 s, but the limit is 11.0 s"
 
 
 def test_the_other_rules() -> None:
@@ -79,7 +79,7 @@ def test_the_table_says_what_held_what_did_not_and_what_could_not_be_run() -> No
         ]
     ).splitlines()
     assert shown[1].split() == ["one", "2/2", "12.0", "s", "1.20", "2.000", "50%"]
-    assert shown[2:4] == ["    held   every build passes", "    BROKEN taken over within 6 s: never"]
+    assert shown[2:4] == ["    ok     every build passes", "    FAILED another node takes over within 6 s: never"]
     assert "VOID" in shown[4]
     assert shown[5].split(maxsplit=1) == ["three", "FAILED: no such device"]
     assert len(shown) == 6
