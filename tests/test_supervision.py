@@ -51,7 +51,7 @@ async def test_background_work_that_fails_is_begun_again(
     async with trio.open_nursery() as nursery:
         await nursery.start(supervised, "work", work)
     assert [round(at - begun[0]) for at in begun] == [0, AGAIN_AFTER, 3 * AGAIN_AFTER]
-    assert "work failed by a fault of p2pmods: a fault of ours" in faults[0]
+    assert "internal error in work: a fault of ours" in faults[0]
 
 
 async def test_a_task_that_fails_ends_no_other(faults: list[str]) -> None:
@@ -116,7 +116,7 @@ def test_a_fault_is_logged_with_its_innermost_line_of_p2pmods_and_once(faults: l
         with border("reading"):
             parse_info(None)  # type: ignore[arg-type]
     assert len(faults) == 1
-    assert re.search(r"^reading failed by a fault of p2pmods: .* \(gomod/info\.py:\d+\)$", faults[0])
+    assert re.search(r"^internal error in reading: .* \(gomod/info\.py:\d+\)$", faults[0])
 
 
 @pytest.mark.parametrize("error", [StoreError("expected"), RuntimeError("a fault of ours")])

@@ -39,7 +39,7 @@ def test_a_line_without_three_fields_is_an_error_that_names_the_line(line: bytes
 
 
 def test_two_different_hashes_of_one_file_are_an_error() -> None:
-    with pytest.raises(MalformedData, match=r"line 3: another hash for rsc\.io/quote v1\.5\.2"):
+    with pytest.raises(MalformedData, match=r"line 3: conflicting hash for rsc\.io/quote v1\.5\.2"):
         parse_go_sum(LINES + f"rsc.io/quote v1.5.2 {MOD}\n".encode())
 
 

@@ -71,7 +71,7 @@ def test_a_name_that_is_no_host_and_path_is_refused(name: str) -> None:
 
 
 def test_a_key_for_another_name_is_refused() -> None:
-    with pytest.raises(MalformedData, match="another name"):
+    with pytest.raises(MalformedData, match="different database name"):
         SumdbSetting("db.example", PUBLIC_KEY)
 
 

@@ -123,7 +123,7 @@ def test_of_a_strangers_info_only_version_and_time_go_on() -> None:
 
 def test_a_pseudo_versions_time_is_held_to_its_name() -> None:
     assert version_and_time(Info(PSEUDO, "2019-11-09T03:19:31+01:00")) == Info(PSEUDO, "2019-11-09T03:19:31+01:00")
-    with pytest.raises(MalformedData, match="is not that of"):
+    with pytest.raises(MalformedData, match="does not match"):
         version_and_time(Info(PSEUDO, "2019-11-09T02:19:32Z"))
     with pytest.raises(MalformedData, match="malformed time"):
         version_and_time(Info("v0.0.0-20191309021931-daa7c04131f5", AT))

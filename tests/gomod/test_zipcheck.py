@@ -62,7 +62,7 @@ def test_without_a_module_the_first_name_tells_it() -> None:
         b"example.com/m@v2.0.0/a.go",
         b"\xff@v1.0.0/a",
     ):
-        with pytest.raises(ZipRefused, match="not below a module's path@version/"):
+        with pytest.raises(ZipRefused, match="does not start with module@version/"):
             check(craft_zip([Crafted(name)]), None)
 
 
@@ -98,18 +98,18 @@ def test_lies_about_content_are_found_in_large_files_too(name: str, step: int, i
         (78, b"\1", "malformed zip64"),
         (74, b"\xfe", "malformed zip64"),
         (42, b"PK\x06\x05", "several disks|before the archive"),
-        (38, b"\1", "a zip64 locator"),
-        (34, b"\1", "a zip64 locator"),
-        (26, b"\2", "a zip64 locator"),
-        (26, b"\0", "a zip64 locator"),
-        (18, b"\1", "several disks"),
-        (16, b"\1", "several disks"),
-        (14, b"\xfe", "several disks"),
-        (14, b"\xfe\xff\xfe\xff", "says something else than the zip64 one"),
-        (10, b"\1\0\0\0", "says something else than the zip64 one"),
-        (6, b"\0\0\0\0", "says something else than the zip64 one"),
-        (2, b"\1", "a comment that is cut off"),
-        (10, b"\xff\xff\xff\xff\0\0\0\0", "says something else"),
+        (38, b"\1", "zip64 locator"),
+        (34, b"\1", "zip64 locator"),
+        (26, b"\2", "zip64 locator"),
+        (26, b"\0", "zip64 locator"),
+        (18, b"\1", "multi-disk"),
+        (16, b"\1", "multi-disk"),
+        (14, b"\xfe", "multi-disk"),
+        (14, b"\xfe\xff\xfe\xff", "does not match the zip64 end record"),
+        (10, b"\1\0\0\0", "does not match the zip64 end record"),
+        (6, b"\0\0\0\0", "does not match the zip64 end record"),
+        (2, b"\1", "truncated archive comment"),
+        (10, b"\xff\xff\xff\xff\0\0\0\0", "does not match"),
     ],
 )
 def test_no_field_of_the_end_records_may_say_something_else(from_end: int, replacement: bytes, reason: str) -> None:
@@ -181,7 +181,7 @@ def test_a_descriptor_that_no_flag_announces_is_refused() -> None:
     descriptor = pack("<4s3I", b"PK\x07\x08", zlib.crc32(content), len(deflate(content)), len(content))
     name = f"{MODULE}/a.go".encode()
     entry = Crafted(name, content, streamed=False, local=zeroed, descriptor=descriptor)
-    with pytest.raises(ZipRefused, match="a local header with another CRC or size"):
+    with pytest.raises(ZipRefused, match="CRC or size in the local header"):
         check(craft_zip([entry]))
 
 
@@ -237,13 +237,13 @@ def test_nothing_may_follow_a_stream_not_even_the_footer_that_libdeflate_looks_f
 ) -> None:
     entry = Crafted(f"{MODULE}/a.go".encode(), b"package m\n")
     assert check(craft_zip([entry]), inflater=inflater).files == 1
-    with pytest.raises(ZipRefused, match="deflate data of another length"):
+    with pytest.raises(ZipRefused, match="deflate data length"):
         check(craft_zip([replace(entry, raw=deflate(entry.content) + behind)]), inflater=inflater)
 
 
 def test_a_footer_of_other_content_does_not_stand_for_the_crc() -> None:
     entry = Crafted(f"{MODULE}/a.go".encode(), b"package m\n", raw=deflate(b"package n\n") + OTHER_FOOTER)
-    with pytest.raises(ZipRefused, match="deflate data of another length"):
+    with pytest.raises(ZipRefused, match="deflate data length"):
         check(craft_zip([entry]), inflater=FAST)
 
 
@@ -265,10 +265,10 @@ def test_whole_streams_come_out_as_they_are_or_not_at_all() -> None:
 
 
 def test_more_entries_or_a_longer_directory_than_we_hold_are_refused() -> None:
-    with pytest.raises(ZipTooLarge, match="5 entries, more than the 4 that p2pmods reads"):
+    with pytest.raises(ZipTooLarge, match="5 entries exceed the p2pmods limit of 4"):
         check(ZIP, entries=4)
     assert check(ZIP, entries=5).files == 5
-    with pytest.raises(ZipTooLarge, match="a directory of"):
+    with pytest.raises(ZipTooLarge, match="central directory of"):
         check(ZIP, directory=100)
 
 

@@ -43,9 +43,9 @@ def test_links_stay_out_and_a_link_makes_no_other_module() -> None:
 @pytest.mark.parametrize(
     ("names", "reason"),
     [
-        (("Read.me", "read.ME"), "equal to another but for case"),
-        (("a/b", "A/c"), "equal to another but for case"),
-        (("Go.mod",), "not in lower case"),
+        (("Read.me", "read.ME"), "duplicate name"),
+        (("a/b", "A/c"), "duplicate name"),
+        (("Go.mod",), "must be lower case"),
         (("aux.go",), "Windows"),
         (("what?.txt",), "invalid char"),
         (("end.",), "trailing dot"),

@@ -70,7 +70,7 @@ def test_the_quick_way_through_accepts_nothing_that_the_rules_refuse(name: str) 
 
 
 def test_very_deep_names_are_refused_before_their_directories_fill_the_memory() -> None:
-    with pytest.raises(ZipRefused, match="names and directories take more memory"):
+    with pytest.raises(ZipRefused, match="names exceed the memory limit"):
         NameChecker(ZipLimits(names=1 << 20)).add(b"a/" * 30_000 + b"a")
 
 

@@ -91,7 +91,7 @@ async def test_peer_dies_at_99_per_cent_of_a_body(tmp_path: Path) -> None:
     ("said", "reason"),
     [
         (encode_head(FrameKind.DATA, 1, 1 << 20), "frame of 1048576 bytes"),
-        (encode_frame(FrameKind.ANSWER, 5, b"x"), "not under way"),
+        (encode_frame(FrameKind.ANSWER, 5, b"x"), "not in progress"),
         (encode_head(99, 1, 4), "kind 99"),  # type: ignore[arg-type]
         (encode_frame(FrameKind.STREAM, 1, LENGTH.pack(9) + HEAD) + encode_frame(FrameKind.END, 1), "announced as 9"),
     ],
@@ -145,7 +145,7 @@ async def test_retries_on_closing_links_are_limited(tmp_path: Path) -> None:
 
     async with world(tmp_path) as w, eve_who(w, leave) as eve:
         ann = await w.start()
-        with pytest.raises(PeerError, match="its links do not last"):
+        with pytest.raises(PeerError, match="connection keeps closing"):
             await ann.request(eve, Want(100), deadline=soon())
         assert ann.statistics().held == 0
 
@@ -163,7 +163,7 @@ async def test_going_away_mid_answer_is_a_peer_error(tmp_path: Path) -> None:
     async with world(tmp_path) as w, eve_who(w, leave) as eve:
         ann = await w.start()
         answer = await ann.request(eve, Want(100), deadline=soon())
-        with pytest.raises(PeerError, match="gave the link up in the middle"):
+        with pytest.raises(PeerError, match="closed in the middle of the response"):
             await anext(answer)
 
 

@@ -152,7 +152,7 @@ async def test_a_director_passes_on_nothing_but_questions_for_homes(room, direct
     leo = await leaf(room, "leo", directors)
     via, home = view(leo).through[:2]
     for question in (b"", b"\xc1", encode(Entrust(())), encode(AskHome("a" * 52, b""))):
-        with pytest.raises(PeerRefused, match="no question for a home"):
+        with pytest.raises(PeerRefused, match="not a directory request"):
             await leo.node.mesh.links.request(via, AskHome(home, question), deadline=trio.current_time() + 20)
 
 

@@ -203,7 +203,7 @@ async def test_waiting_claims_are_limited(autojump_clock: MockClock, nursery: tr
     async with trio.open_nursery() as asking:
         for module in modules:
             asking.start_soon(ask, module)
-    assert [answer[1] for answer in answers if isinstance(answer, tuple)] == ["too many claims at once"]
+    assert [answer[1] for answer in answers if isinstance(answer, tuple)] == ["too many concurrent claims"]
     assert sum(isinstance(answer, Grant) for answer in answers) == 2
     assert not case.server._pending
 

@@ -221,7 +221,7 @@ async def test_unreached_configured_address_is_reported(
         await trio.sleep(60)
         assert [address for address, _ in discovery.statistics().unreached] == [mute]
         nursery.cancel_scope.cancel()
-    said = [line for line in capsys.readouterr().out.splitlines() if "no node answers" in line]
+    said = [line for line in capsys.readouterr().out.splitlines() if "failed to connect to a peer address" in line]
     assert len(said) == 2
 
 

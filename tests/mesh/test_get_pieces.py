@@ -93,7 +93,7 @@ async def test_last_piece_may_be_shorter() -> None:
 )
 async def test_wrong_body_length_is_an_error(slices: list[bytes], length: int | None) -> None:
     links = Links(list(slices))
-    with pytest.raises(PeerError, match="than was asked for"):
+    with pytest.raises(PeerError, match="data than requested"):
         await get(links, length=length)
     assert links.discarded == 1
 

@@ -156,7 +156,7 @@ async def test_reader_with_bytes_fails_after_a_restart(receiver: Spool) -> None:
         incoming.write(b"newer")
         incoming.finish()
         late = Reading(nursery, incoming)
-    assert (reading.data, reading.end) == (b"old", "it began anew from another source")
+    assert (reading.data, reading.end) == (b"old", "download restarted from another source")
     assert (late.data, late.end) == (b"newer", "complete")
 
 

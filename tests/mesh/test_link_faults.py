@@ -128,7 +128,7 @@ async def test_fault_in_address_lookup_fails_only_the_dial(tmp_path: Path) -> No
             raise RuntimeError("a bug")
 
         ann.addresses = fail
-        with pytest.raises(PeerError, match="no link in time"):
+        with pytest.raises(PeerError, match="connection timed out"):
             await ask(ann, bob)
         ann.addresses = known
         assert await ask(ann, bob) == Echo("hello")
@@ -145,7 +145,7 @@ async def test_peer_that_stops_reading_loses_the_link(tmp_path: Path) -> None:
         await wait_all_tasks_blocked()
         (link,) = ann.table
         await link.ended.wait()
-        assert link.reason == "it takes nothing of what it is sent"
+        assert link.reason == "write timed out"
         assert ann.linked() == frozenset()
         await trio.aclose_forcefully(secure)
 
@@ -154,7 +154,7 @@ async def test_full_node_does_not_dial(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann, bob, carl = await w.start(limits=LinkLimits(links=1)), await w.start(), await w.start()
         body = await ann.request(bob.node_id, Want(10_000_000), deadline=soon())
-        with pytest.raises(PeerError, match="all the links that it may have"):
+        with pytest.raises(PeerError, match="connection limit"):
             await ask(ann, carl)
         await body.discard()
 

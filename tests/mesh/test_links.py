@@ -127,7 +127,7 @@ async def test_discarded_body_frees_its_budget(tmp_path: Path) -> None:
 async def test_unhandled_message_is_refused(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann, bob = await w.start(), await w.start()
-        with pytest.raises(PeerRefused, match="Unheard is not handled here") as caught:
+        with pytest.raises(PeerRefused, match="unsupported message Unheard") as caught:
             await ann.request(bob.node_id, Unheard(), deadline=soon())
         assert caught.value.code == Code.UNKNOWN
         assert list(ann.outdated) == [bob.node_id]
@@ -210,7 +210,7 @@ async def test_notice_to_unreachable_node_is_dropped(tmp_path: Path) -> None:
 async def test_node_without_known_address_fails(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann, bob = await w.start(), await w.start(is_known=False)
-        with pytest.raises(PeerError, match="no address of it is known"):
+        with pytest.raises(PeerError, match="no known address"):
             await ask(ann, bob)
 
 
@@ -229,7 +229,7 @@ async def test_wrong_node_at_an_address_does_not_block_the_next(tmp_path: Path) 
         w.places[bob.node_id].insert(0, place_of(eve))
         assert await ask(ann, bob) == Echo("hello")
         assert ann.linked() == {bob.node_id}
-        with pytest.raises(PeerError, match="another node is at that address"):
+        with pytest.raises(PeerError, match="a different node is listening"):
             await ann.dial(place_of(eve), expect=bob.node_id, deadline=soon())
 
 
@@ -243,9 +243,9 @@ async def test_dial_returns_the_node_id(tmp_path: Path) -> None:
 async def test_node_cannot_link_to_itself(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann = await w.start()
-        with pytest.raises(PeerError, match="this is the node itself"):
+        with pytest.raises(PeerError, match="node's own address"):
             await ann.dial(place_of(ann), deadline=soon())
-        with pytest.raises(PeerError, match="this is the node itself"):
+        with pytest.raises(PeerError, match="node's own address"):
             await ask(ann, ann)
         assert ann.linked() == frozenset()
 

@@ -599,7 +599,7 @@ async def test_adverts_per_node_are_limited(scene: Scene) -> None:
 
 async def test_advert_with_another_nodes_record_fails(scene: Scene) -> None:
     other = scene.mesh.directory.advertiser.record
-    with pytest.raises(PeerRefused, match="another node's"):
+    with pytest.raises(PeerRefused, match="belongs to a different node"):
         await scene.eve.ask(scene.ann, Advert(b"\1" * 8, 0, True, other, (), ()))
 
 

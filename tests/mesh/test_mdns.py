@@ -309,7 +309,7 @@ class Deaf:
 async def test_interfaces_without_multicast_are_reported(tag: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(zeroconf.asyncio, "AsyncZeroconf", Deaf)
     async with announced(tag, 4001) as (ann, _):
-        await until(lambda: ann.statistics().problem == "no interface takes multicast")
+        await until(lambda: ann.statistics().problem == "no network interface supports multicast")
         monkeypatch.undo()
         ann.move(here(4001))
         async with announced(tag, 4002) as (_, bobs_id):
@@ -321,7 +321,7 @@ async def test_no_session_without_an_interface(autojump_clock: trio.testing.Mock
     mdns = Mdns(somebody(), tag)
     with trio.move_on_after(10 * DiscoveryLimits().try_again):
         await mdns.run(NOWHERE)
-    assert "no interface" in mdns.statistics().problem
+    assert "no network interface" in mdns.statistics().problem
 
 
 async def test_a_node_that_is_not_needed_answers_nobody_until_it_is(tag: str) -> None:

@@ -199,7 +199,7 @@ async def test_a_member_of_an_earlier_version_stays_and_is_named(world: World, r
     ann, bob, eve = await start_team(world, room)
     del mesh_of(eve).links._handlers[NewSecret]
     told = await rotate(ann)
-    assert told == {bob.node_id: None, eve.node_id: "its version cannot do that"}
+    assert told == {bob.node_id: None, eve.node_id: "its version of p2pmods does not support secret rotation"}
     assert kept(eve).secret == OFFICE.secret
 
 
@@ -237,7 +237,7 @@ async def test_a_member_changes_its_own_swarm_only_and_to_nothing_else(world: Wo
             await tell(secret)
     following = new_secret(other.secret)
     assert await tell(following) == await tell(following), "told again"
-    with pytest.raises(PeerError, match="got another secret"):
+    with pytest.raises(PeerError, match="has a different secret"):
         await tell(new_secret(other.secret))
     assert (kept(ann, "other").secret, kept(ann)) == (following, TEAM)
 
@@ -268,7 +268,7 @@ async def test_nobody_changes_the_swarm_of_the_settings(world: World, room: Room
     bob = await room.start("bob", ann)
     await wait_met(ann, bob)
     assert bob.node.mesh is not None
-    with pytest.raises(PeerRefused, match="not handled here"):
+    with pytest.raises(PeerRefused, match="unsupported message"):
         await bob.node.mesh.links.request(
             ann.node_id, NewSecret(new_secret(b"\x5a" * 32), None, ()), deadline=trio.current_time() + 10
         )

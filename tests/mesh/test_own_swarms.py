@@ -200,7 +200,7 @@ async def test_what_one_swarm_began_to_send_spoils_nothing_from_the_next(
 
     async def break_off(_key: object, _digest: bytes, sink: ByteSink, **_named: object) -> str:
         sink.write(b"rubbish")
-        raise PeerError("eve", "it closed the connection")
+        raise PeerError("eve", "connection closed by peer")
 
     assert bob.node.mesh is not None
     monkeypatch.setattr(bob.node.mesh.by_hash, "fetch", break_off)

@@ -57,7 +57,7 @@ async def test_a_late_tile_is_no_lie_about_the_file_that_it_was_to_prove(kind) -
 
 async def test_a_home_whose_tree_head_does_not_come_is_avoided_only_for_a_moment() -> None:
     async def ask(node, *_):
-        raise PeerError(node, "it closed the connection")
+        raise PeerError(node, "connection closed by peer")
 
     strikes, links = Strikes(), SimpleNamespace(on=lambda *_: None, ask=ask)
     await ChecksumPeers(links, None, strikes, None, SimpleNamespace(database="sum.example.org")).compare_heads(

@@ -223,7 +223,7 @@ async def test_download_fails_when_fetcher_and_progress_stop(tmp_path: Path, aut
     room.news[node_id(other)] = pack_news(part) + half
     room.gone = {node_id(fetcher): 2.0}
     began = trio.current_time()
-    with pytest.raises(PeerError, match="nobody is left"):
+    with pytest.raises(PeerError, match="no remaining peer"):
         await room.gather(tmp_path, fetcher, signer=fetcher)
     assert 1 <= (trio.current_time() - began - 2.0) / ReceivingLimits().last_pieces < 2
     assert set(room.followed) == {node_id(fetcher), node_id(other)}

@@ -330,13 +330,13 @@ async def test_a_provider_that_trickles_holds_up_no_relay_and_no_seed(autojump_c
 
 async def test_provider_must_name_the_object() -> None:
     ways = Ways(direct=FakeAnswer(BOB, FileHead(None, None)))
-    with pytest.raises(PeerError, match="another object"):
+    with pytest.raises(PeerError, match="different file"):
         await ways.receive()
 
 
 async def test_director_must_not_name_another_object() -> None:
     ways = Ways(through=FakeAnswer(DAN, FileHead(3, bytes(32))))
-    with pytest.raises(PeerError, match="another object"):
+    with pytest.raises(PeerError, match="different file"):
         await ways.receive()
 
 

@@ -281,7 +281,7 @@ async def test_local_upstreams_are_not_used_for_strangers(world: World) -> None:
         raise AssertionError("it was asked")
 
     async with world.node() as node:
-        with pytest.raises(Refused, match="inside this network"):
+        with pytest.raises(Refused, match="internal hosts"):
             await node.node.upstream.fetch_file(key, BytesSink(), accept, anonymous=True)
         assert await node.node.checksums.note_peer_head(world.log.head(), "eve") == PeerHead.LATER
         assert world.upstream.requests == []

@@ -53,7 +53,7 @@ async def test_other_swarm_is_refused_on_both_sides(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann, eve = await w.start(), await w.start(swarm=OTHER_SWARM)
         for one, other in ((ann, eve), (eve, ann)):
-            with pytest.raises(PeerError, match="its certificate is not of this swarm"):
+            with pytest.raises(PeerError, match="not in this swarm"):
                 await one.dial(place_of(other), deadline=soon())
         assert ann.linked() == eve.linked() == frozenset()
 
@@ -131,7 +131,7 @@ async def test_http_inside_tls_is_refused_with_a_reason(tmp_path: Path) -> None:
         while data := await stream.receive_some():
             heard += data
         await trio.aclose_forcefully(stream)
-        assert b"not this protocol" in heard
+        assert b"not the p2pmods protocol" in heard
 
 
 @pytest.mark.parametrize("stage", ["tcp", "tls"])
@@ -155,7 +155,7 @@ async def test_dial_to_a_silent_host_times_out(tmp_path: Path) -> None:
             place = Endpoint("127.0.0.1", silent.getsockname()[1])
             with pytest.raises(PeerError, match="no answer in time"):
                 await ann.dial(place, deadline=soon())
-            with pytest.raises(PeerError, match="no link in time"):
+            with pytest.raises(PeerError, match="connection timed out"):
                 await ann.dial(place, deadline=trio.current_time() + 0.01)
 
 
@@ -297,8 +297,8 @@ def test_only_the_swarms_ca_is_trusted(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("error", "reason"),
     [
-        (ConnectionResetError(104, "reset"), "it closed the connection"),
-        (ssl.SSLEOFError(8, "eof"), "it closed the connection"),
+        (ConnectionResetError(104, "reset"), "connection closed by peer"),
+        (ssl.SSLEOFError(8, "eof"), "connection closed by peer"),
         (OSError(113, "No route to host"), "No route to host"),
     ],
 )

@@ -77,5 +77,5 @@ def test_missing_certificate_is_refused(ann: Contexts) -> None:
 def test_wrong_alpn_is_no_peer(ann: Contexts, bob: Contexts) -> None:
     bob.server.set_alpn_protocols(["http/1.1"])
     client, _ = shake(ann.client, bob.server)
-    with pytest.raises(PeerError, match="not this protocol"):
+    with pytest.raises(PeerError, match="incompatible protocol"):
         peer_of(client.object, "there")

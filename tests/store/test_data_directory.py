@@ -54,7 +54,7 @@ def holder(data: Path) -> subprocess.Popen[str]:
 
 def test_two_nodes_cannot_share_a_store_and_the_second_is_told_who_has_it(data: Path) -> None:
     with holder(data) as process:
-        with pytest.raises(StoreError, match=f"in use by the p2pmods process {process.pid}: stop it first"):
+        with pytest.raises(StoreError, match=f"in use by p2pmods process {process.pid}\nhint: stop"):
             Store.open(data)
         process.communicate()
     Store.open(data).close()
@@ -231,7 +231,7 @@ def test_a_file_is_no_data_directory(data: Path) -> None:
 def test_somebody_elses_directory_is_refused(data: Path) -> None:
     data.mkdir()
     os.chown(data, 12345, 12345)
-    with pytest.raises(StoreError, match="belongs to user 12345, not to you"):
+    with pytest.raises(StoreError, match="owned by user 12345, not by you"):
         Store.open(data)
 
 

@@ -1,4 +1,4 @@
-"""Of two files that claim one name the one with the stronger evidence stays, as docs/trust.md orders it."""
+"""Of two files that claim one name the one with the stronger evidence stays, as docs/SECURITY.md orders it."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ OF_EACH_KIND = (
 
 
 def test_files_give_way_in_the_order_of_the_manual() -> None:
-    manual = (Path(__file__).parents[2] / "docs" / "trust.md").read_text()
+    manual = (Path(__file__).parents[2] / "docs" / "SECURITY.md").read_text()
     table = manual.partition("\n## Evidence\n")[2].partition("\n## ")[0]
     ranks = {item.kind: rank((item,)) for item in OF_EACH_KIND}
     order = [ranks[kind] for kind in re.findall(r"^\| `(\S+)` \|", table, re.MULTILINE)]

@@ -158,7 +158,7 @@ def test_a_file_that_is_written_to_while_it_is_taken_is_not(
 
     monkeypatch.setattr(committing, "hash_file", write_on)
     monkeypatch.setattr(quarantine, "_copy", None)  # a copy is not what others write to
-    with pytest.raises(StoreError, match="is being written to"):
+    with pytest.raises(StoreError, match="changed while it was being read"):
         store.commit(verified(key("mod"), content_of(key("mod")), source=OWN), path)
     assert store.get_nowait(key("mod")) is None
 

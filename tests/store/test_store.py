@@ -117,7 +117,7 @@ def test_a_temp_that_someone_replaced_is_not_committed(store: Store) -> None:
         other.write_bytes(content_of(file))
         temp.path.rename(temp.path.with_name("aside"))
         other.rename(temp.path)
-        with pytest.raises(StoreError, match="changed by someone else"):
+        with pytest.raises(StoreError, match="modified by another process"):
             store.commit(verified(file, content_of(file)), temp)
     assert store.get_nowait(file) is None
 

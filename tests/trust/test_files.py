@@ -1,4 +1,4 @@
-"""What may be kept and served, on whose word: docs/trust.md, "Evidence"."""
+"""What may be kept and served, on whose word: docs/SECURITY.md, "Evidence"."""
 
 from __future__ import annotations
 
@@ -38,9 +38,9 @@ def source(kind: SourceKind) -> Source:
 
 def test_only_the_checks_make_what_may_be_committed() -> None:
     verified = admit(MOD, source(SourceKind.UPSTREAM), [])
-    with pytest.raises(TypeError, match="only the check"):
+    with pytest.raises(TypeError, match="must be created by a check"):
         CheckedFile(MOD.key, 1, "", H1, object())
-    with pytest.raises(TypeError, match="only admit"):
+    with pytest.raises(TypeError, match="must be created by admit"):
         VerifiedFile(MOD, source(SourceKind.PEER), (PROOF,), object())
     with pytest.raises(ValueError, match="seal"):
         replace(MOD, sha256="that of other bytes")
@@ -95,7 +95,7 @@ def test_an_info_of_another_version_and_a_go_mod_without_a_module_are_none() -> 
     with pytest.raises(MalformedData, match=r"not v1\.0\.0"):
         check_info(INFO.key, b'{"Version":"v1.0.1"}')
     for page in (b"<html>sign in</html>", b"// module example.org/widget\n", b""):
-        with pytest.raises(MalformedData, match="no module line"):
+        with pytest.raises(MalformedData, match="missing module directive"):
             check_mod(MOD.key, page)
     with pytest.raises(MalformedData, match="more than"):
         check_mod(MOD.key, b"module example.org/widget\n".ljust(MAX_GO_MOD + 1))

@@ -50,7 +50,7 @@ def test_signatures_of_other_kinds_are_passed_over() -> None:
     stranger = make_signer("example.com/witness", b"\7" * 32).sign(TEXT.text).rpartition(b"\n\n")[2]
     other = f"— {node_id(BOB)} {base64.b64encode(bytes(2432)).decode()}\n".encode()  # another kind of key
     assert open_manifest(SIGNED.note + stranger + other, LIB) == SIGNED
-    with pytest.raises(MalformedData, match="no node has signed"):
+    with pytest.raises(MalformedData, match="not signed by any node"):
         open_manifest(TEXT.text + b"\n" + stranger, LIB)
 
 

@@ -142,7 +142,7 @@ async def test_a_redirect_to_where_a_web_proxy_wants_a_password_is_not_followed(
     async with web_proxy.running():
         client = client_with({"HTTPS_PROXY": web_proxy.url.replace("://", "://me:pw@")})
         fake.fault("/", faults.redirect(f"https://mirror.invalid/{MOD.url_path}"))
-        with pytest.raises(Refused, match="for this user alone"):
+        with pytest.raises(Refused, match="on behalf of peers"):
             await upstream(fake.url, client).fetch_file(MOD, BytesSink(), delivered, anonymous=True)
         assert web_proxy.connections == 0
         client.close()
@@ -177,7 +177,7 @@ async def test_version_control_is_the_users_alone(client: ProxyClient) -> None:
 
     vcs: Any = Vcs()
     for walk in (upstream("direct", client, vcs=vcs), upstream("off", client, no_proxy="example.com", vcs=vcs)):
-        with pytest.raises(Refused, match="for this user alone"):
+        with pytest.raises(Refused, match="on behalf of peers"):
             await walk.fetch_file(MOD, BytesSink(), delivered, anonymous=True)
 
 
@@ -218,7 +218,7 @@ async def test_nor_by_a_redirect(fake: FakeUpstream, monkeypatch: pytest.MonkeyP
     async with inside.running():
         fake.fault("/", faults.redirect(f"{inside.url}/{MOD.url_path}"))
         client = client_with({}, strangers=True)
-        with pytest.raises(Refused, match="inside this network"):
+        with pytest.raises(Refused, match=r"internal (host|address)"):
             await upstream(fake.url, client).fetch_file(MOD, BytesSink(), delivered, anonymous=True)
         assert inside.connections == 0
         client.close()

@@ -195,7 +195,7 @@ async def test_a_login_page_is_not_an_answer(fake: FakeUpstream, client: ProxyCl
     fake.fault("/", faults.login_page())
     error = await failure(fake, client, key)
     assert isinstance(error, Unreachable)
-    assert "answered 200 with a web page: captive portal" in error.reason
+    assert "HTML page instead of the file (captive portal" in error.reason
     assert client.offline.offline
 
 
@@ -237,7 +237,7 @@ async def test_nonsense_with_200_is_not_an_answer(
     fake.fault("/", faults.body(body))
     error = await failure(fake, client, key)
     assert isinstance(error, Unavailable)
-    assert error.reason.startswith("answered 200 with ")
+    assert error.reason.startswith("invalid response: ")
     assert len(fake.requests) == 1
 
 
@@ -293,7 +293,7 @@ async def test_silence_in_a_body_is_given_up(fake: FakeUpstream, client: ProxyCl
     fake.fault(".zip", faults.stall(came))
     error = await failure(fake, client)
     assert isinstance(error, Unavailable)
-    assert "nothing came for" in error.reason
+    assert "timed out: no data for" in error.reason
 
 
 async def test_no_answer_at_all_is_given_up(fake: FakeUpstream, client: ProxyClient) -> None:
@@ -323,9 +323,9 @@ async def test_a_gzipped_answer_is_read_though_nobody_asked_for_it(
     ("fault", "reason"),
     [
         (encoded(b"\x1f\x8b\x08nonsense"), "malformed gzip"),
-        (encoded(gzip.compress(b"module x\n")[:-4]), "the beginning of a gzip file only"),
+        (encoded(gzip.compress(b"module x\n")[:-4]), "truncated gzip"),
         (encoded(gzip.compress(bytes(Want.MOD.cap + 1))), "a mod may have"),
-        (encoded(b"", "br"), "encoded as nobody asked for"),
+        (encoded(b"", "br"), "unsupported Content-Encoding"),
     ],
 )
 async def test_what_is_packed_otherwise_cut_or_a_bomb_is_refused(

@@ -71,7 +71,7 @@ async def test_only_what_is_private_is_fetched_in_the_shell_of_its_command(vcs: 
     with command_shell(shell(TOKEN="t0ken", GOAUTH="netrc")):
         assert "TOKEN=t0ken" in await environ_for(vcs, SECRET)
         assert "t0ken" not in await environ_for(vcs, "github.com/stranger/secret")
-        with pytest.raises(Refused, match="inside this network"):
+        with pytest.raises(Refused, match=r"internal (host|address)"):
             await vcs.versions("10.0.0.1/stranger")
     assert "t0ken" not in await environ_for(vcs, SECRET)
 

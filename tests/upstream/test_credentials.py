@@ -92,7 +92,7 @@ async def test_old_servers_that_go_talks_to_are_talked_to(authority: trustme.CA,
 
 
 async def test_a_certificate_that_nobody_trusts_is_no_connection(secure: FakeUpstream) -> None:
-    with pytest.raises(Unreachable, match="certificate not trusted"):
+    with pytest.raises(Unreachable, match="TLS certificate verification failed"):
         await get(client_with({}), secure.url)
     assert secure.requests == []
 
@@ -100,7 +100,7 @@ async def test_a_certificate_that_nobody_trusts_is_no_connection(secure: FakeUps
 async def test_a_name_that_the_certificate_is_not_for_is_no_connection(
     secure: FakeUpstream, environ: dict[str, str]
 ) -> None:
-    with pytest.raises(Unreachable, match="certificate not trusted"):
+    with pytest.raises(Unreachable, match="TLS certificate verification failed"):
         await get(client_with(environ), secure.url.replace("127.0.0.1", "localhost"))
 
 
@@ -134,7 +134,7 @@ async def test_a_query_of_the_upstream_is_sent_along_shown_to_nobody_and_for_the
     assert "sig" not in str(failed.value)
     assert "sig" not in repr(parse_origin(base, MOD.url_path, {}))
     assert not client.is_anonymous(base)
-    with pytest.raises(Refused, match="for this user alone"):
+    with pytest.raises(Refused, match="on behalf of peers"):
         await client.fetch(base, MOD.url_path, Want.MOD, BytesSink(), anonymous=True)
     assert len(fake.requests) == 1
 
@@ -225,7 +225,7 @@ async def test_a_redirect_from_https_to_http_is_not_followed(
 
 async def test_wrong_credentials_are_said_to_be_wrong(secure: FakeUpstream, environ: dict[str, str]) -> None:
     secure.fault("/", faults.status(401))
-    with pytest.raises(Refused, match="not accepted"):
+    with pytest.raises(Refused, match="credentials were rejected"):
         await get(client_with(environ, {f"127.0.0.1:{secure.port}": AUTH}), secure.url)
 
 

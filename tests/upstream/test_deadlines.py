@@ -44,7 +44,7 @@ async def test_a_handshake_that_never_comes_is_not_waited_for() -> None:
         url = f"https://127.0.0.1:{listener.socket.getsockname()[1]}"
         with (
             client_with(replace(PATIENT, connect=SHORT)) as client,
-            pytest.raises(Unavailable, match="no connection in time"),
+            pytest.raises(Unavailable, match="connection timed out"),
         ):
             await client.get(url, "x/@v/v1.0.0.mod", Want.MOD)
         nursery.cancel_scope.cancel()
@@ -54,7 +54,7 @@ async def test_a_handshake_that_never_comes_is_not_waited_for() -> None:
 async def test_a_whole_request_has_a_deadline_however_far_it_got(fake: FakeUpstream, fault: faults.Fault) -> None:
     fake.fault(".zip", fault)
     limits = replace(PATIENT, zip_total=SHORT)
-    with client_with(limits) as client, pytest.raises(Unavailable, match="not complete after"):
+    with client_with(limits) as client, pytest.raises(Unavailable, match="download timed out after"):
         await client.get(fake.url, ZIP_KEY.url_path, Want.ZIP)
 
 

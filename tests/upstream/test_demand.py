@@ -185,7 +185,7 @@ async def test_a_body_that_stalls_is_given_up_where_no_client_waits(
     async def ask() -> None:
         with (
             client_waits() if anonymous else nullcontext(),
-            pytest.raises(UpstreamUnavailable, match="nothing came for 15 s"),
+            pytest.raises(UpstreamUnavailable, match="timed out: no data for 15 s"),
         ):
             await patient.fetch(fake.url, MOD.url_path, Want.MOD, BytesSink(), anonymous=anonymous)
 
@@ -206,7 +206,7 @@ async def test_a_slow_body_is_taken_for_a_client_alone(fake: FakeUpstream, waits
         else:
             with pytest.raises(UpstreamUnavailable, match="slower than 4 KiB/s"):
                 await client.get(fake.url, MOD.url_path, Want.MOD)
-    assert [line["event"] for line in logs] == ["an upstream is slow" if waits else "upstream request failed"]
+    assert [line["event"] for line in logs] == ["upstream download is slow" if waits else "upstream request failed"]
     client.close()
 
 

@@ -230,11 +230,11 @@ async def test_other_nodes_have_no_command_run_and_are_shown_no_credential(user:
     async def ask_for_another() -> None:
         await client.fetch(secure.url, MOD.url_path, Want.MOD, BytesSink(), anonymous=True)
 
-    with pytest.raises(Refused, match="for this user alone"):
+    with pytest.raises(Refused, match="on behalf of peers"):
         await ask_for_another()
     assert user.runs("login") == []
     await client.get(secure.url, MOD.url_path, Want.MOD)
-    with pytest.raises(Refused, match="for this user alone"):
+    with pytest.raises(Refused, match="on behalf of peers"):
         await ask_for_another()
     assert sent(secure) == ["Bearer mine"]
     user.program("login", "say('https://elsewhere.example', 'Bearer mine')")
@@ -264,7 +264,7 @@ async def test_a_command_that_fails_says_nothing_of_what_it_keeps(
     user.program("login", text)
     user.goauth = "login s3cret"
     client = user.client()
-    with capture_logs() as logs, pytest.raises(Refused, match=r"it wants credentials \(netrc or GOAUTH\)"):
+    with capture_logs() as logs, pytest.raises(Refused, match=r"credentials are required \(netrc or GOAUTH\)"):
         await client.get(secure.url, MOD.url_path, Want.MOD)
     assert {line["command"] for line in logs if line["event"] != "upstream request failed"} == {"login"}
     assert "s3cret" not in repr(logs)
@@ -323,7 +323,7 @@ def test_what_go_does_not_take_from_a_command_is_not_taken(output: str) -> None:
 def test_an_answer_of_git_is_read_as_go_reads_it() -> None:
     told = b"protocol=https\nhost=example.com:8443\npath=a/b\nusername=me\npassword=s3=cret\nnonsense\n"
     assert parse_git_credential(told) == ("https://example.com:8443/a/b", basic_auth("me", "s3=cret"))
-    with pytest.raises(ValueError, match="names no URL"):
+    with pytest.raises(ValueError, match="no protocol or host"):
         parse_git_credential(b"password=x\n")
 
 

@@ -100,7 +100,7 @@ async def test_where_a_length_stands_beside_chunks_the_connection_is_not_used_ag
 async def test_what_is_cut_off_or_no_http_fails_each_time_it_is_tried(answer: bytes) -> None:
     server = RawServer(*[answer] * QUICK.attempts, end=True)
     async with server.running():
-        with pytest.raises(Unavailable, match="broke off"):
+        with pytest.raises(Unavailable, match="connection lost"):
             await ask(server)
     assert server.connections == QUICK.attempts
 
@@ -134,7 +134,7 @@ CHUNKED = OK + b"Transfer-Encoding: chunked\r\n\r\n9\r\nmodule x\n\r\n"
 async def test_headers_without_end_are_not_waited_for(answer: bytes) -> None:
     server = RawServer(*[answer] * QUICK.attempts)  # and the connection stays open
     async with server.running():
-        with pytest.raises(Unavailable, match="bytes of headers"):
+        with pytest.raises(Unavailable, match="headers exceed"):
             await ask(server)
 
 
@@ -159,7 +159,7 @@ async def test_over_tls_only_a_farewell_ends_an_answer_without_length(tmp_path: 
         if farewell:
             assert await client.get(url, "x/@v/v1.0.0.mod", Want.MOD) == b"module x\n"
         else:
-            with pytest.raises(Unavailable, match="broke off"):
+            with pytest.raises(Unavailable, match="connection lost"):
                 await client.get(url, "x/@v/v1.0.0.mod", Want.MOD)
         client.close()
         nursery.cancel_scope.cancel()

@@ -144,9 +144,9 @@ async def test_lists_latest_and_queries(fake: FakeUpstream, client: ProxyClient)
 async def test_set_offline_the_node_asks_nobody_not_even_a_directory(fake: FakeUpstream, tmp_path: Path) -> None:
     client = ProxyClient(OfflineState(forced=True), limits=QUICK, environ={}, netrc={})
     walk = upstream(f"{fake.url}|{tmp_path.as_uri()}|direct", client)
-    with pytest.raises(Unavailable, match="set to be offline"):
+    with pytest.raises(Unavailable, match="offline mode"):
         await mod_through(walk)
-    with pytest.raises(Unavailable, match="set to be offline"):
+    with pytest.raises(Unavailable, match="offline mode"):
         await walk.fetch_sumdb("sum.example.org", "latest")
     assert fake.requests == []
     assert walk.statistics().state == "offline"
@@ -157,7 +157,7 @@ async def test_an_upstream_out_of_reach_is_waited_for_once_and_makes_the_node_of
     with pytest.raises(Unavailable):
         await mod_through(walk)
     assert walk.statistics().state == "offline"
-    with pytest.raises(Unavailable, match="out of reach, next try in"):
+    with pytest.raises(Unavailable, match=r"unreachable \(next attempt in"):
         await mod_through(walk)
 
 

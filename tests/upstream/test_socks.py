@@ -105,7 +105,7 @@ async def test_its_password_is_used_for_nobody_else() -> None:
     async with upstream.running(), listening(proxy.serve) as place:
         client = client_through(f"socks5://me:s3cret@{place}")
         assert not client.is_anonymous("http://proxy.example")
-        with pytest.raises(Refused, match="for this user alone"):
+        with pytest.raises(Refused, match="on behalf of peers"):
             await client.fetch("http://proxy.example", MOD, Want.MOD, BytesSink(), anonymous=True)
         assert client_through(f"socks5://{place}").is_anonymous("http://proxy.example")
     assert proxy.asked == []
@@ -116,12 +116,12 @@ async def test_its_password_is_used_for_nobody_else() -> None:
     [
         ([b""], "closed the connection"),
         ([b"HTTP/1.1 400 Bad Request\r\n\r\n"], "another version"),
-        ([b"\x05\xff"], "wants a login"),
-        ([b"\x05\x02", b"\x01\x01"], "does not accept the password"),
+        ([b"\x05\xff"], "requires authentication"),
+        ([b"\x05\x02", b"\x01\x01"], "rejected the username or password"),
         ([b"\x05\x00", b"\x05\x05\0\x01\0\0\0\0\0\0"], "connection refused"),
         ([b"\x05\x00", b"\x05\x63\0\x01\0\0\0\0\0\0"], "error 99"),
         ([b"\x05\x00", b"\x05\x00\0\x01\0"], "closed the connection"),
-        ([b"\x05\x00", CONNECTED + b"and more"], "talks nonsense"),
+        ([b"\x05\x00", CONNECTED + b"and more"], "invalid reply"),
     ],
 )
 async def test_whatever_it_answers_the_reason_is_told(answers: list[bytes], reason: str) -> None:

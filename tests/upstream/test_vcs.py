@@ -178,7 +178,7 @@ async def test_a_deleted_repository_is_not_found(vcs: VersionControl, host: GitH
     [
         ("", "go env -w GOPRIVATE=github.com/acme: "),
         ("corp.example", "go env -w GOPRIVATE=corp.example,github.com/acme: "),
-        ("github.com/acme", "p2pmods run -- go ..., or with the setting vcs_credentials: "),
+        ("github.com/acme", "`p2pmods run -- go ...` or the vcs_credentials setting"),
     ],
 )
 @pytest.mark.skipif(shutil.which("git") is None, reason="no git command")
@@ -214,7 +214,7 @@ async def test_a_host_that_is_down_is_out_of_reach_and_soon_left_alone(temp: Pat
     vcs = control_with(temp, env)
     with pytest.raises(Unreachable, match=r"Failed to connect|Couldn't connect|onnection refused"):
         await fetch(vcs, FileKind.MOD)
-    with pytest.raises(Unreachable, match=r"github\.com is out of reach, next try in"):
+    with pytest.raises(Unreachable, match=r"github\.com is unreachable \(next attempt in"):
         await fetch(vcs, FileKind.ZIP)
     assert vcs.runs == 1
     await vcs.aclose()
@@ -304,7 +304,7 @@ async def test_an_option_is_no_module_path(vcs: VersionControl) -> None:
 @pytest.mark.parametrize("path", ["127.0.0.1/x", "10.1.2.3/x", "169.254.169.254/latest", "db.internal/x"])
 async def test_hosts_inside_are_not_asked(temp: Path, path: str) -> None:
     vcs = control_with(temp, {}, go="go-is-not-needed")
-    with pytest.raises(Refused, match="inside this network"):
+    with pytest.raises(Refused, match=r"internal (host|address)"):
         await vcs.versions(path)
     assert vcs.runs == 0
 
@@ -328,7 +328,7 @@ async def test_an_address_that_a_local_proxy_made_up_is_not_inside() -> None:
 
     rule = HostRule(environ={}, resolve=fake)
     await rule.check("git.example.com/x")
-    with pytest.raises(Refused, match="inside this network"):
+    with pytest.raises(Refused, match=r"internal (host|address)"):
         await rule.check("198.18.0.7/x")
 
 
@@ -336,7 +336,7 @@ async def test_a_shared_address_is_inside_and_the_refusal_says_what_lets_it_pass
     async def shared(host: str) -> list[str]:
         return ["100.64.1.2"]
 
-    with pytest.raises(Refused, match="GOPRIVATE or GONOPROXY may allow it"):
+    with pytest.raises(Refused, match="GOPRIVATE or GONOPROXY"):
         await HostRule(environ={}, resolve=shared).check("git.example.com/x")
 
 
@@ -356,7 +356,7 @@ async def test_a_shared_address_is_inside_and_the_refusal_says_what_lets_it_pass
 )
 async def test_a_repository_inside_is_refused_however_its_url_says_it(url: str) -> None:
     rule = HostRule(environ={}, resolve=inside)
-    with pytest.raises(Refused, match="inside this network"):
+    with pytest.raises(Refused, match=r"internal (host|address)"):
         await rule.check_url(url, "git.example.com/x")
     await rule.check_url("https://github.com/x/y", "git.example.com/x")
 
@@ -406,7 +406,7 @@ async def test_a_deadline_kills_the_whole_tree_and_leaves_nothing(tmp_path: Path
         f"time.sleep(600)",
     )
     vcs = control_with(temp, {}, go=go, limits=VcsLimits(deadline=2.0))
-    with pytest.raises(Unavailable, match="killed: not done after 2 s"):
+    with pytest.raises(Unavailable, match="killed: timed out after 2 s"):
         await fetch(vcs, FileKind.MOD)
     for pid in map(int, pids.read_text().split()):
         await wait_ended(pid)
@@ -442,7 +442,7 @@ async def test_the_log_says_once_that_a_repository_takes_long(
                 mock_clock.jump(61)
                 await trio.testing.wait_all_tasks_blocked()
             nursery.cancel_scope.cancel()
-    assert logs == [{"event": "version control takes long", "module": WIDGET, "log_level": "info"}]
+    assert logs == [{"event": "version control download is slow", "module": WIDGET, "log_level": "info"}]
 
 
 @posix
@@ -461,7 +461,7 @@ async def test_a_cancelled_request_leaves_nothing(tmp_path: Path, temp: Path) ->
 async def test_a_program_that_never_stops_talking_is_killed(tmp_path: Path, temp: Path) -> None:
     go = program(tmp_path, "while True: sys.stdout.write('x' * 65536)")
     vcs = control_with(temp, {}, go=go)
-    with pytest.raises(Unavailable, match="printed more than"):
+    with pytest.raises(Unavailable, match="output exceeds"):
         await vcs.versions(WIDGET)
     assert list(temp.iterdir()) == []
 
@@ -504,7 +504,7 @@ async def test_nothing_is_delivered_of_a_repository_inside_however_often_it_is_a
     )
     vcs = control_with(temp, {}, go=go, hosts=HostRule(environ={}, resolve=inside))
     for _ in range(2):
-        with pytest.raises(Refused, match="inside this network"):
+        with pytest.raises(Refused, match=r"internal (host|address)"):
             await fetch(vcs, FileKind.MOD)
     await vcs.aclose()
 

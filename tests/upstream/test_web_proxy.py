@@ -174,5 +174,5 @@ async def test_a_tunnel_that_is_refused_is_no_connection(tmp_path: Path, monkeyp
     proxy = WebProxy(b"HTTP/1.1 407 Proxy Authentication Required\r\nContent-Length: 0\r\n\r\n")
     async with web_proxy(proxy, None) as url:
         client = ProxyClient(OfflineState(), limits=QUICK, environ={"HTTPS_PROXY": url}, netrc={})
-        with pytest.raises(Unreachable, match="web proxy answers 407"):
+        with pytest.raises(Unreachable, match="rejected CONNECT with status 407"):
             await client.get("https://127.0.0.1:9", "x/@v/v1.0.0.mod", Want.MOD)

@@ -15,8 +15,8 @@ if TYPE_CHECKING:
 
 
 def local_headers() -> Iterator[Case]:
-    differs = "a local header that is not the directory's"
-    sizes = "a local header with another CRC or size"
+    differs = ": local header does not match"
+    sizes = "CRC or size in the local header"
 
     def local(label: str, reason: str, /, **changed: int | bytes) -> Case:
         return Case(f"local-{label}", craft_zip([replace(A_GO, local=changed)]), reason)
@@ -31,14 +31,14 @@ def local_headers() -> Iterator[Case]:
     yield local("packed-differs", sizes, packed=1)
     yield local("size-differs", sizes, size=1)
     yield local("extra-unicode-path", "0x7075", extra=pack("<HHBI", 0x7075, 9, 1, 0) + b"b.go")
-    yield local("extra-zip64-says-something-else", "a zip64 field that says", extra=pack("<HHQQ", 1, 16, 5, 5))
+    yield local("extra-zip64-says-something-else", "zip64 field does not match", extra=pack("<HHQQ", 1, 16, 5, 5))
     yield local(
         "sizes-differ-in-zip64-extra", sizes, size=ELSEWHERE, packed=ELSEWHERE, extra=pack("<HHQQ", 1, 16, 5, 5)
     )
     yield local("sizes-in-no-zip64-extra", sizes, size=ELSEWHERE, packed=ELSEWHERE)
     beyond: dict[str, int | bytes] = {"packed": 1000, "size": 1000}
     reaching = Crafted(PREFIX + b"a.go", GOOD, method=0, streamed=False, local=beyond, central=beyond)
-    yield Case("content-reaches-into-the-directory", craft_zip([reaching]), "reaches into the directory")
+    yield Case("content-reaches-into-the-directory", craft_zip([reaching]), "overlaps the central directory")
     yield local("extra-swallows-content", "overlap|reaches into|malformed", extra=pack("<HH", 0x5455, 4000))
     unstreamed = Crafted(PREFIX + b"a.go", GOOD, streamed=False)
     zeroed: dict[str, int | bytes] = {"crc": 0, "packed": 0, "size": 0}
@@ -47,7 +47,7 @@ def local_headers() -> Iterator[Case]:
     bad_signature[3] = 9
     yield Case("local-signature-wrong", bytes(bad_signature), differs)
     right = (zlib.crc32(GOOD), len(deflate(GOOD)), len(GOOD))
-    descriptor = "a data descriptor"
+    descriptor = "data descriptor"
     for name, data in (
         ("crc-differs", pack("<4s3I", b"PK\x07\x08", right[0] ^ 1, *right[1:])),
         ("packed-differs", pack("<4s3I", b"PK\x07\x08", right[0], right[1] + 1, right[2])),
@@ -65,17 +65,17 @@ def local_headers() -> Iterator[Case]:
 
 
 def contents() -> Iterator[Case]:
-    length = "another length"
+    length = "deflate data length"
 
     def raw(label: str, data: bytes, reason: str, /, **central: int | bytes) -> Case:
         entry = replace(A_GO, raw=data)
         return Case(label, craft_zip([replace(entry, central=central) if central else entry]), reason)
 
     packed = deflate(GOOD)
-    yield raw("crc-wrong", deflate(EVIL), "a wrong CRC")
+    yield raw("crc-wrong", deflate(EVIL), "CRC mismatch")
     yield raw("crc-zero-unchecked-by-go", deflate(EVIL), "data descriptor|wrong CRC|CRC or size", crc=0)
     silent = Crafted(PREFIX + b"a.go", GOOD, streamed=False, local={"crc": 0}, central={"crc": 0})
-    yield Case("crc-zero", craft_zip([silent]), "a wrong CRC")
+    yield Case("crc-zero", craft_zip([silent]), "CRC mismatch")
     yield raw("deflate-cut", packed[:-1], length)
     yield raw("deflate-followed-by-bytes", packed + b"hidden", length)
     yield raw("deflate-followed-by-another-stream", packed + deflate(EVIL), length)
@@ -97,11 +97,15 @@ def contents() -> Iterator[Case]:
     bomb = Crafted(PREFIX + b"a.go", GOOD, raw=deflate(bytes(64 * MIB)))
     yield Case("bomb-behind-a-small-size", craft_zip([bomb]), length)
     stored = Crafted(PREFIX + b"a.go", GOOD, method=0, raw=GOOD + b"more")
-    yield Case("stored-with-two-sizes", craft_zip([stored]), "two sizes")
+    yield Case("stored-with-two-sizes", craft_zip([stored]), "different compressed and uncompressed sizes")
     content_in_directory = Crafted(PREFIX + b"sub/", b"hidden", method=0)
-    yield Case("directory-entry-with-content", craft_zip([content_in_directory]), "a directory with content")
+    yield Case("directory-entry-with-content", craft_zip([content_in_directory]), "directory entry contains data")
     packed_directory = Crafted(PREFIX + b"sub/", b"", raw=b"hidden", method=0)
-    yield Case("directory-entry-with-packed-content", craft_zip([packed_directory]), "two sizes")
+    yield Case(
+        "directory-entry-with-packed-content",
+        craft_zip([packed_directory]),
+        "different compressed and uncompressed sizes",
+    )
 
 
 def sizes() -> Iterator[Case]:
@@ -112,7 +116,7 @@ def sizes() -> Iterator[Case]:
     yield Case("larger-than-all-windows", *_zeros(b"sub/LICENSE", 40 * MIB + 7))
     half = _zeros_entry(b"a", 250 * MIB)
     yield Case(
-        "unpacked-too-large", craft_zip([half, replace(half, name=PREFIX + b"b"), A_GO]), "bytes unpacked, more"
+        "unpacked-too-large", craft_zip([half, replace(half, name=PREFIX + b"b"), A_GO]), "uncompressed size of"
     )
 
 

@@ -33,10 +33,10 @@ def names() -> Iterator[Case]:
         ("a\u200b.go".encode(), "invalid char"),
         ("a\u0301.go".encode(), "invalid char"),
         ("\u0661.go".encode(), "invalid char"),
-        (b"sub/go.mod", "outside the module's root"),
-        (b"sub/GO.MOD", "outside the module's root"),
-        (b"GO.MOD", "not in lower case"),
-        (b"Go.mod", "not in lower case"),
+        (b"sub/go.mod", "not in the module root"),
+        (b"sub/GO.MOD", "not in the module root"),
+        (b"GO.MOD", "must be lower case"),
+        (b"Go.mod", "must be lower case"),
     ):
         yield Case(f"name-{_label(name)}", craft_zip([Crafted(PREFIX + name, GOOD)]), reason)
     for name in (
@@ -46,7 +46,7 @@ def names() -> Iterator[Case]:
         b"/" + PREFIX,
         b"EXAMPLE.com/m@v1.0.0/a",
     ):
-        yield Case(f"whole-name-{_label(name)}", craft_zip([Crafted(name, GOOD)]), "not below")
+        yield Case(f"whole-name-{_label(name)}", craft_zip([Crafted(name, GOOD)]), "does not start with")
     for first, second in (
         ("a.go", "a.go"),
         ("a.go", "A.go"),
@@ -65,8 +65,8 @@ def names() -> Iterator[Case]:
         ("\ufb05", "\ufb06"),
     ):
         pair = [Crafted(PREFIX + first.encode()), Crafted(PREFIX + second.encode())]
-        yield Case(f"pair-{_label(first.encode())}-{_label(second.encode())}", craft_zip(pair), "twice, as file")
-    yield Case("second-entry-elsewhere", craft_zip([A_GO, Crafted(b"evil.go", EVIL)]), "not below")
+        yield Case(f"pair-{_label(first.encode())}-{_label(second.encode())}", craft_zip(pair), "duplicate name")
+    yield Case("second-entry-elsewhere", craft_zip([A_GO, Crafted(b"evil.go", EVIL)]), "does not start with")
 
 
 def _label(name: bytes) -> str:

@@ -19,8 +19,8 @@ def endings() -> Iterator[Case]:
     both = [GO_MOD, A_GO]
     whole_entries = whole[: whole.index(b"PK\1\2")]
     end = "no end record"
-    behind = "could be taken for a part of a zip"
-    outside = "bytes before the archive"
+    behind = "contains a zip signature"
+    outside = "data before the archive"
     yield Case("no-bytes", b"", "too short")
     yield Case("not-a-zip", b"<html>sign in</html>" * 9, end)
     yield Case("cut-by-one", whole[:-1], end)
@@ -28,7 +28,7 @@ def endings() -> Iterator[Case]:
     yield Case("cut-in-content", whole[:70], end)
     yield Case("first-byte-lost", whole[1:], outside)
     yield Case("locator-without-its-start", b"PK\6\7" + craft_zip([]), outside)
-    yield Case("comment-cut-off", craft_zip(both, Ending(comment=b"hello"))[:-1], "a comment that is cut off")
+    yield Case("comment-cut-off", craft_zip(both, Ending(comment=b"hello"))[:-1], "truncated archive comment")
     yield Case("comment-with-local-header", craft_zip(both, Ending(comment=evil[:90])), behind)
     yield Case("comment-ends-in-a-signature", craft_zip(both, Ending(comment=b"PK\5\6")), end)
     yield Case("trailing-directory", whole + evil[evil.index(b"PK\1\2") : -22], behind)
@@ -40,7 +40,9 @@ def endings() -> Iterator[Case]:
     yield Case("prefix", craft_zip(both, Ending(before=b"#!/bin/sh\n")), outside)
     yield Case("prefix-in-first-gap", craft_zip([replace(GO_MOD, before=b"#!/bin/sh\n"), A_GO]), "leave a gap")
     yield Case(
-        "gap-before-directory", craft_zip(both, Ending(before_directory=b"gap")), "the last entry and the directory"
+        "gap-before-directory",
+        craft_zip(both, Ending(before_directory=b"gap")),
+        "the last entry and the central directory",
     )
     yield Case("gap-after-directory", craft_zip(both, Ending(after_directory=b"gap")), outside)
     yield Case("directory-offset-low", craft_zip(both, Ending(shift=-1)), outside)
@@ -51,14 +53,14 @@ def endings() -> Iterator[Case]:
     deferring = craft_zip(both, Ending(zip64=True))
     count, length, offset = (2, 2), deferring.index(b"PK\6\6") - len(whole_entries), len(whole_entries)
     for name, said, reason in (
-        ("count-differs", (1, 1, ELSEWHERE, ELSEWHERE), "something else than the zip64 one"),
-        ("length-differs", (*count, 7, ELSEWHERE), "something else than the zip64 one"),
-        ("offset-differs", (*count, length, 7), "something else than the zip64 one"),
-        ("for-the-length-alone", (*count, ELSEWHERE, offset), "for the length alone"),
+        ("count-differs", (1, 1, ELSEWHERE, ELSEWHERE), "does not match the zip64 end record"),
+        ("length-differs", (*count, 7, ELSEWHERE), "does not match the zip64 end record"),
+        ("offset-differs", (*count, length, 7), "does not match the zip64 end record"),
+        ("for-the-length-alone", (*count, ELSEWHERE, offset), "for the directory size only"),
     ):
         yield Case(f"zip64-{name}", deferring[:-14] + pack("<2H2IH", *said, 0), reason)
-    yield Case("zip64-locator-elsewhere", craft_zip(both, Ending(zip64=True, locator=0)), "a zip64 locator that")
-    yield Case("several-disks", whole[:-18] + b"\1" + whole[-17:], "several disks")
+    yield Case("zip64-locator-elsewhere", craft_zip(both, Ending(zip64=True, locator=0)), "zip64 locator")
+    yield Case("several-disks", whole[:-18] + b"\1" + whole[-17:], "multi-disk")
     hidden = craft_zip([replace(EVIL_GO, before=whole[:-22])], Ending(before_directory=b""))
     yield Case("second-archive-before-the-directory", hidden, "leave a gap")
 
@@ -80,12 +82,12 @@ def directories() -> Iterator[Case]:
         yield Case(
             f"method-{method}", craft_zip([Crafted(PREFIX + b"a.go", GOOD, method=method)]), f"method {method}"
         )
-    yield refused("entry-on-other-disk", "several disks", disk=1)
+    yield refused("entry-on-other-disk", "multi-disk", disk=1)
     yield refused("extra-unicode-path", "0x7075", extra=pack("<HHBI", 0x7075, 9, 1, 0) + b"b.go")
     yield refused("extra-name-for-the-mac", "0x2605", extra=pack("<HH", 0x2605, 4) + b"b.go")
-    yield refused("extra-zip64-says-something-else", "a zip64 field that says", extra=pack("<HHQ", 1, 8, 7))
-    yield refused("extra-zip64-twice", "two zip64 fields", extra=pack("<HHHH", 1, 0, 1, 0))
-    yield refused("extra-zip64-cut", "a malformed zip64 field", extra=pack("<HHI", 1, 4, 0))
+    yield refused("extra-zip64-says-something-else", "zip64 field does not match", extra=pack("<HHQ", 1, 8, 7))
+    yield refused("extra-zip64-twice", "duplicate zip64 field", extra=pack("<HHHH", 1, 0, 1, 0))
+    yield refused("extra-zip64-cut", "malformed zip64 field", extra=pack("<HHI", 1, 4, 0))
     yield refused("extra-fields-without-end", "or more than 16", extra=pack("<HH", 0xCAFE, 0) * 17)
     yield refused("extra-too-long", "malformed extra", extra=pack("<HH", 0x5455, 5) + b"\1")
     yield refused("extra-half-a-field", "malformed extra", extra=b"UT\0")
@@ -98,7 +100,7 @@ def directories() -> Iterator[Case]:
         extra=swapped_sizes,
     )
     all_three = pack("<HHQQQ", 1, 24, len(GOOD), len(deflate(GOOD)), 0)
-    yield refused("offset-where-the-size-is", "a zip64 field that says", offset=ELSEWHERE, extra=all_three)
+    yield refused("offset-where-the-size-is", "zip64 field does not match", offset=ELSEWHERE, extra=all_three)
     yield refused("sizes-in-no-zip64-extra", "more than the", size=ELSEWHERE, packed=ELSEWHERE)
     beyond = pack("<HHQ", 1, 8, (1 << 32) + len(GOOD))
     yield refused("size-beyond-32-bits", "more than the", size=ELSEWHERE, extra=beyond)
@@ -113,13 +115,13 @@ def directories() -> Iterator[Case]:
     start = good.index(b"PK\x01\x02")
     length = (len(good) - 22 - start) // 2
     swapped = good[:start] + good[start + length : -22] + good[start : start + length] + good[-22:]
-    yield Case("directory-in-another-order", swapped, "another order")
+    yield Case("directory-in-another-order", swapped, "not in central directory order")
     one_listed = good[:start] + good[start : start + length] + pack(
         "<4s4H2IH", b"PK\x05\x06", 0, 0, 1, 1, length, start, 0
     )  # fmt: skip
-    yield Case("entry-not-in-the-directory", one_listed, "the last entry and the directory")
+    yield Case("entry-not-in-the-directory", one_listed, "the last entry and the central directory")
     for name, at, replacement in (("signature-wrong", 0, b"PK\1\1"), ("name-runs-over-the-end", 28, b"\xff\xff")):
         patched = good[: start + length + at] + replacement + good[start + length + at + len(replacement) :]
-        yield Case(f"directory-{name}", patched, "a malformed directory header")
+        yield Case(f"directory-{name}", patched, "malformed central directory header")
     twice = [Crafted(PREFIX + b"a", GOOD), Crafted(PREFIX + b"b", GOOD, central={"offset": 0})]
     yield Case("two-names-for-one-content", craft_zip(twice), "overlap")

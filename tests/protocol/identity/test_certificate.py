@@ -87,7 +87,7 @@ def test_a_leaf_cannot_sign_for_others(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("data", [b"", b"\x30\x00", bytes(100)], ids=len)
 def test_a_malformed_certificate_is_refused(data: bytes) -> None:
-    with pytest.raises(MalformedData, match="parsed"):
+    with pytest.raises(MalformedData, match=r"invalid X\.509"):
         node_id_of(data)
 
 

@@ -41,21 +41,21 @@ def test_a_record_is_read_as_it_was_signed() -> None:
 
 
 def test_a_node_cannot_sign_another_nodes_record() -> None:
-    with pytest.raises(ValueError, match="its own node"):
+    with pytest.raises(ValueError, match="that node's key"):
         sign_record(RECORD, EVE)
 
 
 def test_a_record_with_another_nodes_signature_is_refused() -> None:
     data = encode_part(RECORD)
     forged = _pack(data, sign(EVE, "node record", data))
-    with pytest.raises(MalformedData, match="wrong signature"):
+    with pytest.raises(MalformedData, match="invalid signature"):
         open_record(forged)
 
 
 def test_a_signature_for_another_purpose_is_refused() -> None:
     data = encode_part(RECORD)
     forged = _pack(data, sign(ANN, "suspicion", data))
-    with pytest.raises(MalformedData, match="wrong signature"):
+    with pytest.raises(MalformedData, match="invalid signature"):
         open_record(forged)
 
 

@@ -150,7 +150,7 @@ def test_the_deadline_is_also_for_consuming_the_body() -> None:
     pair.move()
     assert pair.taken() == 3
     pair.pass_time(5)
-    assert pair.at_ann[-1] == RequestFailed(request, Code.TOO_SLOW, "its body was not used in time")
+    assert pair.at_ann[-1] == RequestFailed(request, Code.TOO_SLOW, "timed out waiting for the body to be read")
     assert pair.taken() == 0
     pair.ann.consumed(request, 3)
     assert pair.taken() == 0

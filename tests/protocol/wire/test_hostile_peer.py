@@ -44,11 +44,11 @@ def streaming(length: int = UNKNOWN_LENGTH) -> tuple[Stranger, int]:
 @pytest.mark.parametrize(
     ("data", "reason"),
     [
-        (b"GET / HTTP/1.1\r\n", "not this protocol"),
-        (b"\x16\x03\x01", "not this protocol"),
-        (b"p2pmods\x02", "speaks version 2 of the protocol, and this node 1"),
-        (b"p2pmodz\x01", "not this protocol"),
-        (b"\0", "not this protocol"),
+        (b"GET / HTTP/1.1\r\n", "not the p2pmods protocol"),
+        (b"\x16\x03\x01", "not the p2pmods protocol"),
+        (b"p2pmods\x02", "version 2 (this node uses 1)"),
+        (b"p2pmodz\x01", "not the p2pmods protocol"),
+        (b"\0", "not the p2pmods protocol"),
     ],
 )
 def test_another_protocol_is_recognised_by_its_first_bytes(data: bytes, reason: str) -> None:
@@ -95,15 +95,15 @@ def test_a_frame_is_refused_by_its_head_alone(kind: int, request_id: int, length
         (FrameKind.REQUEST, 3, NO_CREDIT + b"?", "request 3, where 1 comes next"),
         (FrameKind.REQUEST, 2, NO_CREDIT + b"?", "from the wrong side"),
         (FrameKind.REQUEST, 1, CREDIT.pack((16 << 20) + 1) + b"?", "credit of 16777217 bytes"),
-        (FrameKind.CREDIT, 1, CREDIT_1K, "which was not made"),
+        (FrameKind.CREDIT, 1, CREDIT_1K, "unknown request"),
         (FrameKind.CREDIT, 2, CREDIT_1K, "from the wrong side"),
-        (FrameKind.RESET, 1, b"\0\1", "which was not made"),
-        (FrameKind.RESET, 2, b"\0\1", "not under way"),
-        (FrameKind.ANSWER, 2, b"!", "not under way"),
+        (FrameKind.RESET, 1, b"\0\1", "unknown request"),
+        (FrameKind.RESET, 2, b"\0\1", "not in progress"),
+        (FrameKind.ANSWER, 2, b"!", "not in progress"),
         (FrameKind.ANSWER, 1, b"!", "from the wrong side"),
-        (FrameKind.STREAM, 4, LENGTH.pack(1) + b"!", "not under way"),
-        (FrameKind.DATA, 2, b"!", "not under way"),
-        (FrameKind.END, 2, b"", "not under way"),
+        (FrameKind.STREAM, 4, LENGTH.pack(1) + b"!", "not in progress"),
+        (FrameKind.DATA, 2, b"!", "not in progress"),
+        (FrameKind.END, 2, b"", "not in progress"),
         (FrameKind.PONG, 0, bytes(8), "PONG without PING"),
     ],
 )
@@ -128,12 +128,12 @@ def test_a_second_answer_ends_the_link() -> None:
     stranger, request = asked()
     stranger.says(FrameKind.ANSWER, request, b"!")
     stranger.says(FrameKind.ANSWER, request, b"!")
-    assert "not under way" in stranger.verdict
+    assert "not in progress" in stranger.verdict
 
 
 @pytest.mark.parametrize(
     ("kind", "payload", "reason"),
-    [(FrameKind.DATA, b"x", "DATA out of turn"), (FrameKind.END, b"", "END out of turn")],
+    [(FrameKind.DATA, b"x", "unexpected DATA"), (FrameKind.END, b"", "unexpected END")],
 )
 def test_a_body_without_a_head_ends_the_link(kind: FrameKind, payload: bytes, reason: str) -> None:
     stranger, request = asked()
@@ -143,7 +143,7 @@ def test_a_body_without_a_head_ends_the_link(kind: FrameKind, payload: bytes, re
 
 @pytest.mark.parametrize(
     ("kind", "payload", "reason"),
-    [(FrameKind.STREAM, LENGTH.pack(5) + b"!", "STREAM out of turn"), (FrameKind.ANSWER, b"!", "ANSWER out of turn")],
+    [(FrameKind.STREAM, LENGTH.pack(5) + b"!", "unexpected STREAM"), (FrameKind.ANSWER, b"!", "unexpected ANSWER")],
 )
 def test_a_second_head_ends_the_link(kind: FrameKind, payload: bytes, reason: str) -> None:
     stranger, request = streaming()
@@ -157,7 +157,7 @@ def test_data_beyond_the_credit_ends_the_link() -> None:
         stranger.says(FrameKind.DATA, request, bytes(MAX_SLICE))
     assert stranger.verdict == ""
     stranger.says(FrameKind.DATA, request, b"x")
-    assert stranger.verdict == "1 bytes of a body, with credit for 0"
+    assert stranger.verdict == "1 bytes of body data exceed the credit of 0"
     stranger.node.consumed(request, 32 * MAX_SLICE)
     assert stranger.budget.free == stranger.budget.total
 
@@ -165,14 +165,14 @@ def test_data_beyond_the_credit_ends_the_link() -> None:
 def test_a_body_longer_than_announced_ends_the_link() -> None:
     stranger, request = streaming(10)
     stranger.says(FrameKind.DATA, request, bytes(11))
-    assert stranger.verdict == "a body longer than the 10 bytes announced"
+    assert stranger.verdict == "body is longer than the declared 10 bytes"
 
 
 def test_a_body_shorter_than_announced_ends_the_link() -> None:
     stranger, request = streaming(10)
     stranger.says(FrameKind.DATA, request, bytes(9))
     stranger.says(FrameKind.END, request)
-    assert stranger.verdict == "a body of 9 bytes, announced as 10"
+    assert stranger.verdict == "body has 9 of the declared 10 bytes"
     assert [e.code for e in stranger.events if isinstance(e, RequestFailed)] == [Code.LOST]
 
 
@@ -184,7 +184,7 @@ def test_credit_is_bounded_and_never_zero(amount: int, is_streaming: bool) -> No
     if is_streaming:
         stranger.node.answer_stream(1, b"here", None, now=stranger.now)
     stranger.says(FrameKind.CREDIT, 1, CREDIT.pack(amount))
-    assert stranger.verdict == f"{amount} bytes of credit on top of 1024"
+    assert stranger.verdict == f"invalid credit increment of {amount} bytes (current credit is 1024)"
 
 
 def test_credit_that_comes_before_the_body_counts() -> None:
@@ -204,7 +204,7 @@ def test_more_than_128_requests_at_once_end_the_link() -> None:
         stranger.says(FrameKind.REQUEST, 2 * number + 1, NO_CREDIT + b"?")
     assert stranger.verdict == ""
     stranger.says(FrameKind.REQUEST, 257, NO_CREDIT + b"?")
-    assert stranger.verdict == "more than 128 requests at once"
+    assert stranger.verdict == "more than 128 concurrent requests"
 
 
 def test_answers_that_are_not_read_count_as_requests_under_way() -> None:
@@ -212,7 +212,7 @@ def test_answers_that_are_not_read_count_as_requests_under_way() -> None:
     for number in range(129):
         stranger.says(FrameKind.REQUEST, 2 * number + 1, NO_CREDIT + b"?")
         stranger.node.refuse(2 * number + 1, Code.UNKNOWN, "")
-    assert stranger.verdict == "more than 128 requests at once"
+    assert stranger.verdict == "more than 128 concurrent requests"
 
 
 def test_requests_made_only_to_be_cancelled_are_bounded() -> None:
@@ -221,7 +221,7 @@ def test_requests_made_only_to_be_cancelled_are_bounded() -> None:
         stranger.says(FrameKind.REQUEST, 2 * number + 1, NO_CREDIT + b"?")
         stranger.says(FrameKind.RESET, 2 * number + 1, b"\0\1")
         stranger.hears()
-    assert stranger.verdict == "it makes requests only to cancel them"
+    assert stranger.verdict == "too many canceled requests"
 
 
 def test_occasional_cancellations_are_allowed() -> None:
@@ -241,14 +241,14 @@ def test_a_second_ping_before_the_pong_ends_the_link() -> None:
         assert [f.payload for f in stranger.hears() if f.kind is FrameKind.PONG] == [token]
     stranger.says(FrameKind.PING, 0, bytes(8))
     stranger.says(FrameKind.PING, 0, bytes(8))
-    assert stranger.verdict == "PING before the PONG for the last one"
+    assert stranger.verdict == "PING before the previous PING was answered"
 
 
 def test_a_request_after_goaway_ends_the_link() -> None:
     stranger = Stranger()
     stranger.says(FrameKind.GOAWAY, 0, bytes(4) + b"bye")
     stranger.says(FrameKind.REQUEST, 1, NO_CREDIT + b"?")
-    assert stranger.verdict == "a request after GOAWAY"
+    assert stranger.verdict == "request after GOAWAY"
 
 
 def test_a_request_that_crossed_our_goaway_is_ignored() -> None:
@@ -289,7 +289,7 @@ def test_data_for_a_cancelled_request_is_dropped() -> None:
     for _ in range(4):
         assert stranger.says(FrameKind.DATA, request, bytes(MAX_SLICE)) == []
     assert stranger.says(FrameKind.DATA, request, b"x") != []
-    assert "with credit for 0" in stranger.verdict
+    assert "exceed the credit of 0" in stranger.verdict
     assert stranger.budget.free == stranger.budget.total
 
 
@@ -307,7 +307,7 @@ def test_a_cancellation_must_be_acknowledged() -> None:
     stranger.events += stranger.node.handle_timer(stranger.now + 29.9)
     assert stranger.verdict == ""
     stranger.events += stranger.node.handle_timer(stranger.now + 30)
-    assert stranger.verdict == "it does not acknowledge that a request was cancelled"
+    assert stranger.verdict == "timed out waiting for a cancellation to be acknowledged"
 
 
 def test_a_silent_peer_is_dropped_after_a_ping_and_ten_seconds() -> None:
@@ -324,7 +324,7 @@ def test_a_silent_peer_is_dropped_after_a_ping_and_ten_seconds() -> None:
     stranger.events += stranger.node.handle_timer(stranger.now + 24.9)
     assert stranger.verdict == ""
     stranger.events += stranger.node.handle_timer(stranger.now + 25)
-    assert stranger.verdict == "nothing was heard for 10 seconds"
+    assert stranger.verdict == "timed out: no data for 10 s"
 
 
 def test_a_silent_peer_that_owes_an_answer_is_dropped_sooner() -> None:
@@ -343,7 +343,7 @@ def test_a_silent_peer_that_owes_an_answer_is_dropped_sooner() -> None:
     stranger.events += stranger.node.handle_timer(stranger.now + 6.9)
     assert stranger.verdict == ""
     stranger.events += stranger.node.handle_timer(stranger.now + 7)
-    assert stranger.verdict == "nothing was heard for 5 seconds"
+    assert stranger.verdict == "timed out: no data for 5 s"
 
 
 def test_an_endless_frame_is_buffered_only_up_to_its_bound() -> None:

@@ -46,5 +46,5 @@ def test_a_datagram_that_no_member_sealed_is_refused(data: bytes) -> None:
 
 
 def test_another_swarm_cannot_unseal() -> None:
-    with pytest.raises(MalformedData, match="not sealed with this swarm's key"):
+    with pytest.raises(MalformedData, match="not encrypted with this swarm's key"):
         unseal(bytes(32), seal(KEY, b"ping", NONCE))
