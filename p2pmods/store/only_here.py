@@ -36,7 +36,7 @@ def contents(data: Path) -> Contents:
     where = f"{layout.index.absolute().as_uri()}?mode=ro{'' if is_written else '&immutable=1'}"
     with suppress(sqlite3.Error), closing(sqlite3.connect(where, uri=True)) as index:
         modules, size = index.execute(
-            "SELECT COUNT(DISTINCT path || '@' || version), COALESCE(SUM(size), 0) FROM files WHERE place = 0"
+            "SELECT COALESCE(SUM(kind = 'zip'), 0), COALESCE(SUM(size), 0) FROM files WHERE place = 0"
         ).fetchone()
         published = index.execute(
             "SELECT DISTINCT path || '@' || version FROM files WHERE place = 0 AND kind = 'zip'"
