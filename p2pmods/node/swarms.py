@@ -301,7 +301,9 @@ class Swarms:
         members from now on, and `out` gets nothing. Raises UserError."""
         earlier = [mesh for mesh in self.meshes() if mesh.swarm.name == old.name]
         if len(earlier) >= (most := self._limits.members.secrets):
-            raise UserError(f"the secret of {old.name} was just rotated {most} times\nhint: try again in a minute")
+            raise UserError(
+                f"rate limited: the secret of {old.name} was just rotated {most} times\nhint: try again in a minute"
+            )
         await self._begin(new)
         self._followers[old.setting] = new.setting
         try:
