@@ -15,7 +15,7 @@ import trio.testing
 
 from p2pmods.cli.live_status import show_live
 from p2pmods.gomod.info import parse_info
-from p2pmods.logs import CLEAR_LINE, configure_logs, may_rewrite_lines
+from p2pmods.logs import CLEAR_LINE, configure_logs, escape_values, may_rewrite_lines
 from p2pmods.supervision import border
 
 if TYPE_CHECKING:
@@ -53,6 +53,11 @@ def logged(monkeypatch: pytest.MonkeyPatch, *, is_terminal: bool) -> str:
 def test_elsewhere_than_on_a_terminal_it_is_json(monkeypatch: pytest.MonkeyPatch) -> None:
     line = json.loads(logged(monkeypatch, is_terminal=False))
     assert (line["event"], line["level"], line["of"]) == ("something came", "warning", "a\\x1b[2Jpeer")
+
+
+def test_a_hint_in_a_logged_error_stays_on_the_same_line() -> None:
+    event = escape_values(None, "warning", {"reason": "the file is corrupt\nhint: delete it"})
+    assert event["reason"] == "the file is corrupt; hint: delete it"
 
 
 def test_on_a_terminal_a_line_takes_the_place_of_the_live_one(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -67,7 +67,7 @@ def test_without_a_module_the_first_name_tells_it() -> None:
 
 
 def test_another_module_is_refused() -> None:
-    with pytest.raises(ZipRefused, match=r"not below example.com/m@v1\.0\.1/"):
+    with pytest.raises(ZipRefused, match=r"does not start with example.com/m@v1\.0\.1/"):
         check(ZIP, ModuleVersion("example.com/m", "v1.0.1"))
 
 
@@ -222,7 +222,7 @@ def test_sizes_are_refused_before_anything_is_read() -> None:
     def pread(offset: int, length: int) -> bytes:
         raise AssertionError
 
-    with pytest.raises(ZipRefused, match="more than the"):
+    with pytest.raises(ZipRefused, match="exceeds Go's limit"):
         check_module_zip(MODULE, (500 << 20) + 1, pread)
 
 

@@ -58,11 +58,11 @@ def test_a_name_that_go_refuses_is_named(names: tuple[str, ...], reason: str) ->
 
 
 def test_a_name_that_is_no_text_is_refused() -> None:
-    with pytest.raises(ZipRefused, match="not UTF-8"):
+    with pytest.raises(ZipRefused, match="not valid UTF-8"):
         choose_files([SourceFile(b"\xff.go", 1)], None)
 
 
 @pytest.mark.parametrize("sizes", [{b"a": 501 * MB}, {b"a": 250 * MB, b"b": 251 * MB}, {b"LICENSE": 17 * MB}])
 def test_files_over_gos_limits_are_refused_by_their_sizes(sizes: dict[bytes, int]) -> None:
-    with pytest.raises(ZipTooLarge, match="that Go allows"):
+    with pytest.raises(ZipTooLarge, match="exceeds Go's limit"):
         choose_files([SourceFile(name, size) for name, size in sizes.items()], None)

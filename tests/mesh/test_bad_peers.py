@@ -81,7 +81,7 @@ async def test_peer_dies_at_99_per_cent_of_a_body(tmp_path: Path) -> None:
         ann = await w.start()
         answer = await ann.request(eve, Want(100), deadline=soon())
         assert await anext(answer) == bytes(99)
-        with pytest.raises(PeerError, match="closed the connection"):
+        with pytest.raises(PeerError, match="connection closed"):
             await anext(answer)
         assert ann.statistics().held == 0
         assert ann.linked() == frozenset()
@@ -173,5 +173,5 @@ async def test_death_before_the_answer_is_a_peer_error(tmp_path: Path) -> None:
 
     async with world(tmp_path) as w, eve_who(w, die) as eve:
         ann = await w.start()
-        with pytest.raises(PeerError, match="closed the connection"):
+        with pytest.raises(PeerError, match="connection closed"):
             await ann.request(eve, Want(100), deadline=soon())

@@ -116,13 +116,13 @@ async def test_such_a_file_answers_only_commands_whose_go_sum_names_it(world: Wo
     assert not list((bob.node.config.data / "modules").rglob("*.zip"))
 
 
-RUN_ADVICE = "colleagues may have it and are asked for what go.sum lists: p2pmods run -- go build ./..."
+RUN_ADVICE = "`p2pmods run -- go build ./...`"
 
 
 async def test_a_build_without_go_sum_is_told_the_command_that_brings_it(world: World, room: Room) -> None:
     ann, bob = await start_pair(world, room)
-    assert (await bob.file(WIDGET, "zip")).text.splitlines()[-1] == RUN_ADVICE
-    assert [failure["advice"] for failure in (await bob.status())["failures"]] == [RUN_ADVICE]
+    assert RUN_ADVICE in (await bob.file(WIDGET, "zip")).text.splitlines()[-1]
+    assert [RUN_ADVICE in failure["advice"] for failure in (await bob.status())["failures"]] == [True]
     assert RUN_ADVICE not in (await (await command(bob, None))(WIDGET, "zip")).text, "it is that command"
     assert bob.node.mesh is not None
     bob.node.mesh.policy.is_public = True

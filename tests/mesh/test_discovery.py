@@ -216,7 +216,7 @@ async def test_unreached_configured_address_is_reported(
         nursery.start_soon(discovery.run, HERE)
         await trio.sleep(20)
         told = dict(discovery.statistics().unreached)
-        assert told == {mute: "no answer in 5 s", missing: "[Errno 111] Connection refused"}
+        assert told == {mute: "timed out after 5 s", missing: "[Errno 111] Connection refused"}
         network.nodes[missing] = EVE
         await trio.sleep(60)
         assert [address for address, _ in discovery.statistics().unreached] == [mute]

@@ -82,7 +82,7 @@ async def test_a_moved_tag_is_not_mixed_with_what_a_colleague_signed(
         await take_alone(room, "cid", bob)
     answer = await bob.file(LIB, then)
     assert answer.status_code == 403
-    assert "was taken here first" in answer.text
+    assert "was first cached as" in answer.text
     assert await alarms(bob) == [f"signed:{LIB}"]
     lines = f"{LIB.path} {LIB.version} {zip_h1(LIB, world.zips[LIB])}\n"
     if source == "module cache":
@@ -135,7 +135,7 @@ async def test_what_go_has_already_is_not_mixed_with_what_is_signed(world: World
     bob = await start(room, "bob", ann, module_cache=str(cache), offline=True)
     assert (await bob.file(LIB, "mod")).headers["P2pmods-Source"] == "module-cache"
     answer = await bob.file(LIB, "zip")
-    assert (answer.status_code, "other content here than" in answer.text) == (403, True)
+    assert (answer.status_code, "differs from the one signed by" in answer.text) == (403, True)
     assert await alarms(bob) == [f"signed:{LIB}"]
 
 

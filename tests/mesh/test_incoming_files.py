@@ -141,7 +141,7 @@ async def test_unnamed_source_does_not_inherit_trust(receiver: Spool) -> None:
         reading = Reading(nursery, incoming)
         await wait_all_tasks_blocked()
         assert (incoming.shown, reading.data) == (0, b"")
-        incoming.stop("the fetch failed")
+        incoming.stop("download failed")
 
 
 async def test_reader_with_bytes_fails_after_a_restart(receiver: Spool) -> None:
@@ -174,7 +174,7 @@ async def test_restart_during_a_read_is_detected(
 
     with incoming.reader(0) as reader:
         monkeypatch.setattr(trio.lowlevel, "checkpoint", begin_again)  # others run while one waits
-        with pytest.raises(FetchStopped, match="anew"):
+        with pytest.raises(FetchStopped, match="restarted"):
             await anext(reader)
 
 
@@ -205,7 +205,7 @@ async def test_truncated_file_is_detected(receiver: Spool, tmp_path: Path) -> No
     incoming.write(bytes(IN_MEMORY + 1))
     (path,) = tmp_path.iterdir()
     os.truncate(path, 0)
-    with incoming.reader(0) as reader, pytest.raises(FetchStopped, match="cut"):
+    with incoming.reader(0) as reader, pytest.raises(FetchStopped, match="truncated"):
         await anext(reader)
 
 
@@ -218,7 +218,7 @@ async def test_shared_file_is_found_by_key_and_token(receiver: Spool, autojump_c
         assert await files.find(FileKey(WIDGET, FileKind.MOD), b"token") is None
     assert await files.find(KEY, b"token") is None
     assert len(files) == 0
-    with incoming.reader(0) as reader, pytest.raises(FetchStopped, match="the fetch failed"):
+    with incoming.reader(0) as reader, pytest.raises(FetchStopped, match="download failed"):
         await anext(reader)
 
 
@@ -284,6 +284,6 @@ async def test_is_large_waits_for_the_size(receiver: Spool) -> None:
 
 async def test_is_large_fails_when_the_file_stops(receiver: Spool) -> None:
     incoming = incoming_file(receiver)
-    incoming.stop("the fetch failed")
+    incoming.stop("download failed")
     with pytest.raises(FetchStopped):
         await incoming.is_large()

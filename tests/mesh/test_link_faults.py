@@ -55,7 +55,7 @@ def test_without_notsent_lowat_the_send_buffer_is_small(monkeypatch: pytest.Monk
 async def test_second_handler_for_a_message_is_an_error(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann = await w.start()
-        with pytest.raises(ValueError, match="Echo has a handler"):
+        with pytest.raises(ValueError, match="Echo already has a handler"):
             ann.on(Echo, ann.handler_for(Echo))  # type: ignore[arg-type]
 
 
@@ -97,7 +97,7 @@ async def test_handler_without_answer_is_a_refusal(tmp_path: Path) -> None:
             await trio.lowlevel.checkpoint()
 
         bob.on(Unheard, forgetful)
-        with pytest.raises(PeerRefused, match="no answer") as caught:
+        with pytest.raises(PeerRefused, match="request failed") as caught:
             await ann.request(bob.node_id, Unheard(), deadline=soon())
         assert caught.value.code == Code.FAILED
 

@@ -176,7 +176,7 @@ async def test_stopping_node_fails_its_open_requests(tmp_path: Path) -> None:
         ann, bob = await w.start(), await w.start()
         body = await ann.request(bob.node_id, Want(50_000_000), deadline=soon())
         bob.reset("stopping")
-        with pytest.raises(PeerError, match="closed the connection"):
+        with pytest.raises(PeerError, match="connection closed"):
             await read_all(body)
         assert ann.statistics().held == 0
 

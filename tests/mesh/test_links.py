@@ -263,7 +263,7 @@ async def test_deadline_fails_request_and_cancels_handler(tmp_path: Path) -> Non
 
         bob.on(Unheard, never)
         await ask(ann, bob)
-        with pytest.raises(PeerError, match="no answer in time"):
+        with pytest.raises(PeerError, match="timed out"):
             await ann.request(bob.node_id, Unheard(), deadline=trio.current_time() + 0.05)
         await stopped.wait()
         assert await ask(ann, bob) == Echo("hello")

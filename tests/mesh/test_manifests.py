@@ -73,7 +73,7 @@ async def test_need_asks_for_so_many_named_signers(world: World, room: Room) -> 
     bob = await start(room, "bob", ann, cid, **named)
     answer = await bob.file(LIB, "mod")
     assert answer.status_code == 403
-    assert f"signed by {ann.node_id[:8]}: 1 of the 2 that must sign it" in answer.text
+    assert f"1 of 2 required signatures (signed by {ann.node_id[:8]}" in answer.text
     await room.stop(ann)
     assert await take(cid) == {200}  # from the origin, as nobody else has it now
     ann = await start(room, "ann", cid)

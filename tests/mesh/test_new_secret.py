@@ -148,7 +148,7 @@ async def test_secrets_that_follow_each_other_too_fast_are_refused(world: World,
     """A member could open sockets without end."""
     ann, bob, _eve = await start_team(world, room)
     told = NewSecret(new_secret(OFFICE.secret), None, ())
-    with pytest.raises(PeerRefused, match="try again in a minute"):
+    with pytest.raises(PeerRefused, match="rate limited"):
         await mesh_of(bob).links.request(ann.node_id, told, deadline=trio.current_time() + 10)
     assert kept(ann).secret == OFFICE.secret
 
@@ -233,7 +233,7 @@ async def test_a_member_changes_its_own_swarm_only_and_to_nothing_else(world: Wo
         return answer.message
 
     for secret in (b"\xff" * 32, new_secret(OFFICE.secret)):
-        with pytest.raises(PeerRefused, match="another swarm other: nothing was changed"):
+        with pytest.raises(PeerRefused, match="cannot join team other"):
             await tell(secret)
     following = new_secret(other.secret)
     assert await tell(following) == await tell(following), "told again"

@@ -211,7 +211,7 @@ async def is_told_of_swarms(client: Client, sums: str | None) -> bool:
     """Whether a build that lacks WIDGET ends with how to open colleagues' caches."""
     answer = await (await command(client, sums))(WIDGET, "zip")
     assert answer.status_code == 503
-    return "p2pmods swarm create NAME here" in answer.text.splitlines()[-1]
+    return "`p2pmods swarm create NAME`" in answer.text.splitlines()[-1]
 
 
 async def test_only_who_lacks_colleagues_is_told_how_to_ask_them(world: World, room: Room) -> None:
@@ -467,7 +467,7 @@ async def test_who_may_not_be_in_the_public_swarm_uses_the_joined_one_for_everyt
     world.publish()
     ann = await room.start("ann", swarm="public")  # whose checksum database is another one
     assert ann.node.mesh is None
-    assert "start the node again" in (await join(ann))["problem"]
+    assert "must be restarted" in (await join(ann))["problem"]
     await room.stop(ann)
     ann = await room.start("ann", swarm="public")
     assert (await join(ann))["addresses"] == [ann.peer], "typed again"
@@ -482,7 +482,7 @@ async def test_who_may_not_be_in_the_public_swarm_uses_the_joined_one_for_everyt
 
 async def test_without_a_mesh_the_swarm_is_kept_and_the_reason_said(world: World) -> None:
     async with world.node("ann") as ann:
-        assert await join(ann) == {"addresses": [], "problem": "switched off", "notes": []}
+        assert await join(ann) == {"addresses": [], "problem": "the mesh setting is off (--no-mesh)", "notes": []}
         office = {"name": "office", "members": 0, "nodes": [], "address": None, "patterns": ""}
         assert (await ann.status())["swarms"] == [office]
 
@@ -495,7 +495,7 @@ async def test_a_damaged_file_stops_no_node_and_is_not_overwritten(world: World,
     answer = await ann.http.post(
         "/-/api/v1/swarms", json=OFFICE.to_json(), headers={"Authorization": f"Bearer {ann.secret}"}
     )
-    assert (answer.status_code, "is damaged: delete it" in answer.text) == (409, True)
+    assert (answer.status_code, "is damaged\nhint: delete it" in answer.text) == (409, True)
     assert (data / "swarms.json").read_text() == "{"
 
 

@@ -79,7 +79,7 @@ def test_invalid_saved_port_is_ignored(data: Path, kept: bytes) -> None:
 
 
 def test_configured_port_has_no_fallback(data: Path, taken: int) -> None:
-    with pytest.raises(CannotListenForPeers, match=rf"127.0.0.1:{taken}.*--peer-listen"):
+    with pytest.raises(CannotListenForPeers, match=rf"127.0.0.1:{taken}.*\nhint: .*--peer-listen"):
         open_sockets(Address("127.0.0.1", taken), data)
     assert not (data / PORT_FILE).exists()
 
@@ -92,7 +92,7 @@ def test_port_must_be_free_for_both_protocols(data: Path) -> None:
 
 
 def test_foreign_address_is_reported(data: Path) -> None:
-    with pytest.raises(CannotListenForPeers, match="cannot listen on"):
+    with pytest.raises(CannotListenForPeers, match="cannot listen for peers on"):
         open_sockets(Address("127.0.0.1.example.invalid", 7000), data)
 
 

@@ -36,5 +36,5 @@ async def test_a_colleague_gets_what_was_published(world: World, room: Room) -> 
     await join(cid, bob, swarm=TEAM)
     await wait_members(cid)
     refused = await cid.http.put(url, content=other, auth=httpx.BasicAuth("cid", cid.secret))
-    assert (refused.status_code, "with other content" in refused.text) == (409, True)
+    assert (refused.status_code, "with different content" in refused.text) == (409, True)
     assert (await cid.file(WIDGET, "zip")).content == data, "the first still builds"

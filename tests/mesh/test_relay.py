@@ -215,7 +215,7 @@ async def test_failed_job_can_be_started_again(case: Case) -> None:
 
 @pytest.mark.parametrize(("sha256", "token"), [(None, None), (SHA, TOKEN)])
 def test_request_needs_exactly_one_object_name(sha256: bytes | None, token: bytes | None) -> None:
-    with pytest.raises(ValueError, match="not both"):
+    with pytest.raises(ValueError, match="exactly one of"):
         FetchFor(BOB, WIDGET.path, WIDGET.version, 0, sha256, token)
     good = encode(question())
     with pytest.raises(MalformedData):

@@ -246,10 +246,10 @@ async def test_full_or_paused_seed_refuses_for_now(
     await wait_report(seed, lambda report: report["problem"] is not None)
     report = await seed_report(seed)
     said = {
-        "store": "the store holds",
-        "in use": "the store holds",
+        "store": "the cache is near its disk_limit",
+        "in use": "the cache is near its disk_limit",
         "disk": "the disk is",
-        "paused": "nothing is given: paused",
+        "paused": "uploads are off (paused)",
     }[reason]
     assert report["problem"].startswith(said)
     assert (report["copied"], report["waiting"]) == (0, 1)

@@ -44,7 +44,7 @@ def test_open_file_reads_exactly_or_fails(tmp_path: Path) -> None:
     with OpenFile(10, "00" * 32, os.open(path, os.O_RDONLY)) as file:
         assert file.read(2, 5) == b"23456"
         os.truncate(path, 4)
-        with pytest.raises(OSError, match="cut"):
+        with pytest.raises(OSError, match="truncated"):
             file.read(2, 5)
     with OpenFile(10, "00" * 32, None, b"0123456789") as file:
         assert file.read(2, 5) == b"23456"

@@ -265,7 +265,7 @@ async def test_relayed_zips_have_their_own_quota(scene: Scene) -> None:
 @pytest.mark.limits(for_peers=ForPeersLimits(relayed=(0.001, 1)))
 async def test_relayed_zips_are_limited(scene: Scene) -> None:
     await bring(scene, scene.next_version())
-    with pytest.raises(PeerError, match="got enough for others"):
+    with pytest.raises(PeerError, match="limit for relayed downloads"):
         await bring(scene, scene.next_version())
 
 

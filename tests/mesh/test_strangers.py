@@ -153,7 +153,7 @@ async def test_dial_to_a_silent_host_times_out(tmp_path: Path) -> None:
         ann = await w.start(limits=LinkLimits(handshake=0.05))
         with listening() as silent:
             place = Endpoint("127.0.0.1", silent.getsockname()[1])
-            with pytest.raises(PeerError, match="no answer in time"):
+            with pytest.raises(PeerError, match="timed out"):
                 await ann.dial(place, deadline=soon())
             with pytest.raises(PeerError, match="connection timed out"):
                 await ann.dial(place, deadline=trio.current_time() + 0.01)
@@ -230,7 +230,7 @@ async def test_links_per_address_are_limited(tmp_path: Path) -> None:
         bob, carl, dora = [await w.start() for _ in range(3)]
         await ask(bob, ann)
         await ask(carl, ann)
-        with pytest.raises(PeerError, match="closed the connection"):
+        with pytest.raises(PeerError, match="connection closed"):
             await ask(dora, ann)
         assert ann.statistics().turned_away == 1
 

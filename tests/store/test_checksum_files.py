@@ -116,7 +116,7 @@ def test_only_so_much_waits_in_memory(tmp_path: Path, monkeypatch: pytest.Monkey
     die_at(monkeypatch, 0, OSError(errno.ENOSPC, "no space left on device"))
     for number in range(2):
         files.save_tiles({Tile(0, number, 256): LOG.tile(Tile(0, number, 256))})
-    with pytest.raises(StoreError, match="make room"):
+    with pytest.raises(StoreError, match="no space left on device"):
         files.save_tiles(
             {Tile(0, number, 256): bytes(8192) for number in range(2, checksum_files.MAX_UNSAVED // 8192 + 1)}
         )

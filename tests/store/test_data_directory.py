@@ -149,7 +149,7 @@ def test_a_newer_store_is_left_alone(data: Path) -> None:
         connection.execute(f"PRAGMA application_id = {application_id(99)}")
     connection.close()
     before = (data / "index.sqlite").read_bytes()
-    with pytest.raises(StoreError, match=r"written by a newer p2pmods .*update p2pmods"):
+    with pytest.raises(StoreError, match=r"written by a newer p2pmods .*\nhint: upgrade p2pmods"):
         Store.open(data)
     assert (data / "index.sqlite").read_bytes() == before
     with pytest.raises(StoreError, match="newer"):  # and the lock was let go of
@@ -192,7 +192,7 @@ def test_a_linked_data_directory_of_another_user_is_refused(data: Path, tmp_path
     disk.mkdir()
     data.symlink_to(disk)
     os.lchown(data if foreign == "link" else disk, 65534, -1)
-    with pytest.raises(StoreError, match="belongs to user 65534"):
+    with pytest.raises(StoreError, match="owned by user 65534"):
         Store.open(data)
     assert not list(disk.iterdir())
 

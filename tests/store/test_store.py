@@ -337,8 +337,9 @@ async def test_a_removed_module_does_not_come_back_by_itself(store: Store, data:
     put_all(store)
     report = store.remove(WIDGET)
     assert (report.files, report.bytes > 0) == (3, True)
-    with pytest.raises(Tombstoned, match=r"p2pmods get example\.com/acme/widget@v1\.2\.3"):
+    with pytest.raises(Tombstoned, match="p2pmods rm") as caught:
         await store.get(key("zip"))
+    assert f"p2pmods get {WIDGET}" in caught.value.advice
     with pytest.raises(Tombstoned):
         put(store, key("zip"))
     with pytest.raises(Tombstoned):

@@ -101,7 +101,7 @@ def test_a_wrong_signature_is_not_made_good_by_a_right_one_after_it() -> None:
     forged = base64.b64encode(SIGNER.verifier.key_hash + b"\0" * 64)
     text, _, signature = NOTE.partition(b"\n\n")
     note = text + b"\n\n" + "— sum.example.org ".encode() + forged + b"\n" + signature
-    with pytest.raises(MalformedData, match="is wrong"):
+    with pytest.raises(MalformedData, match="invalid signature"):
         trim_note(note, SIGNER.verifier)
 
 

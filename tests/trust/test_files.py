@@ -92,7 +92,7 @@ def test_whoever_states_another_hash_is_named_whatever_others_say() -> None:
 
 
 def test_an_info_of_another_version_and_a_go_mod_without_a_module_are_none() -> None:
-    with pytest.raises(MalformedData, match=r"not v1\.0\.0"):
+    with pytest.raises(MalformedData, match=r"expected v1\.0\.0"):
         check_info(INFO.key, b'{"Version":"v1.0.1"}')
     for page in (b"<html>sign in</html>", b"// module example.org/widget\n", b""):
         with pytest.raises(MalformedData, match="missing module directive"):

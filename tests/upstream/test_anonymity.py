@@ -275,7 +275,7 @@ async def test_a_question_that_takes_too_long_puts_no_upstream_out_of_reach(
 ) -> None:
     fake.fault("/", faults.hang(), times=1)
     walk = upstream(fake.url, client)
-    with pytest.raises(Unavailable, match="no answer"):
+    with pytest.raises(Unavailable, match="timed out"):
         await walk.fetch_file(MOD, BytesSink(), delivered, anonymous=True)
     assert walk.statistics().state == "online"
     await walk.fetch_file(MOD, BytesSink(), delivered)
@@ -287,7 +287,7 @@ async def test_who_asks_for_others_is_never_the_one_that_looks_whether_an_upstre
     now = trio.current_time()
     offline.failed(f"127.0.0.1:{fake.port}", started=now, now=now)
     await trio.sleep(5)  # the user's next request may try
-    with pytest.raises(Unavailable, match="out of reach"):
+    with pytest.raises(Unavailable, match="unreachable"):
         await upstream(fake.url, client).fetch_file(MOD, BytesSink(), delivered, anonymous=True)
     assert offline.wait(f"127.0.0.1:{fake.port}", now=trio.current_time()) == 0.0
     assert fake.log == []

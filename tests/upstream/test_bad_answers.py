@@ -58,7 +58,7 @@ async def test_401_says_that_credentials_are_missing(fake: FakeUpstream, client:
     fake.fault(".mod", faults.status(401))
     error = await failure(fake, client, MOD)
     assert isinstance(error, Refused)
-    assert "credentials (netrc or GOAUTH)" in error.reason
+    assert "credentials are required (netrc or GOAUTH)" in error.reason
 
 
 async def test_an_error_body_is_shown_only_as_plain_text_and_in_small_amounts(
@@ -266,14 +266,14 @@ async def test_an_endless_body_is_cut_at_what_its_kind_may_have(fake: FakeUpstre
     fake.fault(".info", faults.endless(b"{"))
     error = await failure(fake, client, INFO)
     assert isinstance(error, Unavailable)
-    assert "may have 1048576 bytes" in error.reason
+    assert "exceeds the limit of 1048576 bytes" in error.reason
 
 
 async def test_a_body_that_says_it_is_too_large_is_not_read(fake: FakeUpstream, client: ProxyClient) -> None:
     fake.fault(".zip", faults.wrong_length(500 << 20))
     error = await failure(fake, client)
     assert isinstance(error, Refused)
-    assert "a zip may have 524288000 bytes" in error.reason
+    assert "exceeds the limit of 524288000 bytes" in error.reason
 
 
 async def test_one_byte_at_a_time_is_given_up(fake: FakeUpstream, client: ProxyClient) -> None:
@@ -300,7 +300,7 @@ async def test_no_answer_at_all_is_given_up(fake: FakeUpstream, client: ProxyCli
     fake.fault(".zip", faults.hang())
     error = await failure(fake, client)
     assert isinstance(error, Unreachable)
-    assert "no answer in" in error.reason
+    assert "waiting for a response" in error.reason
     assert len(fake.requests) == 1
 
 
@@ -324,7 +324,7 @@ async def test_a_gzipped_answer_is_read_though_nobody_asked_for_it(
     [
         (encoded(b"\x1f\x8b\x08nonsense"), "malformed gzip"),
         (encoded(gzip.compress(b"module x\n")[:-4]), "truncated gzip"),
-        (encoded(gzip.compress(bytes(Want.MOD.cap + 1))), "a mod may have"),
+        (encoded(gzip.compress(bytes(Want.MOD.cap + 1))), "mod file exceeds the limit"),
         (encoded(b"", "br"), "unsupported Content-Encoding"),
     ],
 )

@@ -56,7 +56,7 @@ async def test_a_request_that_is_given_up_does_not_disturb_the_others(
     fake.files = {"/x/@v/v1.0.0.mod": b"module x\n"}
     fake.fault("v2.0.0", faults.hang())
     assert await client.get(fake.url, "x/@v/v1.0.0.mod", Want.MOD)
-    with pytest.raises(Unreachable, match="no answer"):
+    with pytest.raises(Unreachable, match="timed out"):
         await client.get(fake.url, "x/@v/v2.0.0.mod", Want.MOD)
     client.offline.network_changed()
     for _ in range(3):

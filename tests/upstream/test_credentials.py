@@ -218,7 +218,7 @@ async def test_a_redirect_from_https_to_http_is_not_followed(
     secure: FakeUpstream, fake: FakeUpstream, environ: dict[str, str]
 ) -> None:
     secure.fault("/", faults.redirect(f"{fake.url}/{MOD.url_path}"))
-    with pytest.raises(Unavailable, match="redirects from https to http: not followed"):
+    with pytest.raises(Unavailable, match="refusing to follow a redirect from https to http"):
         await get(client_with(environ), secure.url)
     assert fake.requests == []
 

@@ -82,7 +82,7 @@ async def test_for_whoever_else_asks_it_has_a_minute(
     fake: FakeUpstream, slow: Slow, patient: ProxyClient, mock_clock: MockClock, anonymous: bool
 ) -> None:
     async def ask() -> None:
-        with client_waits() if anonymous else nullcontext(), pytest.raises(Unreachable, match="no answer in 60 s"):
+        with client_waits() if anonymous else nullcontext(), pytest.raises(Unreachable, match="timed out after 60 s"):
             await patient.fetch(fake.url, MOD.url_path, Want.MOD, BytesSink(), anonymous=anonymous)
 
     async with trio.open_nursery() as nursery:
@@ -142,7 +142,7 @@ async def test_a_body_that_stalls_is_waited_for_as_go_waits(
     assert got == [BODY]
     assert len(fake.requests) == 1
     # The rest comes below the floor, which is told only where the stall was not.
-    assert [line["event"] for line in logs] == ["an upstream sends nothing"]
+    assert [line["event"] for line in logs] == ["upstream download stalled"]
 
 
 @pytest.mark.parametrize("has_ranges", [True, False])

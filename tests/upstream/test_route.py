@@ -118,13 +118,13 @@ async def test_off_does_not_hide_a_proxys_trouble(fake: FakeUpstream, client: Pr
 
 async def test_direct_without_a_go_command_says_so(fake: FakeUpstream, client: ProxyClient) -> None:
     fake.fault("/", faults.status(404))
-    with pytest.raises(Unavailable, match="no go command"):
+    with pytest.raises(Unavailable, match="`go` command is required"):
         await mod_through(upstream(f"{fake.url},direct", client))
 
 
 async def test_paths_of_no_proxy_are_never_named_to_one(fake: FakeUpstream, client: ProxyClient) -> None:
     walk = upstream(fake.url, client, no_proxy="example.com")
-    with pytest.raises(Unavailable, match="no go command"):
+    with pytest.raises(Unavailable, match="`go` command is required"):
         await mod_through(walk)
     with pytest.raises(Unavailable):
         await walk.fetch_list(WIDGET.path)

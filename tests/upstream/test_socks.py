@@ -115,7 +115,7 @@ async def test_its_password_is_used_for_nobody_else() -> None:
     ("answers", "reason"),
     [
         ([b""], "closed the connection"),
-        ([b"HTTP/1.1 400 Bad Request\r\n\r\n"], "another version"),
+        ([b"HTTP/1.1 400 Bad Request\r\n\r\n"], "does not support SOCKS5"),
         ([b"\x05\xff"], "requires authentication"),
         ([b"\x05\x02", b"\x01\x01"], "rejected the username or password"),
         ([b"\x05\x00", b"\x05\x05\0\x01\0\0\0\0\0\0"], "connection refused"),

@@ -176,8 +176,8 @@ async def test_a_deleted_repository_is_not_found(vcs: VersionControl, host: GitH
 @pytest.mark.parametrize(
     ("private", "cure"),
     [
-        ("", "go env -w GOPRIVATE=github.com/acme: "),
-        ("corp.example", "go env -w GOPRIVATE=corp.example,github.com/acme: "),
+        ("", "go env -w GOPRIVATE=github.com/acme`"),
+        ("corp.example", "go env -w GOPRIVATE=corp.example,github.com/acme`"),
         ("github.com/acme", "`p2pmods run -- go ...` or the vcs_credentials setting"),
     ],
 )

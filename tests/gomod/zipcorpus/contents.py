@@ -73,7 +73,7 @@ def contents() -> Iterator[Case]:
 
     packed = deflate(GOOD)
     yield raw("crc-wrong", deflate(EVIL), "CRC mismatch")
-    yield raw("crc-zero-unchecked-by-go", deflate(EVIL), "data descriptor|wrong CRC|CRC or size", crc=0)
+    yield raw("crc-zero-unchecked-by-go", deflate(EVIL), "data descriptor|CRC mismatch|CRC or size", crc=0)
     silent = Crafted(PREFIX + b"a.go", GOOD, streamed=False, local={"crc": 0}, central={"crc": 0})
     yield Case("crc-zero", craft_zip([silent]), "CRC mismatch")
     yield raw("deflate-cut", packed[:-1], length)
@@ -82,9 +82,9 @@ def contents() -> Iterator[Case]:
     yield raw("deflate-empty", b"", length)
     yield raw("deflate-reserved-block", b"\x07" + packed, "malformed deflate")
     yield raw("deflate-stored-block-lies", b"\x01\x12\x00\x00\x00" + GOOD, "malformed deflate")
-    yield raw("deflate-distance-too-far", b"\x03\xf2\x01" + bytes(4), "malformed deflate|another length")
-    yield raw("size-smaller-than-content", packed, "descriptor|another length|CRC or size", size=5)
-    yield raw("size-larger-than-content", packed, "descriptor|another length|CRC or size", size=50)
+    yield raw("deflate-distance-too-far", b"\x03\xf2\x01" + bytes(4), "malformed deflate|deflate data length")
+    yield raw("size-smaller-than-content", packed, "descriptor|deflate data length|CRC or size", size=5)
+    yield raw("size-larger-than-content", packed, "descriptor|deflate data length|CRC or size", size=50)
     lies = [Crafted(PREFIX + b"a.go", GOOD, raw=deflate(GOOD + EVIL))]
     yield Case("content-longer-than-size", craft_zip(lies), length)
     lies = [Crafted(PREFIX + b"a.go", GOOD + EVIL, raw=packed)]
@@ -110,8 +110,8 @@ def contents() -> Iterator[Case]:
 
 def sizes() -> Iterator[Case]:
     yield Case("go.mod-at-its-limit", *_zeros(b"go.mod", 16 * MIB))
-    yield Case("go.mod-too-large", _zeros(b"go.mod", 16 * MIB + 1)[0], "more than the 16777216 bytes")
-    yield Case("license-too-large", _zeros(b"LICENSE", 16 * MIB + 1)[0], "more than the 16777216 bytes")
+    yield Case("go.mod-too-large", _zeros(b"go.mod", 16 * MIB + 1)[0], "exceeds Go's limit of 16777216 bytes")
+    yield Case("license-too-large", _zeros(b"LICENSE", 16 * MIB + 1)[0], "exceeds Go's limit of 16777216 bytes")
     yield Case("license-in-lower-case-may-be-large", *_zeros(b"license", 16 * MIB + 1))
     yield Case("larger-than-all-windows", *_zeros(b"sub/LICENSE", 40 * MIB + 7))
     half = _zeros_entry(b"a", 250 * MIB)

@@ -94,18 +94,18 @@ def directories() -> Iterator[Case]:
     swapped_sizes = pack("<HHQQ", 1, 16, len(deflate(GOOD)), len(GOOD))
     yield refused(
         "sizes-swapped-in-zip64-extra",
-        "CRC or size|another length",
+        "CRC or size|deflate data length",
         size=ELSEWHERE,
         packed=ELSEWHERE,
         extra=swapped_sizes,
     )
     all_three = pack("<HHQQQ", 1, 24, len(GOOD), len(deflate(GOOD)), 0)
     yield refused("offset-where-the-size-is", "zip64 field does not match", offset=ELSEWHERE, extra=all_three)
-    yield refused("sizes-in-no-zip64-extra", "more than the", size=ELSEWHERE, packed=ELSEWHERE)
+    yield refused("sizes-in-no-zip64-extra", "exceeds Go's limit", size=ELSEWHERE, packed=ELSEWHERE)
     beyond = pack("<HHQ", 1, 8, (1 << 32) + len(GOOD))
-    yield refused("size-beyond-32-bits", "more than the", size=ELSEWHERE, extra=beyond)
+    yield refused("size-beyond-32-bits", "exceeds Go's limit", size=ELSEWHERE, extra=beyond)
     yield refused("offset-beyond-32-bits", "overlap", offset=ELSEWHERE, extra=pack("<HHQ", 1, 8, 1 << 32))
-    yield refused("size-4-gib", "more than the", size=0xFFFFFFFF)
+    yield refused("size-4-gib", "exceeds Go's limit", size=0xFFFFFFFF)
     yield refused("offset-of-other-entry", "overlap", offset=0)
     yield refused("offset-inside-other-entry", "overlap", offset=1)
     yield refused("offset-in-the-directory", "overlap", offset=130)

@@ -43,5 +43,5 @@ def test_spans() -> None:
 
 
 def test_pieces_beyond_the_object_are_refused() -> None:
-    with pytest.raises(MalformedData, match="from 8 on"):
+    with pytest.raises(MalformedData, match="must be below 8"):
         unpack(b"\0\1", 8)

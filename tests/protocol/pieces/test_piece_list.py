@@ -103,7 +103,7 @@ def test_a_list_for_another_object_is_refused() -> None:
 
 
 def test_only_the_fetcher_makes_the_list_of_a_growing_object() -> None:
-    with pytest.raises(MalformedData, match="fetcher"):
+    with pytest.raises(MalformedData, match="not signed by the downloading node"):
         PieceList(GROWING, SIGNER).extend(part_of(made(3, key=OTHER), key=OTHER))
 
 

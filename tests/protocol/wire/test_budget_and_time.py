@@ -122,7 +122,7 @@ def test_at_its_deadline_a_request_fails_on_both_sides() -> None:
     pair.pass_time(4.9)
     assert not any(isinstance(e, RequestFailed) for e in pair.at_ann)
     pair.pass_time(0.2)
-    assert RequestFailed(request, Code.TOO_SLOW, "no answer in time") in pair.at_ann
+    assert RequestFailed(request, Code.TOO_SLOW, "timed out") in pair.at_ann
     assert RequestCancelled(request) in pair.at_bob
     assert pair.ann.is_quiet
 
@@ -136,7 +136,7 @@ def test_the_deadline_is_for_the_whole_body() -> None:
         pair.bob.send(request, b"x")
         pair.move()
         pair.pass_time(1)
-    assert RequestFailed(request, Code.TOO_SLOW, "no answer in time") in pair.at_ann
+    assert RequestFailed(request, Code.TOO_SLOW, "timed out") in pair.at_ann
     assert pair.taken() == 0
 
 

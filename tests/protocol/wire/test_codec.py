@@ -75,7 +75,7 @@ def test_a_message_is_its_number_and_its_fields_in_order() -> None:
 
 def test_a_part_survives_encoding_by_itself() -> None:
     assert decode_part(Place, encode_part(Place("x", 7))) == Place("x", 7)
-    with pytest.raises(MalformedData, match="fields of a Place"):
+    with pytest.raises(MalformedData, match="fields for Place"):
         decode_part(Place, msgpack.packb(["x", 7, 7]))
 
 
@@ -126,7 +126,7 @@ def test_malformed_data_is_refused(data: bytes) -> None:
 
 
 def test_decode_as_refuses_a_message_of_another_class() -> None:
-    with pytest.raises(MalformedData, match="a Nothing where a Everything should be"):
+    with pytest.raises(MalformedData, match="expected Everything, got Nothing"):
         decode_as(Everything, encode(Nothing()))
 
 
@@ -161,7 +161,7 @@ def test_any_bytes_are_decoded_or_refused(data: bytes) -> None:
 
 
 def test_two_messages_cannot_share_a_number() -> None:
-    with pytest.raises(ValueError, match="both number 9001"):
+    with pytest.raises(ValueError, match="both have message number 9001"):
 
         @message(9_001)
         class Other:

@@ -64,22 +64,22 @@ def test_another_protocol_is_recognised_by_its_first_bytes(data: bytes, reason: 
         (0, 1, 0, "kind 0"),
         (12, 1, 10, "kind 12"),
         (255, 1, 10, "kind 255"),
-        (FrameKind.REQUEST, 1, 4, "has 5 to"),
-        (FrameKind.REQUEST, 1, 65_541, "has 5 to 65540"),
-        (FrameKind.ANSWER, 2, 0, "has 1 to"),
-        (FrameKind.STREAM, 2, 8, "has 9 to"),
-        (FrameKind.DATA, 2, 0, "has 1 to"),
-        (FrameKind.DATA, 2, MAX_SLICE + 1, "has 1 to 16384"),
-        (FrameKind.END, 2, 1, "has 0 to 0"),
-        (FrameKind.RESET, 1, 1, "has 2 to"),
-        (FrameKind.RESET, 1, 203, "has 2 to 202"),
-        (FrameKind.CREDIT, 1, 3, "has 4 to 4"),
-        (FrameKind.NOTICE, 0, 0, "has 1 to"),
-        (FrameKind.NOTICE, 0, (1 << 24) - 1, "has 1 to 65536"),
-        (FrameKind.PING, 0, 7, "has 8 to 8"),
-        (FrameKind.GOAWAY, 0, 3, "has 4 to"),
-        (FrameKind.REQUEST, 0, 5, "REQUEST for request 0"),
-        (FrameKind.PING, 1, 8, "PING for request 1"),
+        (FrameKind.REQUEST, 1, 4, "expected 5 to"),
+        (FrameKind.REQUEST, 1, 65_541, "expected 5 to 65540"),
+        (FrameKind.ANSWER, 2, 0, "expected 1 to"),
+        (FrameKind.STREAM, 2, 8, "expected 9 to"),
+        (FrameKind.DATA, 2, 0, "expected 1 to"),
+        (FrameKind.DATA, 2, MAX_SLICE + 1, "expected 1 to 16384"),
+        (FrameKind.END, 2, 1, "expected 0 to 0"),
+        (FrameKind.RESET, 1, 1, "expected 2 to"),
+        (FrameKind.RESET, 1, 203, "expected 2 to 202"),
+        (FrameKind.CREDIT, 1, 3, "expected 4 to 4"),
+        (FrameKind.NOTICE, 0, 0, "expected 1 to"),
+        (FrameKind.NOTICE, 0, (1 << 24) - 1, "expected 1 to 65536"),
+        (FrameKind.PING, 0, 7, "expected 8 to 8"),
+        (FrameKind.GOAWAY, 0, 3, "expected 4 to"),
+        (FrameKind.REQUEST, 0, 5, "REQUEST frame has invalid request ID 0"),
+        (FrameKind.PING, 1, 8, "PING frame has invalid request ID 1"),
     ],
 )
 def test_a_frame_is_refused_by_its_head_alone(kind: int, request_id: int, length: int, reason: str) -> None:
@@ -92,7 +92,7 @@ def test_a_frame_is_refused_by_its_head_alone(kind: int, request_id: int, length
 @pytest.mark.parametrize(
     ("kind", "request_id", "payload", "reason"),
     [
-        (FrameKind.REQUEST, 3, NO_CREDIT + b"?", "request 3, where 1 comes next"),
+        (FrameKind.REQUEST, 3, NO_CREDIT + b"?", "ID 3, expected 1"),
         (FrameKind.REQUEST, 2, NO_CREDIT + b"?", "from the wrong side"),
         (FrameKind.REQUEST, 1, CREDIT.pack((16 << 20) + 1) + b"?", "credit of 16777217 bytes"),
         (FrameKind.CREDIT, 1, CREDIT_1K, "unknown request"),
@@ -121,7 +121,7 @@ def test_an_id_is_never_used_again() -> None:
     stranger.node.answer(1, b"!", now=stranger.now)
     stranger.hears()
     stranger.says(FrameKind.REQUEST, 1, NO_CREDIT + b"?")
-    assert "request 1, where 3 comes next" in stranger.verdict
+    assert "ID 1, expected 3" in stranger.verdict
 
 
 def test_a_second_answer_ends_the_link() -> None:
@@ -133,7 +133,7 @@ def test_a_second_answer_ends_the_link() -> None:
 
 @pytest.mark.parametrize(
     ("kind", "payload", "reason"),
-    [(FrameKind.DATA, b"x", "unexpected DATA"), (FrameKind.END, b"", "unexpected END")],
+    [(FrameKind.DATA, b"x", "unexpected DATA frame"), (FrameKind.END, b"", "unexpected END frame")],
 )
 def test_a_body_without_a_head_ends_the_link(kind: FrameKind, payload: bytes, reason: str) -> None:
     stranger, request = asked()
@@ -143,7 +143,10 @@ def test_a_body_without_a_head_ends_the_link(kind: FrameKind, payload: bytes, re
 
 @pytest.mark.parametrize(
     ("kind", "payload", "reason"),
-    [(FrameKind.STREAM, LENGTH.pack(5) + b"!", "unexpected STREAM"), (FrameKind.ANSWER, b"!", "unexpected ANSWER")],
+    [
+        (FrameKind.STREAM, LENGTH.pack(5) + b"!", "unexpected STREAM frame"),
+        (FrameKind.ANSWER, b"!", "unexpected ANSWER frame"),
+    ],
 )
 def test_a_second_head_ends_the_link(kind: FrameKind, payload: bytes, reason: str) -> None:
     stranger, request = streaming()

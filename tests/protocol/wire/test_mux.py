@@ -195,7 +195,7 @@ def test_a_body_of_a_wrong_length_is_not_sent() -> None:
     request = pair.ask()
     pair.move()
     pair.bob.answer_stream(request, b"here", 10, now=pair.now)
-    with pytest.raises(ValueError, match="more than the 10"):
+    with pytest.raises(ValueError, match="longer than the declared 10"):
         pair.bob.send(request, bytes(11))
     pair.bob.send(request, bytes(9))
     with pytest.raises(ValueError, match="9 of the 10"):
