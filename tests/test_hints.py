@@ -19,23 +19,18 @@ COMMAND = re.compile(rf"(?<![\w/.-])p2pmods ({'|'.join(app.commands)})\b")
 # What is typed for another node, or names a command without telling anybody to type it.
 ELSEWHERE = {
     "cli/app.py": "the help of p2pmods itself",
-    "cli/command_group.py": "corrects what was typed, flags and all",
-    "cli/commands/demo.py": "what to type after the demo, whose nodes are gone",
+    "cli/command_group.py": "help text",
+    "cli/subcommands.py": "help text",
+    "config/settings.py": "the settings reference, and commands for other machines",
     "cli/commands/export.py": "for another machine",
 }
 PROSE = (
     "p2pmods swarm join",  # typed on other machines
-    "p2pmods swarm joined no",
-    "a p2pmods run or get use",
-    "of `p2pmods swarm create`",
-    "p2pmods status calls `found at`",
-    "`found at` in p2pmods status",
-    "`p2pmods status` shows the one of its machine",
-    "is p2pmods up there",
+    "`p2pmods status` on that machine",
+    "the full URL that `p2pmods share` prints",
+    "was blocked with `p2pmods rm`",
     "p2pmods swarm v1",
     "p2pmods service",  # there is one for each user
-    "p2pmods uninstall",  # names the directory itself
-    "a request to p2pmods share",
 )
 
 

@@ -37,7 +37,7 @@ def test_run_takes_the_go_of_the_path(environ):
 
 
 def test_a_program_of_the_current_directory_runs_only_when_named_so(environ):
-    with pytest.raises(NoSuchProgram, match="git is the one in this directory"):
+    with pytest.raises(NoSuchProgram, match=r"hint: use `\./git`"):
         find_program("git", environ)
     assert execute(find_program("./git", environ), ["./git"], environ) == 66
 
@@ -91,7 +91,7 @@ async def test_a_program_that_overruns_is_ended_with_what_it_started(tmp_path):
         "print('too much', flush=True)\n"
         "child.wait()"
     )
-    with pytest.raises(Overrun, match="printed more"):
+    with pytest.raises(Overrun, match="output exceeds"):
         await run_bounded([script(tmp_path / "go", code)], cwd=tmp_path, env=os.environ, deadline=60, max_output=1)
     with suppress(psutil.NoSuchProcess):
         child = psutil.Process(int((tmp_path / "pid").read_text()))

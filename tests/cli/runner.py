@@ -59,3 +59,9 @@ def p2pmods_here(*arguments: str | Path, env: Mapping[str, str] | None = None, c
         status = run([str(argument) for argument in arguments])
     said, complained = (stream.buffer.getvalue().decode() for stream in (out, err))  # type: ignore[attr-defined]
     return Ended(status, said, complained)
+
+
+def is_one_error(text: str) -> bool:
+    """Whether `text` is a single line, optionally followed by one `hint:` line."""
+    lines = text.splitlines()
+    return len(lines) == 1 or (len(lines) == 2 and lines[1].startswith("hint: "))

@@ -39,6 +39,7 @@ from p2pmods.store.fs import remove_tree
 from p2pmods.store.leases import NodeLease, is_leased
 from p2pmods.store.ledger import StoreStatistics
 from p2pmods.store.store import Store
+from tests.cli.runner import is_one_error
 
 H1 = "h1:" + "A" * 43 + "="
 
@@ -106,7 +107,7 @@ def test_modules_of_one_workspace_are_not_needed_from_anywhere(tmp_path: Path) -
     assert plan_targets([str(tmp_path)]).modules == []
     alone = find_go_files(tmp_path / "a", {"GOWORK": "off"})
     assert alone is not None
-    with pytest.raises(UserError, match=r"there is no go\.sum"):
+    with pytest.raises(UserError, match=r"no go\.sum"):
         needs_of(alone, {"PATH": ""})
 
 
@@ -266,7 +267,7 @@ def test_any_target_is_a_plan_or_one_clear_error(text: str) -> None:
     try:
         plan_targets([f"{text}@v1.0.0"])
     except (UsageError, UserError) as error:
-        assert len(str(error).splitlines()) == 1  # noqa: PT017
+        assert is_one_error(str(error))  # noqa: PT017
 
 
 @pytest.mark.parametrize("setting", ["", "off"])
@@ -285,7 +286,7 @@ def test_a_go_work_is_all_modules_of_the_workspace(
 
 
 def test_a_target_longer_than_a_file_name_is_one_clear_error() -> None:
-    with pytest.raises(UsageError, match="is no target"):
+    with pytest.raises(UsageError, match="invalid target"):
         plan_targets(["x" * 5000])
 
 
@@ -308,7 +309,7 @@ def test_a_lease_is_seen_while_it_is_held_and_not_after(tmp_path: Path) -> None:
 
 def test_a_data_directory_that_cannot_be_used_is_named(tmp_path: Path) -> None:
     (tmp_path / "data").write_text("")
-    with pytest.raises(UserError, match=r"cannot use the data directory .*.data: .*exists.*; choose another"):
+    with pytest.raises(UserError, match=r"cannot use the data directory .*.data: .*exists.*\nhint: choose another"):
         NodeLease(tmp_path / "data")
 
 
@@ -500,26 +501,23 @@ def test_status_shows_nothing_that_a_terminal_would_obey() -> None:
         Path("data"),
     )
     assert "\x1b" not in "\n".join(said)
-    assert any("1 ALARM" in line for line in said)
-    assert [line for line in said if "run " in line] == [said[-1]], "what helps is told once"
+    assert "Alarms (1)" in said
+    assert len([line for line in said if "hint: run \\x1b" in line]) == 1, "Repeated advice is shown once."
 
 
 @pytest.mark.parametrize(
     ("held", "limit", "said"),
     [
-        (7 * 10**9, 10**10, "disk limit   10 GB, 70% of it used"),
-        (
-            9 * 10**9,
-            10**10,
-            "disk limit   10 GB, 90% of it used: too much, so zips go that nobody asked for in the last hour",
-        ),
-        (9 * 10**9, None, None),
+        (7 * 10**9, 10**10, "7.0 GB of 10 GB (70%)"),
+        (9 * 10**9, 10**10, "9.0 GB of 10 GB (90%; evicting"),
+        (9 * 10**9, None, "9.0 GB"),
     ],
 )
 def test_status_says_how_much_of_the_disk_limit_is_used_and_when_that_is_too_much(
-    held: int, limit: int | None, said: str | None
+    held: int, limit: int | None, said: str
 ) -> None:
     report = status_report(StoreStatistics(modules=1, files=3, bytes=held), None, limit)
     assert (report["held"]["bytes"], report["held"]["limit"]) == (held, limit)
-    lines = [line.strip() for line in status_human(report, Path("data")) if "limit" in line]
-    assert lines == ([said] if said else [])
+    [line] = [line for line in status_human(report, Path("data")) if "Disk usage" in line]
+    assert said in line
+    assert ("%" in line) == (limit is not None)

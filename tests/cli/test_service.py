@@ -23,7 +23,7 @@ from p2pmods.cli.service_manager import launchd_agent, logon_task, service_manag
 from p2pmods.cli.service_settings import MAX_LOG, ServiceSettings, kept_environment, open_log, write_settings
 from p2pmods.cli.systemd_unit import unit_of
 from p2pmods.errors import UserError
-from tests.cli.runner import p2pmods_here
+from tests.cli.runner import is_one_error, p2pmods_here
 from tests.cli.world import World, read_until, wait_for
 from tests.scripts import script
 
@@ -93,11 +93,11 @@ async def test_the_service_keeps_flags_and_secrets_to_itself(world: World, unit:
 async def test_removing_the_service_ends_the_node_and_leaves_data(world: World, unit: Path) -> None:
     assert (await world.p2pmods("service", "install")).status == 0
     removed = await world.p2pmods("service", "remove")
-    assert f"its data stay in {world.data}" in removed.out
+    assert f"still in {world.data}" in removed.out
     assert not unit.exists()
     assert not (world.data / "node.json").exists()
     assert (world.data / "identity.key").exists()
-    assert "no service" in (await world.p2pmods("service", "remove")).out
+    assert "not installed" in (await world.p2pmods("service", "remove")).out
 
 
 def configured(home: Path) -> list[str]:
@@ -119,11 +119,11 @@ async def test_where_no_systemd_answers_install_leaves_nothing_and_says_what_to_
         await trio.to_thread.run_sync(read_until, process, "ready ")
         done = await world.p2pmods("service", "install")
         assert (done.status, done.out) == (1, "")
-        assert "have the container or your shell's start-up file run " in done.err
-        assert done.err.endswith("p2pmods up\n")
+        assert "systemd is not running" in done.err
+        assert "p2pmods up`" in done.err.partition("\nhint: ")[2]
         assert process.poll() is None, "the node that runs goes on"
         assert configured(world.home) == []
-        assert (await world.p2pmods("service", "remove")).out == "there is no service to remove\n"
+        assert "not installed" in (await world.p2pmods("service", "remove")).out
 
 
 @on_linux
@@ -155,16 +155,18 @@ async def test_a_unit_of_the_users_own_is_not_replaced(world: World, unit: Path)
     unit.write_text("[Service]\nExecStart=p2pmods up --seed\n")
     done = await world.p2pmods("service", "install")
     assert done.status == 1
-    assert f"{unit} was written by somebody else" in done.err
+    assert f"{unit} was not created by p2pmods" in done.err
     assert "--seed" in unit.read_text()
 
 
 async def test_stop_ends_a_node_that_a_terminal_runs(world: World) -> None:
     with world.started("up") as process:
         await trio.to_thread.run_sync(read_until, process, "ready ")
-        assert (await world.p2pmods("stop")).out == f"stopped: the node on {world.data}\n"
+        stopped = (await world.p2pmods("stop")).out
+        assert stopped.startswith("Stopped")
+        assert str(world.data) in stopped
         assert await trio.to_thread.run_sync(process.wait, 20) == 0
-    assert (await world.p2pmods("stop")).out == "no node runs\n"
+    assert "not running" in (await world.p2pmods("stop")).out
 
 
 @on_linux
@@ -173,9 +175,8 @@ def test_a_unit_that_starts_its_node_again_is_named(unit: Path, tmp_path: Path) 
     (tmp_path / "17" / "cgroup").write_text("0::/system.slice/p2pmods-seed.service\n")
     found = unit_of(17, tmp_path)
     assert found is not None
-    assert found.what_follows == (
-        "systemd starts it again in a moment: systemctl stop p2pmods-seed.service keeps it off"
-    )
+    assert "will restart" in found.what_follows
+    assert "`systemctl stop p2pmods-seed.service`" in found.what_follows
     (tmp_path / "18").mkdir()  # a terminal that is itself a service
     (tmp_path / "18" / "cgroup").write_text("0::/user.slice/user@7.service/app.slice/terminal.service\n")
     assert unit_of(18, tmp_path) is None
@@ -197,7 +198,7 @@ def test_the_unit_of_the_one_file_has_started_the_nodes_parent(
 def test_the_one_file_in_a_cache_is_no_service(unit: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "frozen", True, raising=False)
     monkeypatch.setattr(sys, "executable", str(tmp_path / ".cache" / "p2pmods"))
-    assert f"lies in a cache, {tmp_path / '.cache'}" in p2pmods_here("service", "install").err
+    assert f"cache ({tmp_path / '.cache'})" in p2pmods_here("service", "install").err
 
 
 def test_a_program_in_a_cache_is_no_service() -> None:
@@ -248,13 +249,13 @@ def test_a_program_that_systemd_would_not_start_is_refused_in_one_line(
 ) -> None:
     monkeypatch.setattr(sys, "executable", f"/opt/{name}/python")
     done = p2pmods_here("service", "install")
-    assert (done.status, len(done.err.splitlines())) == (1, 1)
-    assert "install p2pmods elsewhere" in done.err
+    assert (done.status, is_one_error(done.err)) == (1, True)
+    assert "hint: install p2pmods outside /opt/a" in done.err
     assert not unit.exists()
 
 
 def test_a_path_that_launchd_cannot_take_is_refused() -> None:
-    with pytest.raises(UserError, match="launchd takes no such path"):
+    with pytest.raises(UserError, match="invalid path for launchd"):
         launchd_agent(["/opt/a\x01b/python"])
 
 

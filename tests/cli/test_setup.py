@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import socket
 import subprocess
 from typing import TYPE_CHECKING
@@ -19,7 +20,7 @@ from p2pmods.config.own_swarms import OwnSwarm, new_secret, write_own_swarms
 from p2pmods.errors import UserError
 from p2pmods.gomod.patterns import Patterns
 from p2pmods.hints import command_line, quoted
-from tests.cli.runner import p2pmods_here
+from tests.cli.runner import is_one_error, p2pmods_here
 from tests.scripts import script
 
 if TYPE_CHECKING:
@@ -64,10 +65,10 @@ def test_setup_puts_the_node_before_what_was_there_and_undo_takes_it_away(go_com
 
 def test_setup_says_in_two_lines_what_is_asked_of_peers_and_offered_to_them(monkeypatch: pytest.MonkeyPatch) -> None:
     said = p2pmods_here("setup", "--private", "corp.example").out
-    assert "asked        of peers: whatever no private pattern matches: corp.example\n" in said
-    assert "offered      to peers: only what sum.golang.org proves" in said
+    assert "every module you request except corp.example\n" in said
+    assert "verified by sum.golang.org" in said
     monkeypatch.setenv("P2PMODS_MESH", "off")
-    assert "peers        none: switched off" in p2pmods_here("setup").out
+    assert re.search(r"^peers +none: .*off", p2pmods_here("setup").out, re.MULTILINE)
 
 
 def test_what_was_unset_is_unset_again(go_command: Path, env_file: Path) -> None:
@@ -115,8 +116,8 @@ def test_from_strict_to_plain_and_to_another_port_the_way_back_stays(go_command:
 def test_a_variable_that_wins_is_refused_before_anything_is_written(env_file: Path, data: Path) -> None:
     done = p2pmods_here("setup", env={"GOPROXY": "https://other.example"})
     assert done.status == 1
-    assert len(done.err.splitlines()) == 1
-    assert "environment variable GOPROXY=https://other.example wins" in done.err
+    assert is_one_error(done.err)
+    assert "environment variable GOPROXY=https://other.example overrides" in done.err
     assert read_env_file(env_file) == {}
     assert not (data / "setup.json").exists()
 
@@ -125,7 +126,7 @@ def test_undo_says_so_when_a_variable_wins_over_what_it_restored(env_file: Path)
     assert p2pmods_here("setup").status == 0
     done = p2pmods_here("setup", "--undo", env={"GOPROXY": NODE})
     assert done.status == 1
-    assert "wins" in done.err
+    assert "overrides" in done.err
     assert "GOPROXY" not in read_env_file(env_file)
 
 
@@ -141,12 +142,12 @@ def test_print_changes_nothing(go_command: Path, env_file: Path, data: Path) -> 
 
 
 def test_print_says_that_a_variable_would_win_and_that_there_is_nothing_left_to_do() -> None:
-    assert "but  " not in p2pmods_here("setup", "--print").out
+    assert "warning" not in p2pmods_here("setup", "--print").out
     held_up = p2pmods_here("setup", "--print", env={"GOPROXY": "https://other.example"})
     assert (held_up.status, held_up.err) == (0, "")
-    assert "but               GOPROXY=https://other.example in the environment wins: setup refuses" in held_up.out
+    assert re.search(r"warning: .*GOPROXY=https://other\.example overrides", held_up.out)
     assert p2pmods_here("setup").status == 0
-    assert "setup would run   nothing: that is done" in p2pmods_here("setup", "--print").out
+    assert "setup would run   nothing" in p2pmods_here("setup", "--print").out
     assert "setup would run   go env -w" in p2pmods_here("setup", "--print", "--strict").out
 
 
@@ -164,14 +165,14 @@ def test_setup_says_that_no_node_runs_and_whom_go_would_ask_instead(
 ) -> None:
     name, taken = address
     said = p2pmods_here("setup", "--listen", name).out
-    assert f"node         not running: P2PMODS_DATA={data} p2pmods up starts it\n" in said
+    assert f"not running\nhint: start it with `P2PMODS_DATA={data} p2pmods up`" in said
     taken.listen()
     said = p2pmods_here("setup", "--listen", name).out
-    assert f"node         not running, and {name} is taken by " in said
+    assert re.search(rf"not running, and `go` now sends its requests to .* at {name}\n", said)
     assert p2pmods_here("setup", "--undo", "--listen", name).status == 0
 
 
-@pytest.mark.parametrize(("port", "said"), [(4444, []), (4445, ["runs at http://127.0.0.1:4445 until"])])
+@pytest.mark.parametrize(("port", "said"), [(4444, []), (4445, ["running at http://127.0.0.1:4445"])])
 def test_setup_says_when_the_node_runs_elsewhere_than_go_looks(
     monkeypatch: pytest.MonkeyPatch, port: int, said: list[str]
 ) -> None:
@@ -196,7 +197,7 @@ def test_undo_leaves_alone_what_somebody_wrote_since(go_command: Path, data: Pat
     go_env(go_command, "-w", "GOPROXY=https://mine.example")
     done = p2pmods_here("setup", "--undo")
     assert done.status == 0
-    assert "nothing to undo" in done.out
+    assert "Nothing to undo" in done.out
     assert go_env(go_command, "GOPROXY") == "https://mine.example"
     assert not (data / "setup.json").exists()
 
@@ -221,19 +222,20 @@ def test_the_private_paths_of_a_swarm_come_into_gos_settings_and_go_with_undo(
     assert go_env(go_command, "GOPRIVATE") == "mine.example,*.corp.example"
     undone = p2pmods_here("setup", "--undo").out
     assert go_env(go_command, "GOPRIVATE") == "mine.example"
-    assert f"until you type  go env -w GOPRIVATE={quoted('mine.example,*.corp.example')}\n" in undone
+    assert f"keep them private with `go env -w GOPRIVATE={quoted('mine.example,*.corp.example')}`" in undone
     p2pmods_here("setup")
     undone = p2pmods_here("setup", "--undo", env={"GOPRIVATE": "*.corp.example"}).out
-    assert "taken out of go's settings" in undone
-    assert "until you type" not in undone, "the shell names them"
+    assert "remove the team's private patterns" in undone
+    assert "keep them private" not in undone, "the shell names them"
 
 
 def test_undo_without_setup_is_nothing_to_do() -> None:
     done = p2pmods_here("setup", "--undo")
     assert (done.status, done.err) == (0, "")
-    assert "nothing to undo: go's settings do not name this node" in done.out
+    assert "Nothing to undo" in done.out
     by_hand = p2pmods_here("setup", "--undo", env={"GOPROXY": f"{NODE},direct"})
-    assert f"go's settings do not name this node; go env GOPROXY is {NODE},direct" in by_hand.out
+    assert "Nothing to undo" in by_hand.out
+    assert f"{NODE},direct" in by_hand.out
 
 
 def test_a_port_that_changes_at_every_start_cannot_be_set_up() -> None:
@@ -245,7 +247,7 @@ def test_a_port_that_changes_at_every_start_cannot_be_set_up() -> None:
 def test_without_settings_of_go_there_is_nothing_to_write_to() -> None:
     done = p2pmods_here("setup", env={"GOENV": "off"})
     assert done.status == 1
-    assert "GOENV=off" in done.err
+    assert "GOENV is off" in done.err
 
 
 def test_a_go_that_does_not_work_is_named(tmp_path: Path) -> None:
@@ -291,7 +293,8 @@ def test_a_data_directory_that_cannot_be_written_is_named_before_go_is_changed(d
     data.write_text("")
     done = p2pmods_here("setup")
     assert done.status == 1
-    assert done.err == f"p2pmods: cannot write {data}/setup.json: File exists; choose another directory with --data\n"
+    assert done.err.startswith(f"p2pmods: cannot write {data}/setup.json: File exists\nhint: ")
+    assert "--data" in done.err
     assert not env_file.exists()
 
 

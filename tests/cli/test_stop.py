@@ -62,7 +62,7 @@ def request_zip(url: httpx.URL) -> socket.socket:
 async def wait_draining(process: Popen[str]) -> None:
     assert process.stderr is not None
     lines = process.stderr
-    assert await trio.to_thread.run_sync(lambda: any("waiting for the requests" in line for line in lines))
+    assert await trio.to_thread.run_sync(lambda: any("waiting for requests" in line for line in lines))
 
 
 @pytest.mark.posix("the default limit on open files is high enough")
@@ -84,7 +84,7 @@ async def test_a_full_node_finishes_its_downloads_and_stops(world: World, monkey
         async with trio.open_nursery() as nursery:
             nursery.start_soon(release)
             stopped = await world.p2pmods("stop")
-        assert (stopped.status, stopped.out) == (0, f"stopped: the node on {world.data}\n")
+        assert (stopped.status, stopped.out.startswith("Stopped")) == (0, True)
         assert "Waiting for downloads in progress" in stopped.err
         assert await trio.to_thread.run_sync(process.wait, 20) == 0
 

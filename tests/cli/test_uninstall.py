@@ -61,12 +61,12 @@ async def test_nothing_is_left(world: World, env: dict[str, str], home: Path, go
     (home / ".config" / "p2pmods" / "config.toml").write_text("offline = true\n")
     done = await world.p2pmods("uninstall", "--yes", **env)
     assert (done.status, done.err) == (0, "")
-    assert "the program itself:  " in done.out.splitlines()[-1]
+    assert "hint: remove the program itself" in done.out.splitlines()[-1]
     assert "hunter2" not in done.out
     assert files_below(home) == set()
     assert sorted(Path(env["GOENV"]).read_text().split()) == sorted(before.split())
     again = await world.p2pmods("uninstall", **env)
-    assert (again.status, again.out.splitlines()[0]) == (0, "nothing else of p2pmods is on this machine")
+    assert (again.status, again.out.startswith("Found no ")) == (0, True)
 
 
 async def test_it_asks_before_it_removes_anything(world: World, home: Path) -> None:
@@ -74,7 +74,7 @@ async def test_it_asks_before_it_removes_anything(world: World, home: Path) -> N
     before = files_below(home)
     asked = await world.p2pmods("uninstall")
     assert asked.status == 2
-    assert f"data  {world.data}: 1 module" in asked.out
+    assert f"data  {world.data} (1 module" in asked.out
     assert "--yes" in asked.err
     assert files_below(home) == before
 
@@ -104,9 +104,12 @@ def test_a_person_decides(home: Path, monkeypatch: pytest.MonkeyPatch, answer: s
 @pytest.mark.parametrize(
     ("others", "reason"),
     [
-        ({"modules/a.tf": "", "tmp/x": "", "config.toml": ""}, "no node ever used it"),
-        ({".bashrc": "", "go/go.mod": "", "modules/x": ""}, "it has files of others: .bashrc, go"),
-        ({"thesis.tex": "", "identity.key": ""}, "it has files of others: thesis.tex; of p2pmods are identity.key"),
+        ({"modules/a.tf": "", "tmp/x": "", "config.toml": ""}, "no node has ever used it"),
+        ({".bashrc": "", "go/go.mod": "", "modules/x": ""}, "it contains unrelated files: .bashrc, go"),
+        (
+            {"thesis.tex": "", "identity.key": ""},
+            "it contains unrelated files: thesis.tex; p2pmods created only identity.key",
+        ),
     ],
 )
 def test_a_directory_that_is_not_p2pmods_own_stays_whole(home: Path, others: dict[str, str], reason: str) -> None:
@@ -118,7 +121,7 @@ def test_a_directory_that_is_not_p2pmods_own_stays_whole(home: Path, others: dic
     before = files_below(home)
     done = p2pmods_here("uninstall", "--yes", env={"P2PMODS_DATA": str(data)})
     assert done.status == 1
-    assert f"{data} stays, for {reason}" in done.err
+    assert f"did not remove {data} because {reason}" in done.err
     assert files_below(home) == before
 
 
@@ -147,7 +150,7 @@ def test_after_a_failure_the_rest_goes_and_the_way_back_stays(
     broken.chmod(0o755)
     done = p2pmods_here("uninstall", "--yes", env=env)
     assert done.status == 1
-    assert "go's settings stays: `go env -w" in done.err
+    assert "cannot remove the Go settings: `go env -w" in done.err
     assert str(data / "setup.json") in done.err
     assert [path.name for path in data.iterdir()] == ["setup.json"]
     broken.unlink()
@@ -177,8 +180,8 @@ async def test_what_exists_nowhere_else_is_named(world: World, home: Path) -> No
     assert published.status == 0, published.err
     (world.data / "evidence" / "x").mkdir()
     said = (await world.p2pmods("uninstall")).out
-    assert "perhaps held nowhere else: git.corp.example/lib@v1.2.3\n" in said
-    assert f"evidence of alarms, which is only in {world.data / 'evidence'}\n" in said
+    assert "nowhere else: git.corp.example/lib@v1.2.3\n" in said
+    assert f"evidence for alarms is in {world.data / 'evidence'}\n" in said
 
 
 async def test_a_node_that_runs_ends(world: World) -> None:
@@ -198,10 +201,8 @@ async def test_a_node_that_systemd_would_start_again_is_left_to_its_administrato
         await trio.to_thread.run_sync(read_until, process, "ready ")
         done = await world.p2pmods("uninstall", "--yes")
         assert done.status == 1
-        assert (
-            "the node stays: systemd would start it again: systemctl disable --now p2pmods-seed.service" in done.err
-        )
-        assert "data stays:" in done.err
+        assert "systemd would restart it\nhint: run `systemctl disable --now p2pmods-seed.service`" in done.err
+        assert "cannot remove the data" in done.err
         assert process.poll() is None
         assert (world.data / "identity.key").exists()
 
@@ -231,4 +232,4 @@ def test_the_program_goes_the_way_it_came(
 
 def test_a_line_in_a_start_up_file_is_named(home: Path) -> None:
     (home / ".bashrc").write_text('alias a=b\neval "$(_P2PMODS_COMPLETE=bash_source p2pmods)"\n')
-    assert f"{home / '.bashrc'} names p2pmods in line 2: delete that\n" in p2pmods_here("uninstall").out
+    assert f"delete line 2 of {home / '.bashrc'}" in p2pmods_here("uninstall").out

@@ -32,7 +32,8 @@ async def test_commands_warn_once_about_an_outdated_node(home: Path, monkeypatch
                 done = await world.p2pmods(*command)
                 warning, hint = done.err.splitlines()
                 assert "the running node (0.1.0) is older than the installed program" in warning
-                assert hint.startswith("hint: restart the node")
+                assert hint.startswith("hint: ")
+                assert "p2pmods stop`" in hint
                 json.loads(done.out)
             assert "older" in (await world.p2pmods("service", "status")).err
             assert (await world.p2pmods("stop")).err == ""

@@ -18,6 +18,7 @@ from p2pmods.config.setup_record import SetupRecord, read_setup_record, write_se
 from p2pmods.config.sources import Given, parse_given
 from p2pmods.config.values import DiskLimit, UploadLimit
 from p2pmods.errors import UsageError, UserError
+from tests.cli.runner import is_one_error
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -175,7 +176,7 @@ def test_the_case_of_a_unit_tells_bits_from_bytes(text: str, rate: float, warnin
 def test_a_disk_limit_in_bits_is_read_as_bytes_with_a_warning() -> None:
     config = load(environ={"P2PMODS_DISK_LIMIT": "20Gb"})
     assert config.disk_limit == DiskLimit(20 * 10**9, None)
-    assert "Write 20GB" in config.notices[0]
+    assert "hint: write 20GB" in config.notices[0]
     assert not load(environ={"P2PMODS_DISK_LIMIT": "20gb"}).notices
 
 
@@ -227,7 +228,7 @@ def test_a_wrong_value_names_the_key_the_value_and_what_is_allowed(key: str, tex
     message = str(caught.value)
     assert key.lower() in message
     assert f"P2PMODS_{key}" in message
-    assert "allowed: " in message
+    assert "\nhint: " in message
     assert key in ("API_TOKEN", "SWARM") or text in message or not text.isascii()
 
 
@@ -259,7 +260,7 @@ def test_credentials_in_a_wrong_value_are_not_repeated(key: str, text: str) -> N
 
 def test_an_unknown_key_in_a_file_is_an_error_that_names_the_closest(config_home: Path) -> None:
     (config_home / "config.toml").write_text('upsteam = "off"\n')
-    with pytest.raises(UsageError, match=r"unknown key upsteam \(did you mean upstream\?\)"):
+    with pytest.raises(UsageError, match=r"unknown setting upsteam \(did you mean upstream\?\)"):
         load()
 
 
@@ -340,7 +341,12 @@ def test_a_peer_without_a_port_has_the_one_that_nodes_take(tmp_path: Path) -> No
 
 @pytest.mark.parametrize(
     ("text", "why"),
-    [("http://10.1.2.3:3070", "found at"), ("10.1.2.3:", "no port"), (":3071", "no host"), ("a b", "no host")],
+    [
+        ("http://10.1.2.3:3070", "not a URL"),
+        ("10.1.2.3:", "invalid port"),
+        (":3071", "invalid host"),
+        ("a b", "value 'a b' .*invalid host"),
+    ],
 )
 def test_a_peer_that_is_none_says_why(tmp_path: Path, text: str, why: str) -> None:
     with pytest.raises(UsageError, match=why):
@@ -358,7 +364,7 @@ def test_without_a_go_command_the_upstream_is_off_and_a_notice_says_so() -> None
     assert upstream_of(config) == ["off"]
     assert config.sumdb is not None
     assert config.module_cache is None
-    assert "no go command" in config.notices[0]
+    assert "`go` command was not found" in config.notices[0]
     assert is_private(config, "corp.example/x"), "GOPRIVATE in the environment must not be lost with go"
 
 
@@ -377,7 +383,7 @@ def test_the_upstream_is_never_the_node_itself(goproxy: str) -> None:
 def test_a_list_that_names_only_the_node_itself_is_off_with_a_notice() -> None:
     config = load(go=GO | {"GOPROXY": "http://127.0.0.1:3070/0123456789abcdef"})
     assert upstream_of(config) == ["off"]
-    assert "only this node itself" in config.notices[0]
+    assert "only this node" in config.notices[0]
 
 
 def test_another_node_on_another_port_is_a_fine_upstream() -> None:
@@ -489,8 +495,8 @@ def test_any_value_either_parses_or_is_a_usage_error(key: str, raw: Any) -> None
     try:
         parse_given(setting, Given(raw, "a test"))
     except UsageError as error:
-        lines = str(error).splitlines()
-        assert len(lines) == 1
+        message = str(error)
+        assert is_one_error(message)
 
 
 @pytest.mark.parametrize(
@@ -552,7 +558,7 @@ def test_a_seed_may_hold_more_unless_somebody_says_how_much() -> None:
 
 @pytest.mark.parametrize(("size", "share"), [(0, None), (-1, None), (None, 0.0), (None, 1.1), (10**9, -0.1)])
 def test_a_limit_that_would_empty_the_store_cannot_be_made(size: int | None, share: float | None) -> None:
-    with pytest.raises(ValueError, match=r"are no limit|no part of a disk"):
+    with pytest.raises(ValueError, match=r"invalid (disk limit|share)"):
         DiskLimit(size, share)
 
 
@@ -567,7 +573,7 @@ def test_whether_a_connection_is_metered_is_told_by_the_machine_or_by_the_user(t
     config = load(flags={"metered": text})
     assert config.metered is value
     assert load(flags={"metered": config.texts["metered"]}).metered is value
-    with pytest.raises(UsageError, match="auto, or true"):
+    with pytest.raises(UsageError, match="use auto, true"):
         load(flags={"metered": "perhaps"})
 
 
@@ -591,8 +597,8 @@ def test_a_secret_that_others_can_read_is_told_with_the_cure(
     file.write_text(text)
     file.chmod(mode)
     config_home.chmod(directory)
-    told = [notice for notice in load().notices if "others on this machine may read it" in notice]
-    assert [notice.endswith(f": chmod 600 {file}") for notice in told] == [True] * is_told
+    told = [notice for notice in load().notices if "readable by other users" in notice]
+    assert [notice.endswith(f"`chmod 600 {file}`") for notice in told] == [True] * is_told
     assert not any("0123456789" in notice or "5a5a" in notice for notice in told)
 
 
@@ -603,9 +609,9 @@ def test_a_list_over_several_lines_is_one_list(config_home: Path) -> None:
     assert is_private(config, "b.example/team/x")
 
 
-def test_a_pattern_that_protects_nothing_is_refused_in_one_line() -> None:
+def test_a_pattern_that_protects_nothing_is_refused() -> None:
     for key in ("private", "no_proxy", "no_sumdb"):
-        with pytest.raises(UsageError, match=rf"^{key} \(.*write corp.example or \*\.corp.*$"):
+        with pytest.raises(UsageError, match=rf"for {key} \(.*corp.example or \*\.corp"):
             load(environ={f"P2PMODS_{key.upper()}": "a.example corp"})
 
 
@@ -622,15 +628,15 @@ def test_without_a_go_command_its_env_file_still_counts(tmp_path: Path) -> None:
     assert config.sumdb is None
 
 
-@pytest.mark.parametrize(("encoding", "named"), [("utf-16", "is UTF-16"), ("cp1252", "another encoding than UTF-8")])
+@pytest.mark.parametrize(("encoding", "named"), [("utf-16", "is UTF-16"), ("cp1252", "not valid UTF-8")])
 def test_a_file_in_another_encoding_is_named_with_the_cure(config_home: Path, encoding: str, named: str) -> None:
     (config_home / "config.toml").write_bytes('data = "/b\u00fccher"\r\n'.encode(encoding))
-    with pytest.raises(UsageError, match=rf"{named}.*: save it as UTF-8$"):
+    with pytest.raises(UsageError, match=rf"{named}.*\nhint: save it as UTF-8$"):
         load()
 
 
 def test_a_swarm_with_a_capital_in_its_name_is_told_what_names_hold() -> None:
-    with pytest.raises(UsageError, match="small letters") as caught:
+    with pytest.raises(UsageError, match="lowercase letters") as caught:
         load(environ={"P2PMODS_SWARM": f"School:{'5a' * 32}"})
     assert "5a5a" not in str(caught.value)
 
@@ -661,5 +667,5 @@ def test_a_cooldown_is_in_days(raw: object, days: int) -> None:
     "raw", ["", "7", 7, True, 7.0, "-1d", "366d", "53w", "1y", "1 year", "7h", "7dd", "d", "7d 1w", ["7d"]]
 )
 def test_a_cooldown_of_another_form_is_refused(raw: object) -> None:
-    with pytest.raises(UsageError, match=r"cooldown .* 7d"):
+    with pytest.raises(UsageError, match=r"cooldown .*\nhint: .* 7d"):
         parse_given(BY_KEY["cooldown"], Given(raw, "a test"))

@@ -29,6 +29,7 @@ from p2pmods.config.swarm_patterns import MAX_PATTERNS
 from p2pmods.config.values import Address, SwarmSetting
 from p2pmods.errors import UserError
 from p2pmods.gomod.patterns import Patterns
+from tests.cli.runner import is_one_error
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -66,7 +67,7 @@ def test_without_patterns_a_released_node_understands_it() -> None:
 @pytest.mark.parametrize("pattern", ["*", "*.com", "github.com", "github.com/*", "github.com/a*/x", "golang.org/x"])
 def test_a_line_that_takes_public_modules_is_refused_with_its_pattern(pattern: str) -> None:
     line = format_invitation(replace(OFFICE, patterns=Patterns(f"git.corp.example,{pattern}")))
-    with pytest.raises(UserError, match="make your builds worse: '" + re.escape(pattern)):
+    with pytest.raises(UserError, match=re.escape(f"'{pattern}' matches public modules")):
         parse_invitation(line)
 
 
@@ -117,7 +118,7 @@ def test_the_value_of_the_setting_will_do_too() -> None:
 
 @given(st.integers(0, len(LINE) - 1))
 def test_a_cut_line_joins_nothing(length: int) -> None:
-    with pytest.raises(UserError, match="not a whole line"):
+    with pytest.raises(UserError, match="invalid invite"):
         parse_invitation(LINE[:length])
 
 
@@ -134,7 +135,7 @@ def test_a_changed_letter_joins_no_other_swarm(at: int, letter: str) -> None:
 def test_any_other_text_is_refused_in_one_line(text: str) -> None:
     with pytest.raises(UserError) as refusal:
         parse_invitation(text)
-    assert "\n" not in str(refusal.value)
+    assert is_one_error(str(refusal.value))
 
 
 def invitation_of(body: bytes) -> str:
@@ -173,7 +174,7 @@ def test_a_crafted_line_is_refused(body: bytes) -> None:
 
 
 def test_a_line_of_a_later_version_says_so() -> None:
-    with pytest.raises(UserError, match="later version"):
+    with pytest.raises(UserError, match="newer version"):
         parse_invitation(invitation_of(b"\x03" + bytes(40)))
 
 
@@ -206,17 +207,17 @@ def test_the_file_is_for_its_owner_alone_and_gives_back_what_was_written(tmp_pat
 )
 def test_a_damaged_file_is_named_and_left_alone(tmp_path: Path, text: str) -> None:
     (tmp_path / "swarms.json").write_text(text)
-    with pytest.raises(UserError, match=r"swarms\.json is damaged: delete it"):
+    with pytest.raises(UserError, match=r"swarms\.json is damaged\nhint: delete it"):
         read_own_swarms(tmp_path)
     assert (tmp_path / "swarms.json").read_text() == text
 
 
 def test_the_same_name_with_another_secret_changes_nothing() -> None:
-    with pytest.raises(UserError, match="another swarm office: nothing was changed"):
+    with pytest.raises(UserError, match=r"different team.*\nhint: .*swarm leave office"):
         with_own_swarm({"office": OFFICE}, OwnSwarm("office", bytes(32)), PUBLIC)
-    with pytest.raises(UserError, match="the setting `swarm` names another swarm office"):
+    with pytest.raises(UserError, match="office: the `swarm` setting has a different team"):
         with_own_swarm({}, OFFICE, SwarmSetting("office", bytes(32)))
-    with pytest.raises(UserError, match="already, by the setting"):
+    with pytest.raises(UserError, match="already in team office"):
         with_own_swarm({}, OFFICE, OFFICE.setting)
 
 

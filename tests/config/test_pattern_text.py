@@ -88,7 +88,7 @@ def test_a_name_with_letters_of_its_own_is_known_by_its_ascii_form():
 def test_what_can_match_nothing_is_refused_with_the_right_spelling(text, spelling):
     with pytest.raises(ValueError, match="matches no module path") as caught:
         parse_typed(text)
-    assert str(caught.value).endswith(spelling)
+    assert str(caught.value).removesuffix("?)").endswith(spelling)
 
 
 @pytest.mark.parametrize("text", ["", " ", ",", "none", "off"])
@@ -105,7 +105,7 @@ def test_what_go_takes_is_never_refused_and_protects_what_it_means():
 def test_what_matches_nothing_for_go_is_told_with_the_right_spelling():
     problem = problem_of_gos("GOPRIVATE", "a.example, git.corp.example")
     assert "' git.corp.example'" in problem
-    assert "write GOPRIVATE=a.example,git.corp.example" in problem
+    assert "hint: set GOPRIVATE=a.example,git.corp.example" in problem
     assert problem_of_gos("GONOPROXY", "none") is None
     assert problem_of_gos("GOPRIVATE", "*.corp.example,github.com/corp/*,") is None
 

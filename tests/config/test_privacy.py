@@ -74,7 +74,7 @@ def test_a_list_with_spaces_in_gos_settings_protects_what_it_means(environ, tmp_
     (tmp_path / "env").write_text("GOPRIVATE=a.example, git.corp.example\n")
     privacy = privacy_of(environ)
     assert told(privacy) == set()
-    assert "write GOPRIVATE=a.example,git.corp.example" in privacy.to_json()["problems"][0]
+    assert "hint: set GOPRIVATE=a.example,git.corp.example" in privacy.to_json()["problems"][0]
 
 
 def test_a_private_setting_takes_the_place_of_what_go_says(environ, tmp_path):
@@ -140,5 +140,5 @@ def test_a_command_tells_what_its_settings_and_its_shell_call_private(environ, t
     environ["GOPRIVATE"] = "shell.example"
     assert said() == ["shell.example"]
     assert said(private="https://flag.example") == ["flag.example", "shell.example"]
-    with pytest.raises(UsageError, match=r"write corp.example or \*\.corp"):
+    with pytest.raises(UsageError, match=r"corp.example or \*\.corp"):
         said(private="corp")

@@ -25,7 +25,8 @@ def test_the_first_joined_swarm_whose_patterns_match_has_the_path() -> None:
     assert shared.owner("example.org/a") is None
     assert shared.patterns() == "git.corp.example,*.corp.example,lib.example"
     assert shared.notes("team") == []
-    assert shared.notes("other") == ["git.corp.example belongs to the swarm team, which this node joined before"]
+    [note] = shared.notes("other")
+    assert note.startswith("git.corp.example is shared only with team team")
 
 
 def test_what_an_explicit_setting_names_stays_closed() -> None:
@@ -34,7 +35,9 @@ def test_what_an_explicit_setting_names_stays_closed() -> None:
     assert shared.matches("git.corp.example/secret")
     assert shared.owner("git.corp.example/a") == TEAM.setting
     assert shared.patterns() == "git.corp.example,*.corp.example"
-    assert shared.notes("team") == ["git.corp.example/secret stays closed, for the setting `private` names it"]
+    [note] = shared.notes("team")
+    assert note.startswith("git.corp.example/secret is not shared")
+    assert "`private`" in note
 
 
 def test_gos_own_settings_close_nothing() -> None:
@@ -54,7 +57,7 @@ def test_of_goprivate_a_swarm_takes_what_is_nobody_elses() -> None:
 
 @pytest.mark.parametrize("text", ["corp", "*", "gitlab.com", "a.example,*.org", "x" * 10_000 + ".example", "a b"])
 def test_typed_patterns_that_will_not_do_are_refused_in_one_line(text: str) -> None:
-    with pytest.raises(ValueError, match=r"write|room") as refusal:
+    with pytest.raises(ValueError, match=r"like \S+|too long") as refusal:
         parse_shared(text)
     assert "\n" not in str(refusal.value)
 

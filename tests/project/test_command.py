@@ -81,7 +81,7 @@ def test_a_workspace_is_looked_for_above_the_link_that_the_shell_followed(module
 @pytest.mark.posix("named pipes")
 def test_nobody_waits_for_a_pipe(module):
     os.mkfifo(module / "pipe.work")
-    with pytest.raises(UserError, match="it is no file"):
+    with pytest.raises(UserError, match="not a regular file"):
         sums(go("build", module, GOWORK=str(module / "pipe.work")))
 
 
@@ -93,7 +93,7 @@ def test_a_go_mod_that_changes_while_it_is_read_is_not_believed(module, monkeypa
         return path.open("rb")
 
     monkeypatch.setattr("p2pmods.project.files.reading", shorten)
-    with pytest.raises(UserError, match="changed while it was read"):
+    with pytest.raises(UserError, match="changed while"):
         files.read()
 
 

@@ -50,8 +50,8 @@ async def test_they_find_each_other_and_each_builds_with_what_the_other_had(room
         for taker, giver in ((windows, linux), (linux, windows)):
             await taker.run("go", "build", "./...", cwd=taker.project(*modules[giver]))
             told = (await taker.run("p2pmods", "status")).out
-            assert re.search(rf"go build \./\.\.\. .*Übung {giver.name} .*1 module from 1 colleague", told)
-            assert re.search(r"received +\d files, 2\.1 MB", told)
+            assert re.search(rf"go build \./\.\.\. .*Übung {giver.name} .*1 module from 1 peer", told)
+            assert re.search(r"Received from peers +2\.1 MB \(\d files\)", told)
         await windows.run("p2pmods", "verify", "--all")
         await windows.run("p2pmods", "setup", "--undo")
         assert "127.0.0.1" not in (await windows.run("go", "env", "GOPROXY")).out
@@ -67,7 +67,7 @@ async def test_what_is_published_on_windows_builds_on_linux(room):
         await windows.run("p2pmods", "publish", module.version, cwd=source)
         project = linux.project(module)
         built = await linux.run("p2pmods", "run", "--", "go", "build", "-mod=mod", f"{module.path}/...", cwd=project)
-        assert "1 module from 1 colleague" in built.err
+        assert "1 module from 1 teammate" in built.err
     unpacked = linux.home / "go/pkg/mod" / str(module)
     assert (unpacked / "größe.go").read_bytes() == b"package lib\r\n"
     assert (unpacked / "below/below.go").is_file()
@@ -99,7 +99,7 @@ async def test_a_stick_carries_modules_both_ways(room, tmp_path):
         project = taker.project(*modules[giver])
         (project / "go.bat").write_text("@exit /b 66\n")  # of a cloned repository
         built = await taker.run("p2pmods", "run", "--", "go", "build", "./...", cwd=project)
-        assert re.search("1 module from this machine.*proven", built.err)
+        assert re.search("1 module from the local cache.*all verified", built.err)
 
 
 async def test_a_node_runs_on_a_console_until_ctrl_c(room):

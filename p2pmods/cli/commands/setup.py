@@ -191,7 +191,7 @@ def _undo_goproxy(config: Config) -> None:
     if value == setting.in_file:
         delete_setup_record(config.data)
         now = shown_value(setting.in_force, config)
-        say("Nothing to undo in GOPROXY: it does not list this node.")
+        say("Nothing to undo for GOPROXY: Go's env file does not list this node.")
         say(f"GOPROXY      {now}")
         return
     say(f"Restoring GOPROXY with `{shown_command(value, config)}`.")
