@@ -278,7 +278,7 @@ def test_a_zip_may_be_as_large_as_go_allows_and_no_byte_more() -> None:
         return zipdirectory.read_directory(size, lambda _offset, length: end.rjust(length, b"\0"))
 
     assert directory(500 << 20).entries == 0
-    with pytest.raises(ZipTooLarge, match=f"more than the {500 << 20} that Go allows"):
+    with pytest.raises(ZipTooLarge, match=f"exceeds Go's limit of {500 << 20}"):
         directory((500 << 20) + 1)
 
 

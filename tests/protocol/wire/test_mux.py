@@ -198,7 +198,7 @@ def test_a_body_of_a_wrong_length_is_not_sent() -> None:
     with pytest.raises(ValueError, match="longer than the declared 10"):
         pair.bob.send(request, bytes(11))
     pair.bob.send(request, bytes(9))
-    with pytest.raises(ValueError, match="9 of the 10"):
+    with pytest.raises(ValueError, match="9 of the declared 10"):
         pair.bob.end(request)
 
 
