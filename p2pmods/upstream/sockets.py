@@ -6,6 +6,7 @@ and returns everything decrypted from it as one piece.
 
 from __future__ import annotations
 
+import re
 import socket
 import ssl
 from typing import Final, Protocol
@@ -18,6 +19,7 @@ from p2pmods.protocol.wire.tls import TlsMachine
 READ_SIZE: Final = 256 << 10
 DEAD: Final = 10  # seconds without a TCP acknowledgement after which a connection is given up
 _PROBED: Final = 3  # seconds between keepalive probes on an idle connection
+_TRIO_CONNECT_ERROR: Final = re.compile(r"Error connecting to \('([^']*)', (\d+)[^)]*\): (.+)")
 
 
 class ConnectFailed(Exception):
@@ -158,7 +160,11 @@ def cause(error: BaseException) -> str:
         return cause(error.exceptions[0])
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"TLS certificate verification failed: {getattr(error, 'verify_message', error)}"
-    return words(TimeoutError() if isinstance(error, trio.TooSlowError) else error)
+    text = words(TimeoutError() if isinstance(error, trio.TooSlowError) else error)
+    if found := _TRIO_CONNECT_ERROR.fullmatch(text):  # trio prints the address as a Python tuple
+        host, port, reason = found.groups()
+        return f"cannot connect to {f'[{host}]' if ':' in host else host}:{port}: {reason.lower()}"
+    return text
 
 
 def _enable_keepalive(sock: socket.socket) -> None:
