@@ -182,7 +182,7 @@ async def test_check_tells_what_only_a_peer_holds_and_that_this_is_not_here(room
     assert report["holders"][f"{GREET}.zip"] == [ann]
     assert report["builds"] is False
     said = await room.told("bob", "check", project, status=1)
-    assert f"only on a peer  {GREET}.zip  held by {ann[:8]}" in said
+    assert row(said, str(GREET)) == f"available from {ann[:8]}"
 
 
 async def test_the_source_of_a_peers_files_is_its_node_id(room: Room) -> None:
@@ -207,7 +207,7 @@ async def test_what_is_missing_names_who_held_it_last(world: World) -> None:
         world.upstream.fault("/example.com/", faults.status(500))
         ended = await world.p2pmods("get", str(GREET), "--data", room.data("bob"))
     assert ended.status == 1
-    assert "last held by Ada's laptop, seen " in ended.err
+    assert "last seen on Ada's laptop" in ended.err
 
 
 async def test_up_says_the_swarm_where_it_is_found_and_what_it_shares(world: World) -> None:

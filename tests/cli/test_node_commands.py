@@ -65,6 +65,11 @@ async def test_up_says_what_it_found_and_that_it_is_ready(world: World) -> None:
         assert not (world.data / "node.json").exists()
 
 
+def failure_report(stderr: str) -> str:
+    """Return what p2pmods printed about missing modules, without the command's own output before it."""
+    return stderr[stderr.rindex("p2pmods: cannot download ") :]
+
+
 async def cached_modules(world: World, env: dict[str, str]) -> str:
     """Return what `status` says about the cached modules."""
     return row((await world.p2pmods("status", **env)).out, "Modules")
@@ -225,7 +230,7 @@ async def test_get_says_what_it_could_not_have(world: World, up: subprocess.Pope
     got = await world.p2pmods("get", str(GREET), "example.com/greet@v1.9.9", "example.com/none@latest")
     assert got.status == 1
     assert "1 module" in got.out
-    assert got.err.count("p2pmods: example.com/greet@v1.9.9.") == 1, "once, and not for each file"
+    assert got.err.count("cannot download example.com/greet@v1.9.9") == 1, "once, and not for each file"
     assert "\\n" not in got.err
     assert "example.com/none@latest" in got.err
     for wrong in (
@@ -244,10 +249,10 @@ async def test_check_is_yes_only_when_everything_is_here(world: World) -> None:
     project = world.project(GREET, COLOUR)
     before = await world.p2pmods("check", project)
     assert before.status == 1
-    assert "may NOT build" in before.out
-    assert f"nowhere  {GREET}.zip" in before.out
-    assert before.out.splitlines()[-1] == f"P2PMODS_DATA={world.data} p2pmods get {project} fetches what is missing"
-    assert "p2pmods get . fetches" in (await world.p2pmods("check", cwd=project)).out
+    assert "not ready to build offline" in before.out
+    assert f"  {GREET}\n" in before.out
+    assert f"`P2PMODS_DATA={world.data} p2pmods get {project}`" in before.out.splitlines()[-1]
+    assert "p2pmods get .`" in (await world.p2pmods("check", cwd=project)).out
     assert (await world.p2pmods("get", str(GREET))).status == 0
     half = json.loads((await world.p2pmods("check", project, "--json")).out)
     assert half["here"] == [f"{GREET}.mod", f"{GREET}.zip"]
@@ -255,7 +260,7 @@ async def test_check_is_yes_only_when_everything_is_here(world: World) -> None:
     assert (await world.p2pmods("get", ".", cwd=project)).status == 0
     after = await world.p2pmods("check", cwd=project)
     assert after.status == 0, after.out
-    assert "would build" in after.out
+    assert "Ready to build" in after.out
     with world.started("up") as node:
         await trio.to_thread.run_sync(read_until, node, "ready ")
         assert (await world.p2pmods("check", project)).status == 0
@@ -336,12 +341,12 @@ async def test_an_offline_command_gets_only_what_is_held(
         assert (held.status, held.err) == (0, "")
         missing = await world.p2pmods("get", *flags, str(COLOUR), **env)
         assert missing.status == 1
-        assert "is set to be offline" in missing.err
+        assert "is in offline mode" in missing.err
         ask = "import os, sys, urllib.request as u; u.urlopen(os.environ['GOPROXY'] + sys.argv[1])"
         url = f"/{FileKey(COLOUR, FileKind.MOD).url_path}"
         missing = await world.p2pmods("run", *flags, "--", sys.executable, "-c", ask, url, **env)
         assert missing.status == 1
-        assert "is set to be offline" in missing.err.splitlines()[-1]
+        assert "is in offline mode" in failure_report(missing.err)
         assert len(world.upstream.requests) == asked
 
 
@@ -351,8 +356,8 @@ async def test_an_offline_go_does_not_go_past_the_node_for_what_is_private(world
     project = world.project(SECRET)
     done = await world.p2pmods("run", "--offline", "go", "mod", "download", cwd=project, GOPRIVATE=SECRET.path)
     assert done.status == 1
-    assert f"missing {SECRET}." in done.err.splitlines()[-1]
-    assert "is set to be offline" in done.err
+    assert str(SECRET) in failure_report(done.err)
+    assert "is in offline mode" in done.err
 
 
 # On this machine: go looks for a private module at its own host.
@@ -389,9 +394,8 @@ async def test_run_names_what_is_missing_and_who_was_asked(world: World) -> None
     world.upstream.remove(GREET)
     ended = await world.p2pmods("run", "go", "mod", "download", cwd=project)
     assert ended.status == 1
-    line = ended.err.splitlines()[-1]
-    assert f"missing {GREET}." in line
-    assert world.upstream.url in line
+    assert str(GREET) in failure_report(ended.err)
+    assert world.upstream.url in failure_report(ended.err)
     assert ended.err.count(f"{world.upstream.url}: ") == 1, "go says it too"
     as_data = await world.p2pmods("run", "go", "mod", "download", "-json", str(GREET))
     assert f"{world.upstream.url}: " in as_data.out, "a program that reads this sees no last line"
@@ -403,7 +407,7 @@ async def test_the_go_sum_beside_it_is_a_pin(world: World) -> None:
     (project / "go.sum").write_text((project / "go.sum").read_text().replace("h1:", "h1:AAAA"))
     ended = await world.p2pmods("run", "go", "mod", "download", cwd=project)
     assert ended.status == 1
-    assert "go.sum" in ended.err.splitlines()[-1]
+    assert "go.sum" in failure_report(ended.err)
 
 
 async def test_run_has_the_commands_status_and_stdout(world: World) -> None:
@@ -553,10 +557,10 @@ def test_the_demo_tells_a_true_story(
     assert democmd.demo() == 0
     said = capsys.readouterr().out
     assert "3 modules from upstream (" in said
-    assert len(re.findall(r"3 modules from \d colleagues? \(", said)) == 2
-    assert "refused with 403" in said
+    assert len(re.findall(r"3 modules from \d teammates? \(", said)) == 2
+    assert "HTTP 403" in said
     assert "Errno" not in said
-    assert "to 3 nodes: 1.00 copies of each" in said
+    assert "sent each module only once" in said
     assert ("GOPROXY=file://" in said) is with_go
 
 

@@ -118,7 +118,7 @@ async def test_a_new_secret_reaches_who_is_there_and_the_line_who_is_not(
         assert parse_invitation(shown).secret == parse_invitation(new).secret != parse_invitation(old).secret
         assert "Joined team office" in (await cat.types("swarm", "join", new)).out, "in place of the old one"
         refused = await ann.types("swarm", "join", old)
-        assert "another swarm office: nothing was changed" in refused.err, "the old line leads nowhere"
+        assert "in a different team with that name" in refused.err, "the old line leads nowhere"
         for without in ("", "zzz"):  # an unset variable of the shell puts nobody out, and nobody's secret changes
             ended = await ann.types("swarm", "rotate", "office", "--without", without)
             assert (ended.status in (1, 2), ended.out, is_one_error(ended.err)) == (True, "", True)
@@ -150,7 +150,7 @@ async def test_the_same_name_with_another_secret_changes_nothing(ann: Person, bo
     before = (bob.world.home / "bob" / "swarms.json").read_text()
     refused = await bob.types("swarm", "join", line)
     assert (refused.status, refused.out) == (1, "")
-    assert "another swarm office: nothing was changed" in refused.err
+    assert "in a different team with that name" in refused.err
     assert (bob.world.home / "bob" / "swarms.json").read_text() == before
 
 
@@ -239,7 +239,7 @@ async def test_a_swarm_takes_no_module_from_the_database_that_is_in_use_here(
     for arguments in (("join", line), ("create", "mine", "--private", "github.com/Corp")):
         refused = await bob.types("swarm", *arguments, **env)
         assert (refused.status, refused.out, is_one_error(refused.err)) == (1, "", True)
-        assert "github.com/Corp also matches github.com/Corp/open, which is public" in refused.err
+        assert "github.com/Corp also matches the public module github.com/Corp/open" in refused.err
     assert await bob.swarms() == []
     Path(go_env["GOENV"]).write_text("GOPRIVATE=github.com/Corp\n")
     assert (await bob.types("swarm", "join", line, **env)).status == 0

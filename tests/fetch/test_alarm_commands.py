@@ -122,4 +122,4 @@ async def test_an_id_of_nothing_is_refused(world: World, method: str, path: str,
             method, f"/-/api/v1/{path}", json=body, headers={"Authorization": f"Bearer {node.secret}"}
         )
         assert answer.status_code == 400
-        assert "id" in answer.text
+        assert "ID" in answer.text

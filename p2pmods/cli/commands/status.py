@@ -185,7 +185,7 @@ def _problems(report: dict[str, Any]) -> list[tuple[str, str]]:
     """Return the warnings about the disk, the checksum database and the private patterns, each with its advice."""
     texts = list((report.get("private") or {}).get("problems", []))
     if trouble := report.get("trouble"):
-        texts.insert(0, f"new modules are not being cached: {trouble}{HINT}{DISK_HINT}")
+        texts.insert(0, f"{trouble}{HINT}{DISK_HINT}")
     if problem := report.get("sumdb", {}).get("problem"):
         texts.append(f"checksum database: {problem}")
     return [split_hint(text) for text in texts if text]
