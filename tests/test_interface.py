@@ -39,7 +39,7 @@ ENUMS = {
 ENUMERATED = re.compile(r"(\.(state|kind|verdict|decided_by)|(checks|files)\[\]\.name)$")
 # Which source answers first, and whether a peer has been probed yet, differs between runs. ENUMS covers these values.
 DEPENDS_ON_TIMING = re.compile(
-    r"peers\[\]\.state =|\.source\.kind =|\.evidence\[\]\.(kind = )?(peer|upstream)"
+    r"peers\[\]\.state =|\.source\.kind =|\.evidence\[\]\.(kind = )?(peer|upstream|pin|origin)"
     r"|\.(failing\[\]|unreached\[\]|holders)\."
 )
 POSTED = ("clear", "prove", "verify", "rm", "allow", "check", "take", "fetch", "pause", "swarms", "rotate/a", "share")
