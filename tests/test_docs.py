@@ -9,14 +9,16 @@ from typing import TYPE_CHECKING
 import pytest
 
 from p2pmods.cli.app import app
-from tests.settings_table import TABLE
+from tests.settings_section import SECTION
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
 ROOT = Path(__file__).parents[1]
-REFERENCE = (ROOT / "docs" / "reference.md").read_text("utf-8")
-PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
+REFERENCE = {page.stem: page.read_text("utf-8") for page in (ROOT / "docs" / "reference").glob("*.md")}
+MANUAL = sorted((ROOT / "docs").rglob("*.md"))
+PAGES = [ROOT / "README.md", ROOT / "CHANGELOG.md", *sorted((ROOT / "simulations").rglob("README.md")), *MANUAL]
+INTERFACE = (ROOT / "tests" / "interface.txt").read_text("utf-8")
 COMMANDS = list(app.commands)
 DIRECTORIES = (".ci", "docs", "p2pmods", "simulations", "tests")
 LINK = re.compile(r"\]\(([^)\s]+)\)")
@@ -61,12 +63,28 @@ def text_files() -> Iterator[tuple[Path, str]]:
 
 
 def test_the_reference_has_the_settings_as_they_are_declared() -> None:
-    assert f"{TABLE}\n" in REFERENCE, "python -m tests.settings_table writes them"
+    assert SECTION in REFERENCE["settings"], "run `python -m tests.settings_section`"
 
 
 @pytest.mark.parametrize("command", COMMANDS)
-def test_the_reference_names_every_command(command: str) -> None:
-    assert re.search(rf"^\| `{command}[ `]", REFERENCE, re.MULTILINE)
+def test_the_reference_has_a_section_for_every_command(command: str) -> None:
+    assert f"\n### {command}\n" in REFERENCE["commands"]
+
+
+@pytest.mark.parametrize(
+    ("pattern", "pages"),
+    [
+        (r"^flag .* (--(?!help)[\w-]+)$", ("commands", "settings")),
+        (r"^metric p2pmods_(\w+)", ("http",)),
+        (r"^json (?!/|config:|node\.json:).*\.([a-z0-9_-]+)$", ("json",)),
+    ],
+    ids=["flags", "metrics", "JSON keys"],
+)
+def test_the_reference_documents_the_whole_interface(pattern: str, pages: tuple[str, ...]) -> None:
+    names = set(re.findall(pattern, INTERFACE, re.MULTILINE))
+    assert names
+    code = " ".join(re.findall(r"`+([^`]+)`+", "".join(REFERENCE[page] for page in pages)))
+    assert sorted(names - set(re.findall(r"[\w-]+", code))) == []
 
 
 @pytest.mark.parametrize("page", PAGES, ids=name_of)
@@ -86,7 +104,7 @@ def test_every_page_that_the_code_names_is_there() -> None:
 
 
 def test_where_to_change_what_names_files_that_are_there() -> None:
-    table = (ROOT / "docs/contributing.md").read_text("utf-8").partition("| to change |")[2].partition("\n\n")[0]
+    table = (ROOT / "docs/contributing.md").read_text("utf-8").partition("| To change |")[2].partition("\n\n")[0]
     named = re.findall(r"`(\w+/[\w./]*)`", table)
     assert named
     assert [name for name in named if not any((top / name).exists() for top in (ROOT / "p2pmods", ROOT))] == []
@@ -94,7 +112,7 @@ def test_where_to_change_what_names_files_that_are_there() -> None:
 
 def test_the_site_has_every_page_and_no_other() -> None:
     named = set(re.findall(r"(\S+\.md)$", (ROOT / "mkdocs.yml").read_text("utf-8"), re.MULTILINE))
-    assert named == {page.relative_to(ROOT / "docs").as_posix() for page in PAGES[1:]}
+    assert named == {page.relative_to(ROOT / "docs").as_posix() for page in MANUAL}
 
 
 def test_no_file_names_a_registrys_host_or_a_directory_beside_the_project() -> None:
@@ -105,7 +123,8 @@ def test_no_file_names_a_registrys_host_or_a_directory_beside_the_project() -> N
 
 
 def test_the_design_draws_the_sources_of_a_file_in_their_order() -> None:
-    table = (ROOT / "docs/design.md").read_text("utf-8").partition("| for | source |")[2].partition("\n\n")[0]
+    table = (ROOT / "docs/internals/architecture.md").read_text("utf-8").partition("| File | Source |")[2]
+    table = table.partition("\n\n")[0]
     drawn = [name for row in table.splitlines()[2:] for name in re.findall(r"`(\w+)`", row.split("|")[2])]
     assert drawn == re.findall(
         r"yield _source\(search\.(\w+)", (ROOT / "p2pmods/fetch/fetcher.py").read_text("utf-8")
