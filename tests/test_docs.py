@@ -74,7 +74,7 @@ def test_the_reference_has_a_section_for_every_command(command: str) -> None:
 @pytest.mark.parametrize(
     ("pattern", "pages"),
     [
-        (r"^flag .* (--(?!help)[\w-]+)$", ("commands", "settings")),
+        (r"^flag .* (--(?!help|service|with-parent)[\w-]+)$", ("commands", "settings")),  # two are internal
         (r"^metric p2pmods_(\w+)", ("http",)),
         (r"^json (?!/|config:|node\.json:).*\.([a-z0-9_-]+)$", ("json",)),
     ],

@@ -57,8 +57,8 @@ def declared():
 
 
 def commands_of(command, path):
-    parameters = command.get_params(click.Context(command))
-    flags = {name for one in parameters if isinstance(one, click.Option) for name in (*one.opts, *one.secondary_opts)}
+    options = [one for one in command.get_params(click.Context(command)) if isinstance(one, click.Option)]
+    flags = {name for one in options for name in (*one.opts, *one.secondary_opts)}
     yield f"command {path}"
     yield from (f"flag {path} {flag}" for flag in flags)
     for name, child in getattr(command, "commands", {}).items():
