@@ -21,7 +21,7 @@ def child(directory: Path, program: str, deadline: float = 30) -> Child:
 def test_a_child_past_its_deadline_is_killed_and_that_is_said(tmp_path: Path) -> None:
     with (
         child(tmp_path, "import time; time.sleep(60)", deadline=0.5) as slow,
-        pytest.raises(BenchFailed, match="not done"),
+        pytest.raises(BenchFailed, match="timed out"),
     ):
         slow.finish()
 
