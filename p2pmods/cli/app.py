@@ -329,7 +329,7 @@ def rm(modules: tuple[str, ...], data: Path | None, as_json: bool) -> int:
     """Remove a module version and block it.
 
     The node refuses to download or serve the version until you request it with `p2pmods get MODULE@VERSION`. Go's
-    module cache is not changed.
+    module cache is not changed. Only a version that is cached can be blocked.
 
     Examples:
       p2pmods rm example.com/lib@v1.2.3

@@ -65,10 +65,10 @@ def test_setup_puts_the_node_before_what_was_there_and_undo_takes_it_away(go_com
 
 def test_setup_says_in_two_lines_what_is_asked_of_peers_and_offered_to_them(monkeypatch: pytest.MonkeyPatch) -> None:
     said = p2pmods_here("setup", "--private", "corp.example").out
-    assert "every module you request except corp.example\n" in said
+    assert "every module you request, except corp.example.\n" in said
     assert "verified by sum.golang.org" in said
     monkeypatch.setenv("P2PMODS_MESH", "off")
-    assert re.search(r"^peers +none: .*off", p2pmods_here("setup").out, re.MULTILINE)
+    assert re.search(r"^Peer sharing is off: .*mesh", p2pmods_here("setup").out, re.MULTILINE)
 
 
 def test_what_was_unset_is_unset_again(go_command: Path, env_file: Path) -> None:
@@ -147,8 +147,8 @@ def test_print_says_that_a_variable_would_win_and_that_there_is_nothing_left_to_
     assert (held_up.status, held_up.err) == (0, "")
     assert re.search(r"warning: .*GOPROXY=https://other\.example overrides", held_up.out)
     assert p2pmods_here("setup").status == 0
-    assert "setup would run   nothing" in p2pmods_here("setup", "--print").out
-    assert "setup would run   go env -w" in p2pmods_here("setup", "--print", "--strict").out
+    assert "already set up" in p2pmods_here("setup", "--print").out
+    assert re.search("Command +go env -w", p2pmods_here("setup", "--print", "--strict").out)
 
 
 @pytest.fixture
@@ -165,10 +165,10 @@ def test_setup_says_that_no_node_runs_and_whom_go_would_ask_instead(
 ) -> None:
     name, taken = address
     said = p2pmods_here("setup", "--listen", name).out
-    assert f"not running\nhint: start it with `P2PMODS_DATA={data} p2pmods up`" in said
+    assert f"not running.\nhint: start it with `P2PMODS_DATA={data} p2pmods up`" in said
     taken.listen()
     said = p2pmods_here("setup", "--listen", name).out
-    assert re.search(rf"not running, and `go` now sends its requests to .* at {name}\n", said)
+    assert re.search(rf"not running, and `go` now sends its requests to .* at {name}\.\n", said)
     assert p2pmods_here("setup", "--undo", "--listen", name).status == 0
 
 
@@ -189,7 +189,7 @@ def test_of_a_node_that_hangs_setup_says_that(monkeypatch: pytest.MonkeyPatch) -
 
     monkeypatch.setattr(setupcmd, "find_node", hangs)
     config = load_config({"upstream": "off"}, {}, lambda: None)
-    assert setupcmd.node_lines(config) == ["node         the node (process 7) does not answer"]
+    assert setupcmd.node_lines(config) == ["warning: the node (process 7) does not answer"]
 
 
 def test_undo_leaves_alone_what_somebody_wrote_since(go_command: Path, data: Path) -> None:

@@ -74,7 +74,7 @@ async def test_it_asks_before_it_removes_anything(world: World, home: Path) -> N
     before = files_below(home)
     asked = await world.p2pmods("uninstall")
     assert asked.status == 2
-    assert f"data  {world.data} (1 module" in asked.out
+    assert f"Data directory  {world.data} (1 module" in asked.out
     assert "--yes" in asked.err
     assert files_below(home) == before
 

@@ -72,15 +72,15 @@ def install(flags: Mapping[str, object]) -> None:
             f"the service was installed, but the node is not responding\nhint: {_log_hint(manager, config.data)}"
         )
     rows = [
-        ("installed", place),
-        ("running", node.api),
-        ("settings", f"flags and environment saved in {settings_file()}; config.toml is read at each start"),
+        ("Service", place),
+        ("Node", f"running at {node.api}"),
+        ("Settings", f"{settings_file()} (flags and environment; config.toml is read at each start)"),
     ]
     hints = manager.advice()
     if read_setup_record(config.data) is None:
         hints.append(f"run `{hint('setup')}` to make the `go` command use the node")
     say("Installed the service. It starts the node at login and restarts it after a crash.")
-    for line in [*table(rows), *(f"hint: {advice}" for advice in hints)]:
+    for line in [*table(rows, indent="  "), *(f"hint: {advice}" for advice in hints)]:
         say(line)
 
 
@@ -177,11 +177,12 @@ def status(*, as_json: bool) -> int:
     if as_json:
         say_json({"installed": place, "running": node is not None, "since": since, "data": str(data)})
     else:
-        running = "no"
+        running = "not running"
         if node is not None and since is not None:
-            running = f"{node.api}, since {date(since)} ({duration(time.time() - since)})"
-        rows = [("installed", place or "no"), ("running", running), ("data", str(data))]
-        for line in table(rows):
+            running = f"running at {node.api} since {date(since)} ({duration(time.time() - since)})"
+        say("The service is installed." if place else "The service is not installed.")
+        rows = [*([("Service", place)] if place else []), ("Node", running), ("Data directory", str(data))]
+        for line in table(rows, indent="  "):
             say(line)
         if place is None:
             say(f"hint: install the service with `{hint('service install')}`")

@@ -26,7 +26,7 @@ from p2pmods.cli.goproxy_setting import (
     write,
 )
 from p2pmods.cli.listen_port import keep_free_port, replacement_port
-from p2pmods.cli.output import say, say_json
+from p2pmods.cli.output import say, say_json, table
 from p2pmods.cli.port_holder import find_listener
 from p2pmods.cli.version_check import restart_hint
 from p2pmods.config.gosettings import GoSettings
@@ -63,7 +63,7 @@ def setup(flags: Mapping[str, object], *, strict: bool) -> None:
     private = [] if strict else route_private(config.data, os.environ, is_alone=False)  # before another one follows
     if _is_done(setting, record, wanted):
         say("The `go` command is already set up to use p2pmods.")
-        say(f"GOPROXY      {shown_value(wanted.written, config)}")
+        rows = [("GOPROXY", shown_value(wanted.written, config))]
     else:
         write_setup_record(config.data, wanted)
         try:
@@ -72,16 +72,24 @@ def setup(flags: Mapping[str, object], *, strict: bool) -> None:
             _restore_record(config.data, setting, record)
             raise
         say("The `go` command now uses p2pmods.")
-        say(f"old GOPROXY  {shown_value(setting.in_force, config)}")
-        say(f"new GOPROXY  {shown_value(wanted.written, config)}")
+        rows = [
+            ("Old GOPROXY", shown_value(setting.in_force, config)),
+            ("New GOPROXY", shown_value(wanted.written, config)),
+        ]
     try:
         private += add_to_go(config.data, shared_paths(config.data), os.environ)
         private += route_private(config.data, os.environ, is_alone=strict)
     finally:
         now = read_setting(os.environ)
         manual = way_back(wanted, config, private_settings_to_restore(setting, now, strict=strict))
-        say(f"to undo      `{hint('setup --undo')}`, or without p2pmods: {manual}")
+        _say_rows([*rows, ("Undo", f"`{hint('setup --undo')}`, or without p2pmods: {manual}")])
+    say()
     _say_lines([*sharing_lines(config), *node_lines(config), *private])
+
+
+def _say_rows(rows: Iterable[tuple[str, str]]) -> None:
+    for line in table(rows, indent="  "):
+        say(line)
 
 
 def _say_lines(texts: Iterable[str]) -> None:
@@ -98,10 +106,10 @@ def node_lines(config: Config) -> list[str]:
     try:
         node = find_node(config.data)
     except UserError as error:
-        return [f"node         {error}"]
+        return [f"warning: {error}"]
     address = urlsplit(node_url(config))
     if node is not None:
-        elsewhere = f"node         running at {node.api}, which is not the address in GOPROXY\nhint: {restart_hint()}"
+        elsewhere = f"The node is running at {node.api}, not at the address in GOPROXY.\nhint: {restart_hint()}"
         return [] if urlsplit(node.api).port == address.port else [elsewhere]
     assert address.hostname is not None
     assert address.port is not None
@@ -111,7 +119,7 @@ def node_lines(config: Config) -> list[str]:
     else:
         problem = f", and `go` now sends its requests to {holder} at {address.netloc}"
         advice = f"stop that program, or set listen to a free port and run `{hint('setup')}` again"
-    return [f"node         not running{problem}\nhint: {advice}"]
+    return [f"The node is not running{problem}.\nhint: {advice}"]
 
 
 def sharing_lines(config: Config) -> list[str]:
@@ -120,11 +128,13 @@ def sharing_lines(config: Config) -> list[str]:
 
     problem = why_no_mesh(config)
     if problem is not None or config.sumdb is None:
-        return [f"peers        none: {problem}"]
-    private = f"except {config.private}" if str(config.private) else "(no private patterns are set)"
+        reason, separator, advice = (problem or "").partition("\nhint: ")
+        return [f"Peer sharing is off: {reason}.{separator}{advice}"]
+    private = f", except {config.private}" if str(config.private) else ", because no private patterns are set"
     return [
-        f"requests     peers can see the path of every module you request {private}",
-        f"uploads      peers can download modules verified by {config.sumdb.name} (mesh = false turns off sharing)",
+        f"Peers can see the path of every module you request{private}.",
+        f"They can download your cached modules that were verified by {config.sumdb.name}.",
+        "hint: set mesh = false in config.toml to turn off peer sharing",
     ]
 
 
@@ -192,12 +202,12 @@ def _undo_goproxy(config: Config) -> None:
         delete_setup_record(config.data)
         now = shown_value(setting.in_force, config)
         say("Nothing to undo for GOPROXY: Go's env file does not list this node.")
-        say(f"GOPROXY      {now}")
+        _say_rows([("GOPROXY", now)])
         return
     say(f"Restoring GOPROXY with `{shown_command(value, config)}`.")
     now = write(setting, value, os.environ)
     delete_setup_record(config.data)
-    say(f"GOPROXY      {shown_value(now, config)}")
+    _say_rows([("GOPROXY", shown_value(now, config))])
     if (variable := winning_variable(value or "", os.environ)) is not None:
         raise UserError(
             f"Go's settings were restored, but the environment variable GOPROXY={shown_value(variable, config)} "
@@ -234,9 +244,14 @@ def show(flags: Mapping[str, object], *, strict: bool, as_json: bool) -> None:
         )
         return
     is_done = _is_done(setting, record, wanted)
-    say(f"current GOPROXY   {shown_value(setting.in_force, config)}")
-    say(f"setup would run   {'nothing (already set up)' if is_done else shown_command(wanted.written, config)}")
-    say(f"to undo           {way_back(wanted, config, private)}")
+    say("This is a preview. Nothing was changed.")
+    _say_rows(
+        [
+            ("Current GOPROXY", shown_value(setting.in_force, config)),
+            ("Command", "none (already set up)" if is_done else shown_command(wanted.written, config)),
+            ("Undo", way_back(wanted, config, private)),
+        ]
+    )
     if (variable := winning_variable(wanted.written, os.environ)) is not None:
         shown = shown_value(variable, config)
         say(f"warning: setup would fail, because the environment variable GOPROXY={shown} overrides `go env -w`")

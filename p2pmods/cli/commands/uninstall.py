@@ -79,10 +79,10 @@ def uninstall(data: Path | None, *, is_sure: bool) -> int:
 
 def _running(directories: Iterable[Path]) -> Iterator[_Part]:
     if service.is_there():
-        yield _Part("service", "starts the node at login", service.take_away, "try `p2pmods service remove`")
+        yield _Part("Service", "starts the node at login", service.take_away, "try `p2pmods service remove`")
     for directory in directories:
         if is_locked(directory):
-            yield _Part("node", f"running on {_shown(directory)}", partial(_stop, directory), "stop its process")
+            yield _Part("Node", f"running on {_shown(directory)}", partial(_stop, directory), "stop its process")
 
 
 def _settings_of_go(directories: Iterable[Path]) -> Iterator[_Part]:
@@ -93,7 +93,7 @@ def _settings_of_go(directories: Iterable[Path]) -> Iterator[_Part]:
             yield _Part("Go settings", "p2pmods's changes to GOPROXY and GOPRIVATE", undo, by_hand)
         if is_on(directory):
             text = "teammates' packages in Go's build cache, and -trimpath in GOFLAGS if p2pmods added it"
-            yield _Part("shared build cache", text, partial(build_cache.undo, directory), "try `go clean -cache`")
+            yield _Part("Shared build cache", text, partial(build_cache.undo, directory), "try `go clean -cache`")
 
 
 def _files(data: Mapping[Path, Contents]) -> Iterator[_Part]:
@@ -101,10 +101,10 @@ def _files(data: Mapping[Path, Contents]) -> Iterator[_Part]:
         held = "" if found.modules is None else f" ({plural(found.modules, 'module')}, {size(found.size)})"
         # The record is gone when go's settings are what they were.
         remove = partial(delete, directory, keep=SETUP_RECORD)
-        yield _Part("data", f"{_shown(directory)}{held}", remove, "delete the directory manually")
+        yield _Part("Data directory", f"{_shown(directory)}{held}", remove, "delete the directory manually")
     config = user_config_file()
     if config.is_file() and config.parent not in data:
-        yield _Part("settings", _shown(config), partial(_delete_config, config), "delete the file manually")
+        yield _Part("Configuration file", _shown(config), partial(_delete_config, config), "delete the file manually")
 
 
 def _last(data: Mapping[Path, Contents]) -> Iterator[str]:
@@ -125,7 +125,8 @@ def _is_removed(part: _Part) -> bool:
         place = f"{_shown(error.filename)}: " if isinstance(error, OSError) and error.filename else ""
         reason = f"{place}{words(error)}" if isinstance(error, OSError) else str(error)
         cause, _, advice = reason.partition("\nhint: ")
-        note(FailureLine(f"p2pmods: cannot remove the {part.name}: {cause}"))
+        name = part.name if part.name.startswith("Go ") else part.name.lower()
+        note(FailureLine(f"p2pmods: cannot remove the {name}: {cause}"))
         note(f"hint: {advice or part.by_hand}")
         return False
     return True
