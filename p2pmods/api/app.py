@@ -131,7 +131,12 @@ class App:
                 searches = self._go_sessions.searches
                 with searches.handling(route, access.session, request.client, self._download.is_no_module):
                     return await self._download.answer(
-                        route, access, only_held=only_held, client=request.client, target=path
+                        route,
+                        access,
+                        only_held=only_held,
+                        client=request.client,
+                        target=path,
+                        import_paths=searches.targets(access.session),
                     )
 
     def _split(self, path: str) -> tuple[Access | None, str]:

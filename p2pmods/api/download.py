@@ -12,11 +12,12 @@ from p2pmods.errors import HashMismatch, Refused, StoreChanged, StoreError, Unav
 from p2pmods.fetch.holdings import settled_file
 from p2pmods.fetch.listings import list_name, query_name
 from p2pmods.fetch.outcome import FailureVerdict, FetchFailed, Served
+from p2pmods.fetch.prefix_probes import may_be_probe
 from p2pmods.httpd.message import ready_made
 from p2pmods.trust.evidence import Pin, SourceKind
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Collection
 
     from p2pmods.api.sessions import Access, Session
     from p2pmods.fetch.alarms import Receivers
@@ -71,13 +72,28 @@ class DownloadApi:
         return isinstance(route, FileRoute) and settled_file(self._store, route.key) is not None
 
     async def answer(
-        self, route: FileRoute | ListRoute | QueryRoute, access: Access, *, only_held: bool, client: str, target: str
+        self,
+        route: FileRoute | ListRoute | QueryRoute,
+        access: Access,
+        *,
+        only_held: bool,
+        client: str,
+        target: str,
+        import_paths: Collection[str] = (),
     ) -> Response:
-        """`target` is the request path without its token. Errors of sources and the store become responses."""
+        """`target` is the request path without its token. Errors of sources and the store become responses.
+
+        `import_paths` are the packages on the client's command line, if they are known.
+        """
         try:
             return await self._answer(route, access, only_held, client, target)
         except FetchFailed as failure:
-            if access.strict and failure.verdict is FailureVerdict.UNAVAILABLE and await self.is_no_module(route):
+            may_be_package = failure.verdict is FailureVerdict.UNAVAILABLE and (
+                access.strict or may_be_probe(failure.name)
+            )
+            is_package = may_be_package and await self.is_no_module(route)
+            self._failures.annotate(failure.name, import_paths, is_package=is_package and may_be_probe(failure.name))
+            if access.strict and is_package:
                 return failure_answer(failure, alone=False)
             if not only_held:
                 self._failures.count(failure)

@@ -40,6 +40,11 @@ class PrefixSearches:
             is_listed=partial(_is_listed, weakref.ref(session)),
         )
 
+    def targets(self, session: Session | None) -> frozenset[str]:
+        """Return the import paths whose prefixes the session's command probes."""
+        search = None if session is None else self._of_command.get(session)
+        return frozenset(() if search is None else (path for path, _ in search.targets))
+
     def handling(
         self,
         route: ModuleRoute,

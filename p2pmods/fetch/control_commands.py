@@ -98,8 +98,7 @@ class ControlCommands(StoreState):
             "records": sumdb.records,
             "problem": sumdb.problem,
         }
-        failures = [failure for failure in self._failures.recent() if not self._is_here(failure.name)]
-        report["failures"] = [failure.to_json() for failure in failures]
+        report["failures"] = [failure.to_json() for failure in self._failures.recent(self._is_here)]
         return {**report, **self.neighbours.status()}
 
     def outage(self) -> str:

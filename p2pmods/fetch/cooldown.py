@@ -135,7 +135,7 @@ class Cooldown:
     async def refusal(self, name: str, newest: ModuleVersion) -> AllTooYoung:
         """The failure of the request `name` about a module that has only young versions, the latest `newest`."""
         hidden = await self.describe(newest)
-        hint = f"the {self._days}-day cooldown hides all versions, including {hidden}"
+        hint = f"the cooldown setting ({self._days}d) hides all versions, including {hidden}"
         advice = f"to use it now, request the exact version with `go get {newest}`"
         return AllTooYoung(name, FailureVerdict.NOT_FOUND, [], hint, advice)
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.fetch.outcome import FailureVerdict
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
+    from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 
 RECORD: Final = "sumdb "  # The names of checksum database requests start with this.
 
@@ -24,11 +24,14 @@ def may_be_probe(name: str) -> bool:
     return not name.endswith((".mod", ".zip")) and not name.startswith(RECORD)
 
 
-def find_probes(causes: Mapping[str, str], found: Iterable[str]) -> set[str]:
+def find_probes(
+    causes: Mapping[str, str], found: Iterable[str], targets_of: Callable[[str], Collection[str]] = lambda _name: ()
+) -> set[str]:
     """Return the names in `causes` that were only probes.
 
     `causes` maps the name of each failed request to its `FetchFailed.hint`, or its verdict if it has no hint.
-    `found` names the requests that succeeded.
+    `found` names the requests that succeeded. `targets_of` returns the import paths on the command line of the `go`
+    command that made a request, if they are known.
 
     If a search found no module, its longest path remains, because that is the one the user asked for. A shorter path
     remains only if it failed for a different and more specific reason than "not found".
@@ -57,7 +60,30 @@ def find_probes(causes: Mapping[str, str], found: Iterable[str]) -> set[str]:
         path, wanted = request
         return cause in below and (path.partition("/")[0], wanted) in requested
 
-    return {name for name, request in failed.items() if is_probe(request, causes[name])}
+    failed_paths = {_parse(name)[0] for name in causes}
+    return {
+        name
+        for name, request in failed.items()
+        if is_probe(request, causes[name]) or _is_probe_for_target(name, causes[name], targets_of(name), failed_paths)
+    }
+
+
+def _is_probe_for_target(name: str, cause: str, targets: Collection[str], failed_paths: set[str]) -> bool:
+    """`go` probes the prefixes of a target even if it gets the target itself from its cache or from Git."""
+    path, _ = _parse(name)
+    longer = {target for target in targets if target.startswith(f"{path}/")}
+    if not longer or path in targets:
+        return False
+    if cause == FailureVerdict.UNAVAILABLE:
+        return name.endswith(".info") and longer.isdisjoint(failed_paths)
+    return cause == FailureVerdict.NOT_FOUND
+
+
+def enclosing_infos(name: str) -> list[str]:
+    """Return the `.info` names of the modules that could contain the package of a failed `.info` request."""
+    if not name.endswith(".info") or not may_be_probe(name):
+        return []
+    return [f"{path}@{version}.info" for path, version in _prefixes(*_parse(name))]
 
 
 def _is_verdict(cause: str) -> bool:

@@ -6,22 +6,21 @@ A request that succeeds later is removed.
 from __future__ import annotations
 
 from collections import deque
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.backoff import FailureLog
 from p2pmods.bounded_dict import BoundedDict
 from p2pmods.fetch.outcome import FailureVerdict
+from p2pmods.fetch.prefix_probes import enclosing_infos, find_probes, may_be_probe
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Collection
 
     from p2pmods.fetch.outcome import FetchFailed
 
 MAX_KEPT: Final = 50
-MAX_FOUND: Final = 200  # successes that are remembered to recognise wrong guesses, see `Failures.recent`
-NEEDED: Final = (".mod", ".zip")  # go never asks for these as a guess, …
-RECORD: Final = "sumdb "  # … nor for records of the checksum database
+MAX_FOUND: Final = 200  # successes that are remembered to recognize probes, see `Failures.recent`
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,6 +33,8 @@ class Failure:
     hint: str
     tried: tuple[tuple[str, str], ...]
     advice: str = ""
+    targets: Collection[str] = ()  # the import paths on the command line of the `go` command, if known
+    is_package: bool = False  # whether the path is a directory in a cached module
 
     def to_json(self) -> dict[str, Any]:
         return {
@@ -71,41 +72,31 @@ class Failures:
             Failure(self._clock(), failed.name, failed.verdict.value, failed.hint, tried, failed.advice)
         )
 
+    def annotate(self, name: str, targets: Collection[str], *, is_package: bool) -> None:
+        """Add what is known about the failed request `name`. See the fields of `Failure`."""
+        for index, failure in enumerate(tuple(self._kept)):
+            if failure.name == name:
+                self._kept[index] = replace(failure, targets=targets, is_package=is_package)
+
     def note_success(self, name: str) -> None:
         """The request of that name succeeded: forget its failure."""
-        if not (name.endswith(NEEDED) or name.startswith(RECORD)):
+        if may_be_probe(name):
             self._found[name] = None
         if self._kept:
             for old in [failure for failure in self._kept if failure.name == name]:
                 self._kept.remove(old)
 
-    def recent(self) -> tuple[Failure, ...]:
-        """The failures without wrong guesses: to find a package's module go asks for every prefix of its path."""
-        if not self._kept:
-            return ()
-        found = set(map(split_name, self._found))
-        above = {guess for split in found for guess in shorter_names(*split)}
+    def recent(self, is_cached: Callable[[str], bool]) -> tuple[Failure, ...]:
+        """Return the failures, without mere probes and without the files that are cached by now."""
+        kept = {one.name: one for one in self._kept}
+        causes = {name: one.hint or one.verdict for name, one in kept.items()}
+        probes = find_probes(causes, self._found, lambda name: kept[name].targets)
 
-        def is_guess(failure: Failure) -> bool:
-            if failure.name.endswith(NEEDED) or failure.name.startswith(RECORD):
-                return False
-            split = split_name(failure.name)
-            is_below = failure.verdict == FailureVerdict.NOT_FOUND.value and not found.isdisjoint(
-                shorter_names(*split)
-            )
-            return split in above or is_below
+        def is_in_cached_module(one: Failure) -> bool:
+            """`go` may find the package's module in its own cache, without a request to this node."""
+            is_not_found = causes[one.name] == FailureVerdict.NOT_FOUND
+            return one.is_package or (is_not_found and any(map(is_cached, enclosing_infos(one.name))))
 
-        return tuple(failure for failure in self._kept if not is_guess(failure))
-
-
-def split_name(name: str) -> tuple[str, str]:
-    """Split the name of a file, list or query into the module path and the rest."""
-    path, _, wanted = name.partition("@")
-    return path.removesuffix("/"), wanted
-
-
-def shorter_names(path: str, wanted: str) -> Iterator[tuple[str, str]]:
-    """The same request for every shorter prefix of the path."""
-    while "/" in path:
-        path = path.rpartition("/")[0]
-        yield path, wanted
+        return tuple(
+            one for name, one in kept.items() if not (name in probes or is_cached(name) or is_in_cached_module(one))
+        )

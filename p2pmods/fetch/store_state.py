@@ -57,7 +57,8 @@ class StoreState:
 
     def status(self) -> dict[str, Any]:
         """`status --json`."""
-        report = status_report(self.store.statistics(), self.unproven(), self._limit(), self._in_module_cache())
+        held, cached = self.store.statistics(), self._in_module_cache()  # These also refresh the zip counts.
+        report = status_report(held, self.unproven(), self._limit(), cached, self.store.zip_counts())
         return report | self._about()
 
     def frozen(self) -> str | None:

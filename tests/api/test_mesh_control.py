@@ -106,7 +106,7 @@ async def test_without_a_mesh_the_metrics_say_so(world: World) -> None:
         assert metric(text, "mesh_links") == 0
         assert "claims_total{" not in text
         status = await node.status()
-        assert (status["peer"], status["peers"], status["mesh"]["problem"]) == (None, [], "switched off")
+        assert (status["peer"], status["peers"], "--no-mesh" in status["mesh"]["problem"]) == (None, [], True)
 
 
 @pytest.mark.parametrize("paused", [None, 1, "yes", [True]])
@@ -133,7 +133,7 @@ async def test_a_failure_says_that_peers_were_not_asked_about_a_private_path(wor
         world.upstream.fault("/example.org/", faults.status(500))
         answer = await bob.file(WIDGET, "zip")
         assert answer.status_code >= 400
-        assert "peers: not asked: a private pattern matches" in answer.text
+        assert "peers: skipped because the module is private" in answer.text
 
 
 async def test_a_failure_says_who_was_there_to_ask(world: World) -> None:
@@ -141,4 +141,4 @@ async def test_a_failure_says_who_was_there_to_ask(world: World) -> None:
         other = type(WIDGET)("example.org/nowhere", "v1.0.0")
         answer = await bob.file(other, "zip")
         assert answer.status_code == 404
-        assert f"peers: 1 known ({ann.node.node_id[:8]}), and none is said to hold it" in answer.text
+        assert f"peers: not available from {ann.node.node_id[:8]}\n" in answer.text

@@ -116,7 +116,7 @@ async def test_a_link_opens_one_tab_and_no_other(world: World, page: Page) -> No
         def steal() -> None:
             page.driver.switch_to.new_window("tab")
             page.driver.get(link)
-            page.wait_text("This link was used before", "#door")
+            page.wait_text("already used", "#door")
             assert not page.run("return sessionStorage.length")
             page.driver.close()
             page.driver.switch_to.window(page.driver.window_handles[-1])
@@ -138,10 +138,10 @@ async def test_it_shows_who_gives_what_to_whom(world: World, page: Page) -> None
         await ann.file(WIDGET, "zip")
         await do(page.wait_text, "from cedar", "#transfers")
         assert str(WIDGET) in page.text("#transfers")
-        await do(page.wait_text, "came from the room, nothing from outside", "#headline")
+        await do(page.wait_text, "from peers, nothing from upstream", "#headline")
         await open_page(page, cedar)
-        await do(page.wait_text, "Gave ", "#headline")
-        assert page.text("#headline").endswith(" to 1 machine.")
+        await do(page.wait_text, "Uploaded ", "#headline")
+        assert page.text("#headline").endswith(" to 1 peer.")
         await do(page.wait_text, "to ann", "#transfers")
         assert page.problems() == []
 
@@ -213,11 +213,11 @@ async def test_ten_thousand_modules_and_three_hundred_machines_stay_quick(
         held = store.held(FileKey(WIDGET, FileKind.ZIP))[0]
         await do(hold_many, store, held, 10_000)
         await open_page(page, node)
-        await do(page.wait_text, "10,001 module versions here", "#found")
-        await do(page.wait_text, "300 other machines are here", "#lead")
+        await do(page.wait_text, "10,001 versions", "#found")
+        await do(page.wait_text, "300 peers", "#lead")
         page.driver.find_element("id", "search").send_keys("acme/lib77")
         began = time.monotonic()
-        await do(page.wait_text, "111 matches, the first 100 of them", "#found")
+        await do(page.wait_text, "100 of 111 matches", "#found")
         assert time.monotonic() - began < 5
         assert page.run("return document.querySelectorAll('*').length") < 2000
 
@@ -314,7 +314,7 @@ async def test_what_to_type_where_there_is_only_go_is_on_the_page(world: World, 
         shared = await node.control("POST", "share", {"open": True, "address": "127.0.0.1"})
         await open_page(page, node)
         await do(page.wait_text, shared["line"], "#guests")
-        await do(page.wait_text, "Nobody has taken anything yet", "#guests")
+        await do(page.wait_text, "No downloads", "#guests")
         assert page.problems() == []
 
 
@@ -331,7 +331,7 @@ async def test_the_keyboard_is_enough(world: World, page: Page) -> None:
             page.driver.execute_cdp_cmd("Input.insertText", {"text": "widget"})  # at once, so that one search follows
             page.wait_text("1 match.", "#found")
             keys.send_keys(Keys.TAB, Keys.ENTER).perform()
-            page.wait_text("has its hash in record", "#modules")
+            page.wait_text("verified by sum.example.org", "#modules")
 
         await do(type_in)
         nameless = (
@@ -359,9 +359,9 @@ async def test_it_says_when_the_node_is_gone_or_another(world: World, page: Page
     async with world.node() as node:
         await open_page(page, node)
         port = node.node.url.rpartition(":")[2]
-    await do(page.wait_text, "The node does not answer", "#notice")
+    await do(page.wait_text, "not responding", "#notice")
     async with world.node(listen=f"127.0.0.1:{port}"):
-        await do(page.wait_text, "The node was started anew", "#door")
+        await do(page.wait_text, "restarted", "#door")
 
 
 @pytest.mark.go
@@ -371,6 +371,6 @@ async def test_go_commands_are_listed_with_what_they_got_and_missed(world: World
         await open_page(page, node)
         await plain.go(node, directory, "mod download")
         await plain.go(node, directory, f"mod download {WIDGET.path}@v1.9.9", check=False)
-        for text in ("1 module, 1 from outside", "<img src=x>", f"missing {WIDGET.path}@v1.9.9"):
+        for text in ("1 module, 1 from upstream", "<img src=x>", f"failed to get {WIDGET.path}@v1.9.9"):
             await do(page.wait_text, text, "#commands")
         assert page.problems() == []

@@ -132,7 +132,7 @@ async def test_a_version_never_changes(world: World) -> None:
         for other in (zip_of(text="package other\n"), zip_of(mod=f"module {LIB.path} // other\n")):
             refused = await put(node, other)
             assert refused.status_code == 409
-            assert "publish the next one" in refused.text
+            assert "hint: publish a new version" in refused.text
         assert (await node.file(LIB, "zip")).content == data
 
 
@@ -166,7 +166,7 @@ async def test_what_go_has_itself_is_not_replaced_and_stays_removed(world: World
         assert (await node.file(LIB, "zip")).status_code == 200
         await node.control("POST", "rm", {"modules": [str(LIB)]})
         answer = await put(node, zip_of())
-        assert (answer.status_code, "in go's module cache with other content" in answer.text) == (409, True)
+        assert (answer.status_code, "in Go's module cache" in answer.text) == (409, True)
         assert (await node.file(LIB, "zip")).status_code == 403
 
 
@@ -197,12 +197,12 @@ async def test_a_page_of_another_origin_publishes_nothing(world: World) -> None:
     ("data", "reason"),
     [
         (b"no zip", "too short to be a zip"),
-        (quick_zip(LIB, {"lib.go": b"package lib\n"}), f"there is no {LIB}/go.mod in it"),
-        (zip_of(mod="module git.corp.example/other\n"), "its go.mod says module git.corp.example/other"),
+        (quick_zip(LIB, {"lib.go": b"package lib\n"}), f"missing {LIB}/go.mod"),
+        (zip_of(mod="module git.corp.example/other\n"), "declares git.corp.example/other"),
         (zip_of(mod="module (\n"), "malformed go.mod"),
-        (zip_of(ModuleVersion(LIB.path, "v2.0.0+incompatible")), "no +incompatible versions"),
+        (zip_of(ModuleVersion(LIB.path, "v2.0.0+incompatible")), "+incompatible version"),
         (zip_of().replace(b"@v1.2.3", b"@v2.2.3"), "should be v0 or v1, not v2"),
-        (quick_zip(LIB, {"go.mod": b"module x\n", "A.go": b"", "a.go": b""}), "equal to another but for case"),
+        (quick_zip(LIB, {"go.mod": b"module x\n", "A.go": b"", "a.go": b""}), "ignoring case"),
         (zip_of()[:-30], "no end record"),
     ],
 )
@@ -247,7 +247,7 @@ async def test_of_a_public_version_the_database_decides(world: World) -> None:
     async with world.node() as node:
         other = await put(node, zip_of(WIDGET, "package other\n"), query="?public=yes")
         assert other.status_code == 409
-        assert "records other content" in other.text
+        assert "checksum mismatch" in other.text
         answer = await put(node, data, query="?public=yes")
         assert (answer.status_code, answer.json()["public"]) == (201, True), answer.text
         unknown = await put(node, zip_of(LIB), query="?public=yes")
@@ -265,4 +265,4 @@ async def test_a_toolchain_needs_its_proof(world: World) -> None:
     toolchain = ModuleVersion("golang.org/toolchain", "v0.0.1-go1.25.0.linux-amd64")
     async with world.node(private="golang.org") as node:
         answer = await put(node, zip_of(toolchain))
-    assert (answer.status_code, "needs a proof" in answer.text) == (400, True)
+    assert (answer.status_code, "must be verified" in answer.text) == (400, True)

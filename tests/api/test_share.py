@@ -116,7 +116,7 @@ async def test_the_page_has_the_lines_and_nothing_that_a_visitor_sent(world: Wor
 async def test_only_one_share_is_open(world: World) -> None:
     async with world.node() as node:
         async with shared(node):
-            with pytest.raises(AssertionError, match="shares already"):
+            with pytest.raises(AssertionError, match="already sharing"):
                 await node.control("POST", "share", {"open": True, "address": "127.0.0.1"})
         async with shared(node):
             assert (await node.status())["share"] is not None

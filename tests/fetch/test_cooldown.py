@@ -183,7 +183,9 @@ async def test_a_module_of_young_versions_names_the_setting(world: World) -> Non
         for path in (LIST, LATEST, LIST.replace("/@v", "/cmd/tool/@v")):
             answer = await node.get(path)
             assert answer.status_code == 404
-            assert f"cooldown = 7d hides all versions: {widget('v0.2.0')} until {until}" in answer.text
+            assert "cooldown setting (7d)" in answer.text
+        assert f"{widget('v0.2.0')} until {until}" in answer.text
+        assert f"`go get {widget('v0.2.0')}`" in answer.text.partition("\nhint: ")[2]
 
 
 async def test_of_a_module_without_tags_the_newest_commit_counts(world: World) -> None:
@@ -281,7 +283,7 @@ async def test_offline_the_newest_that_is_old_enough_is_missed(world: World) -> 
             assert (await node.file(WIDGET, kind)).status_code == 200
         await node.wait_proven()
     async with world.node(cooldown="7d", offline=True) as node:
-        assert "the newest version known, v1.1.0, is not held here" in (await node.get(LIST)).text
+        assert "v1.1.0, is not cached" in (await node.get(LIST)).text
 
 
 async def test_a_record_is_looked_up_once(world: World) -> None:
@@ -378,7 +380,7 @@ async def test_go_chooses_only_what_is_old_enough(world: World) -> None:
         await said("build", "./...")
         for keeps in (("get", "-u", "./..."), ("get", WIDGET.path), ("get", f"{WIDGET.path}@patch")):
             assert "=>" not in await said(*keeps)
-        assert "cooldown = 7d hides all versions" in await said("get", f"{new.path}@latest")
+        assert "cooldown setting (7d)" in await said("get", f"{new.path}@latest")
         assert "added example.org/brand/new v0.1.0" in await said("get", str(new))
         assert f"{new.path} {new.version}" in (await said("list", "-m", "-u", "all")).splitlines()
 

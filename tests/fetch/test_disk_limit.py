@@ -290,7 +290,7 @@ def test_copies_are_refused_when_they_do_not_fit_or_when_nothing_may_go(scene: S
     scene.limit = scene.held + 100
     assert scene.disk_limiter.why_full() is None
     assert scene.disk_limiter.why_full(99) is None
-    assert "the store holds" in (scene.disk_limiter.why_full(100) or "")
+    assert "disk_limit" in (scene.disk_limiter.why_full(100) or "")
     scene.disk_limiter.is_stuck = True
     assert scene.disk_limiter.why_full() is not None
     scene.limit = scene.held * 2

@@ -136,7 +136,7 @@ async def test_a_module_that_is_removed_while_it_is_taken_from_the_module_cache_
         monkeypatch.setattr(store, "get", get)
         answer = await node.get(MOD)
         assert answer.status_code in (403, 404)
-        assert "removed by you" in answer.text
+        assert "p2pmods rm" in answer.text
         assert (await node.get(MOD)).status_code == 200
 
 
@@ -165,7 +165,7 @@ async def test_a_contradiction_that_is_known_before_the_commit_takes_the_file_ou
             while not status["alarms"] or status["held"]["files"]:  # the alarm comes first
                 await trio.sleep(0.02)
                 status = await node.status()
-        assert "already given to" in status["alarms"][0]["text"]
+        assert "served to" in status["alarms"][0]["text"]
 
 
 async def test_a_session_pins_only_the_bytes_it_was_given(world: World, tmp_path: Path) -> None:
@@ -195,7 +195,7 @@ async def test_a_private_path_is_never_named_to_the_database_whoever_asks(world:
     async with world.node(private="corp.example.com") as node:
         answer = await node.get(f"/sumdb/sum.example.org/lookup/{module}")
         assert answer.status_code == 403
-        assert "private here" in answer.text
+        assert "no_sumdb" in answer.text
     assert not world.asked("corp.example.com")
 
 

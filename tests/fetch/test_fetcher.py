@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from p2pmods.errors import Unavailable
-from p2pmods.fetch.outcome import FailureVerdict, FetchFailed
+from p2pmods.fetch.outcome import CACHED_ONLY_MISS, FailureVerdict, FetchFailed
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.testing import upstream_faults as faults
 from tests.world import WIDGET, World
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 LIST = "/example.org/acme/widget/@v/list"
 LATEST = "/example.org/acme/widget/@latest"
 
-ADVICE = "colleagues' caches may have it: p2pmods swarm create NAME here, p2pmods swarm join ... there"
+ADVICE = "to get it from a peer's cache, run `p2pmods swarm create NAME` and have the peer join the team"
 
 
 async def test_the_first_request_comes_from_upstream_and_the_second_from_the_store(world: World) -> None:
@@ -167,10 +167,19 @@ def test_advice_comes_last_and_takes_no_reasons_place() -> None:
 
     assert text(3, 80).splitlines()[1:] == [
         *(f"https://proxy{n}.example: {'y' * 80}" for n in range(3)),
-        ADVICE,
+        f"hint: {ADVICE}",
     ]
     assert ADVICE not in text(3, 200)
     assert text(7, 20).count("proxy") == 7
+
+
+def test_only_an_outage_gets_the_default_hint() -> None:
+    def text(verdict: FailureVerdict, reason: str = "timed out") -> str:
+        return FetchFailed("a@v1.0.0.zip", verdict, [Unavailable("upstream", reason)]).text()
+
+    assert "p2pmods doctor" in text(FailureVerdict.UNAVAILABLE).partition("\nhint: ")[2]
+    assert "hint:" not in text(FailureVerdict.NOT_FOUND)
+    assert "hint:" not in text(FailureVerdict.UNAVAILABLE, CACHED_ONLY_MISS)
 
 
 @pytest.mark.parametrize("ask", ["header", "prefix"])

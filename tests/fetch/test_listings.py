@@ -143,7 +143,8 @@ async def test_a_deleted_module_whose_newest_is_not_held_does_not_stop_go(world:
         session = await node.control("POST", "sessions", {})
         answer = await node.get(f"/{session['token']}{path}")
         assert answer.status_code == 404  # go keeps what it has; a 503 would end `go list -m -u all`, 200 downgrade
-        assert "v1.1.0, is not held here; the newest that is held is v1.0.0" in answer.text
+        assert "v1.1.0, is not cached" in answer.text
+        assert f"`go get {WIDGET}`" in answer.text
 
 
 async def test_a_branch_offline_is_what_it_last_was_if_that_is_held(world: World) -> None:

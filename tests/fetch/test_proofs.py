@@ -224,7 +224,7 @@ async def test_a_toolchain_is_served_with_its_proof_only(world: World) -> None:
     async with world.node() as node:
         answer = await node.file(TOOLCHAIN, "zip")
         assert answer.status_code == 404
-        assert "proof" in answer.text
+        assert "cannot verify the toolchain" in answer.text
         world.log.add(TOOLCHAIN, zip_h1(TOOLCHAIN, data), hash_go_mod(b"module golang.org/toolchain\n"))
         assert (await node.file(TOOLCHAIN, "zip")).content == data
 
@@ -242,7 +242,7 @@ async def test_a_zip_that_python_and_go_could_read_differently_goes_nowhere(worl
     async with world.node(sumdb="off") as node:
         answer = await node.file(WIDGET, "zip")
         assert answer.status_code == 404
-        assert "zip refused" in answer.text
+        assert "invalid module zip" in answer.text
 
 
 async def vetoing(node: Client, file: FileKey) -> str:

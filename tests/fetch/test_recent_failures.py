@@ -4,8 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+import pytest
+
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.testing import upstream_faults as faults
+from tests.api.test_go_sessions import go, project
+from tests.api.test_prefix_search import PARENT, publish
 from tests.world import WIDGET, Client, World
 
 if TYPE_CHECKING:
@@ -64,3 +68,68 @@ async def test_the_prefixes_among_which_go_looked_for_a_module_did_not_fail(worl
             for wanted in ("@v/list", "@latest"):
                 assert (await node.get(f"/{path}/{wanted}")).status_code == status
         assert await failed(node) == ["example.org/other/@v/list", "example.org/other@latest"]
+
+
+@pytest.mark.go
+@pytest.mark.usefixtures("only_asked")
+@pytest.mark.parametrize("status", [404, 403, 500])
+@pytest.mark.parametrize(
+    ("target", "listed"),
+    [
+        ("example.org/x/y@v9.9.9", "example.org/x/y@v9.9.9"),
+        ("example.org/x/y/inner/pkg@v1.9.9", "example.org/x/y/inner/pkg@v1.9.9.info"),
+        ("example.org/x/y/v2@v2.0.0", "example.org/x/y/v2@v2.0.0.info"),
+        ("example.org/x/y@latest", "example.org/x/y/@v/list"),
+    ],
+)
+async def test_a_failed_go_get_lists_only_its_target(world: World, status: int, target: str, listed: str) -> None:
+    world.upstream.fault("", faults.status(status))
+    async with world.node(sumdb="off") as node:
+        done = await go(node, project(world, []), f"get {target}", check=False)
+        assert done.returncode == 1
+        assert world.asked("example.org/@v/"), "go did not probe the prefixes"
+        assert await failed(node) == [listed]
+
+
+@pytest.mark.go
+@pytest.mark.usefixtures("only_asked")
+async def test_a_failed_go_get_lists_the_module_that_caused_it(world: World) -> None:
+    world.upstream.fault("/x/y/@v/", faults.status(500))
+    async with world.node(sumdb="off") as node:
+        await go(node, project(world, []), "get example.org/x/y/pkg@v1.0.0", check=False)
+        assert set(await failed(node)) == {"example.org/x/y@v1.0.0.info", "example.org/x/y/pkg@v1.0.0.info"}
+
+
+async def test_nested_modules_of_one_version_are_both_listed(world: World) -> None:
+    world.upstream.fault("", faults.status(500))
+    keys = [FileKey(ModuleVersion(path, "v1.0.0"), FileKind.INFO) for path in ("example.org/x", "example.org/x/y")]
+    async with world.node() as node:
+        for key in keys:
+            await node.get(key)
+        assert await failed(node) == list(map(str, keys))
+
+
+@pytest.mark.go
+@pytest.mark.usefixtures("only_asked")
+@pytest.mark.parametrize("package", ["", "/inner"])
+async def test_probes_are_not_listed_when_go_finds_the_module_in_its_own_cache(world: World, package: str) -> None:
+    publish(world.upstream, PARENT)
+    directory = project(world, [])
+    async with world.node(sumdb="off", module_cache=f"{directory}-cache") as node:
+        await go(node, directory, f"mod download {PARENT}", GOPROXY=world.upstream.url)
+        await go(node, directory, f"get {PARENT.path}{package}@{PARENT.version}")
+        assert world.asked("example.org/@v/"), "go did not probe the prefixes"
+        assert await failed(node) == []
+
+
+@pytest.mark.go
+@pytest.mark.usefixtures("only_asked")
+@pytest.mark.parametrize("query", ["v1.0.0", "latest"])
+async def test_a_go_get_that_succeeds_in_an_outage_lists_nothing(world: World, query: str) -> None:
+    publish(world.upstream, PARENT)
+    async with world.node(sumdb="off") as node:
+        await go(node, project(world, [], "online"), f"get {PARENT.path}@{query}")
+        await node.status()  # This waits until the files are written.
+        world.upstream.fault("", faults.status(500))
+        await go(node, project(world, [], "offline"), f"get {PARENT.path}/inner@{query}")
+        assert await failed(node) == []

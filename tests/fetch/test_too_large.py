@@ -30,7 +30,7 @@ async def ask(world: World, size: int, limit: int) -> None:
         return
     assert answer.status_code == 403
     assert answer.text.startswith(f"p2pmods: {WIDGET}.zip: refused\n")
-    assert f"{limit} " in answer.text
+    assert f"limit of {limit}" in answer.text
 
 
 @pytest.mark.parametrize("missing", [0, 1])

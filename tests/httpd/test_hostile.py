@@ -152,7 +152,7 @@ async def test_a_handler_that_fails_is_a_500_and_the_connection_goes_on() -> Non
     ],
 )
 def test_a_header_cannot_break_out_of_its_line(header: tuple[str, str]) -> None:
-    with pytest.raises(ValueError, match="cannot be sent"):
+    with pytest.raises(ValueError, match="invalid header"):
         Response(200, [header])
 
 

@@ -393,15 +393,15 @@ async def test_a_taken_port_is_said_with_its_address() -> None:
     (taken,) = await listen("127.0.0.1", 0)
     with taken:
         port = taken.getsockname()[1]
-        with pytest.raises(CannotListen, match=f"127.0.0.1:{port}: another program listens there") as caught:
+        with pytest.raises(CannotListen, match=f"127.0.0.1:{port}: address already in use") as caught:
             await listen("127.0.0.1", port)
         assert caught.value.errno == errno.EADDRINUSE
 
 
 async def test_an_address_of_another_machine_and_an_unknown_name_are_refused() -> None:
-    with pytest.raises(CannotListen, match="no such address"):
+    with pytest.raises(CannotListen, match="not available"):
         await listen("192.0.2.1", 0)
-    with pytest.raises(CannotListen, match="not known"):
+    with pytest.raises(CannotListen, match="unknown host"):
         await listen("name.invalid", 0)
 
 

@@ -76,7 +76,7 @@ async def test_a_stalled_request_is_dropped_and_logged(mock_clock: MockClock) ->
             world.stop()
             mock_clock.autojump_threshold = 0.01
             await world.stopped.wait()
-    assert (events[-1]["event"], events[-1]["requests"]) == ("stopped before all requests were answered", 1)
+    assert (events[-1]["event"], events[-1]["requests"]) == ("shut down with requests still in progress", 1)
 
 
 @pytest.mark.parametrize("cause", ["abort", "hang-up"])

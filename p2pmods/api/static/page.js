@@ -64,6 +64,9 @@ function duration(seconds) {
   return seconds < 86400 ? count(Math.floor(seconds / 3600), "hour") : count(Math.floor(seconds / 86400), "day");
 }
 
+/** The name of a failed request as `go` would write it: without `.info`, and without the path of the version list. */
+const requested = (name) => name.replace(/\.info$/, "").replace(/\/@v\/list$/, " (version list)");
+
 const ago = (at) => `${duration(Date.now() / 1000 - at)} ago`;
 
 /** `p2pmods COMMAND`, with what selects this node in a shell. */
@@ -307,8 +310,8 @@ function commandRow({ at, command: name, count: times, directory, zips, go_mods,
   const when = new Date(at * 1000).toLocaleString("en-GB", { weekday: "short", hour: "2-digit", minute: "2-digit" });
   const [files, noun] = zips.count || !go_mods.count ? [zips, "module"] : [go_mods, "go.mod file"];
   const from = (...kinds) => kinds.reduce((sum, kind) => sum + (files.sources[kind] ?? 0), 0);
-  const peers = givers.colleagues + givers.strangers;
-  const who = count(peers, peers === givers.teammates ? "teammate" : "peer");
+  const isTeam = givers.colleagues + givers.strangers === givers.teammates;
+  const who = count(files.peers, isTeam ? "teammate" : "peer");
   const part = (colour, number, whom) => (number ? [", ", el(`span.${colour}`, `${number} from ${whom}`)] : []);
   const parts = [
     ...part("in", from("peer"), who),
@@ -316,7 +319,7 @@ function commandRow({ at, command: name, count: times, directory, zips, go_mods,
     ...part("out", from("upstream"), "upstream"),
     ...part("out", from("vcs"), "version control"),
   ];
-  const failure = ({ name: file, reason }) => `failed to get ${file}: ${reason.replace(`${file}: `, "")}`;
+  const failure = ({ name: file, reason }) => `failed to get ${requested(file)}: ${reason.replace(`${file}: `, "")}`;
   return el(
     "li",
     el("span", el("code", name), times > 1 && el("small", ` ${count(times, "command")}`)),
@@ -523,7 +526,7 @@ const PANELS = {
         one.reason,
         `${ago(one.source.at)}, from ${kindOf(one.source)}`,
       ]),
-      ...status.failures.map((one) => [one.name, explain(cause(one), one.advice), ago(one.at)]),
+      ...status.failures.map((one) => [requested(one.name), explain(cause(one), one.advice), ago(one.at)]),
     ];
     return table(["Module", "Reason", "When"], rows, "No blocked modules or failed requests.");
   },

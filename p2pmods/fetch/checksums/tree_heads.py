@@ -87,7 +87,7 @@ class TreeHeads:
             await self._seen.go_past(head, source)
             if not self._covers(record):
                 await self._seen.check(head, source.node_id)
-                raise MalformedData("lookup answer", f"record {record} is outside its tree of size {head.size}")
+                raise MalformedData("lookup response", f"record {record} is outside its tree of size {head.size}")
 
     async def keep(self, head: TreeHead, record: int) -> None:
         """Add `head`, which came with `record`, to H if no older one there has it. Fetches nothing.

@@ -235,7 +235,7 @@ async def test_a_newest_head_that_its_tiles_do_not_prove_is_judged_when_the_log_
         source.log.grow(99)
         source.log.replace("latest", fork_of(source.log, 100, 700).head())
         mock_clock.jump(LIMITS.fresh)
-        with pytest.raises(SumdbError, match="do not hash to the root"):
+        with pytest.raises(SumdbError, match="do not match the root"):
             await node.tile("8/0/002.p/150")
         assert (node.statistics().tree_size, alarms) == (601, [])
         source.log.behave()

@@ -75,7 +75,7 @@ async def test_two_trees_of_one_size_are_a_contradiction(data: Path, source: Log
         await node.supported()
     source.log = source.log.fork(400)
     source.log.grow(201)
-    assert "different roots" in await frozen(data, source, [], TOML)
+    assert "different root" in await frozen(data, source, [], TOML)
 
 
 async def test_an_older_forked_head_that_comes_with_a_record_is_a_contradiction(

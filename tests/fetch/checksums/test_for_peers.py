@@ -157,6 +157,6 @@ async def test_a_database_that_is_caught_with_others_is_believed_nowhere(data: P
 async def test_one_search_too_many_fails_at_once(data: Path, source: LogSource) -> None:
     async with open_views(data, source, under_way=1) as views:
         first, second = views.others.start(TOML), views.others.start(source.log.grow(1)[0])
-        with pytest.raises(SumdbError, match="too much is looked up"):
+        with pytest.raises(SumdbError, match="too many lookups"):
             await second.wait()
         assert (await first.wait()).record_id == 300

@@ -30,7 +30,7 @@ async def test_a_valid_record_of_another_module_verifies_nothing(log, source, da
     assert answer[0] == 200
     log.change("lookup/", lambda _: answer)
     async with open_node(data, source) as node:
-        with pytest.raises(SumdbError, match="which is not about"):
+        with pytest.raises(SumdbError, match="is not for"):
             await node.lookup(TOML)
         assert node.held_proof(TOML) is None
 
@@ -49,7 +49,7 @@ async def test_every_full_tile_is_checked_against_its_parent(data, size, levels)
         log.replace(f"tile/{tile.path}", hashes)
         child = subtree_hash(hashes)
     async with open_node(data, LogSource(log)) as node:
-        with pytest.raises(SumdbError, match=f"{tiles[-1].path} is not the one"):
+        with pytest.raises(SumdbError, match=f"{tiles[-1].path} does not match"):
             await node.lookup(TOML)
         assert node.held_proof(TOML) is None
         for tile in tiles:

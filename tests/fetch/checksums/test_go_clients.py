@@ -141,7 +141,7 @@ async def test_offline_a_newer_client_without_its_tiles_gets_a_clear_error(
         client.latest = source.log.head()
         install_client(client, tmp_path, tmp_path)
         source.online = False
-        with pytest.raises(BuildFails, match=r"size 1101 .*offline"):
+        with pytest.raises(BuildFails, match=r"size 1101\b.*offline"):
             await client.lookup(lookup_path(TOML))
         assert "1101" in str(node.statistics().problem)
 

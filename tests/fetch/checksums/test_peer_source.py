@@ -147,7 +147,7 @@ async def test_an_upstream_that_shows_a_fork_is_the_end_and_no_peer_is_asked(pai
 
 
 async def test_what_nobody_has_fails_with_the_reason_of_the_upstream(pair: Pair) -> None:
-    with pytest.raises(Unavailable, match=r"offline; no help from peers \(1 asked\)"):
+    with pytest.raises(Unavailable, match=r"offline.*tried 1 peer"):
         await pair.asker.prove(OTHER)
     assert not pair.room.blamed  # to have nothing is no fault
 
@@ -592,7 +592,7 @@ async def test_a_bundle_that_proves_nothing_is_the_peers_fault(pair: Pair, log: 
     bundle = ATTACKS[attack](question, pair.giver.reply(question))
     assert isinstance(bundle, RecordBundle)
     pair.room.away.add("giver")
-    with pytest.raises(PeerError, match="proves nothing") as caught:
+    with pytest.raises(PeerError, match="invalid proof") as caught:
         await pair.asker.receive(TOML, bundle, "giver")
     assert caught.value.node_id == "giver"
     assert pair.asker.held_proof(TOML) is None

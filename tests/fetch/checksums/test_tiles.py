@@ -42,7 +42,7 @@ async def test_data_tiles_are_passed_on_once_each_record_is_proven(data: Path, s
 async def test_an_endless_answer_is_cut_short(data: Path, source: LogSource) -> None:
     source.log.replace("tile/8/data/", bytes(MAX_DATA_TILE + 1))
     async with open_node(data, source) as node:
-        with pytest.raises(SumdbError, match=f"more than {MAX_DATA_TILE}"):
+        with pytest.raises(SumdbError, match=f"limit of {MAX_DATA_TILE}"):
             await node.tile("8/data/001")
 
 
