@@ -233,6 +233,8 @@ async def test_get_says_what_it_could_not_have(world: World, up: subprocess.Pope
     assert got.err.count("cannot download example.com/greet@v1.9.9") == 1, "once, and not for each file"
     assert "\\n" not in got.err
     assert "example.com/none@latest" in got.err
+    failure = row((await world.p2pmods("status")).out.replace("ago  ", "ago\n"), "example.com/greet@v1.9.9")
+    assert failure.startswith(f"not found ({world.upstream.url}: 404")
     for wrong in (
         "greet",
         "example.com/greet/v2@v9.9.9",

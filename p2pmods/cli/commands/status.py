@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from p2pmods.cli.any_node import node_of
 from p2pmods.cli.context import NoStore, data_directory
 from p2pmods.cli.disk_check import DISK_HINT
+from p2pmods.cli.failure_report import display_name
 from p2pmods.cli.last_line import missing_text, origins
 from p2pmods.cli.mesh_text import mesh_advice, mesh_rows, source_name, start_hint
 from p2pmods.cli.output import (
@@ -72,7 +73,8 @@ def human(report: dict[str, Any], data: Path) -> list[str]:
         "Node": _node(report, data),
         "Cache": _cache(report),
         "Network": _network(report) if report["api"] else [],
-        "Traffic": _traffic(report),
+        "Traffic (all time)": _traffic(report),
+        "Today": _today(report.get("today")),
     }
     problems = _problems(report)
     footer = [
@@ -165,16 +167,16 @@ def _private(private: dict[str, Any] | None) -> list[tuple[str, str]]:
 
 def _traffic(report: dict[str, Any]) -> list[tuple[str, str]]:
     served = [f"{_amount(one)} from {source_name(kind)}" for kind, one in report["traffic"].items() if one["files"]]
-    rows = labeled("Served to builds", served or ["nothing yet"])
-    if today := report.get("today"):  # Older nodes do not report it.
-        peers, local = today["peer"]["bytes"], today["store"]["bytes"] + today["module-cache"]["bytes"]
-        share = f" ({size(peers)} came from peers)" if peers else ""
-        saved = f"{size(peers + local)} of upstream downloads{share}" if peers + local else "nothing yet"
-        rows.append(("Saved today", saved))
-    rows.append(("Sent to peers", _amount(report["given"])))
-    if received := report["mesh"].get("received"):
-        rows.append(("Received from peers", f"{_amount(received)} since the node started"))
-    return rows
+    return [*labeled("Served to builds", served or ["nothing yet"]), ("Sent to peers", _amount(report["given"]))]
+
+
+def _today(today: dict[str, Any] | None) -> list[tuple[str, str]]:
+    """Say how much did not have to be downloaded from upstream since midnight. Older nodes send None."""
+    if not today:
+        return []
+    peers, local = today["peer"]["bytes"], today["store"]["bytes"] + today["module-cache"]["bytes"]
+    saved = f"{size(peers + local)} ({size(peers)} from peers, {size(local)} from the cache)"
+    return [("Downloads saved", saved)] if peers + local else []
 
 
 def _amount(traffic: dict[str, int]) -> str:
@@ -215,13 +217,21 @@ def _commands(commands: list[dict[str, Any]]) -> list[str]:
 def _failures(failures: list[dict[str, Any]]) -> list[str]:
     if not failures:
         return []
-    rows = [
-        (ago(one["at"]), printable(one["name"]), split_hint(one["hint"] or one["verdict"], 300)[0])
-        for one in reversed(failures[-MAX_SHOWN:])
-    ]
+    newest: dict[str, dict[str, Any]] = {}  # One row per module version, however many of its files failed.
+    for one in reversed(failures):
+        newest.setdefault(display_name(one["name"]).removesuffix("/go.mod"), one)
+    rows = [(ago(one["at"]), name, _cause(one)) for name, one in list(newest.items())[:MAX_SHOWN]]
     head, *lines = table([("TIME", "REQUEST", "ERROR"), *rows], indent="  ")
     advice = hint_lines(*(printable(one.get("advice", "").removeprefix("hint: "), 300) for one in failures))
     return ["", "Recent failures", head, *map(FailureLine, lines), *advice]
+
+
+def _cause(failure: dict[str, Any]) -> str:
+    """Return the node's explanation, or else the verdict and the answer of the last source that was tried."""
+    if failure["hint"] or not failure["tried"]:
+        return split_hint(failure["hint"] or failure["verdict"], 300)[0]
+    source, reason = failure["tried"][-1]
+    return f"{printable(failure['verdict'])} ({printable(source)}: {split_hint(reason, 300)[0]})"
 
 
 def _alarms(alarms: list[dict[str, Any]]) -> list[str]:
