@@ -9,8 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
-from p2pmods.fetch.outcome import FailureVerdict
-from p2pmods.fetch.prefix_probes import find_probes, may_be_probe
+from p2pmods.fetch.prefix_probes import find_probes
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.trust.evidence import SourceKind
 
@@ -204,25 +203,6 @@ class Tally:
     def _telling(self, files: Collection[FileKey], missing: dict[str, dict[str, Any]]) -> list[dict[str, Any]]:
         """Return the failures without the path prefixes that `go` probed while looking for a package's module."""
         found = [*(str(key) for key in files if key.kind is FileKind.INFO), *self._listings.copy()]
-        probes = find_probes({name: failure["reason"] for name, failure in missing.items()}, found)
-        targets, failed_paths = self._targets.copy(), set(map(_path_of, missing))
-
-        def is_probe_for_target(name: str, reason: str) -> bool:
-            """`go` probes the prefixes of a target even if it gets the target itself from its cache or from Git."""
-            path = _path_of(name)
-            longer = {target for target in targets if target.startswith(f"{path}/")}
-            if not longer or path in targets or not may_be_probe(name):
-                return False
-            is_unavailable_version = reason == FailureVerdict.UNAVAILABLE and name.endswith(".info")
-            return reason == FailureVerdict.NOT_FOUND or (is_unavailable_version and longer.isdisjoint(failed_paths))
-
-        return [
-            failure
-            for name, failure in missing.items()
-            if name not in probes and not is_probe_for_target(name, failure["reason"])
-        ]
-
-
-def _path_of(name: str) -> str:
-    """Return the module path in the name of a file, a version list or a query."""
-    return name.partition("@")[0].removesuffix("/")
+        causes, targets = {name: failure["reason"] for name, failure in missing.items()}, self._targets.copy()
+        probes = find_probes(causes, found, lambda _name: targets)
+        return [failure for name, failure in missing.items() if name not in probes]
