@@ -16,7 +16,7 @@ import httpx
 from p2pmods.cli.commands.get import CONNECT_DEADLINE, FAILED, fetched, note_failures
 from p2pmods.cli.context import data_directory_of_flags, load
 from p2pmods.cli.module_counts import count_parts, count_text, joined
-from p2pmods.cli.output import say, size
+from p2pmods.cli.output import say, size, warn
 from p2pmods.cli.progress import progress
 from p2pmods.cli.proxy_tree import ProxyTree
 from p2pmods.cli.sessions import reason_of
@@ -123,7 +123,7 @@ def export(flags: Mapping[str, object], directory: Path, targets: list[str]) -> 
     if private:
         more = f" and {len(private) - MAX_SHOWN} more" if len(private) > MAX_SHOWN else ""
         names = ", ".join(map(str, private[:MAX_SHOWN]))
-        say(f"warning: anyone with access to the directory can read these private modules: {names}{more}")
+        warn(f"anyone with access to the directory can read these private modules: {names}{more}")
     note_failures(failed, report["missing"], action="export", is_offline=found.is_offline)
     return FAILED if failed else 0
 
