@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from p2pmods.api import tally
@@ -78,8 +80,8 @@ def test_what_is_above_the_module_that_was_found_or_is_known_is_a_guess_though_n
     found = ("go.example/x/text/@v/list",)
     assert missing(session(lists, listings=found, verdict=FailureVerdict.UNAVAILABLE)) == []
     one = session(lists, verdict=FailureVerdict.UNAVAILABLE)
-    assert missing(one) == lists
-    hint = "the newest version known, v1.1.0, is not held here; the newest that is held is v1.0.0"
+    assert missing(one) == lists[1:]
+    hint = "the latest version, v1.1.0, is not cached"
     one.record_failure(FetchFailed(found[0], FailureVerdict.UNAVAILABLE, [], hint))
     assert missing(one) == [found[0]]
 
@@ -96,3 +98,29 @@ def test_a_list_that_was_answered_later_is_not_missing() -> None:
 def test_the_lists_that_a_session_remembers_are_bounded() -> None:
     lists = (*(f"other.example/a{n}/@v/list" for n in range(tally.MAX_LISTINGS)), "go.example/x/text/@v/list")
     assert missing(session(["go.example/x/@v/list"], listings=lists)) == ["go.example/x/@v/list"]
+
+
+@pytest.mark.parametrize("verdict", [FailureVerdict.NOT_FOUND, FailureVerdict.UNAVAILABLE])
+def test_prefixes_of_a_target_that_go_already_has_are_not_missing(verdict: FailureVerdict) -> None:
+    run = Tally()
+    command = Tally(above=run)
+    command.record_failure(FetchFailed("go.example/x@v1.0.0.info", verdict, []))
+    assert missing(run) == ["go.example/x@v1.0.0.info"]
+    command.record_targets(["go.example/x/text/...@v1.0.0"])
+    assert missing(command) == missing(run) == []
+
+
+def test_only_requested_zips_count_as_downloads() -> None:
+    bare, prefetched, probed = (ModuleVersion(f"go.example/{name}", "v1.0.0") for name in "abc")
+    one = Tally()
+    for kind in FileKind:
+        one.record(replace(served(SUB, kind), source=SourceKind.PEER, giver=f"sender of {kind}"), pinned=False)
+    one.record(served(bare, FileKind.MOD), pinned=False)
+    one.record(served(probed, FileKind.INFO), pinned=False)
+    one.record_ahead(served(prefetched, FileKind.ZIP))
+    report = one.report()
+    assert report["modules"] == 3
+    assert report["zips"] == {"count": 1, "sources": {"peer": 1}, "peers": 1, "private": 0, "unproven": 0}
+    assert report["go_mods"] == {"count": 1, "sources": {"store": 1}, "peers": 0, "private": 0, "unproven": 0}
+    assert one.brief()["zips"] == {"count": 1, "sources": {"peer": 1}, "peers": 1}
+    assert one.progress()["zip_count"] == 1

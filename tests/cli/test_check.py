@@ -102,6 +102,20 @@ def test_what_go_needs_and_has_would_build(project: Project, check: Any) -> None
     assert f"{A}.zip" in report["here"]
 
 
+def test_the_report_counts_modules_apart_from_bare_go_mod_files(
+    project: Project, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(checkcmd, "find_go", lambda _environ: None)
+    with (project.root / "go.sum").open("a") as file:
+        file.write(project.sums[C].splitlines()[1])
+    project.peer_files.remove(A)
+    project.peer_files.remove(C)
+    assert checkcmd.check(project.root, None, as_json=False) == 1
+    lines = capsys.readouterr().out.splitlines()
+    assert "1 of 2 modules and 1 go.mod file are missing" in lines[0]
+    assert [line.strip() for line in lines[1:3]] == [A, f"{C}/go.mod"]
+
+
 def test_a_line_of_go_sum_that_no_build_uses_does_not_count(project: Project, check: Any) -> None:
     with (project.root / "go.sum").open("a") as file:
         file.write(project.sums[C].replace("v1.0.0", "v0.9.0"))
@@ -242,9 +256,9 @@ def test_a_checksum_record_that_is_not_held_is_missing_too(
     project.write("go.work", "go 1.21\n\nuse .\n")  # then go would look up what go.sum lacks
     assert checkcmd.check(project.root, None, as_json=False) == 1
     said = capsys.readouterr().out
-    assert "NOT build with everything outside gone; go says:" in said
-    assert f"p2pmods get {project.root}" in said
-    assert " fetches what is missing" in said
+    assert "Not ready to build offline" in said
+    assert "verifying go.mod" in said
+    assert re.fullmatch(f"hint: .*p2pmods get {re.escape(str(project.root))}.*", said.splitlines()[-1])
 
 
 @pytest.mark.posix("symbolic links")
@@ -283,9 +297,11 @@ def test_without_a_go_command_the_go_sum_decides_and_this_is_said(
 ) -> None:
     monkeypatch.setattr(checkcmd, "find_go", lambda _environ: None)
     assert checkcmd.check(project.root, None, as_json=False) == 0
-    assert "there is no go command, so the go.sum decided" in capsys.readouterr().out
+    said = capsys.readouterr().out
+    assert "2 modules are cached" in said
+    assert "Only go.sum was checked" in said
     project.require(A, B, C, sums=(A, B))
-    with pytest.raises(UserError, match=f"requires {C}, which go.sum lacks"):
+    with pytest.raises(UserError, match=f"missing go.sum entry for {C}"):
         checkcmd.check(project.root, None, as_json=False)
     project.write("vendor/modules.txt", "")
     assert checkcmd.check(project.root, None, as_json=False) == 0

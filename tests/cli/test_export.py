@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import sqlite3
 from contextlib import closing
 from typing import TYPE_CHECKING, Self
@@ -92,8 +93,8 @@ async def test_go_builds_elsewhere_with_the_line_in_the_note(
 ) -> None:
     done = await world.p2pmods("export", stick, cwd=world.project(GREET, COLOUR))
     assert done.status == 0, done.err
-    assert "has 2 modules" in done.out
-    line = next(line for line in (stick / "HOW-TO-BUILD.txt").read_text().splitlines() if line.startswith("Linux"))
+    assert "Exported 2 modules" in done.out
+    line = next(line for line in (stick / "HOW-TO-BUILD.txt").read_text().splitlines() if "Linux" in line)
     project = app(world, GREET)
     asked = len(world.upstream.requests)
     await elsewhere.build(go_command, project, line.partition(":  ")[2], stick)
@@ -134,13 +135,17 @@ async def test_a_go_command_that_knows_an_older_export_accepts_the_next(
 
 async def test_what_is_there_and_right_is_not_written_again(world: World, stick: Path) -> None:
     project = world.project(GREET)
-    assert "3 files written, 0 there already" in (await world.p2pmods("export", stick, cwd=project)).out
+    assert "Unchanged" not in (await world.p2pmods("export", stick, cwd=project)).out
     before = contents(stick)
+    mod_file = stick / FileKey(GREET, FileKind.MOD).url_path
+    first_written = mod_file.stat()
+    assert re.search("Unchanged.*: 1 module", (await world.p2pmods("export", stick, cwd=project)).out)
     zip_file = stick / FileKey(GREET, FileKind.ZIP).url_path
     forged = bytes(zip_file.stat().st_size)
     zip_file.write_bytes(forged)
     again = await world.p2pmods("export", stick, cwd=project)
-    assert "1 file written, 2 there already" in again.out
+    assert "Unchanged" not in again.out
+    assert mod_file.stat().st_mtime_ns == first_written.st_mtime_ns
     assert contents(stick) == before
 
 
@@ -148,8 +153,8 @@ async def test_what_cannot_be_had_is_said_and_the_rest_is_there(world: World, st
     nowhere = ModuleVersion("example.com/nowhere", "v1.0.0")
     done = await world.p2pmods("export", stick, str(GREET), str(nowhere))
     assert done.status == 1
-    assert f"p2pmods: {nowhere}." in done.err
-    assert "has 1 module," in done.out
+    assert f"{nowhere}: not found" in done.err
+    assert "Exported 1 module (" in done.out
     assert (stick / FileKey(GREET, FileKind.ZIP).url_path).is_file()
 
 
@@ -159,8 +164,7 @@ async def test_a_disk_without_room_is_refused_before_anything_is_written(
     monkeypatch.setattr("shutil.disk_usage", lambda _: type("Usage", (), {"free": 1000}))
     done = await world.p2pmods("export", stick, str(GREET))
     assert done.status == 1
-    assert done.err.count("\n") == 1
-    assert "has 1.0 kB free, and what is missing there needs " in done.err
+    assert re.fullmatch("p2pmods: not enough space .* 1.0 kB free\nhint: .*\n", done.err)
     assert contents(stick) == {}
 
 
@@ -168,9 +172,10 @@ async def test_a_node_elsewhere_takes_it_in_and_serves_it(world: World, elsewher
     await world.p2pmods("export", stick, cwd=world.project(GREET, COLOUR))
     taken = await elsewhere.p2pmods("import", stick, "--offline")
     assert taken.status == 0, taken.err
-    assert taken.out.startswith("6 files taken in, ")
+    assert taken.out.startswith("Imported 2 modules (")
     again = await elsewhere.p2pmods("import", stick, "--offline")
-    assert again.out == "0 files taken in, 0 B · 6 were here\n"
+    assert again.out.startswith("Imported 0 modules")
+    assert "Already cached: 2 modules" in again.out
     why = json.loads((await elsewhere.p2pmods("why", str(GREET), "--json")).out)
     assert {file["name"]: file["proven"] for file in why["files"]} == {"info": False, "mod": True, "zip": True}
     assert {(file["source"]["kind"], file["source"]["id"]) for file in why["files"]} == {("import", str(stick))}
@@ -187,7 +192,7 @@ async def test_an_import_serves_a_build_offline(
         "run", "--offline", "--", str(go_command), "build", "-mod=mod", ".", cwd=project, GOFLAGS="-modcacherw"
     )
     assert built.status == 0, built.err
-    assert "1 module from this machine (" in built.err
+    assert "1 module from the local cache (" in built.err
 
 
 async def test_a_toolchain_comes_with_its_record_and_is_refused_without(
@@ -201,10 +206,10 @@ async def test_a_toolchain_comes_with_its_record_and_is_refused_without(
     sumdb = stick / "sumdb"
     sumdb.rename(stick / "elsewhere")
     refused = await elsewhere.p2pmods("import", stick, "--offline")
-    assert f"p2pmods: {toolchain}." in refused.err
-    assert "a toolchain is served only with its proof" in refused.err
+    assert f"cannot import {toolchain}:" in refused.err
+    assert "cannot verify the toolchain" in refused.err
     (stick / "elsewhere").rename(sumdb)
-    assert (await elsewhere.p2pmods("import", stick, "--offline")).out.startswith("3 files taken in, ")
+    assert (await elsewhere.p2pmods("import", stick, "--offline")).out.startswith("Imported 1 module (")
 
 
 async def test_forged_bytes_are_refused_in_one_line_and_the_rest_is_taken(
@@ -215,10 +220,11 @@ async def test_forged_bytes_are_refused_in_one_line_and_the_rest_is_taken(
     (stick / FileKey(GREET, FileKind.ZIP).url_path).write_bytes(bad)
     taken = await elsewhere.p2pmods("import", stick, "--offline")
     assert taken.status == 1
-    assert taken.out.startswith("5 files taken in, ")
+    assert taken.out.startswith("Imported 1 module (")
+    assert "Rejected: 1 module" in taken.out
     assert taken.err.count("\n") == 1
-    assert taken.err.startswith(f"p2pmods: {GREET}.zip: its bytes hash to h1:")
-    assert "the checksum database says h1:" in taken.err
+    assert taken.err.startswith(f"p2pmods: cannot import {GREET}: checksum mismatch")
+    assert world.sums[GREET].split()[2] in taken.err
 
 
 async def test_what_nothing_proves_is_for_builds_whose_go_sum_names_it(
@@ -227,16 +233,15 @@ async def test_what_nothing_proves_is_for_builds_whose_go_sum_names_it(
     secret = {"P2PMODS_PRIVATE": GREET.path, "P2PMODS_NO_PROXY": ""}
     done = await world.p2pmods("export", stick, cwd=world.project(GREET, COLOUR), **secret)
     assert done.status == 0, done.err
-    assert done.out.splitlines()[1] == f"private modules are on it, for whoever has it: {GREET}"
+    assert re.search(f"warning: .*private modules: {GREET}$", done.err)
     assert "GONOPROXY=none" in (stick / "HOW-TO-BUILD.txt").read_text()
     assert not [name for name in contents(stick) if name.startswith("sumdb/") and "greet" in name]
     taken = await elsewhere.p2pmods("import", stick, "--offline", **secret)
-    assert "2 for builds whose go.sum names them" in taken.out
+    assert re.search("Unverified.*go.sum.*: 1 module", taken.out)
     others = await elsewhere.p2pmods("get", str(GREET), "--offline", **secret)
     assert others.status == 1
-    pinned = await elsewhere.p2pmods("get", world.project(GREET) / "go.sum", "--offline", **secret)
-    assert f"{GREET}.zip" not in pinned.err
-    assert f"{GREET}.mod" not in pinned.err
+    pinned = await elsewhere.p2pmods("get", world.project(GREET) / "go.sum", "--offline", "--json", **secret)
+    assert {f"{GREET}.zip", f"{GREET}.mod"}.isdisjoint(one["name"] for one in json.loads(pinned.out)["failed"])
 
 
 async def test_a_private_module_counts_if_somebody_signed_it_whom_the_settings_name(
@@ -247,7 +252,7 @@ async def test_a_private_module_counts_if_somebody_signed_it_whom_the_settings_n
     zip_line, mod_line = world.sums[GREET].splitlines()
     colleague, anybody = Ed25519PrivateKey.generate(), Ed25519PrivateKey.generate()
     trusting = {**private, "P2PMODS_SIGNERS": node_id(colleague)}
-    for key, told in ((anybody, "0 files taken in, 0 B · 2 for builds"), (colleague, "3 files taken in, ")):
+    for key, told in ((anybody, "Imported 0 modules (0 B).\nUnverified"), (colleague, "Imported 1 module")):
         signed = sign_manifest(Manifest(GREET, mod_line.split()[2], zip_line.split()[2]), key)
         (stick / manifest_name(GREET)).write_bytes(signed.note)
         taken = await elsewhere.p2pmods("import", stick, "--offline", **trusting)
@@ -262,13 +267,13 @@ async def test_links_on_the_disk_lead_nowhere(world: World, elsewhere: Elsewhere
     outside.mkdir()
     (stick / "example.com").symlink_to(outside)
     refused = await world.p2pmods("export", stick, str(GREET))
-    assert (refused.status, refused.err.count("\n")) == (1, 1)
-    assert "a symbolic link or file stands where a directory must be" in refused.err
+    assert refused.status == 1
+    assert "symbolic link" in refused.err
     assert not list(outside.iterdir())
     (outside / "greet" / "@v").mkdir(parents=True)
     (outside / "greet" / "@v" / "v1.0.0.mod").write_text("module example.com/greet\n")
     nothing = await elsewhere.p2pmods("import", stick, "--offline")
-    assert nothing.err == f"p2pmods: there are no modules in {stick}: name the directory of the export\n"
+    assert nothing.err.startswith(f"p2pmods: no modules found in {stick}\nhint: ")
 
 
 async def test_a_disk_that_is_pulled_out_ends_the_import_and_what_came_is_kept(
@@ -285,7 +290,7 @@ async def test_a_disk_that_is_pulled_out_ends_the_import_and_what_came_is_kept(
     assert colour.is_file()
     gone = await elsewhere.p2pmods("import", stick, "--offline")
     assert gone.status == 1
-    assert gone.err == f"p2pmods: {stick} is gone; what came before is kept: import it again\n"
+    assert gone.err.startswith(f"p2pmods: cannot read {stick}: it disappeared")
     held = json.loads((await elsewhere.p2pmods("status", "--json")).out)["held"]
     assert held["modules"] == 1
 
@@ -296,7 +301,7 @@ class _Pull:
     def __init__(self, stick: Path) -> None:
         self.stick = stick
 
-    def progress(self, _doing: str, _total: int) -> Self:
+    def progress(self, _doing: str, _files: object) -> Self:
         return self
 
     def __enter__(self) -> Self:
@@ -305,7 +310,7 @@ class _Pull:
     def __exit__(self, *_: object) -> None:
         pass
 
-    def __call__(self, _count: int) -> None:
+    def __call__(self, _key: FileKey) -> None:
         if self.stick.exists():
             self.stick.rename(self.stick.with_name("pulled out"))
 

@@ -63,8 +63,8 @@ def test_get_waits_for_the_proofs_before_its_node_ends(
 
     monkeypatch.setattr(getcmd, "leased_node", leased_node)
     getcmd.get({}, ["example.com/a@v1.0.0"], as_json=True)
-    assert [path for path, _ in node.asked] == ["sessions", "allow", "fetch", "prove", "sessions/run-x", "ended"]
-    assert node.asked[3][1] == {"modules": ["example.com/a@v1.0.0"]}
+    assert [path for path, _ in node.asked][-4:] == ["fetch", "prove", "sessions/run-x", "ended"]
+    assert node.asked[-3][1] == {"modules": ["example.com/a@v1.0.0"]}
     assert json.loads(capsys.readouterr().out)["unproven"] == told
 
 
@@ -90,12 +90,12 @@ def test_a_name_too_long_to_be_asked_for_is_a_failure_like_any_other(
     assert {failure["reason"] for failure in json.loads(capsys.readouterr().out)["failed"]} == {"URL too long"}
 
 
-def test_a_terminal_sees_how_many_files_are_there_until_all_are(
+def test_a_terminal_sees_how_many_modules_are_there_until_all_are(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(getcmd, "leased_node", lambda _flags: contextlib.nullcontext(FakeNode(0, None)))
     monkeypatch.setattr("p2pmods.logs.may_rewrite_lines", lambda: True)
     getcmd.get({}, ["example.com/a@v1.0.0"], as_json=True)
     shown = capsys.readouterr().err.split(CLEAR_LINE)
-    assert shown[:5] == ["", *(f"fetching: {done} of 3 files" for done in range(4))]
-    assert not shown[-1].startswith("fetching")
+    assert [text for text in shown if " of " in text] == [f"downloading: {done} of 1 module" for done in range(2)]
+    assert not shown[-1].startswith("downloading")

@@ -89,7 +89,7 @@ def test_a_module_that_was_prefetched_can_be_used_offline(
     status, report = get(A)
     assert (status, report["failed"]) == (0, [])
     assert held(home) == {"a", "b", "c", "t"}
-    assert report["modules"] == 4
+    assert report["modules"] == report["zips"]["count"] == 4
     (home / "project" / "main.go").write_text('package main\n\nimport _ "example.com/a"\n\nfunc main() {}\n')
     offline = {"offline": True}
     assert runcmd.run(offline, ["go", "get", A], fresh=True) == 0
@@ -115,7 +115,7 @@ def test_without_a_go_command_the_go_mod_says_what_a_module_needs(
     monkeypatch.setattr(go_prefetch, "find_go_itself", lambda _environ: None)
     assert getcmd.get({}, [A], as_json=False) == 0
     assert held(home) == {"a", "b", "t"}
-    assert "there is no go command" in capsys.readouterr().err
+    assert "`go` command not found" in capsys.readouterr().err
 
 
 def test_get_of_a_project_brings_what_go_sum_does_not_list_yet(upstream: ModuleFiles, get: Any, home: Path) -> None:

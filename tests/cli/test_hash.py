@@ -45,7 +45,7 @@ def test_a_zip_of_another_module_is_refused(zip_file: Path) -> None:
     done = p2pmods_here("hash", zip_file, "example.com/other@v1.0.0")
     assert done.status == 1
     assert done.out == ""
-    assert "refused" in done.err
+    assert "invalid module zip" in done.err
 
 
 @pytest.mark.parametrize("content", [b"", b"PK", b"<html>login</html>" * 100])

@@ -23,7 +23,7 @@ async def test_get_says_soon_that_there_is_no_network_and_ends_after_the_first_w
         project = world.project(GREET)
         ended = await world.p2pmods("get", ".", cwd=project, P2PMODS_UPSTREAM=url_of(dead))
     assert ended.status == 1
-    assert "p2pmods: no network, and no colleague is there\n" in ended.err
+    assert "p2pmods: offline, no peers" in ended.err
 
 
 async def test_nothing_is_called_online_before_it_was_asked(home: Path) -> None:
@@ -31,7 +31,7 @@ async def test_nothing_is_called_online_before_it_was_asked(home: Path) -> None:
     async with world.upstream.running():
         with world.started("up") as node:
             await trio.to_thread.run_sync(read_until, node, "ready")
-            assert "not asked yet" in (await world.p2pmods("status")).out
-            assert "not asked yet" in (await world.p2pmods("doctor")).out
+            assert "not contacted yet" in (await world.p2pmods("status")).out
+            assert "not contacted yet" in (await world.p2pmods("doctor")).out
             assert (await world.p2pmods("get", f"{GREET}")).status == 0
             assert "online" in (await world.p2pmods("status")).out

@@ -67,13 +67,13 @@ async def office(home: Path, go_command: Path) -> AsyncIterator[Office]:
 async def test_what_a_swarm_shares_comes_through_the_node_with_nothing_set(office: Office) -> None:
     download = ("run", "--fresh", "--", "go", "mod", "download", str(SECRET))
     past = await office.types(*download)
-    assert (past.status, past.err.splitlines()[-1]) == (0, "p2pmods: no module was needed from here"), past
+    assert (past.status, past.err.splitlines()[-1]) == (0, "p2pmods: no modules downloaded"), past
     await office.shares(SECRET.path)
     through = await office.types(*download)
     assert through.status == 0, through.err
     assert "1 module from version control" in through.err.splitlines()[-1]
     held = await office.types(*download, GIT_CONFIG_COUNT="0", GIT_ALLOW_PROTOCOL="none")
-    assert "1 module from this machine" in held.err.splitlines()[-1]
+    assert "1 module from the local cache" in held.err.splitlines()[-1]
 
 
 @pytest.mark.go
@@ -82,9 +82,8 @@ async def test_who_has_no_access_reads_what_git_says(office: Office) -> None:
     elsewhere = f"url.file://{office.world.home}/elsewhere/.insteadOf"
     denied = await office.types("run", "--", "go", "mod", "download", str(SECRET), GIT_CONFIG_KEY_0=elsewhere)
     assert denied.status == 1
-    said = denied.err.splitlines()[-1]
-    assert said.startswith(f"p2pmods: missing {SECRET}.info: not found")
-    assert said.endswith("does not appear to be a git repository)")
+    _, _, report = denied.err.partition(f"p2pmods: cannot download {SECRET}: not found")
+    assert "does not appear to be a git repository" in report, denied.err
 
 
 @pytest.mark.go

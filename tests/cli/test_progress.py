@@ -102,7 +102,7 @@ async def test_who_interrupts_a_command_is_not_told_that_it_failed(world: World)
 async def test_get_shows_how_far_it_is(world: World) -> None:
     world.upstream.fault(".zip", faults.hang())
     terminal = Terminal(world, "get", str(GREET))
-    await trio.to_thread.run_sync(terminal.read_until, "fetching: 2 of 3 files")
+    await trio.to_thread.run_sync(terminal.read_until, "downloading: 0 of 1 module")
     terminal.process.send_signal(signal.SIGTERM)
     assert terminal.process.wait(DEADLINE) == 128 + signal.SIGTERM
 
@@ -120,7 +120,7 @@ def test_the_last_line_of_a_fresh_run_comes_before_its_cache_is_removed(
     monkeypatch.setattr(scratch, "remove_tree", look_and_remove)
     env = World(home).env | {"P2PMODS_UPSTREAM": "off"}
     done = p2pmods_here("run", "--fresh", "--", sys.executable, "-c", "", env=env)
-    assert said == [done.err] == ["p2pmods: no module was needed from here\n"]
+    assert said == [done.err] == ["p2pmods: no modules downloaded\n"]
 
 
 def test_the_last_row_is_left_to_a_program_that_takes_the_whole_terminal(

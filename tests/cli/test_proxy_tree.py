@@ -26,7 +26,7 @@ def failing(code: int) -> object:
 
 
 def test_a_disk_that_is_not_plugged_in_is_not_made_up(tmp_path: Path) -> None:
-    with pytest.raises(UserError, match="plug the disk in, or make it"):
+    with pytest.raises(UserError, match="no such directory\nhint: connect the disk"):
         ProxyTree(tmp_path / "stick")
     assert not (tmp_path / "stick").exists()
 
@@ -44,7 +44,7 @@ def test_a_file_is_there_whole_or_as_it_was(tmp_path: Path, monkeypatch: pytest.
     tree = ProxyTree(tmp_path)
     tree.write("a.com/@v/v1.0.0.mod", [b"old"])
     monkeypatch.setattr(fs, "write_all", failing(errno.ENOSPC))
-    with pytest.raises(UserError, match="takes no more: No space left on device; export again goes on"):
+    with pytest.raises(UserError, match=r"No space left on device\nhint: .*resume"):
         tree.write("a.com/@v/v1.0.0.mod", [b"new"])
     assert contents(tmp_path) == {"a.com/@v/v1.0.0.mod": b"old"}
 
@@ -58,7 +58,7 @@ def test_what_was_pulled_out_is_not_continued_on_the_systems_disk(tmp_path: Path
         tree.write("a.com/@v/list", [b"v1.0.0"])
         (tmp_path / "stick").unlink()
         for _ in range(2):  # without the mount point, and with it
-            with pytest.raises(UserError, match="takes no more: it was pulled out; export again"):
+            with pytest.raises(UserError, match=r"disconnected\nhint: .*resume"):
                 tree.write("a.com/@v/list", [b"v1.0.1"])
             (tmp_path / "stick").mkdir(exist_ok=True)
     assert contents(tmp_path / "stick") == {}
@@ -70,10 +70,10 @@ def test_fat_is_named_when_it_cannot_hold_a_name(tmp_path: Path, monkeypatch: py
     stick.mkdir()
     tree = ProxyTree(stick)
     monkeypatch.setattr(fs, "make_directories", lambda *_, **__: failing(code)())  # type: ignore[operator]
-    with pytest.raises(UserError, match="cannot hold sumdb/sum" if code == errno.EINVAL else "it was pulled out"):
+    with pytest.raises(UserError, match=r"FAT .* sumdb/sum" if code == errno.EINVAL else "disconnected"):
         tree.write("sumdb/sum.example:8443/latest", [b"head"])  # nothing else is there
     (stick / "HOW-TO-BUILD.txt").touch()
-    with pytest.raises(UserError, match="it is FAT or exFAT, and cannot hold sumdb/sum"):
+    with pytest.raises(UserError, match=r"FAT .* sumdb/sum"):
         tree.write("sumdb/sum.example:8443/latest", [b"head"])
 
 
@@ -126,5 +126,5 @@ def test_only_what_can_be_a_module_is_looked_at(tmp_path: Path) -> None:
         (tmp_path / name).write_bytes(b"")
     (tmp_path / "a.com" / "loop").symlink_to(tmp_path)
     assert list(map(str, ProxyTree(tmp_path).module_files())) == ["a.com/Big@v1.0.0.mod"]
-    with pytest.raises(UserError, match="holds millions of files: name the directory with the modules"):
+    with pytest.raises(UserError, match="too many files"):
         ProxyTree(tmp_path).module_files(most=5)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import stat
 import subprocess
 from typing import TYPE_CHECKING, Any
@@ -162,25 +163,26 @@ def tagged(repository: Path) -> None:
 
 
 REFUSED: dict[str, tuple[Callable[[Path], None], str, str]] = {
-    "no go.mod": (without_go_mod, "v1.0.0", "no go.mod here"),
-    "not committed": (dirty, "v1.0.0", "lib.go and 1 more file not committed: commit first"),
-    "v2 without /v2": (nothing, "v2.0.0", "for v2 the module line of go.mod ends in /v2"),
-    "no version": (nothing, "1.0.0", "a version is like v1.2.3"),
-    "short version": (nothing, "v1.0", "that would be v1.0.0"),
-    "other commit": (nothing, "v0.0.0-20260101000000-abcdefabcdef", "is not the last commit: for that it ends in"),
-    "two cases": (two_cases, "v1.0.0", "equal to another but for case"),
+    "no go.mod": (without_go_mod, "v1.0.0", "no go.mod file"),
+    "not committed": (dirty, "v1.0.0", "uncommitted changes in lib.go and 1 more file"),
+    "v2 without /v2": (nothing, "v2.0.0", "hint: add /v2"),
+    "no version": (nothing, "1.0.0", "such as v1.2.3"),
+    "short version": (nothing, "v1.0", "should be v1.0.0"),
+    "other commit": (nothing, "v0.0.0-20260101000000-abcdefabcdef", "does not match the last commit"),
+    "two cases": (two_cases, "v1.0.0", "ignoring case"),
     "forbidden name": (forbidden_name, "v1.0.0", "aux.go"),
-    "changed go.mod": (marked_go_mod, "v1.0.0", "add `go.mod -ident` there"),
-    "no host": (nameless, "v1.0.0", "it is like git.example.com/team/lib"),
+    "changed go.mod": (marked_go_mod, "v1.0.0", "`go.mod -ident`"),
+    "no host": (nameless, "v1.0.0", "such as git.example.com/team/lib"),
 }
 
 
 @pytest.mark.parametrize("case", REFUSED)
-def test_what_go_would_not_take_is_refused_in_one_line(repository: Path, case: str) -> None:
+def test_what_go_would_not_take_is_refused_with_a_reason(repository: Path, case: str) -> None:
     change, version, reason = REFUSED[case]
     change(repository)
     ended = p2pmods_here("publish", version, env={"GOPRIVATE": "git.corp.example"}, cwd=repository)
-    assert (ended.status, ended.out, ended.err.count("\n")) == (1, "", 1)
+    assert (ended.status, ended.out) == (1, "")
+    assert re.fullmatch("p2pmods: .*\n(hint: .*\n)?", ended.err)
     assert reason in ended.err
 
 
@@ -191,13 +193,13 @@ def test_a_pseudo_version_is_that_of_the_last_commit(repository: Path) -> None:
         cwd=repository, env={**os.environ, **env}, capture_output=True, check=True, text=True,
     ).stdout[:27]  # fmt: skip
     assert h1_of(repository, f"v0.0.0-{stamp}").startswith("h1:")
-    for version, reason in ((f"v1.0.0-{stamp}", "without a tag"), (f"v1.0.1-0.{stamp}", "there is no tag v1.0.0")):
+    for version, reason in ((f"v1.0.0-{stamp}", f"use v0.0.0-{stamp}"), (f"v1.0.1-0.{stamp}", "no tag v1.0.0")):
         assert reason in p2pmods_here("publish", version, cwd=repository).err
     tagged(repository)
-    assert "has the tag v1.0.0" in p2pmods_here("publish", f"v1.0.1-0.{stamp}", cwd=repository).err
+    assert "is tagged v1.0.0" in p2pmods_here("publish", f"v1.0.1-0.{stamp}", cwd=repository).err
     write(repository, {"more.go": "package lib\n"})
     commit(repository)
-    assert "it ends in" in p2pmods_here("publish", f"v1.0.1-0.{stamp}", cwd=repository).err
+    assert "does not match the last commit" in p2pmods_here("publish", f"v1.0.1-0.{stamp}", cwd=repository).err
 
 
 def test_a_directory_in_no_repository_is_taken_as_it_is(home: Path) -> None:
@@ -205,23 +207,24 @@ def test_a_directory_in_no_repository_is_taken_as_it_is(home: Path) -> None:
     write(home / "plain", files)
     names = sorted(file.name for file in open_tree(home / "plain").files)
     assert names == [b".git2/c", b"a.go", b"go.mod"]
-    assert "in no git repository" in p2pmods_here("publish", "v0.0.0-20260101000000-abcdefabcdef", home / "plain").err
+    pseudo_version = "v0.0.0-20260101000000-abcdefabcdef"
+    assert "not in a Git repository" in p2pmods_here("publish", pseudo_version, home / "plain").err
     (home / "plain" / ".hg").mkdir()
-    assert "only git is understood" in p2pmods_here("publish", "v1.0.0", home / "plain").err
+    assert "only Git" in p2pmods_here("publish", "v1.0.0", home / "plain").err
 
 
 def test_600_mb_are_refused_before_they_are_read(home: Path) -> None:
     write(home / "large", {"go.mod": f"module {LIB}\n"})
     with (home / "large" / "blob").open("wb") as file:
         file.truncate(600 << 20)
-    assert "more than the 500 MB that Go allows" in p2pmods_here("publish", "v1.0.0", home / "large").err
+    assert "limit of 500 MB" in p2pmods_here("publish", "v1.0.0", home / "large").err
 
 
 def test_a_file_that_grows_meanwhile_is_noticed(home: Path) -> None:
     write(home / "plain", {"go.mod": f"module {LIB}\n", "log": "one\n"})
     tree = open_tree(home / "plain")
     write(home / "plain", {"log": "one\ntwo\n"})
-    with pytest.raises(UserError, match="log changed while it was read"), module_zip(tree, "v1.0.0"):
+    with pytest.raises(UserError, match="log changed"), module_zip(tree, "v1.0.0"):
         pass
 
 
@@ -274,20 +277,20 @@ async def test_a_published_module_builds_with_everything_outside_gone(
     with world.started("up", "--offline", **private) as node:
         await trio.to_thread.run_sync(read_until, node, "ready ")
         published = await world.p2pmods("publish", "v1.0.0", cwd=repository, **private)
-        assert (published.status, published.out.splitlines()[0]) == (0, f"published {LIB}@v1.0.0"), published.err
+        assert (published.status, published.out.splitlines()[0]) == (0, f"Published {LIB}@v1.0.0."), published.err
         assert "p2pmods swarm create NAME" in published.err
         again = await world.p2pmods("publish", "v1.0.0", cwd=repository, **private)
         assert (again.status, "with the same content" in again.out) == (0, True)
         write(repository, {"lib.go": "package lib // nothing else\n"})
         commit(repository)
         other = await world.p2pmods("publish", "v1.0.0", cwd=repository, **private)
-        assert (other.status, "publish the next one" in other.err) == (1, True)
+        assert (other.status, "publish a new version" in other.err) == (1, True)
         app = world.home / "app"
         write(app, {"go.mod": "module example.com/app\n\ngo 1.21\n"})
         # No main package: for that go would compile its whole runtime.
         write(app, {"app.go": f'package app\n\nimport lib "{LIB}"\n\nvar Text string = lib.Hello()\n'})
         typed = f"p2pmods run -- go get {LIB}@v1.0.0"
-        assert published.out.splitlines()[1].endswith(typed), "and that works, though no swarm shares the path"
+        assert published.out.splitlines()[-1].endswith(typed), "and that works, though no swarm shares the path"
         for command in (("get", f"{LIB}@v1.0.0"), ("build", ".")):
             ended = await world.p2pmods("run", "--", str(go_command), *command, cwd=app, **private)
             assert ended.status == 0, ended.err

@@ -31,7 +31,7 @@ async def test_a_script_over_two_modules_is_held_against_both_go_sums_and_not_it
         done = await world.p2pmods("run", "--", "sh", "-c", script, cwd=top)
         assert (done.status, done.err.partition(" (")[0]) == (0, "p2pmods: 2 modules from upstream")
         status = (await world.p2pmods("status")).out
-        assert re.findall(r"go mod download +(\S+) +1 module from upstream", status) == ["~/b", "~/a"]
+        assert re.findall(r"go mod download +(\S+) .* 1 module from upstream", status) == ["~/b", "~/a"]
 
 
 async def test_a_program_that_stays_keeps_its_session_and_the_node_until_it_ends(world):

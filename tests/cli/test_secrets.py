@@ -76,7 +76,7 @@ def test_no_command_shows_a_password_of_gos_settings(url: str, go_command: Path)
 @pytest.mark.go
 def test_what_go_reads_has_the_password(go_command: Path) -> None:
     go_env(go_command, "-w", f"GOPROXY={URLS[0]}")
-    assert "(… stands for what " in shown_by("setup")
+    assert "replace … with the credentials" in shown_by("setup")
     assert go_env(go_command, "GOPROXY") == f"http://{os.environ['P2PMODS_LISTEN']}|{URLS[0]}"
     commands = json.loads(shown_by("setup", "--print", "--json"))
     assert commands["undo"][:3] == ["p2pmods", "setup", "--undo"]
@@ -100,7 +100,7 @@ def test_the_token_that_opens_the_node_is_shown_by_no_command(go_command: Path) 
 
 @pytest.mark.parametrize("value", [*URLS, *REFUSED])
 def test_a_refused_setting_is_quoted_without_its_password(value: str) -> None:
-    assert "will not do" in shown_by("config", "--upstream", f"ftp://x.example,{value}")
+    assert "invalid value" in shown_by("config", "--upstream", f"ftp://x.example,{value}")
 
 
 async def test_a_node_keeps_the_secrets_of_its_upstream_to_itself(home: Path) -> None:
