@@ -86,12 +86,14 @@ async def test_what_lies_in_the_module_cache_is_held_and_said_to_lie_there(world
         lines = await trio.to_thread.run_sync(read_until, process, "ready ")
         assert row("\n".join(lines), "Go's module cache").startswith(f"{cache} (1 module, "), "a go.mod is no module"
         assert (await cached_modules(world, env)).startswith("1 (all served from Go's module cache, ")
-        assert (await world.p2pmods("get", str(GREET), str(NEWER), **env)).status == 0
+        assert (await world.p2pmods("get", str(NEWER), **env)).status == 0
+        assert (await cached_modules(world, env)).startswith("2 (1 of them served from Go's module cache, ")
+        assert (await world.p2pmods("get", str(GREET), **env)).status == 0
         running = await cached_modules(world, env)
         held = json.loads((await world.p2pmods("status", "--json", **env)).out)["held"]
     assert (held["modules"], held["module_cache"]["modules"], held["module_cache"]["files"]) == (2, 1, 1)
-    assert (held["zips"], held["module_cache"]["zips"]) == (1, 1)
-    assert running.startswith("2 (1 of them served from Go's module cache, ")
+    assert (held["zips"], held["module_cache"]["zips"]) == (2, 0)
+    assert running == "2"
     assert await cached_modules(world, env) == running  # from disk
     without = json.loads((await world.p2pmods("status", "--json", P2PMODS_MODULE_CACHE="off")).out)["held"]
     assert (without["modules"], without["module_cache"]) == (2, None)
