@@ -90,10 +90,13 @@ async def test_peer_dies_at_99_per_cent_of_a_body(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("said", "reason"),
     [
-        (encode_head(FrameKind.DATA, 1, 1 << 20), "frame of 1048576 bytes"),
+        (encode_head(FrameKind.DATA, 1, 1 << 20), "frame has 1048576 bytes"),
         (encode_frame(FrameKind.ANSWER, 5, b"x"), "not in progress"),
         (encode_head(99, 1, 4), "kind 99"),  # type: ignore[arg-type]
-        (encode_frame(FrameKind.STREAM, 1, LENGTH.pack(9) + HEAD) + encode_frame(FrameKind.END, 1), "announced as 9"),
+        (
+            encode_frame(FrameKind.STREAM, 1, LENGTH.pack(9) + HEAD) + encode_frame(FrameKind.END, 1),
+            "of the declared 9",
+        ),
     ],
 )
 async def test_protocol_violation_closes_the_link_with_a_reason(tmp_path: Path, said: bytes, reason: str) -> None:

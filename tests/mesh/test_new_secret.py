@@ -166,7 +166,7 @@ async def test_who_was_away_joins_by_the_new_line(world: World, room: Room) -> N
     answer = await bob.http.post(
         "/-/api/v1/swarms", json=stranger.to_json(), headers={"Authorization": f"Bearer {bob.secret}"}
     )
-    assert "another swarm office: nothing was changed" in answer.text
+    assert "cannot join team office" in answer.text
 
 
 async def test_after_a_crash_a_node_is_in_the_new_swarm(
@@ -214,8 +214,9 @@ async def test_what_cannot_be_done_changes_nothing(world: World, room: Room, wit
         headers={"Authorization": f"Bearer {ann.secret}"},
     )
     assert answer.status_code == 409
-    assert answer.text.count("\n") <= 1
-    assert "nothing was changed" in answer.text
+    problem = answer.text.strip().partition("\nhint: ")[0]
+    assert "\n" not in problem
+    assert ("not rotated" if without else "cannot rotate") in problem
     assert kept(ann).secret == OFFICE.secret
 
 

@@ -391,7 +391,7 @@ def open_session_body(private: Iterable[PrivateLists]) -> Any:
 async def test_what_the_setting_private_names_stays_closed_and_that_is_said(world: World, room: Room) -> None:
     ann, bob = await start_strangers(world, room, private="example.org/acme/widget")
     told = await join(ann, swarm=TEAM)
-    assert told["notes"] == ["example.org/acme/widget stays closed, for the setting `private` names it"]
+    assert told["notes"] == ["example.org/acme/widget is not shared, because it matches the `private` setting"]
     await join(bob, ann, swarm=TEAM)
     await wait_members(bob)
     assert await get_zip(bob, world) == 503
@@ -449,7 +449,8 @@ async def test_a_refused_swarm_changes_nothing(
     answer = await ann.http.post(
         "/-/api/v1/swarms", json=change(OFFICE.to_json()), headers={"Authorization": f"Bearer {ann.secret}"}
     )
-    assert (answer.status_code, "\n" in answer.text.strip()) == (status, False), answer.text
+    problem = answer.text.strip().partition("\nhint: ")[0]
+    assert (answer.status_code, "\n" in problem) == (status, False), answer.text
     assert (await ann.status())["swarms"] == before["swarms"]
 
 

@@ -86,7 +86,7 @@ async def test_credentials_are_never_used_for_peers(
 async def test_relay_needs_a_proof_without_credentials(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ProxyClient, "is_anonymous", lambda _client, _base: False)
     module = scene.next_version()
-    with pytest.raises(Unavailable, match="served only with its proof"):
+    with pytest.raises(Unavailable, match="cannot verify"):
         await bring(scene, module)
     assert scene.world.asked(module.version) == 0
     assert (await scene.ann.status())["held"]["files"] == 0

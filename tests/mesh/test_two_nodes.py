@@ -387,7 +387,7 @@ async def test_a_command_is_told_how_many_colleagues_and_strangers_gave_it_somet
         monkeypatch.setattr(mesh, "_is_close", lambda *_: False)
     await room.stop(ann)  # who has left was there all the same
     report = await bob.control("DELETE", f"sessions/{session['token']}")
-    assert report["givers"] == {"colleagues": int(not is_far), "strangers": int(is_far)}
+    assert report["givers"] == {"colleagues": int(not is_far), "strangers": int(is_far), "teammates": int(not is_far)}
 
 
 @pytest.mark.limits(search=SearchLimits(home_at_most=0.0))

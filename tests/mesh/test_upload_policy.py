@@ -71,7 +71,7 @@ def test_wifi_is_capped_and_ethernet_is_not(
 
 
 def test_weak_battery_stops_uploads_by_default() -> None:
-    assert why_not_give(AUTO, 49, metered=False) == "the battery is at 49 %"
+    assert why_not_give(AUTO, 49, metered=False) == "the battery is at 49%"
     for limit, charge in ((AUTO, 50), (AUTO, None), (OFF, 1), (SOME, 1)):
         assert why_not_give(limit, charge, metered=False) is None
 
@@ -143,7 +143,7 @@ async def test_paused_node_does_not_reveal_its_files(scene: Scene, how: str) -> 
         case "paused":
             await scene.ann.control("POST", "pause", {"paused": True})
         case _:
-            scene.mesh.policy.reluctance = "the battery is at 20 %"
+            scene.mesh.policy.reluctance = "the battery is at 20%"
     said = await answers()
     assert said[:3] == nothing[:3]
     assert said[3].locations == nothing[3].locations
@@ -182,7 +182,7 @@ async def test_node_reports_why_it_does_not_share(scene: Scene, monkeypatch: pyt
     await kept.look()
     assert await refused(scene.eve, scene.ann, GetFile(module.path, module.version, ZIP, 0)) == BUSY
     report = (await scene.ann.status())["mesh"]
-    assert report["reluctance"] == "the battery is at 20 %"
+    assert report["reluctance"] == "the battery is at 20%"
     assert not can_upload(scene)
     await kept.look()
     monkeypatch.setattr(upload_policy, "battery", lambda: None)
@@ -200,7 +200,7 @@ async def test_node_that_does_not_share_sends_no_pieces(scene: Scene) -> None:
     name = ObjectName(module.path, module.version, hashlib.sha256(scene.world.zips[module]).digest(), None)
     answer = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))
     await anext(answer)
-    scene.mesh.policy.reluctance = "the battery is at 20 %"
+    scene.mesh.policy.reluctance = "the battery is at 20%"
     assert await refused(scene.eve, scene.ann, GetPieces(name, 0, 1)) == BUSY
     await answer.discard()
     assert await refused(scene.eve, scene.ann, Follow(name, 0, scene.eve.record)) == BUSY

@@ -51,7 +51,7 @@ async def test_a_cooldown_counts_for_what_neighbours_name_too(world: World, room
     eve = await room.start("eve", ann, cooldown="7d")
     await wait_met(ann, eve)
     await wait_offered(eve)
-    assert "cooldown = 7d hides all versions" in (await eve.get(LIST)).text
+    assert "hides all versions" in (await eve.get(LIST)).text
 
 
 async def test_versions_unknown_to_the_database_are_not_listed(
