@@ -40,7 +40,7 @@ ENUMERATED = re.compile(r"(\.(state|kind|verdict|decided_by)|(checks|files)\[\]\
 # Which source answers first, and whether a peer has been probed yet, differs between runs. ENUMS covers these values.
 DEPENDS_ON_TIMING = re.compile(
     r"peers\[\]\.state =|\.source\.kind =|\.evidence\[\]\.(kind = )?(peer|upstream|pin|origin)"
-    r"|\.(failing\[\]|unreached\[\]|holders)\."
+    r"|\.((failing|unreached|served_to)\[\]|holders)\."
 )
 POSTED = ("clear", "prove", "verify", "rm", "allow", "check", "take", "fetch", "pause", "swarms", "rotate/a", "share")
 MALWARE = "SECURITY ERROR\nThe module proxy considers this module to be malicious"
@@ -57,7 +57,8 @@ def declared():
 
 
 def commands_of(command, path):
-    options = [one for one in command.get_params(click.Context(command)) if isinstance(one, click.Option)]
+    context = click.Context(command, **app.context_settings)
+    options = [one for one in command.get_params(context) if isinstance(one, click.Option)]
     flags = {name for one in options for name in (*one.opts, *one.secondary_opts)}
     yield f"command {path}"
     yield from (f"flag {path} {flag}" for flag in flags)

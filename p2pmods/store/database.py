@@ -135,7 +135,7 @@ def decoding() -> Iterator[None]:
     try:
         yield
     except (ValueError, TypeError, P2pmodsError) as error:
-        raise Damaged("a row") from error
+        raise Damaged("corrupt row") from error
 
 
 class Newer(StoreError):

@@ -112,7 +112,7 @@ def _read_marks(connection: sqlite3.Connection) -> list[Mark]:
     marks = []
     for *values, seal in connection.execute("SELECT * FROM marks"):
         if seal_of(*values) != seal:
-            raise Damaged("a row of marks")
+            raise Damaged("corrupt row in table marks")
         path, version, state, kind, reason, at = values
         marks.append(Mark(ModuleVersion(path, version), WithdrawnState(state), kind, reason, at))
     return marks

@@ -302,7 +302,7 @@ def _checked_columns(row: Row) -> dict[str, Any]:
     """Return the values of a whole row by column name. Raises Damaged if its checksum does not match."""
     *values, seal = row
     if seal_of(*values) != seal:
-        raise Damaged("a row of files")
+        raise Damaged("corrupt row in table files")
     return dict(zip(FILE_COLUMNS, values, strict=True))
 
 

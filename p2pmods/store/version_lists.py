@@ -33,7 +33,7 @@ class UpstreamLists:
     def remember(self, path: str, query: str, answer: RememberedAnswer) -> None:
         """Save the `answer` to `query` ("list", "@latest", "main", …) about `path`, replacing an older one."""
         if len(answer.body) > MAX_ANSWER:
-            raise StoreError(f"the answer to {path} {query} has more than {MAX_ANSWER} bytes")
+            raise StoreError(f"the response for {path} {query} is larger than {MAX_ANSWER} bytes")
         source = answer.source
         values = (path, query, source.kind.value, source.id, float(source.at))
         seal = seal_of(*values, zlib.crc32(answer.body))
@@ -57,7 +57,7 @@ class UpstreamLists:
         def answer(row: Row) -> RememberedAnswer:
             body, kind, source_id, at, seal = row
             if seal_of(path, query, kind, source_id, at, zlib.crc32(body)) != seal:
-                raise Damaged("a row of answers")
+                raise Damaged("corrupt row in table answers")
             return RememberedAnswer(body, Source(SourceKind(kind), source_id, at))
 
         sql = "SELECT body, source_kind, source_id, at, seal FROM answers WHERE path = ? AND query = ?"
@@ -69,7 +69,7 @@ class UpstreamLists:
         def look(connection: sqlite3.Connection) -> str | None:
             row = connection.execute("SELECT version, seal FROM highest WHERE path = ?", (path,)).fetchone()
             if row is not None and seal_of(path, row[0]) != row[1]:
-                raise Damaged("a row of highest")
+                raise Damaged("corrupt row in table highest")
             return None if row is None else str(row[0])
 
         return self._database.query(look)
