@@ -95,6 +95,9 @@ class DownloadApi:
             self._failures.annotate(failure.name, import_paths, is_package=is_package and may_be_probe(failure.name))
             if access.strict and is_package:
                 return failure_answer(failure, alone=False)
+            is_probe = bool(import_paths) and failure.name.endswith(".info")
+            if is_probe and failure.verdict is FailureVerdict.NOT_FOUND and await self.is_no_module(route):
+                return failure_answer(failure, alone=access.strict)  # `go` may have the module in its own cache.
             if not only_held:
                 self._failures.count(failure)
             is_told = False
