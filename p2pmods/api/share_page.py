@@ -32,15 +32,15 @@ _PAGE: Final = """<!doctype html>
 <title>Go module proxy</title>
 <style>:root{{color-scheme:light dark}}body{{font:1.1em/1.5 system-ui;max-width:46em;margin:2em auto;padding:0 1em}}
 pre{{font-size:1.1em;padding:.6em;border:1px solid #8888;border-radius:.3em;overflow:auto;user-select:all}}</style>
-<h1>Download Go modules from this machine</h1>
-<p>This machine shares its cached Go modules on the LAN. Run the command for your shell, then use <code>go</code> as
-usual in the same terminal.</p>
+<h1>Go modules on your LAN</h1>
+<p>Someone on this network is sharing their cached Go modules. To use them, run the command for your shell, then use
+<code>go</code> as usual in the same terminal.</p>
 {lines}
 <p>The setting lasts until you close the terminal.</p>
 <p>This connection is not encrypted, so <code>go</code> has to verify each download. Go before 1.25.13 and 1.26.6
 can be tricked into skipping that check. With those versions, use this page only on a network that you trust.</p>
 <h2>If <code>go</code> fails with “initializing sumdb.Client” or “checking tree”</h2>
-<p>Your copy of the checksum database's state cannot be checked against this machine's copy without internet access.
+<p>Without internet access, <code>go</code> cannot reconcile its saved checksum database state with this proxy's.
 Use a fresh GOPATH in this terminal:</p>
 {anew}
 {more}
@@ -50,7 +50,7 @@ Use a fresh GOPATH in this terminal:</p>
 <pre>go env -u GOPROXY</pre>
 """
 _TOOLCHAINS: Final = """<h2>Go toolchains</h2>
-<p>This machine also shares these toolchains: {names}. The <code>go</code> command downloads one automatically when a
+<p>This proxy also serves these toolchains: {names}. The <code>go</code> command downloads one automatically when a
 project requires that exact version. If it reports “toolchain not available”, also run:</p>
 {lines}"""
 _PROGRAM: Final = """<h2>Get p2pmods</h2>

@@ -195,7 +195,7 @@ class PeerFetching:
         linked = (mesh.peers.known if mesh is self.mesh else mesh.links.linked() for mesh in asked)
         known = sorted(frozenset[str]().union(*linked))
         names = self.mesh.context.names.shown([*known, *([seen.node] if seen else [])])
-        first = [names.get(node, short_id(node)) for node in known[:NAMED]] + [f"{len(known) - NAMED} more"] * (
+        first = [names.get(node, short_id(node)) for node in known[:NAMED]] + [f"and {len(known) - NAMED} more"] * (
             len(known) > NAMED
         )
         there = f"not available from {', '.join(first)}" if known else "none online"

@@ -371,6 +371,6 @@ async def test_go_commands_are_listed_with_what_they_got_and_missed(world: World
         await open_page(page, node)
         await plain.go(node, directory, "mod download")
         await plain.go(node, directory, f"mod download {WIDGET.path}@v1.9.9", check=False)
-        for text in ("1 module, 1 from upstream", "<img src=x>", f"failed to get {WIDGET.path}@v1.9.9"):
+        for text in ("1 module from upstream", "<img src=x>", f"failed to get {WIDGET.path}@v1.9.9"):
             await do(page.wait_text, text, "#commands")
         assert page.problems() == []

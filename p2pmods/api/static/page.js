@@ -59,7 +59,7 @@ function size(bytes) {
 }
 
 function duration(seconds) {
-  if (seconds < 60) return "less than a minute";
+  if (seconds < 60) return "seconds";
   if (seconds < 3600) return count(Math.floor(seconds / 60), "minute");
   return seconds < 86400 ? count(Math.floor(seconds / 3600), "hour") : count(Math.floor(seconds / 86400), "day");
 }
@@ -199,7 +199,7 @@ function drawHeadline() {
     const gives = given ? [el("span.line", el("span.in", `Uploaded ${given}`), ".")] : [];
     if (!near && !far) return given ? gives : ["Ready for the first build."];
     if (!near) return ["Downloaded ", el("span.out", `${far} from upstream`), ", nothing from peers yet.", ...gives];
-    const rest = far ? [" and ", el("span.out", `${far} from upstream`), "."] : [", nothing from upstream."];
+    const rest = far ? [", ", el("span.out", `${far} from upstream`), "."] : [", nothing from upstream."];
     return ["Downloaded ", el("span.in", `${near} from peers`), ...rest, ...gives];
   });
   $("share").hidden = !(room + outside);
@@ -296,7 +296,7 @@ function drawTransfers() {
     colour,
   ]);
   const isAlone = live.mesh.state !== "off" && !live.peers.some(isHere);
-  const none = isAlone ? "Other machines on your LAN appear here when they run p2pmods." : "No transfers yet.";
+  const none = isAlone ? "Other machines on your LAN appear here when they run p2pmods." : "No recent transfers.";
   fill("transfers", data.length ? data : none, () =>
     data.length
       ? data.map(([what, who, speed, colour]) =>
@@ -312,18 +312,26 @@ function commandRow({ at, command: name, count: times, directory, zips, go_mods,
   const from = (...kinds) => kinds.reduce((sum, kind) => sum + (files.sources[kind] ?? 0), 0);
   const isTeam = givers.colleagues + givers.strangers === givers.teammates;
   const who = count(files.peers, isTeam ? "teammate" : "peer");
-  const part = (colour, number, whom) => (number ? [", ", el(`span.${colour}`, `${number} from ${whom}`)] : []);
-  const parts = [
-    ...part("in", from("peer"), who),
-    ...part("soft", from("store", "module-cache"), "cache"),
-    ...part("out", from("upstream"), "upstream"),
-    ...part("out", from("vcs"), "version control"),
-  ];
-  const failure = ({ name: file, reason }) => `failed to get ${requested(file)}: ${reason.replace(`${file}: `, "")}`;
+  const origins = [
+    ["in", from("peer"), who],
+    ["soft", from("store", "module-cache"), "the cache"],
+    ["out", from("upstream"), "upstream"],
+    ["out", from("vcs"), "version control"],
+  ].filter(([, number]) => number);
+  const parts = origins.flatMap(([color, number, whom], i) =>
+    origins.length === 1
+      ? [" ", el(`span.${color}`, `from ${whom}`)]
+      : [i ? ", " : ": ", el(`span.${color}`, `${number} from ${whom}`)],
+  );
+  const time = rest.running ? "running" : `waited ${rest.waited_s.toFixed(1)} s`;
+  const failure = ({ name: file, reason }) =>
+    reason.startsWith(requested(file).replace(/\.(mod|zip)$/, ""))
+      ? reason
+      : `failed to get ${requested(file)}: ${reason}`;
   return el(
     "li",
     el("span", el("code", name), times > 1 && el("small", ` ${count(times, "command")}`)),
-    el("span.now", count(files.count, noun), parts, rest.running ? ", running" : `, ${rest.waited_s.toFixed(1)} s`),
+    el("span.now", count(files.count, noun), parts, ` · ${time}`),
     el("small.wide", `${when} · ${directory}`),
     missing.slice(0, 1).map((one) => el("span.wide.bad", failure(one))),
   );
@@ -361,7 +369,8 @@ function drawHere() {
   ];
   if (cached?.zips) rows.push(["Go's module cache", `${count(cached.zips, "more module")}, ${size(cached.bytes)}`]);
   const saved = today.peer.bytes + today.store.bytes + today["module-cache"].bytes;
-  if (saved) rows.push(["Saved today", `${size(saved)} of downloads (${size(today.peer.bytes)} from peers)`]);
+  const byPeers = size(today.peer.bytes) === size(saved) ? "" : ` (${size(today.peer.bytes)} by peers)`;
+  if (saved) rows.push(["Saved today", `${size(saved)} of upstream traffic${byPeers}`]);
   if (!["ok", "unreached"].includes(sumdb.state)) rows.push(["Checksums", `${sumdb.name}: ${sumdb.state}`]);
   else if (unproven != null)
     rows.push(["Checksums", unproven ? `${count(unproven, "file")} not verified yet` : "all public modules verified"]);
@@ -518,7 +527,8 @@ const PANELS = {
       };
       return explain(MARKS[state], advice[state]);
     };
-    const cause = (one) => one.hint || one.tried.map((pair) => pair.join(": ")).join("; ") || one.verdict;
+    const answers = ({ tried }) => tried.filter(([, reason]) => reason !== "not cached").map((pair) => pair.join(": "));
+    const cause = (one) => one.hint || answers(one).join("; ") || one.verdict;
     const rows = [
       ...withdrawn.map((one) => [`${one.module}@${one.version}`, marked(one), ago(one.at)]),
       ...refused.map((one) => [
