@@ -1,0 +1,98 @@
+"""Counts and failure lists agree with what the real `go` command does."""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import TYPE_CHECKING, Any
+
+import pytest
+import trio
+
+from p2pmods.gomod.h1 import hash_go_mod
+from p2pmods.gomod.module import ModuleVersion
+from p2pmods.gomod.zipcheck import check_module_zip
+from p2pmods.testing.modzips import make_module_zip
+from tests.cli.world import World, read_until
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+    from pathlib import Path
+
+    from tests.cli.runner import Ended
+
+pytestmark = [pytest.mark.go, pytest.mark.usefixtures("go_command"), pytest.mark.posix("ends the node by a signal")]
+
+APP, NESTED, LIB, UNUSED = (
+    ModuleVersion(f"example.com/team/{name}", "v1.0.0") for name in ("app", "app/nested", "lib", "unused")
+)
+
+
+def add(world: World, module: ModuleVersion, code: str, *requires: ModuleVersion) -> None:
+    """Publish a module with the package `pkg`. It has no `go` line, so `go` reads every requirement's go.mod."""
+    mod = "".join([f"module {module.path}\n", *(f"require {one.path} {one.version}\n" for one in requires)]).encode()
+    data = make_module_zip(module, {"go.mod": mod, "pkg/pkg.go": f"package pkg\n{code}".encode()})
+    h1 = check_module_zip(module, len(data), lambda offset, length: data[offset : offset + length]).h1
+    world.log.add(module, h1, hash_go_mod(mod))
+    world.upstream.add(module, data, mod=mod)
+
+
+@pytest.fixture
+async def world(home: Path) -> AsyncIterator[World]:
+    """An upstream, a running node and an empty project."""
+    world = World(home)
+    add(world, APP, f'import _ "{LIB.path}/pkg"\n', LIB, UNUSED)
+    for module in (NESTED, LIB, UNUSED):
+        add(world, module, "")
+    world.project()
+    async with world.upstream.running():
+        with world.started("up") as node:
+            await trio.to_thread.run_sync(read_until, node, "ready")
+            yield world
+
+
+async def run(world: World, *arguments: str) -> Ended:
+    return await world.p2pmods("run", *arguments, cwd=world.home / "project")
+
+
+async def status(world: World) -> Any:
+    return json.loads((await world.p2pmods("status", "--json")).out)
+
+
+async def test_the_summary_counts_the_modules_that_go_says_it_downloads(world: World) -> None:
+    # For the second package, `go` also downloads APP, to see whether that has it.
+    for package, expected in ((f"{APP.path}/pkg", 2), (f"{NESTED.path}/pkg", None)):
+        done = await run(world, "--fresh", "--", "go", "get", f"{package}@v1.0.0")
+        downloads = len(re.findall("^go: downloading ", done.err, re.MULTILINE))
+        assert done.status == 0, done.err
+        assert downloads == (expected or downloads) >= 2
+        assert re.match(rf"p2pmods: {downloads} modules\b", done.err.splitlines()[-1]), done.err
+        command = (await status(world))["commands"][0]
+        assert (command["zips"]["count"], command["missing"]) == (downloads, [])
+        assert command["modules"] > downloads, "the go.mod of UNUSED counts only there"
+    graph = await run(world, "--fresh", "--", "go", "mod", "graph")
+    assert "go: downloading" not in graph.err
+    assert graph.err.startswith("p2pmods: 4 go.mod files from ")
+
+
+@pytest.mark.parametrize("flags", [(), ("--offline",)])
+async def test_failure_lists_leave_out_the_prefixes_that_go_probes(world: World, flags: tuple[str, ...]) -> None:
+    for target in (f"{LIB.path}@v9.9.9", f"{LIB.path}/pkg@v1.9.9", "example.com/team/none@latest"):
+        path = target.partition("@")[0]
+        for command in (("run", *flags, "--", "go", "get", target), ("get", *flags, target)):
+            done = await world.p2pmods(*command, cwd=world.home / "project")
+            report = done.err[done.err.index("p2pmods: cannot download") :]
+            assert done.status == 1
+            assert set(re.findall(r"(?<![/\w])example\.com[\w/]*", report)) == {path}, report
+            assert report.splitlines()[-1].startswith("hint: ")
+        missing = (await status(world))["commands"][0]["missing"]
+        assert {one["name"].partition("@")[0].removesuffix("/") for one in missing} == {path}
+
+
+async def test_probes_of_a_successful_command_are_no_failures(world: World) -> None:
+    assert (await world.p2pmods("get", f"{LIB.path}/pkg@v1.0.0")).status == 0
+    for _ in range(2):  # The second time, `go` has the module and requests only the other paths.
+        assert (await run(world, "--", "go", "get", f"{LIB.path}/pkg@v1.0.0")).status == 0
+    found = await status(world)
+    assert [command["missing"] for command in found["commands"]] == [[], []]
+    assert found["failures"] == []
