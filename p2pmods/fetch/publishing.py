@@ -130,7 +130,7 @@ class Publisher:
         if not may_ask:
             raise NotPublishable(
                 f"{module.path} is not marked as private, so `go` would send its path to the checksum database\n"
-                f"{advice}\nhint: if it is public, pass `--public` to verify it against the checksum database"
+                f"{advice}; if it is public, pass `--public` to verify it against the checksum database"
             )
         try:
             with patience(RECORD_TIME):
