@@ -481,6 +481,8 @@ def test_a_module_cache_is_removed_though_go_made_it_read_only(tmp_path: Path) -
 def test_status_shows_nothing_that_a_terminal_would_obey() -> None:
     evil = "\x1b]0;owned\x07"
     counts = {"files": 1, "bytes": 10}
+    failure = {"at": 0, "name": evil, "hint": "", "verdict": "not found", "tried": [[evil, evil]]}
+    failure["advice"] = f"run {evil}"
     said = status_human(
         {
             "api": "http://127.0.0.1:1",
@@ -496,7 +498,7 @@ def test_status_shows_nothing_that_a_terminal_would_obey() -> None:
             "sumdb": {"name": "s", "state": "ok", "tree": 5, "records": 1, "problem": evil},
             "trouble": evil,
             "alarms": [{"text": evil, "since": 0}],
-            "failures": [{"at": 0, "name": evil, "hint": "", "verdict": "not found", "advice": f"run {evil}"}] * 2,
+            "failures": [failure] * 2,
         },
         Path("data"),
     )

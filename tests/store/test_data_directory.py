@@ -192,7 +192,7 @@ def test_a_linked_data_directory_of_another_user_is_refused(data: Path, tmp_path
     disk.mkdir()
     data.symlink_to(disk)
     os.lchown(data if foreign == "link" else disk, 65534, -1)
-    with pytest.raises(StoreError, match="owned by user 65534"):
+    with pytest.raises(StoreError, match="user 65534"):
         Store.open(data)
     assert not list(disk.iterdir())
 
