@@ -17,6 +17,10 @@ if TYPE_CHECKING:
 
 _LONGEST_URL: Final = 4096
 
+# The reasons that a node reports when its user has turned off peer sharing. `doctor` compares against them.
+MESH_OFF: Final = "`--no-mesh` or `mesh = false` is set"
+SUMDB_OFF: Final = "the checksum database is off, so modules from peers cannot be verified"
+
 
 def printable(text: str | bytes, limit: int = 200) -> str:
     """`text` with control characters escaped, without the secrets of URLs, and at most `limit` characters: safe for a

@@ -120,7 +120,7 @@ class Metrics:
         report = self._peers()
         mesh, peers = report["mesh"], report["peers"]
         gauges = {
-            "mesh_on": ("1 when peer-to-peer sharing is on and not paused", int(mesh["state"] == "on")),
+            "mesh_on": ("1 when peer sharing is on and not paused", int(mesh["state"] == "on")),
             "mesh_director": (
                 "1 when this node accepts incoming peer connections (director role)",
                 int(mesh.get("role") == "director"),

@@ -105,7 +105,7 @@ class Share:
         """Serve at `host`, or else at each address of this machine in a local network. Raises UserError."""
         if self._scope is not None:
             where = f" at {', '.join(self._urls)}" if self._urls else ""
-            raise UserError(f"this machine is already sharing{where}")
+            raise UserError(f"this machine is already sharing{where}\nhint: stop the other `share` command first")
         self._scope = scope = trio.CancelScope()
         try:
             with trio.move_on_after(self._limits.share_head), suppress(SourceError, SumdbError):

@@ -170,6 +170,9 @@ class Tally:
         with_zip = {key.module for key in zips}
         go_mods = [key for key in files if key.kind is FileKind.MOD and key.module not in with_zip]
         giver_of = self._giver_of.copy()
+        # The cooldown did not keep the command from a version that it then downloaded by its exact name.
+        downloaded = {str(key.module) for key in (*zips, *go_mods)}
+        held_back = [text for text in sorted(self._held_back) if text.partition(" ")[0] not in downloaded]
 
         def count(keys: list[FileKey]) -> dict[str, Any]:
             return {
@@ -190,7 +193,7 @@ class Tally:
             "private": sum(path in private for path, _ in origin_of),
             "unproven": sum(not proven and key.module.path not in private for key, (_, _, proven) in files.items()),
             "missing": self._telling(files, self._missing.copy()),
-            "held_back": sorted(self._held_back),
+            "held_back": held_back,
             "waited_s": round(self._waited, 3),
             "ahead": {
                 "files": len(ahead),

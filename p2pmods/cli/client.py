@@ -13,9 +13,9 @@ from typing import IO, TYPE_CHECKING, Any, Final
 from urllib.parse import quote, urlencode, urlsplit
 
 from p2pmods.cli.limits import LIMITS, CommandLimits
-from p2pmods.cli.output import HINT, split_hint
+from p2pmods.cli.output import HINT, with_retry_hint
 from p2pmods.config.ownfile import MAX_NODE_FILE, NODE_FILE
-from p2pmods.errors import UserError, words
+from p2pmods.errors import UserError, printable, words
 from p2pmods.gomod.urls import parse_url
 from p2pmods.store.fs import elsewhere, is_ours, stream_regular
 
@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 
 MAX_ANSWER: Final = 256 << 20  # bytes; `check` for a hundred thousand modules needs far less
 BLOCK: Final = 256 << 10  # bytes of an upload that are sent at once
+MAX_HINTS: Final = 3  # hints that are kept of one error
 MAX_PID: Final = 2**31 - 1  # C's int, as kill(2) takes it
 
 
@@ -67,7 +68,7 @@ class RunningNode:
                 yield from map(json.loads, response)
         except (OSError, ValueError) as error:
             node = f"the node (process {self.pid}, {self.api})"
-            raise UserError(f"lost the connection to {node}: {words(error)}") from error
+            raise UserError(with_retry_hint(f"lost the connection to {node}: {words(error)}")) from error
 
     def delete(self, path: str) -> Any:
         """DELETE, otherwise as `get`."""
@@ -99,7 +100,8 @@ class RunningNode:
             status, answer = exchange(base, method, path, headers, body, deadline)
         except OSError as error:
             node = f"the node (process {self.pid}, {self.api})"
-            raise UserError(f"{node} is not responding: {words(error)}") from error
+            advice = "try again; if the node still does not respond, terminate its process"
+            raise UserError(f"{node} is not responding: {words(error)}{HINT}{advice}") from error
         if status not in (200, 201):
             raise NodeRefused(status, _reason(answer))
         try:
@@ -223,7 +225,7 @@ def _reason(answer: bytes) -> str:
         text = str(json.loads(answer)["error"])
     except (ValueError, KeyError, TypeError, RecursionError):
         text = answer.strip().decode("utf-8", "backslashreplace")
-    return HINT.join(filter(None, split_hint(text)))
+    return HINT.join(printable(part, 500) for part in text.split(HINT, MAX_HINTS) if part)
 
 
 def _is_alive(pid: int) -> bool:

@@ -144,7 +144,10 @@ def route_private(data: Path, environ: Mapping[str, str], *, is_alone: bool) -> 
     run_go(go, ["env", "-w", f"GONOPROXY={BY_NODE}"], environ)
     return [
         f"Set GONOPROXY={BY_NODE}, so `go` also requests private modules from the node.",
-        "hint: run `go env -u GONOPROXY` before you change GOPROXY yourself, or private module paths will leak",
+        (
+            "hint: if you later change GOPROXY, first run `go env -u GONOPROXY`; "
+            "otherwise `go` sends private module paths to the new proxy"
+        ),
     ]
 
 

@@ -31,7 +31,7 @@ def last_lines(
     lines = [f"p2pmods: {held_back}"] if held_back else []
     came = summary(report, report.get("waited_s"))  # compiling takes longer, and is not our doing
     if status == 0:
-        advice = "" if fresh else " (`--fresh` bypasses Go's module cache)"
+        advice = "" if fresh else " (to ignore Go's module cache, add `--fresh`)"
         return [*lines, f"p2pmods: {came or f'no modules downloaded{advice}'}"]
     if status in _FROM_OUTSIDE:
         text = f"interrupted after downloading {came}" if came else "interrupted, no modules downloaded"
@@ -128,4 +128,4 @@ def held_back_text(report: dict[str, Any]) -> str:
     """The newest versions that lists left out; "" when there are none. A node of an earlier version names none."""
     names = [printable(name) for name in report.get("held_back", [])]
     more = f" and {len(names) - MAX_HELD_BACK} more" if len(names) > MAX_HELD_BACK else ""
-    return f"held back by the cooldown: {', '.join(names[:MAX_HELD_BACK])}{more}" if names else ""
+    return f"hidden by the cooldown: {', '.join(names[:MAX_HELD_BACK])}{more}" if names else ""

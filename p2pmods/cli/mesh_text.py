@@ -17,7 +17,9 @@ MAX_NAMED: Final = 4  # peers in one line
 LIVING: Final = ("alive", "suspect", "leaf", "linked")
 PUBLIC: Final = "public"
 NOT_RUNNING: Final = "the node is not running"
-UNREACHED_HINT: Final = "check that p2pmods is running on that peer and that its firewall allows the port"
+UNREACHED_HINT: Final = (
+    "check that `p2pmods status` on that machine shows this peer address, and that its firewall allows the port"
+)
 _SOURCES: Final = {
     "store": "the cache",
     "module-cache": "Go's module cache",
@@ -135,7 +137,7 @@ def uploads_text(mesh: dict[str, Any]) -> str:
 def seed_text(seed: dict[str, Any]) -> str:
     """How much a seed has copied and still has to copy, and why it is idle, if so."""
     problem = f" (suspended: {split_hint(seed['problem'])[0]})" if seed["problem"] else ""
-    return f"{plural(seed['copied'], 'module')} replicated, {seed['waiting']:,} queued{problem}"
+    return f"{plural(seed['copied'], 'module')} copied, {seed['waiting']:,} queued{problem}"
 
 
 def peers_text(peers: list[dict[str, Any]]) -> str:
@@ -157,4 +159,8 @@ def reach(mesh: dict[str, Any]) -> str:
     """Whether other nodes can connect to this node."""
     if mesh["role"] == "director":
         return "reachable by peers"
-    return "not tested in a swarm this large" if mesh.get("crowded") else "no incoming connection yet"
+    return (
+        "reachability not checked, because the swarm is large"
+        if mesh.get("crowded")
+        else "no incoming connection yet"
+    )

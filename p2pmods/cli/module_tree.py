@@ -221,7 +221,10 @@ class GitTree:
         try:
             self._git("merge-base", "--is-ancestor", f"refs/tags/{tag}", self._commit)
         except UserError as error:
-            raise UserError(f"invalid pseudo-version {version}: no tag {tag} precedes the last commit") from error
+            raise UserError(
+                f"invalid pseudo-version {version}: no tag {tag} precedes the last commit"
+                "\nhint: fetch missing tags with `git fetch --tags`, or choose another version"
+            ) from error
 
     def _git(self, *arguments: str) -> bytes:
         """What the command prints. UserError with git's complaint and advice."""

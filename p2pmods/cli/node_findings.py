@@ -10,7 +10,7 @@ from p2pmods.cli.finding import Finding, fine, fixable, reset_go, wrong
 from p2pmods.cli.mesh_text import UNREACHED_HINT, called, living, peers_text, short, unreached, uploads_text
 from p2pmods.cli.output import duration, plural, reached, split_hint
 from p2pmods.cli.version_check import describe_mismatch, restart_hint
-from p2pmods.errors import printable
+from p2pmods.errors import MESH_OFF, SUMDB_OFF, printable
 from p2pmods.hints import hint
 
 if TYPE_CHECKING:
@@ -112,7 +112,7 @@ def check_clock(error: float | None) -> Finding:
 def check_no_mesh(problem: str, config: Config) -> Finding:
     reason, advice = split_hint(problem)
     text = f"peer sharing is off: {reason}"
-    if not config.mesh or config.sumdb is None:
+    if reason in (MESH_OFF, SUMDB_OFF) or not config.mesh or config.sumdb is None:
         return fine("peers", text)
     return wrong("peers", text, advice or f"run `{hint('config')}` and check `mesh`, `sumdb` and `swarm`")
 
@@ -142,7 +142,7 @@ def check_neighbours(health: dict[str, Any]) -> Finding:
         if health["vpn"]:
             return wrong("network", text, "allow local network access in your VPN's settings")
         return wrong("network", text, "start every node with `--peer HOST`, where HOST is a node on a wired network")
-    return fine("network", "no discovered peer is unreachable")
+    return fine("network", "no connection problems detected")
 
 
 def check_mdns(mesh: dict[str, Any], problem: str | None) -> Finding:

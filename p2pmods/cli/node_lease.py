@@ -28,6 +28,7 @@ from p2pmods.cli.progress import waiting
 from p2pmods.config.settings import BY_KEY
 from p2pmods.config.sources import holds_secret
 from p2pmods.errors import UsageError, UserError, printable
+from p2pmods.hints import hint
 from p2pmods.onefile import one_file, own_arguments
 from p2pmods.store.leases import NodeLease, is_leased
 
@@ -67,7 +68,8 @@ def _mention_ignored(flags: Mapping[str, object]) -> None:
         if key not in applied and value not in (None, [])
     ]
     if given:
-        warn(f"ignoring {', '.join(given)} because the node is already running")
+        advice = f"to change the node's settings, run `{hint('stop')}` first"
+        warn(f"ignoring {', '.join(given)} because the node is already running\nhint: {advice}")
 
 
 def _start_or_find(data: Path, flags: Mapping[str, object]) -> tuple[RunningNode, subprocess.Popen[bytes] | None]:

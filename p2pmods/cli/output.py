@@ -13,6 +13,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, TextIO
 
 from p2pmods.errors import printable
+from p2pmods.hints import hint
 from p2pmods.url_secrets import without_secrets
 
 if TYPE_CHECKING:
@@ -54,6 +55,11 @@ def split_hint(text: str, limit: int = 500) -> tuple[str, str]:
     """Split a message into the problem and its advice ("" without any), and make both safe to print."""
     problem, _, advice = text.partition(HINT)
     return printable(problem, limit), printable(advice, limit)
+
+
+def with_retry_hint(problem: str) -> str:
+    """Add the advice for a request that the node did not answer."""
+    return f"{problem}{HINT}check the node with `{hint('status')}`, then try again"
 
 
 def hint_lines(*advice: str) -> list[str]:

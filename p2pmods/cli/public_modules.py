@@ -32,8 +32,8 @@ def refuse_public(data: Path, patterns: Patterns, environ: Mapping[str, str]) ->
             if patterns.matches(path) and not private.matches(path):
                 pattern = next(one for one in str(patterns).split(",") if Patterns(one).matches(path))
                 raise UserError(
-                    f"the pattern {pattern} also matches the public module {path}, which the team would then use "
-                    "without verifying it against the checksum database (nothing was changed)"
+                    f"cannot use the pattern {pattern}: it matches the public module {path}, which would no longer "
+                    "be verified against the checksum database"
                     f"\nhint: use a narrower pattern, or add {pattern} to GOPRIVATE first if this is intended"
                 )
 

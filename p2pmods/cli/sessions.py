@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.cli.client import NodeRefused, exchange
 from p2pmods.cli.limits import LIMITS
+from p2pmods.cli.output import with_retry_hint
 from p2pmods.config.gosettings import GoSettings
 from p2pmods.errors import UserError, printable
 
@@ -69,7 +70,7 @@ class ProxySession:
         try:
             status, body = exchange(self.url, "GET", f"/{key.url_path}", {"Range": "bytes=0-0"}, None, LIMITS.upload)
         except OSError as error:
-            return f"lost the connection to the node: {error}"
+            return with_retry_hint(f"lost the connection to the node: {error}")
         return None if status in (200, 206) else reason_of(body.decode("utf-8", "replace")) or f"HTTP status {status}"
 
     def progress(self) -> dict[str, Any]:

@@ -153,8 +153,9 @@ def _decoded(name: str, code: str) -> OwnSwarm:
         raise UserError(NOT_WHOLE) from error
     for pattern in str(swarm.patterns).split(","):
         if (problem := why_too_wide(pattern)) is not None:
+            cause = problem.partition("\nhint: ")[0]  # That hint is for the person who chose the pattern.
             raise UserError(
-                f"cannot join the team: its private pattern {problem}\n"
+                f"cannot join the team: its private pattern {cause}\n"
                 "hint: ask a teammate for an invite with narrower patterns"
             )
     return swarm

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import json
 import os
 import shlex
@@ -21,11 +22,19 @@ MAX_NODE_FILE: Final = 64 << 10  # bytes
 
 def make_data_directory(data: Path) -> None:
     """Create it, if it is not there, for its owner alone. Raises OSError and StoreError."""
-    check_link(data)
-    data.mkdir(mode=0o700, parents=True, exist_ok=True)
+    ensure_directory(data)
     with contextlib.suppress(OSError):
         if next(data.iterdir(), None) is None:
             hide_from_git(data)
+
+
+def ensure_directory(data: Path) -> None:
+    """Check the path of the data directory and create it if it is missing. Raises OSError and StoreError."""
+    check_link(data)
+    try:
+        data.mkdir(mode=0o700, parents=True, exist_ok=True)
+    except FileExistsError as error:  # With `exist_ok`, this means that something else has the name.
+        raise NotADirectoryError(errno.ENOTDIR, "not a directory", error.filename) from error
 
 
 def check_link(data: Path) -> None:

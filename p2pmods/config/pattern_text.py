@@ -64,7 +64,7 @@ def problem_of_gos(name: str, text: str) -> str | None:
         return None
     meant = ",".join(understand(text).patterns)
     cure = f"\nhint: set {name}={meant}" if meant else ""
-    return f"{name} contains {idle[0]!r}, which matches no module path for the `go` command{cure}"
+    return f"{name} contains {idle[0]!r}, which can never match a module path{cure}"
 
 
 def understand(text: str) -> Understood:

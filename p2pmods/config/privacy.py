@@ -182,6 +182,7 @@ def _read(file: Path) -> tuple[PrivateLists, ...]:
         return ()
     except (OSError, ValueError, TypeError, RecursionError) as error:
         log.warning(
-            "cannot read saved private patterns; no module path is sent out unless requested", reason=str(error)
+            "cannot read saved private patterns; treating each module as private until a command requests it",
+            reason=str(error),
         )
         return (EVERYTHING,)

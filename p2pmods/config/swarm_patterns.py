@@ -49,7 +49,8 @@ def shared_by_go(text: str) -> tuple[Patterns, list[str]]:
     notes = [f"a GOPRIVATE pattern is not shared: {why}" for one in patterns if (why := why_too_wide(one))]
     together = ",".join(one for one in patterns if why_too_wide(one) is None)
     if len(together) > MAX_PATTERNS:
-        return NO_PATTERNS, ["GOPRIVATE is not shared: it is too long for an invite (--private selects patterns)"]
+        advice = "choose the patterns to share with `--private`"
+        return NO_PATTERNS, [f"GOPRIVATE is not shared: it is too long for an invite\nhint: {advice}"]
     return check_patterns(together), notes
 
 
@@ -58,9 +59,9 @@ def why_too_wide(pattern: str) -> str | None:
     host, _, rest = pattern.partition("/")
     hosts, owner = Patterns(host), rest.partition("/")[0]
     if any(map(hosts.matches, _PUBLIC_HOSTS)):
-        return f"{pattern!r} matches public modules (expected a host of your own, like git.corp.example)"
+        return f"{pattern!r} matches public modules\nhint: use your organization's host, such as git.corp.example"
     if any(map(hosts.matches, _OPEN_HOSTS)) and (not owner or any(character in owner for character in "*?[\\")):
-        return f"{pattern!r} matches public modules (expected an organization, like {_OPEN_HOSTS[0]}/corp)"
+        return f"{pattern!r} matches public modules\nhint: include your organization, as in {_OPEN_HOSTS[0]}/corp"
     return None
 
 

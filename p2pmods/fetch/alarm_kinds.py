@@ -149,7 +149,8 @@ class TwoContents(AlarmKind):
 
     def advice(self, facts: Facts) -> str:
         return (
-            "ask the signers which content is correct; a project whose go.sum lists one of the hashes uses that one"
+            "ask the signers which content is correct; "
+            "until then, each project gets the content that matches its go.sum"
         )
 
     def is_told_by_why(self, name: str, module: ModuleVersion) -> bool:

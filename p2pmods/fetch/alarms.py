@@ -180,12 +180,12 @@ class Alarms:
                 kept = self._store.keep_contradiction(module, {}, blobs)
             except StoreError as error:
                 log.warning("failed to save the evidence of an alarm", module=module, error=str(error))
-            log.error("the upstream refuses a version; it is no longer served", state=mark.state.value, **facts)
+            log.error("the upstream has blocked a version; it is no longer served", state=mark.state.value, **facts)
             self._raise(alarm_id, f"{describe_withdrawal(mark.state, module, projects)} ({mark.reason})", kept)
 
     def reinstated(self, mark: Mark) -> None:
         """The upstream no longer refuses the version: clear its alarm. Raises StoreError."""
-        log.info("the upstream no longer refuses a version; it is served again", module=str(mark.module))
+        log.info("the upstream has unblocked a version; it is served again", module=str(mark.module))
         alarms = self._store.alarms()
         self._store.acknowledge([one for one in alarms if one.id == alarm_of_mark(mark) and not one.acknowledged])
 

@@ -106,9 +106,11 @@ class ControlCommands(StoreState):
         if not self._upstream.is_lost:
             return ""
         if self._upstream.statistics().is_captive:
-            return "captive portal detected, log in to this network with a browser"
+            return "upstream unreachable: this network requires a browser login (captive portal)"
         count = self.neighbours.count_colleagues()
-        return f"offline, trying {count} peer{'s' * (count != 1)}" if count else "offline, no peers connected"
+        if not count:
+            return "upstream unreachable, and no peers are online"
+        return f"upstream unreachable; trying {count} peer{'s' * (count != 1)}"
 
     def live(self) -> dict[str, Any]:
         """What changes from one second to the next. Nothing is counted for it, so a page may ask all the time."""

@@ -129,13 +129,16 @@ class Cooldown:
 
     async def describe(self, module: ModuleVersion) -> str:
         """A version that is held back, and until when."""
+        return f"{module} {await self._how_long(module)}"
+
+    async def _how_long(self, module: ModuleVersion) -> str:
         day = (await self.age(module)).day
-        return f"{module} {'while its age is unknown' if day is None else f'until {self._end(day)}'}"
+        return "because its age is unknown" if day is None else f"until {self._end(day)}"
 
     async def refusal(self, name: str, newest: ModuleVersion) -> AllTooYoung:
         """The failure of the request `name` about a module that has only young versions, the latest `newest`."""
-        hidden = await self.describe(newest)
-        hint = f"the cooldown setting ({self._days}d) hides all versions, including {hidden}"
+        hidden = f"the newest, {newest}, is hidden {await self._how_long(newest)}"
+        hint = f"the cooldown setting ({self._days}d) hides all versions; {hidden}"
         advice = f"to use it now, request the exact version with `go get {newest}`"
         return AllTooYoung(name, FailureVerdict.NOT_FOUND, [], hint, advice)
 

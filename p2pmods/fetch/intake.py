@@ -220,7 +220,8 @@ class Intake:
             if refusal is not None:
                 self._store.refuse(key, source, refusal)
                 advice = (
-                    f"add the correct hash to go.sum, or remove the cached copy with `{hint(f'rm {key.module}')}`"
+                    "ask the author for the correct hash and add it to go.sum, "
+                    f"or remove the cached copy with `{hint(f'rm {key.module}')}`"
                 )
                 raise Refused(source.id, refusal, advice=advice)
         return await self._into_store(verified, content)

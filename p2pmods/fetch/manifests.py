@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from p2pmods.trust.manifest import Manifest, SignedManifest, Signers
 
 COLLEAGUES: Final = "teammates"
-_USE_GO_SUM: Final = "add the correct hash to go.sum"
+_USE_GO_SUM: Final = "ask the module's author which hash is correct, then add it to go.sum"
 SHOWN: Final = 8  # characters of a node id in an error text
 _REMEMBERED: Final = 1000  # versions
 
@@ -119,7 +119,8 @@ class Manifests:
         if first is None or None in (stated, found) or stated == found:
             return None
         self._alarms.signed_otherwise(first, key, str(found), source)
-        return f"checksum mismatch: {key} is {found}, but was first cached as {stated}, signed by {self._who(first)}"
+        earlier = f"it was first cached as {stated} (signed by {self._who(first)})"
+        return f"checksum mismatch for {key}: {earlier}, but is now {found}"
 
     async def info(self, mesh: Mesh, module: ModuleVersion) -> tuple[str, bytes]:
         """A member, and the unchecked `.info` that it has."""

@@ -126,11 +126,11 @@ class Publisher:
         """Without its record go would refuse a public module, so there is no use in keeping it."""
         if self._proofs.known(FileKey(module, FileKind.ZIP)):
             return
-        advice = "hint: if the module is private, add it to GOPRIVATE with `go env -w GOPRIVATE=LIST`"
+        advice = "hint: if the module is private, add its path to GOPRIVATE"
         if not may_ask:
             raise NotPublishable(
                 f"{module.path} is not marked as private, so `go` would send its path to the checksum database\n"
-                f"{advice}; if it is public, pass `--public` to verify it against the checksum database"
+                f"{advice}\nhint: if it is public, pass `--public` to verify it against the checksum database"
             )
         try:
             with patience(RECORD_TIME):

@@ -116,7 +116,7 @@ class Replicator:
 
     async def _entrusted(self, call: PeerRequest) -> None:
         if self._mesh.policy.is_public and not self._mesh.presence.is_within(call.host):
-            await call.refuse(NOT_OURS, "this seed replicates only for its own network")
+            await call.refuse(NOT_OURS, "this seed copies modules only for its own network")
             return
         now, at, taken = trio.current_time(), self._clock(), 0
         for name in call.message.files:

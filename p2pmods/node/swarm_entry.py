@@ -11,7 +11,7 @@ import structlog
 import trio
 
 from p2pmods.backoff import Backoff, Restarts, Retry
-from p2pmods.errors import StoreError
+from p2pmods.errors import MESH_OFF, SUMDB_OFF, StoreError
 from p2pmods.fetch.peer_serving import PeerFiles
 from p2pmods.fetch.replicator import Replicator
 from p2pmods.hints import hint
@@ -72,13 +72,13 @@ def is_for_own_swarms_only(config: Config) -> bool:
 def why_no_mesh(config: Config) -> str | None:
     """Why this node is in no swarm; None when it is in one."""
     if not config.mesh:
-        return "the mesh setting is off (--no-mesh)"
+        return MESH_OFF
     if config.sumdb is None:
-        return "the checksum database is off, so modules from peers cannot be verified"
+        return SUMDB_OFF
     if config.swarm.secret is None and is_for_own_swarms_only(config):
         return (
-            "this node uses a custom checksum database, which works only in a team "
-            f"(see `{hint('swarm create NAME')}`)"
+            "the public swarm does not support a custom checksum database"
+            f"\nhint: create a team with `{hint('swarm create NAME')}`, or join one"
         )
     return None
 

@@ -27,6 +27,7 @@ from p2pmods.config.values import PEER_PORT, Address, SwarmSetting
 from p2pmods.errors import UserError, printable
 from p2pmods.fetch.checksums.peer_source import NoPeers, PeerChecksumSource
 from p2pmods.fetch.mesh_commands import MeshCommands
+from p2pmods.hints import hint
 from p2pmods.mesh.discovery.interfaces import current_presence
 from p2pmods.mesh.discovery.ports import open_sockets
 from p2pmods.mesh.limits import MeshLimits
@@ -105,7 +106,10 @@ class Swarms:
         self.problem = why_no_mesh(config)
         self.neighbours = MeshCommands(self.meshes, self.problem)
         if config.mesh and self.problem is not None and is_for_own_swarms_only(config):
-            self.problem = "the node must be restarted and this command repeated"  # see `in_only_swarm`
+            self.problem = (  # see `in_only_swarm`
+                "it started with a custom checksum database and no team, which turns off peer sharing"
+                "\nhint: restart the node, then run this command again"
+            )
         self.on_new_first: Callable[[], None] = lambda: None
         self._config = config
         self._parts: MeshParts | None = None  # set by `build`
@@ -248,7 +252,10 @@ class Swarms:
             kept = await self._read()
             old = kept.get(name)
             if old is None:
-                raise UserError(f"cannot rotate the secret: this node has not joined a team named {printable(name)}")
+                raise UserError(
+                    f"cannot rotate the secret: this node has not joined a team named {printable(name)}"
+                    f"\nhint: list your teams with `{hint('swarm list')}`"
+                )
             mesh = self._mesh_of(old.setting)
             members = frozenset[str]() if mesh is None else mesh.links.linked() | mesh.peers.known
             out = _member(members, without) if without else None

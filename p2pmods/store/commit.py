@@ -78,7 +78,7 @@ class Committer:
             return self.merge(held, verified.evidence)
         if rank(verified.evidence, self._core.signers) <= rank(held.evidence, self._core.signers):
             self._core.audit.refused(
-                verified.key, verified.source, "differs from the cached copy, which is at least as well verified"
+                verified.key, verified.source, "differs from the cached copy and has no stronger verification"
             )
             return held
         if held.key.kind is FileKind.INFO:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import filelock
 
-from p2pmods.config.ownfile import MAX_NODE_FILE, NODE_FILE, check_link, hide_from_git
+from p2pmods.config.ownfile import MAX_NODE_FILE, NODE_FILE, ensure_directory, hide_from_git
 from p2pmods.errors import StoreError, StoreInUse, printable
 from p2pmods.files import reading
 from p2pmods.hints import command_line
@@ -117,7 +117,7 @@ class _DescriptorLock:
 
 
 _OWNER: Final = "lock.pid"  # beside the lock: Windows lets nobody read a locked file
-_OURS: Final = re.compile(  # docs/reference.md says what each is
+_OURS: Final = re.compile(  # docs/reference/files.md says what each is
     "modules|pinned|sumdb|evidence|quarantine|leases|members|swarms|tmp|lock"
     r"|index\..*|audit(\.old)?\.jsonl|config\.toml|\.?identity\.key(\.[0-9a-f]{16})?|lock\.pid|service\.log"
     r"|\.?(build-cache|go-private|names|node|private|projects|publish|seed|service|setup|swarms)\.json(\.[0-9a-f]{16})?"
@@ -131,8 +131,7 @@ _NO_CHANCE: Final = re.compile(  # what no other program's directory has beside 
 def prepare(layout: Layout) -> None:
     """Create and check the directories. Raises StoreError."""
     try:
-        check_link(layout.data)
-        layout.data.mkdir(mode=0o700, parents=True, exist_ok=True)
+        ensure_directory(layout.data)
         _check_directory(layout.data.resolve())
         # Other users may need access to foreign files here; then only our own subdirectories are made private.
         if all(map(_OURS.fullmatch, os.listdir(layout.data))):  # noqa: PTH208
@@ -237,7 +236,7 @@ def why_not_own(data: Path) -> str | None:
     """Why `data` may not be deleted: it is no directory that p2pmods made for itself alone. None when it is."""
     if data.is_symlink():
         command = command_line("p2pmods", "uninstall", "--data", os.path.realpath(data))
-        return f"because it is a symbolic link (`{command}` deletes its target)"
+        return f"because it is a symbolic link\nhint: to delete its target, run `{command}`"
     names = sorted(os.listdir(data))  # noqa: PTH208
     is_used = any(map(_NO_CHANCE.fullmatch, names))
     if foreign := [name for name in names if not _OURS.fullmatch(name)]:

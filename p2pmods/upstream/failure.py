@@ -20,9 +20,15 @@ class UpstreamFailed(SourceError):
     """An upstream, or every step of the upstream list, failed. `attempts` names each one tried, in order."""
 
     def __init__(
-        self, source: str, reason: str, *, status: int | None = None, attempts: tuple[Attempt, ...] = ()
+        self,
+        source: str,
+        reason: str,
+        *,
+        status: int | None = None,
+        attempts: tuple[Attempt, ...] = (),
+        advice: str = "",
     ) -> None:
-        super().__init__(source, reason)
+        super().__init__(source, reason, advice=advice)
         self.attempts = attempts or (Attempt(source, reason, status),)
 
 
@@ -107,4 +113,4 @@ class StepFailures:
         if self._proxies_lack_it and isinstance(best, Unreachable):
             reason = f"not found on any proxy, and its repository is unreachable: {best.reason}"
             return ProxiesLackIt(best.source, reason, attempts=self._attempts)
-        return type(best)(best.source, best.reason, attempts=self._attempts)
+        return type(best)(best.source, best.reason, attempts=self._attempts, advice=best.advice)

@@ -328,6 +328,6 @@ async def _accepted(accept: Callable[[Source], Awaitable[T]], source: Source) ->
     except UpstreamFailed:
         raise
     except Refused as error:
-        raise UpstreamRefused(error.source, error.reason) from error
+        raise UpstreamRefused(error.source, error.reason, advice=error.advice) from error
     except SourceError as error:
         raise UpstreamUnavailable(error.source, error.reason) from error

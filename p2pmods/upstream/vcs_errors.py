@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 
 
 _SOURCE: Final = "version control"
+_MAX_WORDS_BEFORE_HINT: Final = 250  # characters; `go` prints only the start of an error, and the hint must fit
 _INTERNAL_RULE: Final = "which is allowed only for modules in GOPRIVATE or GONOPROXY"
 _URL: Final = re.compile(r"(?:([a-z+]+)://)?(?:[^/]*@)?(\[[^\]]*\]|[^/:]*)", re.IGNORECASE)
 
@@ -63,15 +64,14 @@ class HostRule:
             await self._check_host((found[1] or "ssh").lower(), found[2].lower().rstrip("."))
 
     def cure_for_login(self, path: str, patterns: str) -> str:
-        """The words before git's complaint, for a user who may have a login, and whose GOPRIVATE is `patterns`.
+        """The advice that follows git's error, for a user who may have a login, and whose GOPRIVATE is `patterns`.
 
         go itself would need that setting too, as the checksum database knows no private module.
         """
         if self._allowed.matches(path):
-            command = hint("run -- go ...")
-            return f"no access (git uses your credentials only with `{command}` or the vcs_credentials setting): "
+            return f"to let git use your credentials, build with `{hint('run -- go ...')}` or enable vcs_credentials"
         patterns = ",".join(filter(None, [patterns, "/".join(path.split("/")[:2])]))
-        return f"no access (for a private repository, run `go env -w GOPRIVATE={patterns}`): "
+        return f"if the repository is private, run `go env -w GOPRIVATE={patterns}`"
 
     async def _check_host(self, scheme: str, host: str) -> None:
         _refuse_inside(host, [host])
@@ -81,12 +81,13 @@ class HostRule:
 
 
 def _refuse_inside(host: str, addresses: Iterable[str]) -> None:
+    advice = "if you trust this host, add the module's path to GOPRIVATE"
     for text in addresses:
         if is_inside_name(text):
-            raise UpstreamRefused(_SOURCE, f"{host} is an internal host name, {_INTERNAL_RULE}")
+            raise UpstreamRefused(_SOURCE, f"{host} is an internal host name, {_INTERNAL_RULE}", advice=advice)
         if is_inside_address(text) and (text == host or not is_fake_address(text)):
             reason = f"{host} resolves to the internal address {text}, {_INTERNAL_RULE}"
-            raise UpstreamRefused(_SOURCE, reason)
+            raise UpstreamRefused(_SOURCE, reason, advice=advice)
 
 
 async def resolve_host(host: str) -> list[str]:
@@ -167,7 +168,7 @@ _NO_LOGIN: Final = re.compile(
 def explain(text: str, directory: str, login: str = "") -> UpstreamFailed:
     """The error for `text` (`Error` or stderr of the go command), with our `directory` removed from its message.
 
-    It begins with `login` if the host may have wanted one.
+    Its advice is `login` if the host may have wanted one.
     """
     text = re.sub(rf" in {re.escape(directory)}[^\s:]*", "", text).replace(directory, "…")
     lines = [line.strip() for line in _BEFORE.sub("", text).split("\n")]
@@ -175,8 +176,9 @@ def explain(text: str, directory: str, login: str = "") -> UpstreamFailed:
     words = printable(told, _MAX_WORDS) or "the `go` command failed with no error message"
     if _NO_GIT.search(text):
         words = f"git is not installed: {words}"
-    if login and _NO_LOGIN.search(text):
-        words = login + words
+    advice = login if _NO_LOGIN.search(text) else ""
+    if advice:
+        words = f"cannot access the repository: {printable(words, _MAX_WORDS_BEFORE_HINT)}"
     plain = _NAMES.sub(" ", text)
     kinds = (kind for kind, pattern in _MEANINGS if pattern.search(plain))
-    return next(kinds, UpstreamUnavailable)(SOURCE, words)
+    return next(kinds, UpstreamUnavailable)(SOURCE, words, advice=advice)

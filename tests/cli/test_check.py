@@ -299,7 +299,7 @@ def test_without_a_go_command_the_go_sum_decides_and_this_is_said(
     assert checkcmd.check(project.root, None, as_json=False) == 0
     said = capsys.readouterr().out
     assert "2 modules are cached" in said
-    assert "Only go.sum was checked" in said
+    assert "every module in go.sum" in said
     project.require(A, B, C, sums=(A, B))
     with pytest.raises(UserError, match=f"missing go.sum entry for {C}"):
         checkcmd.check(project.root, None, as_json=False)

@@ -71,6 +71,14 @@ async def test_nothing_is_wrong_with_a_node_that_works(world: World) -> None:
     assert "network checks were skipped" in (await world.p2pmods("doctor")).out
 
 
+@pytest.mark.parametrize("flag", ["--no-mesh", "--sumdb=off"])
+async def test_peer_sharing_that_a_flag_turned_off_is_not_a_problem(world: World, flag: str) -> None:
+    with world.started("up", flag, P2PMODS_MESH="on") as process:
+        await trio.to_thread.run_sync(read_until, process, "ready ")
+        said = (await world.p2pmods("doctor", P2PMODS_MESH="on")).out
+    assert re.search(r"^✓ Peers +peer sharing is off", said, re.MULTILINE)
+
+
 async def test_a_taken_port_is_a_cross_that_names_its_holder(world: World) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         env = {"P2PMODS_LISTEN": f"127.0.0.1:{taken.getsockname()[1]}"}
@@ -221,7 +229,7 @@ EXPIRED = [{"host": "proxy.example:443", "reason": "certificate verify failed: c
         ({"sumdb__state": "off"}, "checksums", "p2pmods stop"),
         ({"sumdb__state": "unreached"}, "checksums", "mirror"),
         ({"health__clock_error": -4000.0}, "clock", "time synchronization"),
-        ({"mesh__unreached": [{"address": "h:1", "reason": "refused"}]}, "peers", "running on that peer"),
+        ({"mesh__unreached": [{"address": "h:1", "reason": "refused"}]}, "peers", "peer address"),
         ({"mesh__role": "leaf"}, "firewall", "TCP and UDP on port 3071"),
         ({"health__silent": 2, "health__vpn": None}, "network", "--peer"),
         ({"health__silent": 2}, "network", "VPN"),

@@ -237,7 +237,7 @@ async def test_what_nothing_proves_is_for_builds_whose_go_sum_names_it(
     assert "GONOPROXY=none" in (stick / "HOW-TO-BUILD.txt").read_text()
     assert not [name for name in contents(stick) if name.startswith("sumdb/") and "greet" in name]
     taken = await elsewhere.p2pmods("import", stick, "--offline", **secret)
-    assert re.search("Unverified.*go.sum.*: 1 module", taken.out)
+    assert re.search("without verification: 1 module.*go.sum", taken.out)
     others = await elsewhere.p2pmods("get", str(GREET), "--offline", **secret)
     assert others.status == 1
     pinned = await elsewhere.p2pmods("get", world.project(GREET) / "go.sum", "--offline", "--json", **secret)
@@ -252,7 +252,10 @@ async def test_a_private_module_counts_if_somebody_signed_it_whom_the_settings_n
     zip_line, mod_line = world.sums[GREET].splitlines()
     colleague, anybody = Ed25519PrivateKey.generate(), Ed25519PrivateKey.generate()
     trusting = {**private, "P2PMODS_SIGNERS": node_id(colleague)}
-    for key, told in ((anybody, "Imported 0 modules (0 B).\nUnverified"), (colleague, "Imported 1 module")):
+    for key, told in (
+        (anybody, "Imported 0 modules (0 B).\nImported without verification"),
+        (colleague, "Imported 1 module"),
+    ):
         signed = sign_manifest(Manifest(GREET, mod_line.split()[2], zip_line.split()[2]), key)
         (stick / manifest_name(GREET)).write_bytes(signed.note)
         taken = await elsewhere.p2pmods("import", stick, "--offline", **trusting)

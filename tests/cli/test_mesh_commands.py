@@ -155,13 +155,13 @@ async def test_what_a_laptop_fetched_is_at_the_seed_when_the_laptop_and_the_upst
     room = Room(world)
     with room.up("seed", flags=("--seed", "--disk-limit", "2GB")) as said:
         assert row("\n".join(said), "Cache") == "0 modules, 0 B (limit 2.0 GB)"
-        assert "replicates" in row("\n".join(said), "Seed")
+        assert "copies" in row("\n".join(said), "Seed")
         with room.up("ann", "seed"):
             await room.wait("seed", "peers", lambda report: [p["state"] for p in report["peers"]] == ["alive"])
             assert "1 module from upstream" in await room.told("ann", "get", str(GREET))
             report = await room.wait("seed", "status", lambda report: report["mesh"]["seed"]["copied"] == 1)
             assert report["mesh"]["seed"] == {"copied": 1, "waiting": 0, "problem": None}
-            assert row(await room.told("seed", "status"), "Seed") == "1 module replicated, 0 queued"
+            assert row(await room.told("seed", "status"), "Seed") == "1 module copied, 0 queued"
             await room.wait("seed", "offered", lambda report: len(report["files"]) == 2)
         asked = list(world.upstream.requests)
         world.upstream.fault("", faults.status(500))
@@ -244,7 +244,7 @@ async def test_alone_off_and_without_a_node_are_three_clear_answers(world: World
 
 async def test_the_public_swarm_is_not_joined_with_another_checksum_database(world: World) -> None:
     ended = [line async for line in _start_lines(world, **{**MESHED, "P2PMODS_SWARM": "public"})]
-    assert row("\n".join(ended), "Peer sharing").startswith("off: this node uses a custom checksum database")
+    assert row("\n".join(ended), "Peer sharing").startswith("off: the public swarm does not support")
 
 
 async def _start_lines(world: World, **env: Any) -> AsyncIterator[str]:
@@ -291,7 +291,8 @@ def test_what_is_not_offered_for_a_while_is_not_said_to_lack_a_proof() -> None:
 def test_offered_counts_go_mod_files_without_a_zip_separately() -> None:
     names = (("a", "mod"), ("a", "zip"), ("b", "mod"), ("c", "mod"))
     files = [{"module": module, "version": "v1.0.0", "kind": kind, "bytes": 5} for module, kind in names]
-    assert "1 module and 2 separate go.mod files" in human_offered({"mesh": mesh(), "files": files, "bytes": 20})[-1]
+    total = human_offered({"mesh": mesh(), "files": files, "bytes": 20})[-1]
+    assert "1 module and the go.mod files of 2 other versions" in total
 
 
 @pytest.mark.parametrize(("new_keys", "count"), [({"zips": 2}, 4), ({}, 10)], ids=["current node", "older node"])
@@ -318,5 +319,5 @@ def test_the_live_line_counts_the_peers_that_are_there() -> None:
     assert len(short) < 90
     seed = {"copied": 120, "waiting": 3, "problem": EVIL}
     line = status_line({**status, "mesh": mesh(seed=seed)})
-    assert "seed: 120 modules replicated, 3 queued (suspended: " in line
+    assert "seed: 120 modules copied, 3 queued (suspended: " in line
     assert "\x1b" not in line

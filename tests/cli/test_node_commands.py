@@ -313,7 +313,7 @@ async def test_run_tells_what_came_from_where(world: World) -> None:
     assert first.err.splitlines()[-1].startswith("p2pmods: 2 modules from upstream (")
     assert json.loads(first.out[: first.out.index("\n}") + 2])["Path"] == "example.com/greet" or first.out
     again = await world.p2pmods("run", "go", "mod", "download", cwd=project)
-    assert again.err == "p2pmods: no modules downloaded (`--fresh` bypasses Go's module cache)\n"
+    assert again.err == "p2pmods: no modules downloaded (to ignore Go's module cache, add `--fresh`)\n"
     fresh = await world.p2pmods("run", "--fresh", "go", "mod", "download", cwd=project)
     assert fresh.err.splitlines()[-1].startswith("p2pmods: 2 modules from the local cache (")
 
@@ -375,7 +375,7 @@ async def test_what_the_shell_of_a_command_calls_private_is_so_to_the_node_that_
     world.add(SECRET)
     done = await world.p2pmods("check", world.project(SECRET), **said)
     assert done.status == 1
-    assert f"{SECRET.path} (from a command's environment" in (await world.p2pmods("status")).out
+    assert f"{SECRET.path} (remembered from GOPRIVATE" in (await world.p2pmods("status")).out
     ask = "import os, sys, urllib.request as u; u.urlopen(os.environ['GOPROXY'] + sys.argv[1])"
     done = await world.p2pmods("run", "--", sys.executable, "-c", ask, f"/{SECRET.path}/@v/list", **said)
     assert done.status == 1

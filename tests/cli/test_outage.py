@@ -23,7 +23,7 @@ async def test_get_says_soon_that_there_is_no_network_and_ends_after_the_first_w
         project = world.project(GREET)
         ended = await world.p2pmods("get", ".", cwd=project, P2PMODS_UPSTREAM=url_of(dead))
     assert ended.status == 1
-    assert "p2pmods: offline, no peers" in ended.err
+    assert "p2pmods: upstream unreachable, and no peers" in ended.err
 
 
 async def test_nothing_is_called_online_before_it_was_asked(home: Path) -> None:

@@ -288,12 +288,19 @@ def test_what_was_set_up_is_still_remembered_when_go_can_write_no_more(
     assert (data / "setup.json").read_text() == before
 
 
-@pytest.mark.posix("the words for EEXIST")
+@pytest.mark.parametrize("command", [("up",), ("get", "example.org/m@v1.0.0")])
+def test_a_regular_file_is_rejected_as_the_data_directory(data: Path, command: tuple[str, ...]) -> None:
+    data.write_text("")
+    done = p2pmods_here(*command, "--no-mesh")
+    assert done.status == 1
+    assert f"{data}: not a directory\nhint: " in done.err
+
+
 def test_a_data_directory_that_cannot_be_written_is_named_before_go_is_changed(data: Path, env_file: Path) -> None:
     data.write_text("")
     done = p2pmods_here("setup")
     assert done.status == 1
-    assert done.err.startswith(f"p2pmods: cannot write {data}/setup.json: File exists\nhint: ")
+    assert done.err.startswith(f"p2pmods: cannot write {data}/setup.json: not a directory\nhint: ")
     assert "--data" in done.err
     assert not env_file.exists()
 

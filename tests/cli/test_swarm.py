@@ -239,7 +239,7 @@ async def test_a_swarm_takes_no_module_from_the_database_that_is_in_use_here(
     for arguments in (("join", line), ("create", "mine", "--private", "github.com/Corp")):
         refused = await bob.types("swarm", *arguments, **env)
         assert (refused.status, refused.out, is_one_error(refused.err)) == (1, "", True)
-        assert "github.com/Corp also matches the public module github.com/Corp/open" in refused.err
+        assert "github.com/Corp: it matches the public module github.com/Corp/open" in refused.err
     assert await bob.swarms() == []
     Path(go_env["GOENV"]).write_text("GOPRIVATE=github.com/Corp\n")
     assert (await bob.types("swarm", "join", line, **env)).status == 0

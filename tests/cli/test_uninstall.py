@@ -150,7 +150,7 @@ def test_after_a_failure_the_rest_goes_and_the_way_back_stays(
     broken.chmod(0o755)
     done = p2pmods_here("uninstall", "--yes", env=env)
     assert done.status == 1
-    assert "cannot remove the Go settings: `go env -w" in done.err
+    assert "cannot restore your Go settings: `go env -w" in done.err
     assert str(data / "setup.json") in done.err
     assert [path.name for path in data.iterdir()] == ["setup.json"]
     broken.unlink()

@@ -184,7 +184,7 @@ async def test_a_module_of_young_versions_names_the_setting(world: World) -> Non
             answer = await node.get(path)
             assert answer.status_code == 404
             assert "cooldown setting (7d)" in answer.text
-        assert f"{widget('v0.2.0')} until {until}" in answer.text
+        assert f"{widget('v0.2.0')}, is hidden until {until}" in answer.text
         assert f"`go get {widget('v0.2.0')}`" in answer.text.partition("\nhint: ")[2]
 
 
@@ -221,6 +221,17 @@ async def test_a_run_is_told_what_was_held_back(world: World) -> None:
         report = await node.control("DELETE", f"sessions/{session['token']}")
     until = (NOW + timedelta(days=7)).date().isoformat()
     assert report["held_back"] == [f"{widget('v1.2.0')} until {until}"]
+
+
+async def test_a_version_that_the_run_downloaded_is_not_reported_as_hidden(world: World) -> None:
+    publish(world, "v1.0.0", days=9)
+    publish(world, "v1.1.0", days=1)
+    async with world.node(cooldown="7d") as node:
+        session = await node.control("POST", "sessions", {})
+        assert (await node.get(f"/{session['token']}{LIST}")).text == "v1.0.0\n"
+        assert (await node.get(f"/{session['token']}{LIST.removesuffix('list')}v1.1.0.zip")).status_code == 200
+        report = await node.control("DELETE", f"sessions/{session['token']}")
+    assert report["held_back"] == []
 
 
 async def test_private_modules_have_no_cooldown(world: World) -> None:

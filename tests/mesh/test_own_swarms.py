@@ -468,7 +468,7 @@ async def test_who_may_not_be_in_the_public_swarm_uses_the_joined_one_for_everyt
     world.publish()
     ann = await room.start("ann", swarm="public")  # whose checksum database is another one
     assert ann.node.mesh is None
-    assert "must be restarted" in (await join(ann))["problem"]
+    assert "\nhint: restart the node" in (await join(ann))["problem"]
     await room.stop(ann)
     ann = await room.start("ann", swarm="public")
     assert (await join(ann))["addresses"] == [ann.peer], "typed again"
@@ -483,7 +483,7 @@ async def test_who_may_not_be_in_the_public_swarm_uses_the_joined_one_for_everyt
 
 async def test_without_a_mesh_the_swarm_is_kept_and_the_reason_said(world: World) -> None:
     async with world.node("ann") as ann:
-        assert await join(ann) == {"addresses": [], "problem": "the mesh setting is off (--no-mesh)", "notes": []}
+        assert await join(ann) == {"addresses": [], "problem": "`--no-mesh` or `mesh = false` is set", "notes": []}
         office = {"name": "office", "members": 0, "nodes": [], "address": None, "patterns": ""}
         assert (await ann.status())["swarms"] == [office]
 

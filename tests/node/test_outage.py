@@ -16,7 +16,7 @@ async def test_a_login_page_is_called_one_and_not_a_missing_network(world: World
     async with world.node() as client:
         world.upstream.fault("", faults.login_page())
         await client.file(WIDGET, "mod")
-        assert "log in to this network" in client.node.commands.outage()
+        assert "captive portal" in client.node.commands.outage()
         world.upstream.behave()
         client.node.upstream.network_changed()
         await client.file(WIDGET, "mod")

@@ -6,7 +6,6 @@ import hashlib
 import json
 import os
 import platform
-import re
 import shutil
 import stat
 import sys
@@ -21,6 +20,7 @@ import trio.testing
 from structlog.testing import capture_logs
 
 from p2pmods.errors import InvalidPath, NotFound, Refused, Unavailable
+from p2pmods.fetch.outcome import FailureVerdict, FetchFailed
 from p2pmods.gomod.h1 import hash1, hash_go_mod
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.patterns import Patterns
@@ -30,7 +30,7 @@ from p2pmods.testing.sumdb import ForkableLog
 from p2pmods.testing.upstream import FakeUpstream
 from p2pmods.trust.evidence import SourceKind
 from p2pmods.upstream.demand import client_waits
-from p2pmods.upstream.failure import ProxiesLackIt, Unreachable
+from p2pmods.upstream.failure import ProxiesLackIt, StepFailures, Unreachable, UpstreamNotFound
 from p2pmods.upstream.limits import Want
 from p2pmods.upstream.offline import OfflineState
 from p2pmods.upstream.proxy import ProxyClient
@@ -178,7 +178,7 @@ async def test_a_deleted_repository_is_not_found(vcs: VersionControl, host: GitH
     [
         ("", "go env -w GOPRIVATE=github.com/acme`"),
         ("corp.example", "go env -w GOPRIVATE=corp.example,github.com/acme`"),
-        ("github.com/acme", "`p2pmods run -- go ...` or the vcs_credentials setting"),
+        ("github.com/acme", "`p2pmods run -- go ...` or enable vcs_credentials"),
     ],
 )
 @pytest.mark.skipif(shutil.which("git") is None, reason="no git command")
@@ -202,8 +202,13 @@ async def test_a_repository_that_wants_a_login_says_how_to_let_git_use_it(
         }
         hosts = HostRule(Patterns(private), environ={}, resolve=nowhere)
         vcs = control_with(temp, env, settings={"GOPRIVATE": private}, hosts=hosts)
-        with pytest.raises(NotFound, match=f"{re.escape(cure)}.*could not read Username"):
+        with pytest.raises(
+            UpstreamNotFound, match=r"cannot access the repository: .*could not read Username"
+        ) as caught:
             await fetch(vcs, FileKind.MOD)
+        failures = StepFailures()
+        failures.add(caught.value, direct=True)
+        assert cure in FetchFailed("m", FailureVerdict.NOT_FOUND, [failures.error()]).text().partition("\nhint: ")[2]
         await vcs.aclose()
         nursery.cancel_scope.cancel()
 

@@ -178,7 +178,7 @@ function drawState() {
   const outside = { online: "upstream reachable", offline: "upstream unreachable", off: "upstream disabled" };
   const isUntried = upstream.state === "online" && !upstream.asked;
   const notes = [isUntried ? "upstream not contacted yet" : outside[upstream.state]];
-  if (mesh.state === "off") notes.push(`peer-to-peer off: ${mesh.problem}`);
+  if (mesh.state === "off") notes.push(`peer sharing off: ${(mesh.problem ?? "").split("\nhint: ")[0]}`);
   else if (mesh.state === "paused") notes.push("uploads paused");
   else if (mesh.reluctance) notes.push(`uploads suspended: ${mesh.reluctance}`);
   if (status.health.captive) notes.push("captive portal detected");
@@ -352,7 +352,7 @@ function drawProjects({ projects }) {
         el("span", el(missing ? "b.out" : "b.in", missing ? "? " : "✓ "), el("b", directory.split(/[\\/]/).pop())),
         el(
           "span.now",
-          missing ? `may not build: ${count(missing, "file")} missing` : `ready, ${count(modules, "module")}`,
+          missing ? `may not build offline: ${count(missing, "file")} missing` : `ready, ${count(modules, "module")}`,
         ),
         el("small.wide", directory),
         path ? el("span.wide", command(hint(`get ${path}`))) : null,
@@ -369,9 +369,11 @@ function drawHere() {
   ];
   if (cached?.zips) rows.push(["Go's module cache", `${count(cached.zips, "more module")}, ${size(cached.bytes)}`]);
   const saved = today.peer.bytes + today.store.bytes + today["module-cache"].bytes;
-  const byPeers = size(today.peer.bytes) === size(saved) ? "" : ` (${size(today.peer.bytes)} by peers)`;
+  const byPeers = size(today.peer.bytes) === size(saved) ? "" : ` (${size(today.peer.bytes)} from peers)`;
   if (saved) rows.push(["Saved today", `${size(saved)} of upstream traffic${byPeers}`]);
-  if (!["ok", "unreached"].includes(sumdb.state)) rows.push(["Checksums", `${sumdb.name}: ${sumdb.state}`]);
+  if (sumdb.state === "off") rows.push(["Checksums", "disabled"]);
+  else if (sumdb.state === "frozen")
+    rows.push(["Checksums", `${sumdb.name} is frozen because it signed conflicting trees`]);
   else if (unproven != null)
     rows.push(["Checksums", unproven ? `${count(unproven, "file")} not verified yet` : "all public modules verified"]);
   if (mesh.state !== "off") rows.push(["Swarm", peer ? `${mesh.swarm}, listening on ${peer}` : mesh.swarm]);

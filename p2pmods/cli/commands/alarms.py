@@ -77,10 +77,10 @@ def clear(names: Sequence[str], data: Path | None, *, everything: bool, as_json:
     for alarm in report["frozen"]:
         database = printable(name_in(alarm["id"]))
         note(FailureLine(f"p2pmods: cannot clear alarm {alarm['short']}: {database} is still frozen"))
+        note(f"hint: compare the two trees with `{hint('alarms show ' + alarm['short'])}`")
         note(
-            "hint: if the tree on this node is the correct one, stop the node, delete "
-            f"{directory / 'sumdb' / database / 'frozen.json'} and clear the alarm again; otherwise see "
-            f"`{hint('alarms show ' + alarm['short'])}`"
+            "hint: if the local tree is correct, stop the node, delete "
+            f"{directory / 'sumdb' / database / 'frozen.json'} and clear the alarm again"
         )
     return FAILED if report["frozen"] else 0
 

@@ -85,7 +85,7 @@ def undo(data: Path) -> str:
         raise UserError(f"cannot write to {data}: {words(error)}") from error
     evicted = CompiledIndex(data).tidy(0, caches_in_use).evicted
     removed = f"removed {plural(evicted, 'downloaded package')} from the build cache"
-    return f"{removed} and -trimpath from GOFLAGS" if had_written else removed
+    return f"{removed}, and removed -trimpath from GOFLAGS" if had_written else removed
 
 
 def _enable_with_trimpath(data: Path) -> None:

@@ -72,7 +72,7 @@ class BuildVerdict:
 def check(directory: Path, data: Path | None, *, as_json: bool) -> int:
     """Print the verdict, and where each needed file is; 0 only when the build would pass."""
     if not directory.is_dir():
-        raise UserError(f"{directory}: not a directory")
+        raise UserError(f"cannot check {directory}: not a directory\nhint: pass the directory that contains go.mod")
     files = find_go_files(directory, os.environ)
     if files is None:
         raise no_project(directory)
@@ -144,7 +144,7 @@ def _by_go_sum(files: GoFiles, data: Path) -> BuildVerdict:
     """The verdict without go: the files of every go.sum line must be here."""
     needs = needs_of(files, os.environ)
     states, holders = _states(data, needs, files)
-    why = "there are no packages to load" if find_go(os.environ) else "the `go` command was not found"
+    why = "the project has no Go packages" if find_go(os.environ) else "the `go` command was not found"
     return BuildVerdict(not states["peer"] and not states["nowhere"], needs, states, holders, why_not_go=why)
 
 
@@ -202,7 +202,8 @@ def human(verdict: BuildVerdict, directory: Path, called: Mapping[str, str]) -> 
     """
     if verdict.complaints:
         return _complaint_lines(verdict, directory)
-    notes = [f"Only go.sum was checked, because {verdict.why_not_go}."] if verdict.why_not_go else []
+    checked = "Checked every module in go.sum instead of only those that the build needs"
+    notes = [f"{checked}, because {verdict.why_not_go}."] if verdict.why_not_go else []
     needs, states = verdict.needs, verdict.states
     if verdict.builds:
         what = joined([*count_parts(needs.files), *_toolchain(needs, map(str, needs.all))])
@@ -222,7 +223,7 @@ def human(verdict: BuildVerdict, directory: Path, called: Mapping[str, str]) -> 
     if len(missing) > len(rows):
         lines.append(f"  … and {len(missing) - len(rows):,} more (use --json to list all)")
     if verdict.holders is None:
-        notes.append(f"Peers were not checked, because the node is not running (start it with `{hint('up')}`).")
+        notes += ["Peers were not checked, because the node is not running.", f"hint: start it with `{hint('up')}`"]
     return [*lines, *notes, _cure(directory)]
 
 

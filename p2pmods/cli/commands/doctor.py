@@ -130,7 +130,7 @@ def _go_env() -> Mapping[str, str] | None:
 
 def check_notices(notices: tuple[str, ...]) -> Finding:
     """What `up` says of the settings when it starts."""
-    others = [text for text in notices if "matches no module path" not in text]  # see check_private
+    others = [text for text in notices if "can never match a module path" not in text]  # see check_private
     if others:
         return wrong("settings", others[0], f"run `{hint('config')}` to see where each setting comes from")
     return fine("settings", "valid")
@@ -173,7 +173,10 @@ def check_goproxy(config: Config, go: Mapping[str, str], node: RunningNode | Non
         is_set_up = config.listen.port == urlsplit(record.node).port
         return wrong("GOPROXY", text, restart_hint()) if is_set_up else fixable("GOPROXY", text, hint("setup"))
     if config.cooldown and not record.strict:
-        text = "`go` bypasses the cooldown through the next proxy when all versions of a module are too new"
+        text = (
+            "if the cooldown hides every version of a module, "
+            "`go` falls back to the next proxy, which has no cooldown"
+        )
         return fixable("GOPROXY", text, hint("setup --strict"))
     return fine("GOPROXY", "`go` uses the node first")
 

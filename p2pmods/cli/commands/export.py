@@ -16,7 +16,7 @@ import httpx
 from p2pmods.cli.commands.get import CONNECT_DEADLINE, FAILED, fetched, note_failures
 from p2pmods.cli.context import data_directory_of_flags, load
 from p2pmods.cli.module_counts import count_parts, count_text, joined
-from p2pmods.cli.output import say, size, warn
+from p2pmods.cli.output import say, size, warn, with_retry_hint
 from p2pmods.cli.progress import progress
 from p2pmods.cli.proxy_tree import ProxyTree
 from p2pmods.cli.sessions import reason_of
@@ -86,7 +86,7 @@ class SessionFiles:
                     raise NotGiven(reason or f"HTTP status {response.status_code}", response.status_code)
                 yield from response.iter_raw(1 << 20)
         except httpx.HTTPError as error:
-            raise NotGiven(f"lost the connection to the node: {words(error)}") from error
+            raise NotGiven(with_retry_hint(f"lost the connection to the node: {words(error)}")) from error
 
     def read(self, name: str) -> bytes:
         """All of it. Raises NotGiven."""

@@ -85,10 +85,13 @@ def _summary(outcomes: Mapping[str, str], taken: int) -> list[str]:
 
     labels = {
         "held": "Already cached",
-        "pinned": "Unverified, and used only by builds whose go.sum has a matching hash",
+        "pinned": "Imported without verification",
         "refused": "Rejected",
     }
+    notes = {"pinned": " Unverified files are served only to builds whose go.sum has a matching hash."}
     others = [
-        f"{label}: {joined(parts)}." for outcome, label in labels.items() if (parts := count_parts(files(outcome)))
+        f"{label}: {joined(parts)}.{notes.get(outcome, '')}"
+        for outcome, label in labels.items()
+        if (parts := count_parts(files(outcome)))
     ]
     return [f"Imported {count_text(files('taken'))} ({size(taken)}).", *others]

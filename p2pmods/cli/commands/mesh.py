@@ -108,7 +108,8 @@ def human_offered(report: dict[str, Any]) -> list[str]:
         for module, names in kinds.items()
     ]
     modules = sum("zip" in names for names in kinds.values())
-    bare = f" and {plural(len(kinds) - modules, 'separate go.mod file')}" if len(kinds) > modules else ""
+    others = len(kinds) - modules
+    bare = f" and the go.mod file{'s' * (others > 1)} of {plural(others, 'other version')}" if others else ""
     total = f"{plural(modules, 'module')}{bare} ({size(report['bytes'])})"
     return [*table([("MODULE", "FILES", "SIZE"), *rows]), "", f"Offering {total}, verified against {database}."]
 

@@ -59,11 +59,13 @@ def _explain(report: dict[str, Any]) -> None:
         say("It matches the checksum database, so any peer can download it from this node:")
     elif report["swarms"]:
         swarms = " and ".join(map(printable, report["swarms"]))
-        say(f"Teammates in {swarms} can download it while this node is running (`{hint('up')}`):")
+        say(f"Teammates in {swarms} can download it while this node is running:")
     else:
         say("You can use it on this machine:")
     say(f"  {hint(f'run -- go get {name}')}")
-    if not report["public"] and not report["swarms"]:
+    if not report["public"] and report["swarms"]:
+        say(f"hint: keep the node running with `{hint('up')}` or `{hint('service install')}`")
+    elif not report["public"]:
         warn(
             "other machines cannot download it, because no team shares this module path"
             f"\nhint: run `{hint('swarm create NAME')}` to create a team that shares your GOPRIVATE modules"

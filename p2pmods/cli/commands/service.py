@@ -74,7 +74,8 @@ def install(flags: Mapping[str, object]) -> None:
     rows = [
         ("Service", place),
         ("Node", f"running at {node.api}"),
-        ("Settings", f"{settings_file()} (flags and environment; config.toml is read at each start)"),
+        ("Settings", f"{settings_file()} (your current flags and environment variables)"),
+        ("", "The node also reads config.toml each time it starts."),
     ]
     hints = manager.advice()
     if read_setup_record(config.data) is None:
@@ -203,7 +204,7 @@ def stop(data: Path | None) -> None:
     directory = data_directory(data)
     node = _find_settled_node(directory)
     if node is None:
-        say("The node is not running.")
+        say("p2pmods is not running.")
         return
     unit, is_used = unit_of(node.pid), is_leased(directory)
     end(node, directory)

@@ -119,7 +119,7 @@ def node_lines(config: Config) -> list[str]:
     else:
         problem = f", and `go` now sends its requests to {holder} at {address.netloc}"
         advice = f"stop that program, or set listen to a free port and run `{hint('setup')}` again"
-    return [f"The node is not running{problem}.\nhint: {advice}"]
+    return [f"p2pmods is not running{problem}.\nhint: {advice}"]
 
 
 def sharing_lines(config: Config) -> list[str]:
@@ -133,7 +133,8 @@ def sharing_lines(config: Config) -> list[str]:
     private = f", except {config.private}" if str(config.private) else ", because no private patterns are set"
     return [
         f"Peers can see the path of every module you request{private}.",
-        f"They can download your cached modules that were verified by {config.sumdb.name}.",
+        f"Peers can download your cached modules that were verified by {config.sumdb.name}.",
+        *([] if str(config.private) else ["hint: list your private modules in GOPRIVATE to hide their paths"]),
         "hint: set mesh = false in config.toml to turn off peer sharing",
     ]
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 from p2pmods.cli.client import exchange
 from p2pmods.cli.commands.get import get
 from p2pmods.cli.node_lease import leased_node
-from p2pmods.cli.output import plural, say, size, table
+from p2pmods.cli.output import plural, say, size, table, with_retry_hint
 from p2pmods.cli.sessions import open_session
 from p2pmods.cli.sum_needs import go_of_machine
 from p2pmods.cli.toolchain import TOOLCHAIN_PATH, LocalGo, newest, toolchain_module, toolchain_name
@@ -81,7 +81,8 @@ def _releases(node: RunningNode, release: str) -> list[str]:
     try:
         status, body = exchange(session.url, "GET", f"/{TOOLCHAIN_PATH}/@v/list", {}, None, LIST_TIME)
     except OSError as error:
-        raise UserError(f"cannot list Go toolchains: the node is not responding: {words(error)}") from error
+        problem = f"cannot list Go toolchains: the node is not responding: {words(error)}"
+        raise UserError(with_retry_hint(problem)) from error
     finally:
         session.end()
     listed = parse_list(body, TOOLCHAIN_PATH) if status == HTTPStatus.OK else []
@@ -116,7 +117,8 @@ def _follow(node: RunningNode, report: dict[str, Any]) -> dict[str, Any]:
         time.sleep(EVERY)
         now = node.post("share", {})
         if now is None:
-            say("Sharing stopped because this command was suspended for too long.")
+            say("Sharing stopped because this command was paused for too long (by Ctrl-Z or sleep).")
+            say("hint: run the command again to resume sharing")
             return report
         report = now
 

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 
 
 MAX_SHOWN = 5  # commands, failures and alarms on a terminal; --json has all
-_SUMDB_STATES = {"unreached": "not reached yet", "frozen": "frozen because it signed conflicting trees"}
+_SUMDB_STATES = {"unreached": "not contacted yet", "frozen": "frozen because it signed conflicting trees"}
 
 
 def status(data: Path | None, *, as_json: bool) -> None:
@@ -126,7 +126,7 @@ def _modules(held: dict[str, Any]) -> str:
 def _disk_usage(held: dict[str, Any]) -> str:
     if held["limit"] is None:
         return size(held["bytes"])
-    over = "; evicting modules unused for an hour or more" if held["over"] else ""
+    over = "; evicting the least recently used modules to free space" if held["over"] else ""
     return f"{size(held['bytes'])} of {size(held['limit'])} ({held['bytes'] / held['limit']:.0%}{over})"
 
 
@@ -161,7 +161,8 @@ def _private(private: dict[str, Any] | None) -> list[tuple[str, str]]:
     if private is None:
         return []
     own = [printable(private["patterns"], 500)] if private["patterns"] else []
-    others = [f"{printable(text, 500)} (from a command's environment or a former team)" for text in private["shells"]]
+    origin = "remembered from GOPRIVATE in an earlier command, or from a team you left"
+    others = [f"{printable(text, 500)} ({origin})" for text in private["shells"]]
     return labeled("Private patterns", [*own, *others] or ["none"])
 
 

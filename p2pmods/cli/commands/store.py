@@ -40,6 +40,7 @@ def _say_verified(report: dict[str, Any]) -> None:
     checked, bad = plural(report["checked"], "file"), report["bad"]
     if not report["checked"]:
         note("p2pmods: nothing to verify: no matching files are in the cache")
+        note(f"hint: download modules with `{hint('get MODULE@VERSION')}`")
     elif not bad:
         say(f"Checked {checked}: no corruption found.")
     else:
@@ -63,5 +64,7 @@ def remove(names: list[str], data: Path | None, *, as_json: bool) -> int:
             say(f"Removed and blocked {printable(name)}.")
             say(f"hint: to unblock it, run `{hint(f'get {printable(name)}')}`")
         for name in report["missing"]:
-            note(f"p2pmods: {printable(name)} was not in the cache")
+            note(f"p2pmods: cannot remove {printable(name)}: it is not in the cache")
+        if report["missing"]:
+            note(f"hint: list a module's cached versions with `{hint('why MODULE')}`")
     return FAILED if report["missing"] else 0

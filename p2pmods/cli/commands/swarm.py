@@ -18,6 +18,7 @@ from p2pmods.cli.go_private import add_to_go, is_strict, remove_from_go, route_p
 from p2pmods.cli.mesh_text import NOT_RUNNING, PUBLIC, start_hint
 from p2pmods.cli.output import HINT, hint_lines, plural, say, say_json, split_hint, table
 from p2pmods.cli.public_modules import refuse_public
+from p2pmods.cli.version_check import restart_hint
 from p2pmods.config.gosettings import GoSettings
 from p2pmods.config.machine_names import identified, read_names
 from p2pmods.config.own_swarms import (
@@ -120,7 +121,7 @@ def _why_not_in(problem: str | None, node: object) -> str | None:
     if problem is None:
         if is_running:
             return None
-        return f"The node is not running. It will connect to the team when it starts.{HINT}{start_hint()}"
+        return f"p2pmods is not running. It will connect to the team when it starts.{HINT}{start_hint()}"
     reason, advice = split_hint(problem)
     state = "is not connected" if is_running else "will not connect"
     return f"warning: the node {state} to the team: {reason}{HINT}{advice}"
@@ -148,7 +149,7 @@ def rotate(name: str, data: Path | None, without: str | None) -> None:
     for member, problem in told.items():
         if problem is not None:
             say(f"warning: {identified(member, names)} did not get the new secret: {printable(problem)}")
-    say("All other teammates keep using the old secret until they join again with the new invite.")
+    say("Teammates without the new secret cannot connect to this node until they join again with the new invite.")
     invite(name, data)
 
 
@@ -280,4 +281,4 @@ def leave(name: str, data: Path | None) -> None:
     say(f"Left team {name} and deleted its secret.")
     _tell_go(directory, NO_PATTERNS)
     if any(one["name"] == name for one in _report(directory)):
-        say("warning: the running node stays in the team until it is restarted")
+        _say_all([f"warning: the running node stays in the team until it is restarted{HINT}{restart_hint()}"])

@@ -37,12 +37,16 @@ START_UP: Final = (".profile", ".bashrc", ".bash_profile", ".zshrc", ".zprofile"
 
 @dataclass(frozen=True, slots=True)
 class _Part:
-    """Something to remove. `remove` raises P2pmodsError or OSError; `by_hand` says what to do then."""
+    """Something to remove. `remove` raises P2pmodsError or OSError; `by_hand` says what to do then.
+
+    `action` completes "cannot …" in that error, if "remove the NAME" would be wrong.
+    """
 
     name: str
     text: str
     remove: Callable[[], object]
     by_hand: str
+    action: str = ""
 
 
 def uninstall(data: Path | None, *, is_sure: bool) -> int:
@@ -54,7 +58,7 @@ def uninstall(data: Path | None, *, is_sure: bool) -> int:
     own = {directory: contents(directory) for directory in used if directory not in foreign}
     parts = [*_running(used), *_settings_of_go(directories), *_files(own)]
     if parts:
-        say("This will remove:")
+        say("This will remove or undo:")
         for line in [*table([(part.name, part.text) for part in parts], indent="  "), *map(FailureLine, _last(own))]:
             say(line)
         if not is_sure and not sys.stdin.isatty():
@@ -66,9 +70,12 @@ def uninstall(data: Path | None, *, is_sure: bool) -> int:
             raise UserError("canceled: nothing was removed")
     staying = [part for part in parts if not _is_removed(part)]
     if parts and not staying:
-        say("Removed everything listed above.")
+        say("Everything listed above was removed or undone.")
     for directory, reason in foreign.items():
-        note(FailureLine(f"p2pmods: did not remove {_shown(directory)} {reason}"))
+        cause, _, advice = reason.partition("\nhint: ")
+        note(FailureLine(f"p2pmods: did not remove {_shown(directory)} {cause}"))
+        if advice:
+            note(f"hint: {advice}")
     for line in _left_to_the_user(directories):
         say(line)
     if not parts and not foreign:
@@ -82,7 +89,8 @@ def _running(directories: Iterable[Path]) -> Iterator[_Part]:
         yield _Part("Service", "starts the node at login", service.take_away, "try `p2pmods service remove`")
     for directory in directories:
         if is_locked(directory):
-            yield _Part("Node", f"running on {_shown(directory)}", partial(_stop, directory), "stop its process")
+            text = f"running on {_shown(directory)}"
+            yield _Part("Node", text, partial(_stop, directory), "terminate its process", "stop the node")
 
 
 def _settings_of_go(directories: Iterable[Path]) -> Iterator[_Part]:
@@ -90,7 +98,8 @@ def _settings_of_go(directories: Iterable[Path]) -> Iterator[_Part]:
         if setupcmd.is_in_go_settings(directory):
             undo = partial(setupcmd.undo, {"data": str(directory)}, everything=True)
             by_hand = f"check `go env`; {_shown(directory / SETUP_RECORD)} is kept and may contain your old GOPROXY"
-            yield _Part("Go settings", "p2pmods's changes to GOPROXY and GOPRIVATE", undo, by_hand)
+            text = "p2pmods's changes to GOPROXY and GOPRIVATE"
+            yield _Part("Go settings", text, undo, by_hand, "restore your Go settings")
         if is_on(directory):
             text = "teammates' packages in Go's build cache, and -trimpath in GOFLAGS if p2pmods added it"
             yield _Part("Shared build cache", text, partial(build_cache.undo, directory), "try `go clean -cache`")
@@ -125,8 +134,8 @@ def _is_removed(part: _Part) -> bool:
         place = f"{_shown(error.filename)}: " if isinstance(error, OSError) and error.filename else ""
         reason = f"{place}{words(error)}" if isinstance(error, OSError) else str(error)
         cause, _, advice = reason.partition("\nhint: ")
-        name = part.name if part.name.startswith("Go ") else part.name.lower()
-        note(FailureLine(f"p2pmods: cannot remove the {name}: {cause}"))
+        action = part.action or f"remove the {part.name.lower()}"
+        note(FailureLine(f"p2pmods: cannot {action}: {cause}"))
         note(f"hint: {advice or part.by_hand}")
         return False
     return True

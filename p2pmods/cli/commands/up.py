@@ -182,7 +182,9 @@ def _mesh(node: Node, status: dict[str, Any]) -> list[tuple[str, str]]:
     teams = [one["name"] for one in status["swarms"][1:]]
     uploads = ["public modules that the checksum database has verified"]
     if teams or config.swarm.secret is not None:
-        uploads.append("teammates also get the team's private modules, and any file that their go.sum lists")
+        uploads.append(
+            "teammates also get the team's private modules, and any cached module whose hash is in their go.sum"
+        )
     name = f"{status['name']} (visible to teammates and on the LAN; change it with --name)"
     return [
         ("Swarm", swarm_text(config.swarm.name)),
@@ -208,7 +210,7 @@ def _seed(node: Node, mesh: dict[str, Any]) -> list[tuple[str, str]]:
     if mesh["seed"] is None or node.mesh is None:
         return []
     better = "" if InterfaceKind.WIRED in node.mesh.presence.kinds else " (a wired connection is recommended)"
-    return [("Seed", f"replicates the modules that peers download{better}")]
+    return [("Seed", f"copies the modules that peers download{better}")]
 
 
 def _limit(held: dict[str, Any]) -> str:

@@ -65,7 +65,9 @@ def _list_versions(name: str, directory: Path, *, as_json: bool) -> None:
         if not own:
             return
     if not found["modules"]:
-        raise UserError(f"no cached module matches {printable(name)!r}")
+        raise UserError(
+            f"no cached module matches {printable(name)!r}\nhint: search for a shorter part of the module path"
+        )
     rows = [
         (
             printable(f"{one['module']}@{one['version']}"),
@@ -96,7 +98,7 @@ def human(report: dict[str, Any]) -> list[str]:
             ("Age", _told(held)),
             ("Effect", "hidden from version lists and @latest, but served if requested by exact version"),
         ]
-        lines += _block(f"Withheld by the {held['days']}-day cooldown until {printable(held['until'])}", rows)
+        lines += _block(f"Hidden by the {held['days']}-day cooldown until {printable(held['until'])}", rows)
     for file in report["files"]:
         lines += _block(_title(file), _file_rows(file, is_private=report.get("private", False)))
     for file in report.get("pinned", []):

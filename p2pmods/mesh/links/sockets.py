@@ -93,9 +93,7 @@ def reason_of(error: OSError) -> str:
     if isinstance(error, ssl.SSLEOFError | ConnectionError):
         return "connection closed by peer"
     if isinstance(error, ssl.SSLError) and error.reason == "WRONG_VERSION_NUMBER":
-        return (
-            "not a peer port: the server does not use TLS (`p2pmods status` on that machine shows its peer address)"
-        )
+        return "not a peer port: the server does not use TLS"
     if isinstance(error, ssl.SSLError):
         return f"TLS error: {printable(error.reason or 'unknown cause')}"
     return error.strerror or str(error)
