@@ -37,7 +37,7 @@ def test_run_takes_the_go_of_the_path(environ):
 
 
 def test_a_program_of_the_current_directory_runs_only_when_named_so(environ):
-    with pytest.raises(NoSuchProgram, match=r"hint: use `\./git`"):
+    with pytest.raises(NoSuchProgram, match=r"hint: use `\.[/\\]git`"):
         find_program("git", environ)
     assert execute(find_program("./git", environ), ["./git"], environ) == 66
 
@@ -78,7 +78,7 @@ def test_a_script_gets_its_arguments_whole(tmp_path, words):
 @pytest.mark.windows("cmd reads the arguments of scripts")
 @pytest.mark.parametrize("word", ["a\nb", "%path%", "5%%PATH:a=b%"])
 def test_what_cmd_would_change_is_refused(tmp_path, word):
-    with pytest.raises(OSError, match="takes no argument"):
+    with pytest.raises(OSError, match="cannot pass a newline or a %VARIABLE%"):
         invocation([script(tmp_path / "echo", ECHO), word], os.environ)
 
 

@@ -293,10 +293,10 @@ class Config:
         ),
         unset="`auto`: unlimited on a wired connection and 50 Mbit/s on Wi-Fi; no uploads on a battery below 50%, on "
         "a metered connection, or over a VPN whose address is not in `peer_listen`",
-        meaning="This limits uploads to peers to a rate of at least 64 kB per second; `off` removes the limit. Write "
-        "bits as `50Mbit`, `50Mb` or `50Mbps` and bytes as `6MB` (the ambiguous `6mb` is read as bytes, with a "
-        "warning). With an explicit rate, the node also uploads on a low battery, on a metered connection and over "
-        "VPNs.",
+        meaning="This is the maximum rate of uploads to peers, per second. The lowest allowed value is 64 kB, and "
+        "`off` removes the limit. Write bits as `50Mbit`, `50Mb` or `50Mbps` and bytes as `6MB` (the ambiguous `6mb` "
+        "is read as bytes, with a warning). With an explicit rate, the node also uploads on a low battery, on a "
+        "metered connection and over VPNs.",
     )
     metered: bool | None = setting(  # None: the system decides
         values.parse_bool_or_auto,

@@ -42,7 +42,8 @@ def help_of(path: str) -> str:
 
 def options_of(path: str) -> list[click.Option]:
     command = COMMANDS[path]
-    return [one for one in command.get_params(click.Context(command)) if isinstance(one, click.Option)]
+    context = click.Context(command, **app.context_settings)  # click caches the help option of the first context
+    return [one for one in command.get_params(context) if isinstance(one, click.Option)]
 
 
 def examples_of(path: str) -> list[str]:
@@ -97,7 +98,7 @@ def test_a_wrong_example_would_not_parse(line: str) -> None:
 
 @pytest.mark.parametrize("path", COMMANDS)
 def test_options_with_a_value_or_a_negation_show_their_default(path: str) -> None:
-    context = click.Context(COMMANDS[path])
+    context = click.Context(COMMANDS[path], **app.context_settings)
     for option in options_of(path):
         record = option.get_help_record(context)
         if record is not None and (not option.is_flag or option.secondary_opts):

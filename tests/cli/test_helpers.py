@@ -309,7 +309,9 @@ def test_a_lease_is_seen_while_it_is_held_and_not_after(tmp_path: Path) -> None:
 
 def test_a_data_directory_that_cannot_be_used_is_named(tmp_path: Path) -> None:
     (tmp_path / "data").write_text("")
-    with pytest.raises(UserError, match=r"cannot use the data directory .*.data: .*exists.*\nhint: choose another"):
+    with pytest.raises(
+        UserError, match=r"cannot use the data directory .*.data: not a directory\nhint: choose another"
+    ):
         NodeLease(tmp_path / "data")
 
 
