@@ -50,7 +50,7 @@ async def test_they_find_each_other_and_each_builds_with_what_the_other_had(room
         for taker, giver in ((windows, linux), (linux, windows)):
             await taker.run("go", "build", "./...", cwd=taker.project(*modules[giver]))
             told = (await taker.run("p2pmods", "status")).out
-            assert re.search(rf"go build \./\.\.\. .*Übung {giver.name} .*1 module from 1 peer", told)
+            assert re.search(rf"go build \./\.\.\. .*Übung {giver.name} .*1 module from 1 teammate", told)
             assert re.search(r"2\.1 MB \(\d files\) from peers", told)
         await windows.run("p2pmods", "verify", "--all")
         await windows.run("p2pmods", "setup", "--undo")
