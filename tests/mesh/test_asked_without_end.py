@@ -155,11 +155,16 @@ def signed(module: ModuleVersion, seed: int) -> bytes:
 async def tell(eve: Client, ann: Client, modules: Iterable[ModuleVersion]) -> None:
     """Eve tells Ann that each of these is signed with two contents."""
     [mesh] = eve.node.swarms.meshes()[1:]
-    for module in modules:
-        notice = ManifestsDiffer(module.path, module.version, signed(module, 1), signed(module, 2))
-        await mesh.links.notify(ann.node_id, notice)
-    with suppress(PeerRefused):  # after an answer to a later question they have arrived
-        await mesh.links.request(ann.node_id, GetFile("a.example/b", "v1.0.0", ZIP, 0), deadline=math.inf)
+    notices = [ManifestsDiffer(one.path, one.version, signed(one, 1), signed(one, 2)) for one in modules]
+    while True:
+        link = mesh.links.table.find(ann.node_id)
+        for notice in notices:
+            await mesh.links.notify(ann.node_id, notice)
+        with suppress(PeerRefused):  # The response to a later request on the same link shows that they arrived.
+            await mesh.links.request(ann.node_id, GetFile("a.example/b", "v1.0.0", ZIP, 0), deadline=math.inf)
+        # Notices are not acknowledged. If both nodes dialed at once, those on the duplicate link may have been lost.
+        if mesh.links.table.find(ann.node_id) is link:
+            return
 
 
 async def wait_alarms(client: Client, count: int) -> list[str]:
