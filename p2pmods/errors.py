@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.hints import hint
-from p2pmods.url_secrets import without_secrets
+from p2pmods.util.redact import without_secrets
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -17,7 +17,7 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
-from p2pmods.programs import invocation  # The build can import the package only while it loads this module.
+from p2pmods.system.programs import invocation  # The build can import the package only while it loads this module.
 
 SERIES: Final = "0.1"
 STAMP_FILE: Final = "VERSION"  # The build writes it into the package.

@@ -12,7 +12,7 @@ from statistics import mean
 from typing import TYPE_CHECKING, Final
 
 from simulations.virtual.conditions import LAN, Conditions
-from simulations.virtual.room import VirtualRoom
+from simulations.virtual.directory_cluster import VirtualRoom
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

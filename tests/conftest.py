@@ -12,12 +12,13 @@ import hypothesis
 import pytest
 import structlog
 
-from p2pmods import hints, supervision
-from p2pmods.bounded_dict import BoundedDict
-from p2pmods.fetch.look_ahead import LookAhead
-from p2pmods.goenv import find_go
-from p2pmods.mesh.transfer import gate
-from p2pmods.upstream.proxy import ProxyClient
+from p2pmods import hints
+from p2pmods.concurrency import supervision
+from p2pmods.fetch.prefetch import LookAhead
+from p2pmods.gocmd.env import find_go
+from p2pmods.mesh.transfer import streaming_gate
+from p2pmods.upstream.proxy.client import ProxyClient
+from p2pmods.util.bounded_dict import BoundedDict
 from tests.world import World, limits_of, open_world
 
 if TYPE_CHECKING:
@@ -28,11 +29,11 @@ PLAYED: Final = (
     "test_histories.py",
     "test_hostile.py",
     "test_leases.py",
-    "test_patience.py",
-    "test_stories.py",
+    "test_slow_peer.py",
+    "test_scenarios.py",
     "test_takeovers.py",
 )  # on a virtual network
-QUICK: Final = ("config", "gomod", "protocol", "sumdb", "trust", "test_architecture.py", "test_docs.py")
+QUICK: Final = ("config", "gocmd", "gomod", "protocol", "sumdb", "trust", "test_architecture.py", "test_docs.py")
 
 
 @pytest.fixture
@@ -41,7 +42,7 @@ async def world(
 ) -> AsyncIterator[World]:
     """Its upstream is on loopback, and counts as one on the internet."""
     async with open_world(tmp_path, **limits_of(request)) as opened:
-        monkeypatch.setattr(gate, "is_outside", lambda server, _here: server in opened.internet)
+        monkeypatch.setattr(streaming_gate, "is_outside", lambda server, _here: server in opened.internet)
 
         async def is_inside(_client: ProxyClient, _base: str) -> bool:
             return "127.0.0.1" not in opened.internet

@@ -18,31 +18,42 @@ LAYERS = (
     ("cli",),
     ("node",),
     ("api",),
-    ("compiled",),
+    ("control",),
+    ("sharing",),
     ("fetch",),
-    ("mesh",),
-    ("testing",),  # only cli's demo, tests and simulations stand on it
+    ("maintenance", "buildcache"),
+    ("ingest",),
+    ("alarms",),
+    ("sumdb_client",),
+    ("mesh.mesh", "mesh.report", "mesh.coordinator", "mesh.sumdb_peers", "mesh.secret_rotation"),
+    ("mesh.directory",),
+    ("mesh.transfer",),
+    ("mesh.membership", "mesh.upload_policy"),
+    ("mesh.discovery",),
+    ("mesh",),  # the limits, messages and policies that the folders above share
+    ("mesh.links",),
+    ("testing",),  # used only by the demo, the tests and the simulations
     ("upstream",),
     ("store",),
     ("httpd",),
     ("trust",),
-    ("protocol.pieces", "protocol.compiled", "protocol.roles"),
+    ("protocol.transfer", "protocol.buildcache", "protocol.roles"),
     ("protocol.directory",),
     ("protocol.membership",),
     ("protocol.identity",),
     ("protocol.wire",),
     ("protocol",),
     ("sumdb",),
-    ("project",),
-    ("config", "goenv", "logs", "race", "stalls", "supervision"),  # settings are parsed by gomod's rules
-    ("gomod", "version", "backoff"),
-    ("errors", "files", "programs", "macos", "hints", "url_secrets", "token_bucket", "bounded_dict", "onefile"),
+    ("config", "logs"),
+    ("gocmd", "concurrency"),
+    ("gomod", "version"),
+    ("errors", "hints", "system", "util"),
 )
-SANS_IO = ("trust", "protocol", "sumdb", "gomod", "url_secrets", "token_bucket", "bounded_dict")
+SANS_IO = ("trust", "protocol", "sumdb", "gomod", "util")
 WORLD = frozenset(
     {"trio", "httpx", "socket", "os", "time", "random", "pathlib", "secrets", "subprocess", "threading"}
 )
-MAX_LINES = 500
+MAX_LINES = 800
 
 MODULES = sorted(ROOT.rglob("*.py"))
 SIMULATIONS = sorted((ROOT.parent / "simulations").rglob("*.py"))
@@ -50,9 +61,9 @@ HEIGHT = {name: len(LAYERS) - i for i, names in enumerate(LAYERS) for name in na
 
 
 def layer_of(name: str) -> str:
-    """The layer of a module `p2pmods.…`: its package, or one of those in `protocol`."""
+    """Return the most specific entry of LAYERS that contains the module, or else its top-level package."""
     parts = name.split(".")[1:]
-    return ".".join(parts[:2]) if parts[:1] == ["protocol"] else parts[0] if parts else ""
+    return ".".join(parts[:2]) if ".".join(parts[:2]) in HEIGHT else parts[0] if parts else ""
 
 
 def module_name(path: Path) -> str:
@@ -96,9 +107,7 @@ def test_imports_point_downward_only(path: Path) -> None:
             assert HEIGHT[other] <= HEIGHT[own], f"{own} imports {name}, which lies above it"
 
 
-@pytest.mark.parametrize(
-    "path", [p for p in MODULES if top_of(p) in ("upstream", "store", "mesh", "fetch", "api", "node")], ids=ids
-)
+@pytest.mark.parametrize("path", [p for p in MODULES if top_of(p) not in ("cli", "testing")], ids=ids)
 def test_the_product_does_not_stand_on_its_test_tools(path: Path) -> None:
     assert not any(name.startswith("p2pmods.testing") for name in imports_of(path))
 

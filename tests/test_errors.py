@@ -14,7 +14,7 @@ import trio
 
 import p2pmods
 from p2pmods.errors import words
-from p2pmods.upstream.sockets import BrokeOff, ConnectFailed, cause
+from p2pmods.upstream.net.sockets import BrokeOff, ConnectFailed, cause
 
 SOURCES = sorted(path for path in Path(p2pmods.__file__).parent.rglob("*.py") if path.name != "errors.py")
 

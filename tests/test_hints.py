@@ -19,7 +19,7 @@ COMMAND = re.compile(rf"(?<![\w/.-])p2pmods ({'|'.join(app.commands)})\b")
 # What is typed for another node, or names a command without telling anybody to type it.
 ELSEWHERE = {
     "cli/app.py": "the help of p2pmods itself",
-    "cli/command_group.py": "help text",
+    "cli/help_format.py": "help text",
     "cli/subcommands.py": "help text",
     "config/settings.py": "the settings reference, and commands for other machines",
     "cli/commands/export.py": "for another machine",

@@ -17,11 +17,11 @@ import trio
 
 from p2pmods.cli.app import app
 from p2pmods.config.settings import SETTINGS
-from p2pmods.fetch.importing import Outcome
-from p2pmods.fetch.outcome import FailureVerdict
+from p2pmods.control.importing import Outcome
 from p2pmods.gomod.module import FileKind, ModuleVersion
+from p2pmods.ingest.outcome import FailureVerdict
 from p2pmods.protocol.membership.table import MemberState
-from p2pmods.store.notes import WithdrawnState
+from p2pmods.store.index.side_tables import WithdrawnState
 from p2pmods.testing import upstream_faults
 from p2pmods.testing.modzips import make_module_zip
 from p2pmods.trust.evidence import SourceKind

@@ -13,10 +13,10 @@ import structlog
 import trio
 import trio.testing
 
-from p2pmods.cli.live_status import show_live
+from p2pmods.cli.report.live_status import show_live
+from p2pmods.concurrency.supervision import border
 from p2pmods.gomod.info import parse_info
 from p2pmods.logs import CLEAR_LINE, configure_logs, escape_values, may_rewrite_lines
-from p2pmods.supervision import border
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -126,7 +126,7 @@ async def test_a_live_line_that_nobody_takes_ends_no_node(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
 ) -> None:
     node = SimpleNamespace(commands=SimpleNamespace(status=lambda: None, count_held=trio.lowlevel.checkpoint))
-    monkeypatch.setattr("p2pmods.cli.live_status.status_line", lambda _status, _width: "1 module held")
+    monkeypatch.setattr("p2pmods.cli.report.live_status.status_line", lambda _status, _width: "1 module held")
     monkeypatch.setattr("sys.stderr", Gone(is_terminal=True))
     with trio.move_on_after(3) as scope:
         await show_live(cast("Node", node))

@@ -4,28 +4,28 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.api.page import FILES, page_file
+from p2pmods.api.dashboard import FILES, page_file
 from p2pmods.api.publishing import is_upload
 from p2pmods.api.responses import MINUTE
 from p2pmods.api.routes import BadRoute, FileRoute, NodeRoute, SumdbRoute, parse_route, wanted_by
 from p2pmods.api.sessions import Access, Tokens
+from p2pmods.concurrency.request_context import offline_command
+from p2pmods.concurrency.waiters import client_waits
 from p2pmods.errors import MalformedData
 from p2pmods.httpd.guard import decode_path, is_host_allowed, is_read, is_same_origin
 from p2pmods.httpd.message import Response, Upload, text
 from p2pmods.store.space import using_reserve
-from p2pmods.upstream.command_shell import command_shell
-from p2pmods.upstream.demand import client_waits
-from p2pmods.upstream.offline import offline_command
+from p2pmods.upstream.proxy.client_env import command_shell
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from p2pmods.api.checksums import ChecksumApi
     from p2pmods.api.control import ControlApi
-    from p2pmods.api.download import DownloadApi
     from p2pmods.api.go_sessions import GoSessions
+    from p2pmods.api.module_proxy import DownloadApi
     from p2pmods.api.publishing import PublishApi
     from p2pmods.api.routes import Route
+    from p2pmods.api.sumdb import ChecksumApi
     from p2pmods.httpd.message import Headers, Request
     from p2pmods.httpd.parser import Refusal
     from p2pmods.httpd.socket_table import Ends

@@ -13,16 +13,16 @@ from typing import TYPE_CHECKING, Final
 import psutil
 import trio
 
-from p2pmods.api.who_asks import PROCESS_ERRORS, command_of, is_alive, is_ours, name_of, program_of
-from p2pmods.compiled.builds import OWN_FORMAT, compiles
-from p2pmods.compiled.eligibility import find_tools, is_stock_toolchain, why_not_ordinary
-from p2pmods.project.command import GO
+from p2pmods.api.client_process import PROCESS_ERRORS, command_of, is_alive, is_ours, name_of, program_of
+from p2pmods.buildcache.builds import OWN_FORMAT, compiles
+from p2pmods.buildcache.eligibility import find_tools, is_stock_toolchain, why_not_ordinary
+from p2pmods.gocmd.arguments import GO
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-    from p2pmods.compiled.gocache import GoCache
-    from p2pmods.project.command import GoCommand
+    from p2pmods.buildcache.gocache import GoCache
+    from p2pmods.gocmd.arguments import GoCommand
 
 _TOOL: Final = re.compile(r"(compile|asm|cgo|link|vet)(\.exe)?")
 _BUILT_PROGRAM: Final = re.compile(r"go-build\d+[/\\]b\d+[/\\]exe[/\\]|[0-9a-f]{64}-d[/\\]")

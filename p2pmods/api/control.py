@@ -16,7 +16,12 @@ from urllib.parse import parse_qs
 
 import trio
 
-from p2pmods.api.commands import (
+from p2pmods.api.dashboard import PageKeys
+from p2pmods.api.sessions import Access
+from p2pmods.concurrency.request_context import offline_command
+from p2pmods.config.private_lists import PrivateLists
+from p2pmods.control.alarm_commands import NoSuchAlarm
+from p2pmods.control.commands import (
     COMMANDS,
     MAX_MODULES,
     Asked,
@@ -27,36 +32,31 @@ from p2pmods.api.commands import (
     modules_of,
     parse_body,
 )
-from p2pmods.api.page import PageKeys
-from p2pmods.api.sessions import Access
-from p2pmods.config.private_lists import PrivateLists
+from p2pmods.control.running_node import key_of
 from p2pmods.errors import MalformedData, StoreError, UserError, printable
-from p2pmods.fetch.alarm_commands import NoSuchAlarm
-from p2pmods.fetch.control_commands import key_of
-from p2pmods.fetch.look_ahead import Plan, files_of
+from p2pmods.fetch.prefetch import Plan, files_of
 from p2pmods.gomod.h1 import parse_go_sum
 from p2pmods.hints import hint
 from p2pmods.httpd.guard import is_read, is_same_origin
 from p2pmods.httpd.message import Response, text
 from p2pmods.httpd.socket_table import client_socket
-from p2pmods.store.leases import is_leased
+from p2pmods.store.datadir.node_leases import is_leased
 from p2pmods.store.space import using_reserve
-from p2pmods.upstream.command_shell import CommandShell, parse_environ
-from p2pmods.upstream.offline import offline_command
+from p2pmods.upstream.proxy.client_env import CommandShell, parse_environ
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
 
-    from p2pmods.api.go_builds import GoBuilds
+    from p2pmods.api.build_watcher import GoBuilds
+    from p2pmods.api.bulk_fetch import Prefetch
     from p2pmods.api.go_sessions import GoSessions
     from p2pmods.api.limits import ApiLimits
-    from p2pmods.api.prefetch import Prefetch
     from p2pmods.api.sessions import Session, Tokens
     from p2pmods.api.share import Share
     from p2pmods.config import Config
     from p2pmods.config.privacy import Privacy
-    from p2pmods.fetch.control_commands import ControlCommands
-    from p2pmods.fetch.importing import Importer
+    from p2pmods.control.importing import Importer
+    from p2pmods.control.running_node import ControlCommands
     from p2pmods.fetch.projects import Projects
     from p2pmods.gomod.module import FileKey
     from p2pmods.httpd.message import Headers, Request

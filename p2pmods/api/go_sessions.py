@@ -12,21 +12,21 @@ from weakref import WeakKeyDictionary, WeakValueDictionary
 
 import trio
 
+from p2pmods.api.client_process import GoProcesses, command_of, editor_of, find_heir, is_alive
 from p2pmods.api.prefix_searches import PrefixSearches
 from p2pmods.api.project_reader import ProjectReader
+from p2pmods.api.session_stats import Tally
 from p2pmods.api.sessions import Access, Session
-from p2pmods.api.tally import Tally
-from p2pmods.api.who_asks import GoProcesses, command_of, editor_of, find_heir, is_alive
-from p2pmods.bounded_dict import BoundedDict
-from p2pmods.config.gosettings import GoSettings
+from p2pmods.concurrency.singleflight import Singleflight
 from p2pmods.config.private_lists import lists_of_go
 from p2pmods.errors import P2pmodsError, printable
-from p2pmods.fetch.look_ahead import Plan, files_of
-from p2pmods.fetch.singleflight import Singleflight
+from p2pmods.fetch.prefetch import Plan, files_of
+from p2pmods.gocmd.project import read_sums
+from p2pmods.gocmd.settings import GoSettings
 from p2pmods.gomod.h1 import GoSum
-from p2pmods.project.files import read_sums
-from p2pmods.store.leases import NodeLease
-from p2pmods.upstream.command_shell import CommandShell
+from p2pmods.store.datadir.node_leases import NodeLease
+from p2pmods.upstream.proxy.client_env import CommandShell
+from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping
@@ -35,14 +35,14 @@ if TYPE_CHECKING:
 
     from p2pmods.api.limits import ApiLimits
     from p2pmods.api.sessions import Tokens
+    from p2pmods.concurrency.supervision import Tasks
     from p2pmods.config import Config
     from p2pmods.config.privacy import Privacy
     from p2pmods.fetch.projects import Projects
+    from p2pmods.gocmd.arguments import GoCommand
+    from p2pmods.gocmd.project import GoFiles
     from p2pmods.gomod.module import FileKey
     from p2pmods.httpd.socket_table import Ends
-    from p2pmods.project.command import GoCommand
-    from p2pmods.project.files import GoFiles
-    from p2pmods.supervision import Tasks
 
 MAX_MOD_READ: Final = 1 << 20  # bytes of a go.mod, 15,000 requirements: reading more takes longer than it saves
 

@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, Any, Final
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from p2pmods.fetch.checksums.interface import ChecksumStatistics
     from p2pmods.fetch.recent_failures import Failures
     from p2pmods.httpd.server import ServerStatistics
     from p2pmods.store.ledger import StoreStatistics
-    from p2pmods.upstream.route import UpstreamStatistics
+    from p2pmods.sumdb_client.interface import ChecksumStatistics
+    from p2pmods.upstream.goproxy_list import UpstreamStatistics
 
 ALIVE: Final = ("alive", "suspect", "leaf", "linked")  # states of peers that count as alive
 

@@ -9,16 +9,16 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.api.routes import FileRoute, ListRoute, QueryRoute
-from p2pmods.bounded_dict import BoundedDict
 from p2pmods.gomod.module import FileKind, escape_version
 from p2pmods.upstream.prefix_search import LATEST, LIST, PrefixSearch
+from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
     from contextlib import AbstractContextManager
 
     from p2pmods.api.sessions import Session
-    from p2pmods.project.command import GoCommand
+    from p2pmods.gocmd.arguments import GoCommand
 
     ModuleRoute = FileRoute | ListRoute | QueryRoute
 

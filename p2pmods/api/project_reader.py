@@ -12,7 +12,7 @@ from weakref import WeakValueDictionary
 
 import trio
 
-from p2pmods.stalls import waiting
+from p2pmods.concurrency.lag_timeout import waiting
 
 if TYPE_CHECKING:
     from collections.abc import Callable

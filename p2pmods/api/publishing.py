@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Final
 from urllib.parse import parse_qs
 
 from p2pmods.config.publish_token import read_publish_token
+from p2pmods.control.publishing import NotPublishable, VersionTaken
 from p2pmods.errors import MalformedData, StoreError, Unavailable, ZipRefused, ZipTooLarge, printable
-from p2pmods.fetch.publishing import NotPublishable, VersionTaken
 from p2pmods.gomod.info import time_in_utc
 from p2pmods.gomod.zipdirectory import MAX_ZIP
 from p2pmods.hints import hint
@@ -28,10 +28,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-    from p2pmods.fetch.publishing import Publisher
+    from p2pmods.control.publishing import Publisher
     from p2pmods.httpd.message import Headers, Request
+    from p2pmods.store.files.temp import TempFile
     from p2pmods.store.store import Store
-    from p2pmods.store.temp import TempFile
 
 MAX_NAME: Final = 100  # characters of who publishes
 _UPLOAD: Final = re.compile(r"(?:/[^/]+)?/api/packages/[^/]+/go/upload")

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from p2pmods.fetch.outcome import Served
+    from p2pmods.ingest.outcome import Served
 
 MAX_BYTES: Final = 16 << 20  # of responses in memory: the .mod and .info files of some ten large builds
 MAX_ONE: Final = 64 << 10  # bytes of one response

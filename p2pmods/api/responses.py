@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.fetch.outcome import FailureVerdict, FetchFailed, Served
 from p2pmods.gomod.module import FileKind
 from p2pmods.httpd.message import FileBody, Response, text
+from p2pmods.ingest.outcome import FailureVerdict, FetchFailed, Served
 
 if TYPE_CHECKING:
-    from p2pmods.fetch.listings import Listing
+    from p2pmods.fetch.version_lists import Listing
 
 SOURCE_HEADER: Final = "P2pmods-Source"
 _WEEK: Final = ("Cache-Control", "public, max-age=604800, immutable")

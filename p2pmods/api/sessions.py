@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from p2pmods.api.tally import Tally
+from p2pmods.api.session_stats import Tally
 from p2pmods.errors import HashMismatch
 
 if TYPE_CHECKING:
@@ -22,11 +22,11 @@ if TYPE_CHECKING:
 
     from p2pmods.api.limits import ApiLimits
     from p2pmods.config.private_lists import PrivateLists
-    from p2pmods.fetch.look_ahead import Plan
-    from p2pmods.fetch.outcome import FetchFailed, Served
+    from p2pmods.fetch.prefetch import Plan
     from p2pmods.gomod.h1 import GoSum
     from p2pmods.gomod.module import FileKey
-    from p2pmods.upstream.command_shell import CommandShell
+    from p2pmods.ingest.outcome import FetchFailed, Served
+    from p2pmods.upstream.proxy.client_env import CommandShell
 
 
 @dataclass(eq=False, repr=False)

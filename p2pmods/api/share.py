@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING, Any, Final
 import structlog
 import trio
 
-from p2pmods.api.checksums import parse_lookup_name
 from p2pmods.api.routes import BadRoute, FileRoute, ListRoute, QueryRoute, SumdbRoute, parse_route
 from p2pmods.api.share_page import PROGRAM, page, session_lines
-from p2pmods.bounded_dict import BoundedDict
+from p2pmods.api.sumdb import parse_lookup_name
+from p2pmods.concurrency.supervision import log_fault
 from p2pmods.errors import MalformedData, SourceError, SumdbError, UserError
 from p2pmods.gomod.info import format_info, synthesise_info
 from p2pmods.gomod.listing import format_list, latest
@@ -32,23 +32,23 @@ from p2pmods.httpd.message import FileBody, Response, text
 from p2pmods.httpd.parser import ServerLimits
 from p2pmods.httpd.server import Server
 from p2pmods.mesh.discovery.interfaces import presence, read_interfaces
-from p2pmods.onefile import one_file
-from p2pmods.protocol.wire.proofs import AskHead, AskRecord, AskTile, HeadBundle, RecordBundle, TileBytes
+from p2pmods.protocol.wire.sumdb_messages import AskHead, AskRecord, AskTile, HeadBundle, RecordBundle, TileBytes
 from p2pmods.sumdb.records import Record, format_lookup
 from p2pmods.sumdb.tiles import parse_tile_path
-from p2pmods.supervision import log_fault
+from p2pmods.system.onefile import one_file
+from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     import socket
 
     from p2pmods.api.limits import ApiLimits
     from p2pmods.api.routes import Route
-    from p2pmods.fetch.checksums.for_peers import ChecksumsForPeers
-    from p2pmods.fetch.checksums.interface import Checksums
-    from p2pmods.fetch.peer_serving import PeerFiles
+    from p2pmods.concurrency.supervision import Tasks
     from p2pmods.fetch.policy_check import PolicyCheck
     from p2pmods.httpd.message import Request
-    from p2pmods.supervision import Tasks
+    from p2pmods.ingest.peer_prover import ChecksumsForPeers
+    from p2pmods.sharing.files import PeerFiles
+    from p2pmods.sumdb_client.interface import Checksums
 
 PORT: Final = 3080  # if it is taken, a free one
 LIMITS: Final = ServerLimits(connections=400, connections_of_one=40, leaving=100, idle_timeout=60.0, grace=60.0)

@@ -12,8 +12,8 @@ from typing import Final
 import click
 
 from p2pmods.cli import inspect_commands, subcommands
-from p2pmods.cli.command_group import AppGroup, complete_commands, show_help
-from p2pmods.cli.context import version_check_pending
+from p2pmods.cli.client.context import version_check_pending
+from p2pmods.cli.help_format import AppGroup, complete_commands, show_help
 from p2pmods.cli.options import Flags, complete_files, data_option, json_option, with_default, with_settings
 from p2pmods.errors import UsageError
 from p2pmods.hints import hint
@@ -56,7 +56,7 @@ def app(ctx: click.Context, version: bool, licences: bool) -> None:
         click.echo(f"p2pmods {__version__}")
         ctx.exit()
     if licences:
-        from p2pmods.onefile import licences as all_licences
+        from p2pmods.system.onefile import licences as all_licences
 
         click.echo(all_licences())
         ctx.exit()
@@ -84,10 +84,10 @@ def up(flags: Flags, with_parent: bool, service_file: Path | None) -> int:
       p2pmods up --peer 10.1.2.3            # connect to a peer on another subnet
       p2pmods up --seed --disk-limit 200GB  # keep copies for the whole office
     """
-    from p2pmods.cli.imports import paused_gc
+    from p2pmods.cli.gc_pause import paused_gc
 
     if service_file is not None:
-        from p2pmods.cli.service_settings import enter_service
+        from p2pmods.cli.service.settings import enter_service
 
         flags = enter_service(service_file)
     with paused_gc():
@@ -280,7 +280,7 @@ def pause(data: Path | None, as_json: bool) -> None:
     Examples:
       p2pmods pause
     """
-    from p2pmods.cli.commands.mesh import pause
+    from p2pmods.cli.commands.peers import pause
 
     pause(data, paused=True, as_json=as_json)
 
@@ -296,7 +296,7 @@ def resume(data: Path | None, as_json: bool) -> None:
     Examples:
       p2pmods resume
     """
-    from p2pmods.cli.commands.mesh import pause
+    from p2pmods.cli.commands.peers import pause
 
     pause(data, paused=False, as_json=as_json)
 
@@ -316,7 +316,7 @@ def verify(modules: tuple[str, ...], everything: bool, data: Path | None, as_jso
       p2pmods verify golang.org/x/text@v0.3.0
       p2pmods verify --all
     """
-    from p2pmods.cli.commands.store import verify
+    from p2pmods.cli.commands.verify_rm import verify
 
     return verify(list(modules), data, everything=everything, as_json=as_json)
 
@@ -334,7 +334,7 @@ def rm(modules: tuple[str, ...], data: Path | None, as_json: bool) -> int:
     Examples:
       p2pmods rm example.com/lib@v1.2.3
     """
-    from p2pmods.cli.commands.store import remove
+    from p2pmods.cli.commands.verify_rm import remove
 
     return remove(list(modules), data, as_json=as_json)
 

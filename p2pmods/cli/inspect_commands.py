@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from p2pmods.cli.command_group import NodeCommand
+from p2pmods.cli.help_format import NodeCommand
 from p2pmods.cli.options import Flags, data_option, json_option, with_settings
 
 if TYPE_CHECKING:
@@ -44,7 +44,7 @@ def open_(data: Path | None, show: bool) -> None:
       p2pmods open
       p2pmods open --print
     """
-    from p2pmods.cli.commands.open import open_page
+    from p2pmods.cli.commands.open_dashboard import open_page
 
     open_page(data, show=show)
 
@@ -60,7 +60,7 @@ def peers(data: Path | None, as_json: bool) -> None:
     Examples:
       p2pmods peers
     """
-    from p2pmods.cli.commands.mesh import peers
+    from p2pmods.cli.commands.peers import peers
 
     peers(data, as_json=as_json)
 
@@ -77,7 +77,7 @@ def offered(data: Path | None, as_json: bool) -> None:
     Examples:
       p2pmods offered
     """
-    from p2pmods.cli.commands.mesh import offered
+    from p2pmods.cli.commands.peers import offered
 
     offered(data, as_json=as_json)
 

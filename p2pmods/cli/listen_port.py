@@ -14,20 +14,20 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
-from p2pmods.cli.client import find_node
-from p2pmods.cli.context import data_directory_of_flags
-from p2pmods.cli.goproxy_setting import read_setting, write
-from p2pmods.cli.output import note, warn
-from p2pmods.config.ownfile import make_data_directory
+from p2pmods.cli.client.context import data_directory_of_flags
+from p2pmods.cli.client.control_api import find_node
+from p2pmods.cli.go.goproxy import read_setting, write
+from p2pmods.cli.terminal.output import note, warn
 from p2pmods.config.saved_port import LISTEN_PORT_FILE, read_port
+from p2pmods.config.secret_files import make_data_directory
 from p2pmods.config.setup_record import read_setup_record, write_setup_record
 from p2pmods.config.sources import collect
 from p2pmods.config.values import DEFAULT_HOST, DEFAULT_PORT
 from p2pmods.errors import UserError
-from p2pmods.files import write_whole
 from p2pmods.hints import hint
-from p2pmods.store.data_directory import is_locked
-from p2pmods.store.leases import is_leased
+from p2pmods.store.datadir.node_leases import is_leased
+from p2pmods.store.datadir.prepare import is_locked
+from p2pmods.system.files import write_whole
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

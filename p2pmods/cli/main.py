@@ -11,11 +11,11 @@ from typing import Final, NoReturn
 
 import click
 
-from p2pmods.cli.output import FailureLine, shown
 from p2pmods.cli.signals import interrupted, treat_sigterm_as_ctrl_c
-from p2pmods.cli.streams import flush_or_give_up, give_up_stdout, has_lost_reader, prepare
+from p2pmods.cli.terminal.output import FailureLine, shown
+from p2pmods.cli.terminal.streams import flush_or_give_up, give_up_stdout, has_lost_reader, prepare
 from p2pmods.errors import P2pmodsError, UsageError, UserError, leaves, printable, words
-from p2pmods.onefile import free_children, hold_unpacked
+from p2pmods.system.onefile import free_children, hold_unpacked
 
 COMPLETE: Final = "_P2PMODS_COMPLETE"  # as click names it; set by a shell at each TAB
 FAILED: Final = 1

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from p2pmods.cli.command_group import AlarmGroup, CommandGroup
+from p2pmods.cli.help_format import AlarmGroup, CommandGroup
 from p2pmods.cli.options import Flags, data_option, json_option, with_default, with_settings
 
 if TYPE_CHECKING:

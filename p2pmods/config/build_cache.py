@@ -7,9 +7,9 @@ from contextlib import suppress
 from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.config.gosettings import MAX_FILE
-from p2pmods.config.ownfile import make_data_directory, write_own
-from p2pmods.files import reading
+from p2pmods.config.secret_files import make_data_directory, write_own
+from p2pmods.gocmd.settings import MAX_FILE
+from p2pmods.system.files import reading
 
 if TYPE_CHECKING:
     from pathlib import Path

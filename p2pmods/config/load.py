@@ -8,15 +8,15 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.config.gosettings import GoSettings
-from p2pmods.config.ownself import OwnAddresses, without_own
 from p2pmods.config.private_lists import GO_NAMES, KEYS, PrivateLists, lists_of_go, problems_of_go
 from p2pmods.config.saved_port import LISTEN_PORT_FILE, read_port
+from p2pmods.config.self_address import OwnAddresses, without_own
 from p2pmods.config.settings import BY_KEY, DERIVED, SETTINGS, Config
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.config.sources import Given, collect, data_path, default_data, parse_given
 from p2pmods.config.values import AUTO_LIMIT, AUTO_SEED_LIMIT, DEFAULT_HOST, Address, SwarmSetting, unit_warning
 from p2pmods.errors import UsageError, UserError
+from p2pmods.gocmd.settings import GoSettings
 from p2pmods.gomod.goproxy import ProxyStep
 from p2pmods.gomod.gosumdb import SumdbSetting, format_gosumdb
 from p2pmods.gomod.patterns import Patterns

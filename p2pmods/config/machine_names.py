@@ -7,7 +7,7 @@ import re
 from collections import Counter
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.files import reading
+from p2pmods.system.files import reading
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping

@@ -10,20 +10,20 @@ from typing import TYPE_CHECKING, Any, Final
 
 import structlog
 
-from p2pmods.config.ownfile import write_own
 from p2pmods.config.private_lists import EVERYTHING, KEYS, PrivateLists, lists_of_go, problems_of_go
+from p2pmods.config.secret_files import write_own
 from p2pmods.config.shared_paths import SharedPaths
 from p2pmods.config.swarm_patterns import without
-from p2pmods.files import reading
 from p2pmods.gomod.patterns import Patterns
+from p2pmods.system.files import reading
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
     from pathlib import Path
 
-    from p2pmods.config.gosettings import GoSettings
     from p2pmods.config.settings import Config
     from p2pmods.config.values import SwarmSetting
+    from p2pmods.gocmd.settings import GoSettings
 
 FILE_NAME: Final = "private.json"
 MAX_FILE: Final = 64 << 20

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.config.pattern_text import BY_NODE, parse_gos, problem_of_gos
+from p2pmods.config.private_patterns import BY_NODE, parse_gos, problem_of_gos
 from p2pmods.gomod.patterns import Patterns, can_match
 
 if TYPE_CHECKING:

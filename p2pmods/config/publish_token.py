@@ -6,9 +6,9 @@ import json
 import secrets
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.config.ownfile import make_data_directory, write_own
+from p2pmods.config.secret_files import make_data_directory, write_own
 from p2pmods.errors import UserError
-from p2pmods.files import reading
+from p2pmods.system.files import reading
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.files import reading
+from p2pmods.system.files import reading
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.config import values
 from p2pmods.config.machine_names import MAX_NAME
-from p2pmods.config.pattern_text import parse_typed
+from p2pmods.config.private_patterns import parse_typed
 from p2pmods.errors import MalformedData, P2pmodsError
 from p2pmods.gomod.goproxy import parse_goproxy
 from p2pmods.gomod.gosumdb import parse_gosumdb

@@ -14,7 +14,7 @@ from p2pmods.gomod.patterns import Patterns
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from p2pmods.config.own_swarms import OwnSwarm
+    from p2pmods.config.joined_swarms import OwnSwarm
     from p2pmods.config.settings import Config
     from p2pmods.config.values import SwarmSetting
 

@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Final
 
 import platformdirs
 
-from p2pmods.config.ownfile import warn_of_readers
+from p2pmods.config.secret_files import warn_of_readers
 from p2pmods.config.settings import BY_KEY, LOG_VARIABLE, PREFIX, SETTINGS, Setting
 from p2pmods.errors import UsageError, UserError, printable
-from p2pmods.files import reading
 from p2pmods.hints import quoted
-from p2pmods.url_secrets import without_login
+from p2pmods.system.files import reading
+from p2pmods.util.redact import without_login
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

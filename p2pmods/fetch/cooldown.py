@@ -18,24 +18,24 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
-from p2pmods.bounded_dict import BoundedDict
+from p2pmods.concurrency.singleflight import gather
 from p2pmods.errors import MalformedData, SourceError, StoreError, SumdbError
 from p2pmods.fetch.limits import SearchLimits
-from p2pmods.fetch.outcome import FailureVerdict, FetchFailed
-from p2pmods.fetch.singleflight import gather
 from p2pmods.gomod import semver
 from p2pmods.gomod.info import parse_info, parse_time
 from p2pmods.gomod.latest_version import INCOMPATIBLE, preferred, without_retracted
 from p2pmods.gomod.listing import latest
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.paths import is_toolchain
+from p2pmods.ingest.outcome import FailureVerdict, FetchFailed
+from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from p2pmods.fetch.checksums.interface import Checksums
     from p2pmods.fetch.fetcher import Fetcher
-    from p2pmods.upstream.route import Upstream
+    from p2pmods.sumdb_client.interface import Checksums
+    from p2pmods.upstream.goproxy_list import Upstream
 
 EARLIER: Final = 3  # minor versions below the newest one that is old enough whose patches are looked up too
 ONE_BY_ONE: Final = 255  # versions that are all looked up; of more the first old one is found by bisection

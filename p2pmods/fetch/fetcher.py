@@ -13,7 +13,11 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.bounded_dict import BoundedDict
+from p2pmods.concurrency.race import Attempt, NoOffer, race
+from p2pmods.concurrency.request_context import in_haste
+from p2pmods.concurrency.singleflight import Singleflight
+from p2pmods.concurrency.supervision import border
+from p2pmods.concurrency.waiters import is_awaited
 from p2pmods.errors import (
     P2pmodsError,
     Poisoned,
@@ -25,39 +29,35 @@ from p2pmods.errors import (
     Unavailable,
     Withdrawn,
 )
-from p2pmods.fetch.by_hash import HeldByHash, named_from_upstream
 from p2pmods.fetch.limits import SearchLimits
-from p2pmods.fetch.moving_average import MovingAverage
-from p2pmods.fetch.outcome import CACHED_ONLY_MISS, FailureVerdict, FetchFailed, Served, verdict_of
-from p2pmods.fetch.search import Search, Sources, synthesised
-from p2pmods.fetch.singleflight import Singleflight
+from p2pmods.fetch.peers.by_hash import HeldByHash, named_from_upstream
+from p2pmods.fetch.sources import Search, Sources, synthesised
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.hints import hint
-from p2pmods.race import Attempt, NoOffer, race
-from p2pmods.store.notes import UPSTREAM_STATES
-from p2pmods.supervision import border
+from p2pmods.ingest.outcome import CACHED_ONLY_MISS, FailureVerdict, FetchFailed, Served, verdict_of
+from p2pmods.store.index.side_tables import UPSTREAM_STATES
 from p2pmods.trust.evidence import SourceKind
-from p2pmods.upstream.command_shell import shell_for
-from p2pmods.upstream.demand import is_awaited
-from p2pmods.upstream.failure import PolicyRefusal
-from p2pmods.upstream.offline import in_haste
+from p2pmods.upstream.errors import PolicyRefusal
+from p2pmods.upstream.proxy.client_env import shell_for
+from p2pmods.util.bounded_dict import BoundedDict
+from p2pmods.util.moving_average import MovingAverage
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from p2pmods.fetch.colleagues import Colleagues
-    from p2pmods.fetch.holdings import HeldVersions
-    from p2pmods.fetch.intake import Intake
-    from p2pmods.fetch.peer_fetching import PeerFetching
+    from p2pmods.concurrency.supervision import Tasks
+    from p2pmods.fetch.local_files import HeldVersions
+    from p2pmods.fetch.peers.client import PeerFetching
+    from p2pmods.fetch.peers.metadata_cache import SmallFilesForPeers
+    from p2pmods.fetch.peers.private_modules import Colleagues
     from p2pmods.fetch.policy_check import PolicyCheck
-    from p2pmods.fetch.proofs import Proofs
     from p2pmods.fetch.recent_failures import Failures
-    from p2pmods.fetch.small_files_for_peers import SmallFilesForPeers
-    from p2pmods.fetch.write_behind import WriteBehind
+    from p2pmods.ingest.ingester import Intake
+    from p2pmods.ingest.prover import Proofs
+    from p2pmods.ingest.write_behind import WriteBehind
     from p2pmods.store.module_cache import ModuleCache
     from p2pmods.store.store import Store
-    from p2pmods.supervision import Tasks
-    from p2pmods.upstream.route import Upstream
+    from p2pmods.upstream.goproxy_list import Upstream
 
 UNSERVED: Final = 10_000  # files whose source is remembered until a client gets them
 

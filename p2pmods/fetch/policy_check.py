@@ -18,25 +18,25 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.bounded_dict import BoundedDict
+from p2pmods.concurrency.request_context import in_haste
+from p2pmods.concurrency.waiters import is_awaited
 from p2pmods.errors import Withdrawn
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.trust.evidence import SourceKind
-from p2pmods.upstream.demand import is_awaited
-from p2pmods.upstream.failure import PolicyRefusal
-from p2pmods.upstream.offline import in_haste
+from p2pmods.upstream.errors import PolicyRefusal
 from p2pmods.upstream.policy import Availability
+from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from p2pmods.concurrency.supervision import Tasks
     from p2pmods.fetch.limits import PolicyLimits
-    from p2pmods.fetch.outcome import Served
     from p2pmods.fetch.withdrawals import Withdrawals
     from p2pmods.gomod.module import ModuleVersion
+    from p2pmods.ingest.outcome import Served
     from p2pmods.store.store import Store
-    from p2pmods.supervision import Tasks
-    from p2pmods.upstream.route import Upstream
+    from p2pmods.upstream.goproxy_list import Upstream
 
 MAX_PROBES: Final = 10_000  # probes that are remembered until a client has waited for them
 

@@ -11,15 +11,15 @@ from typing import TYPE_CHECKING, Any, Final
 
 import structlog
 
-from p2pmods.config.ownfile import write_own
+from p2pmods.config.secret_files import write_own
 from p2pmods.errors import P2pmodsError
-from p2pmods.files import reading
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.system.files import reading
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from p2pmods.fetch.holdings import HeldVersions
+    from p2pmods.fetch.local_files import HeldVersions
     from p2pmods.gomod.h1 import GoSum
     from p2pmods.store.limits import StoreLimits
 

@@ -9,15 +9,15 @@ from collections import deque
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.backoff import FailureLog
-from p2pmods.bounded_dict import BoundedDict
-from p2pmods.fetch.outcome import FailureVerdict
+from p2pmods.concurrency.backoff import FailureLog
 from p2pmods.fetch.prefix_probes import enclosing_infos, find_probes, may_be_probe
+from p2pmods.ingest.outcome import FailureVerdict
+from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
-    from p2pmods.fetch.outcome import FetchFailed
+    from p2pmods.ingest.outcome import FetchFailed
 
 MAX_KEPT: Final = 50
 MAX_FOUND: Final = 200  # successes that are remembered to recognize probes, see `Failures.recent`

@@ -10,20 +10,20 @@ import trio
 
 from p2pmods.errors import StoreError
 from p2pmods.gomod.module import FileKey, FileKind
-from p2pmods.store.notes import UPSTREAM_STATES, WithdrawnState
+from p2pmods.store.index.side_tables import UPSTREAM_STATES, WithdrawnState
 from p2pmods.trust.evidence import SourceKind
-from p2pmods.upstream.failure import MalwareRefusal
+from p2pmods.upstream.errors import MalwareRefusal
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from p2pmods.fetch.alarms import Alarms
+    from p2pmods.alarms.raising import Alarms
     from p2pmods.fetch.projects import Projects
-    from p2pmods.fetch.write_behind import WriteBehind
     from p2pmods.gomod.module import ModuleVersion
-    from p2pmods.store.notes import Mark
+    from p2pmods.ingest.write_behind import WriteBehind
+    from p2pmods.store.index.side_tables import Mark
     from p2pmods.store.store import Store
-    from p2pmods.upstream.failure import PolicyRefusal
+    from p2pmods.upstream.errors import PolicyRefusal
 
 log = structlog.get_logger()
 

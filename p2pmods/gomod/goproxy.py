@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, Literal
 from p2pmods.errors import MalformedData, printable
 from p2pmods.gomod.fields import trim_space
 from p2pmods.gomod.urls import Url, parse_url
-from p2pmods.url_secrets import without_login, without_secrets
+from p2pmods.util.redact import without_login, without_secrets
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from p2pmods.files import pread
 from p2pmods.httpd.message import NO_BODY, FileBody, Headers, Request, Response, head
+from p2pmods.system.files import pread
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable

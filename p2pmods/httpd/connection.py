@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from p2pmods.concurrency.supervision import border, internal_error
 from p2pmods.httpd.answering import send_all, send_response
 from p2pmods.httpd.fast_path import FastPath, is_plain
 from p2pmods.httpd.message import CONTINUE, Request, last_words
 from p2pmods.httpd.parser import RECEIVE, RequestParser
 from p2pmods.httpd.socket_table import End, Ends
-from p2pmods.supervision import border, internal_error
 
 if TYPE_CHECKING:
     from p2pmods.httpd.service import Service

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.backoff import FailureLog
+from p2pmods.concurrency.backoff import FailureLog
+from p2pmods.concurrency.supervision import border
 from p2pmods.errors import P2pmodsError
-from p2pmods.supervision import border
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -12,8 +12,8 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Protocol, Self
 
 from p2pmods.errors import printable
-from p2pmods.files import open_file
-from p2pmods.url_secrets import without_secrets
+from p2pmods.system.files import open_file
+from p2pmods.util.redact import without_secrets
 
 if TYPE_CHECKING:
     from pathlib import Path

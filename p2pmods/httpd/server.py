@@ -10,18 +10,18 @@ from typing import TYPE_CHECKING
 import structlog
 import trio
 
+from p2pmods.concurrency.supervision import border, open_tasks
 from p2pmods.httpd.connection import Connection, peek_head, turn_away
 from p2pmods.httpd.listening import accept_from
 from p2pmods.httpd.parser import BodyLimit, ServerLimits
 from p2pmods.httpd.service import Admit, Handler, OnError, Service
-from p2pmods.supervision import border, open_tasks
 
 if TYPE_CHECKING:
     import socket
     from collections.abc import Callable, Iterable
 
+    from p2pmods.concurrency.supervision import Tasks
     from p2pmods.httpd.fast_path import Fast
-    from p2pmods.supervision import Tasks
 
 log = structlog.get_logger()
 

@@ -6,8 +6,8 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
+from p2pmods.concurrency.supervision import border, internal_error
 from p2pmods.httpd.message import Headers, Request, Response, text
-from p2pmods.supervision import border, internal_error
 
 if TYPE_CHECKING:
     from p2pmods.httpd.fast_path import Fast

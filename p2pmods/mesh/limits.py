@@ -6,9 +6,9 @@ from dataclasses import dataclass, field
 
 from p2pmods.mesh.links.limits import LinkLimits
 from p2pmods.protocol.directory.limits import DirectoryLimits, SeedLimits
-from p2pmods.protocol.directory.patience import PatienceLimits
+from p2pmods.protocol.directory.slow_peer import PatienceLimits
 from p2pmods.protocol.membership.seats import Seats
-from p2pmods.protocol.pieces.limits import GivingLimits, ReceivingLimits
+from p2pmods.protocol.transfer.limits import GivingLimits, ReceivingLimits
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

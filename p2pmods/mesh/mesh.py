@@ -12,8 +12,17 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from p2pmods.concurrency.supervision import open_tasks, supervised
 from p2pmods.errors import MalformedData
-from p2pmods.mesh.checksum_peers import ChecksumPeers
+from p2pmods.mesh.coordinator import Wiring
+from p2pmods.mesh.directory.advertise import StoreAdvertiser
+from p2pmods.mesh.directory.forwarding import Through
+from p2pmods.mesh.directory.keys import key_of_name
+from p2pmods.mesh.directory.lookup_client import LookupClient
+from p2pmods.mesh.directory.neighbor_queries import MemberManifests, NeighbourVersions
+from p2pmods.mesh.directory.replicate import Replication
+from p2pmods.mesh.directory.service import DirectoryClient, DirectoryServer
+from p2pmods.mesh.directory.zip_claim import OpenClaims
 from p2pmods.mesh.discovery.discovery import AddressSources, Discovery
 from p2pmods.mesh.discovery.dns_srv import named_nodes
 from p2pmods.mesh.discovery.interfaces import current_presence
@@ -22,21 +31,14 @@ from p2pmods.mesh.discovery.mdns import Mdns
 from p2pmods.mesh.discovery.network_watch import MachineWatch
 from p2pmods.mesh.discovery.ports import open_sockets
 from p2pmods.mesh.links.pool import Links
-from p2pmods.mesh.members.address_check import AddressCheck
-from p2pmods.mesh.members.dial_back import Introductions
-from p2pmods.mesh.members.names import Identification, MachineNames
-from p2pmods.mesh.members.own_record import OwnRecord
-from p2pmods.mesh.members.penalties import Penalties
-from p2pmods.mesh.members.roles import RoleDriver
-from p2pmods.mesh.members.swim_driver import SwimDriver
-from p2pmods.mesh.routing.advertise import StoreAdvertiser
-from p2pmods.mesh.routing.directory import DirectoryClient, DirectoryServer
-from p2pmods.mesh.routing.keys import key_of_name
-from p2pmods.mesh.routing.lookup_client import LookupClient
-from p2pmods.mesh.routing.neighbours import MemberManifests, NeighbourVersions
-from p2pmods.mesh.routing.replicate import Replication
-from p2pmods.mesh.routing.through import Through
-from p2pmods.mesh.routing.zip_claim import OpenClaims
+from p2pmods.mesh.membership.address_check import AddressCheck
+from p2pmods.mesh.membership.bans import Penalties
+from p2pmods.mesh.membership.dial_back import Introductions
+from p2pmods.mesh.membership.names import Identification, MachineNames
+from p2pmods.mesh.membership.own_record import OwnRecord
+from p2pmods.mesh.membership.roles import RoleDriver
+from p2pmods.mesh.membership.swim_driver import SwimDriver
+from p2pmods.mesh.sumdb_peers import ChecksumPeers
 from p2pmods.mesh.transfer.by_hash import HashClient
 from p2pmods.mesh.transfer.incoming_files import IncomingFiles
 from p2pmods.mesh.transfer.piece_client import PieceClient
@@ -46,20 +48,18 @@ from p2pmods.mesh.transfer.receiver import ZipReceiver
 from p2pmods.mesh.transfer.relay import ZipRelay
 from p2pmods.mesh.transfer.sender import FileSender, FilesForPeers
 from p2pmods.mesh.upload_policy import UploadPolicy, UploadRate, upload_rate
-from p2pmods.mesh.wiring import Wiring
 from p2pmods.protocol.directory.adverts import Advertiser
 from p2pmods.protocol.directory.home import LeaseHome
 from p2pmods.protocol.directory.home_query import ClaimContext, ColdStart
 from p2pmods.protocol.directory.leaves import LeafHoldings
-from p2pmods.protocol.directory.patience import ReceiveRate
 from p2pmods.protocol.directory.providers import ProviderRecords
 from p2pmods.protocol.directory.rendezvous import Rendezvous
+from p2pmods.protocol.directory.slow_peer import ReceiveRate
 from p2pmods.protocol.identity.key import node_id as id_of_key
 from p2pmods.protocol.identity.records import SEED, SESSION_SIZE, SignedRecord, open_record
 from p2pmods.protocol.membership.actions import Changed, ClonedIdentity, Event, Joined
 from p2pmods.protocol.membership.machine import Membership
 from p2pmods.protocol.roles.machine import Roles
-from p2pmods.supervision import open_tasks, supervised
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Sequence
@@ -70,10 +70,10 @@ if TYPE_CHECKING:
     from p2pmods.config.values import Address
     from p2pmods.gomod.module import FileKey
     from p2pmods.mesh.limits import MeshLimits
-    from p2pmods.mesh.policy import SharingPolicy
+    from p2pmods.mesh.sharing_policy import SharingPolicy
     from p2pmods.protocol.directory.messages import Ability
     from p2pmods.protocol.identity.swarm import Swarm
-    from p2pmods.protocol.wire.proofs import Question, Reply
+    from p2pmods.protocol.wire.sumdb_messages import Question, Reply
     from p2pmods.store.store import Store
 
 

@@ -11,7 +11,7 @@ from p2pmods.config.machine_names import is_machine_name
 from p2pmods.gomod.zipdirectory import MAX_ZIP
 from p2pmods.protocol.identity.key import NODE_ID_SIZE
 from p2pmods.protocol.identity.records import MAX_ENDPOINTS, MAX_RECORD, Endpoint
-from p2pmods.protocol.pieces.messages import MAX_PATH, MAX_VERSION, SHA256_SIZE, TOKEN_SIZE, GetByHash
+from p2pmods.protocol.transfer.messages import MAX_PATH, MAX_VERSION, SHA256_SIZE, TOKEN_SIZE, GetByHash
 from p2pmods.protocol.wire.codec import at_most, between, message, size
 
 _VERSION: Final = re.compile(r"[0-9A-Za-z.+-]{1,32}")

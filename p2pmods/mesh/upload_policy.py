@@ -11,14 +11,14 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
+from p2pmods.concurrency.subprocesses import Overrun, run_bounded
 from p2pmods.mesh.discovery.interfaces import POWER, InterfaceKind, batteries, read_word, system_battery
-from p2pmods.upstream.process import Overrun, run_bounded
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from p2pmods.config.values import UploadLimit
-    from p2pmods.mesh.policy import SharingPolicy
+    from p2pmods.mesh.sharing_policy import SharingPolicy
 
 
 NETWORK_MANAGER: Final = Path("/run/NetworkManager")  # exists while it runs, so that no process is started in vain

@@ -12,74 +12,74 @@ import structlog
 import trio
 
 from p2pmods import __version__
+from p2pmods.alarms.raising import Alarms, Receivers
 from p2pmods.api.app import App
-from p2pmods.api.checksums import ChecksumApi
+from p2pmods.api.build_watcher import GoBuilds
+from p2pmods.api.bulk_fetch import Prefetch
 from p2pmods.api.control import ControlApi
-from p2pmods.api.download import DownloadApi
-from p2pmods.api.go_builds import GoBuilds
 from p2pmods.api.go_sessions import GoSessions
 from p2pmods.api.metrics import Metrics
-from p2pmods.api.prefetch import Prefetch
+from p2pmods.api.module_proxy import DownloadApi
 from p2pmods.api.publishing import PublishApi
 from p2pmods.api.sessions import Tokens
 from p2pmods.api.share import Share
-from p2pmods.compiled.build_cache import BuildCache
-from p2pmods.config.gosettings import GoSettings
-from p2pmods.config.ownself import OwnAddresses
+from p2pmods.api.sumdb import ChecksumApi
+from p2pmods.buildcache.service import BuildCache
+from p2pmods.concurrency.supervision import border, log_fault, supervised
 from p2pmods.config.privacy import Privacy
+from p2pmods.config.self_address import OwnAddresses
 from p2pmods.config.setup_record import strict_token
+from p2pmods.control.importing import Importer
+from p2pmods.control.publishing import Publisher
+from p2pmods.control.running_node import ControlCommands
 from p2pmods.errors import UserError
-from p2pmods.fetch.alarms import Alarms, Receivers
-from p2pmods.fetch.burst import BurstDetector
-from p2pmods.fetch.colleagues import Colleagues
-from p2pmods.fetch.control_commands import ControlCommands
 from p2pmods.fetch.cooldown import Cooldown
 from p2pmods.fetch.fetcher import Fetcher
-from p2pmods.fetch.gate_proofs import GateProofs
-from p2pmods.fetch.importing import Importer
-from p2pmods.fetch.intake import Intake
-from p2pmods.fetch.listings import Listings, no_neighbours
-from p2pmods.fetch.look_ahead import LookAhead
-from p2pmods.fetch.manifests import Manifests
-from p2pmods.fetch.peer_fetching import PeerFetching, RelayFetching
-from p2pmods.fetch.peer_serving import public_files
+from p2pmods.fetch.peers.client import PeerFetching, RelayFetching
+from p2pmods.fetch.peers.metadata_cache import SmallFilesForPeers
+from p2pmods.fetch.peers.private_modules import Colleagues
 from p2pmods.fetch.policy_check import PolicyCheck
+from p2pmods.fetch.prefetch import LookAhead
 from p2pmods.fetch.projects import Projects
-from p2pmods.fetch.proofs import Proofs
-from p2pmods.fetch.publishing import Publisher
 from p2pmods.fetch.recent_failures import Failures
-from p2pmods.fetch.small_files_for_peers import SmallFilesForPeers
-from p2pmods.fetch.vouching import Vouching
-from p2pmods.fetch.withdrawal_reports import WithdrawalReports
+from p2pmods.fetch.version_lists import Listings, no_neighbours
 from p2pmods.fetch.withdrawals import Withdrawals
+from p2pmods.gocmd.settings import GoSettings
 from p2pmods.httpd.guard import allowed_hosts
 from p2pmods.httpd.listening import url_of
 from p2pmods.httpd.server import Server
-from p2pmods.mesh.members.names import MachineNames
+from p2pmods.ingest.burst_detector import BurstDetector
+from p2pmods.ingest.ingester import Intake
+from p2pmods.ingest.manifests import Manifests
+from p2pmods.ingest.prover import Proofs
+from p2pmods.ingest.stream_prover import GateProofs
+from p2pmods.mesh.membership.names import MachineNames
 from p2pmods.mesh.upload_policy import UploadRate
 from p2pmods.node import open_files as openfiles
-from p2pmods.node.checksum_clients import build_checksums
+from p2pmods.node.build_sumdb import build_checksums
+from p2pmods.node.build_upstream import Outside
 from p2pmods.node.health import CheckedClock, health_report
 from p2pmods.node.node import Node
 from p2pmods.node.node_file import NodeFile, remove_node_file, write_node_file
-from p2pmods.node.outside import Outside
 from p2pmods.node.storage import Storage
-from p2pmods.node.swarm_entry import MeshParts, NodeKey
+from p2pmods.node.swarm_runner import MeshParts, NodeKey
 from p2pmods.node.swarms import Swarms, in_only_swarm
 from p2pmods.protocol.identity.key import SEED_SIZE
-from p2pmods.store.identity_file import load_or_create
-from p2pmods.supervision import border, log_fault, supervised
+from p2pmods.sharing.files import public_files
+from p2pmods.sharing.manifest_signer import Vouching
+from p2pmods.sharing.withdrawal_reports import WithdrawalReports
+from p2pmods.store.datadir.identity_file import load_or_create
 from p2pmods.trust.manifest import Signers
 
 if TYPE_CHECKING:
     import socket
     from collections.abc import Mapping, Sequence
 
+    from p2pmods.concurrency.supervision import Tasks
     from p2pmods.config import Config
     from p2pmods.httpd.message import Request
     from p2pmods.node.limits import NodeLimits
     from p2pmods.store.store import Store
-    from p2pmods.supervision import Tasks
 
 log = structlog.get_logger()
 

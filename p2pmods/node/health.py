@@ -9,7 +9,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from p2pmods.mesh.mesh import Mesh
-    from p2pmods.upstream.route import UpstreamStatistics
+    from p2pmods.upstream.goproxy_list import UpstreamStatistics
 
 
 def clock_error(upstream: UpstreamStatistics) -> float | None:

@@ -5,11 +5,13 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from p2pmods.api.limits import ApiLimits
-from p2pmods.compiled.limits import CompiledLimits
-from p2pmods.fetch.checksums.limits import ChecksumLimits
-from p2pmods.fetch.limits import CommitLimits, ForPeersLimits, PolicyLimits, ProofLimits, SearchLimits, UpkeepLimits
+from p2pmods.buildcache.limits import CompiledLimits
+from p2pmods.fetch.limits import PolicyLimits, SearchLimits
+from p2pmods.ingest.limits import CommitLimits, ForPeersLimits, ProofLimits
+from p2pmods.maintenance.limits import UpkeepLimits
 from p2pmods.mesh.limits import MeshLimits
 from p2pmods.store.limits import StoreLimits
+from p2pmods.sumdb_client.limits import ChecksumLimits
 from p2pmods.upstream.limits import UpstreamLimits
 
 

@@ -7,15 +7,15 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from p2pmods.config import Config
-    from p2pmods.fetch.checksums.interface import Checksums
-    from p2pmods.fetch.control_commands import ControlCommands
-    from p2pmods.fetch.proofs import Proofs
+    from p2pmods.control.running_node import ControlCommands
     from p2pmods.httpd.server import Server
+    from p2pmods.ingest.prover import Proofs
     from p2pmods.mesh.mesh import Mesh
-    from p2pmods.node.swarm_entry import NodeKey
+    from p2pmods.node.swarm_runner import NodeKey
     from p2pmods.node.swarms import Swarms
     from p2pmods.store.store import Store
-    from p2pmods.upstream.route import Upstream
+    from p2pmods.sumdb_client.interface import Checksums
+    from p2pmods.upstream.goproxy_list import Upstream
 
 
 @dataclass(frozen=True, slots=True)

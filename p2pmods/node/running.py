@@ -9,20 +9,20 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from p2pmods.concurrency.supervision import open_tasks
 from p2pmods.httpd.listening import listen
 from p2pmods.httpd.server import shield
 from p2pmods.node.assembly import Assembly
 from p2pmods.node.limits import NodeLimits
 from p2pmods.store.store import Store
-from p2pmods.supervision import open_tasks
-from p2pmods.upstream.dial import look_up_names_apart
+from p2pmods.upstream.net.dial import look_up_names_apart
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping
 
+    from p2pmods.concurrency.supervision import Tasks
     from p2pmods.config import Config
     from p2pmods.node.node import Node
-    from p2pmods.supervision import Tasks
 
 
 async def run_node(

@@ -6,22 +6,22 @@ import time
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from p2pmods.fetch.disk_limit import DiskLimiter, is_cut_off, limit_on
-from p2pmods.fetch.holdings import HeldVersions
-from p2pmods.fetch.upkeep import Upkeep
-from p2pmods.fetch.write_behind import WriteBehind
+from p2pmods.fetch.local_files import HeldVersions
+from p2pmods.ingest.write_behind import WriteBehind
+from p2pmods.maintenance.disk_limit import DiskLimiter, is_cut_off, limit_on
+from p2pmods.maintenance.tasks import Upkeep
 from p2pmods.node import open_files
 from p2pmods.store.module_cache import ModuleCache
 
 if TYPE_CHECKING:
+    from p2pmods.concurrency.supervision import Tasks
     from p2pmods.config import Config
-    from p2pmods.fetch.burst import BurstDetector
-    from p2pmods.fetch.proofs import Proofs
+    from p2pmods.ingest.burst_detector import BurstDetector
+    from p2pmods.ingest.prover import Proofs
     from p2pmods.node.limits import NodeLimits
     from p2pmods.node.swarms import Swarms
     from p2pmods.store.store import Store
-    from p2pmods.supervision import Tasks
-    from p2pmods.upstream.route import Upstream
+    from p2pmods.upstream.goproxy_list import Upstream
 
 
 class Storage:

@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING, Any, Final
 import structlog
 import trio
 
-from p2pmods.config.own_swarms import (
+from p2pmods.concurrency.supervision import supervised
+from p2pmods.config.joined_swarms import (
     MAX_ADDRESSES,
     MAX_SWARMS,
     OwnSwarm,
@@ -24,34 +25,33 @@ from p2pmods.config.own_swarms import (
 )
 from p2pmods.config.shared_paths import SharedPaths
 from p2pmods.config.values import PEER_PORT, Address, SwarmSetting
+from p2pmods.control.mesh_commands import MeshCommands
 from p2pmods.errors import UserError, printable
-from p2pmods.fetch.checksums.peer_source import NoPeers, PeerChecksumSource
-from p2pmods.fetch.mesh_commands import MeshCommands
 from p2pmods.hints import hint
 from p2pmods.mesh.discovery.interfaces import current_presence
 from p2pmods.mesh.discovery.ports import open_sockets
 from p2pmods.mesh.limits import MeshLimits
-from p2pmods.mesh.members.new_secret import addresses_of, hand_over, meet
-from p2pmods.mesh.policy import SharingPolicy
+from p2pmods.mesh.secret_rotation import addresses_of, hand_over, meet
+from p2pmods.mesh.sharing_policy import SharingPolicy
 from p2pmods.mesh.upload_policy import UploadPolicy
-from p2pmods.node.swarm_entry import SwarmEntry, is_for_own_swarms_only, replicator_of, why_no_mesh
+from p2pmods.node.swarm_runner import SwarmEntry, is_for_own_swarms_only, replicator_of, why_no_mesh
 from p2pmods.protocol.identity.swarm import Swarm
 from p2pmods.protocol.membership.messages import NewSecret, SecretTaken
 from p2pmods.protocol.wire.events import FIRST_OWN_CODE
-from p2pmods.store.fs import make_directories, remove_tree
-from p2pmods.supervision import supervised
+from p2pmods.store.datadir.fs import make_directories, remove_tree
+from p2pmods.sumdb_client.peer_source import NoPeers, PeerChecksumSource
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
     from pathlib import Path
 
+    from p2pmods.concurrency.supervision import Tasks
     from p2pmods.config import Config
     from p2pmods.config.privacy import Privacy
     from p2pmods.mesh.links.request import PeerRequest
     from p2pmods.mesh.mesh import Mesh
-    from p2pmods.node.swarm_entry import MeshParts
+    from p2pmods.node.swarm_runner import MeshParts
     from p2pmods.protocol.identity.records import Endpoint
-    from p2pmods.supervision import Tasks
 
 DIRECTORY: Final = "swarms"  # in the data directory
 PORTS: Final = range(PEER_PORT + 1, PEER_PORT + 1 + MAX_SWARMS)  # for a rule of a firewall

@@ -18,10 +18,10 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.errors import HashMismatch, StoreError
 from p2pmods.gomod.module import FileKind
 from p2pmods.gomod.paths import is_toolchain
-from p2pmods.store import fs
-from p2pmods.store.quarantine import adopt, hash_file
-from p2pmods.store.stored import StoredFile, rank
-from p2pmods.store.temp import TempFile
+from p2pmods.store.datadir import fs
+from p2pmods.store.files.quarantine import adopt, hash_file
+from p2pmods.store.files.temp import TempFile
+from p2pmods.store.types import StoredFile, rank
 from p2pmods.store.verification import FileVerifier, stored_file
 from p2pmods.trust.evidence import Evidence, SourceKind, SumdbProof
 

@@ -10,23 +10,25 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.errors import StoreError
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.store import data_directory, fs, quarantine, recovery
-from p2pmods.store.audit import Audit
-from p2pmods.store.counters import TrafficCounters
-from p2pmods.store.database import Database
-from p2pmods.store.file_proxy import FileProxy
-from p2pmods.store.notes import Mark, Marks, Notes
-from p2pmods.store.rows import FileRows
-from p2pmods.store.version_lists import UpstreamLists
+from p2pmods.store.datadir import fs, prepare
+from p2pmods.store.files import quarantine
+from p2pmods.store.files.file_proxy import FileProxy
+from p2pmods.store.index import recovery
+from p2pmods.store.index.audit import Audit
+from p2pmods.store.index.counters import TrafficCounters
+from p2pmods.store.index.database import Database
+from p2pmods.store.index.files_table import FileRows
+from p2pmods.store.index.side_tables import Mark, Marks, Notes
+from p2pmods.store.index.version_lists import UpstreamLists
 from p2pmods.trust.manifest import EVERYBODY
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
     from pathlib import Path
 
-    from p2pmods.store.layout import Layout
+    from p2pmods.store.datadir.layout import Layout
     from p2pmods.store.limits import StoreLimits
-    from p2pmods.store.stored import StoredFile
+    from p2pmods.store.types import StoredFile
 
 _STRIPES: Final = 64
 ROOM: Final = 16 << 10  # bytes written to test whether the disk has room
@@ -128,7 +130,7 @@ class StoreCore:
     def look_at_disk(self) -> None:
         """Blocks a little: update `trouble` by writing ROOM bytes and reopening an index that was read-only."""
         try:
-            data_directory.prepare(self.layout)
+            prepare.prepare(self.layout)
             fs.write_whole(self.layout.tmp / "room", bytes(ROOM), is_synced=False)
             fs.remove(self.layout.tmp / "room")
             self.database.open_to_write()

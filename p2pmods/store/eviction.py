@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.errors import StoreError
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.store import fs
-from p2pmods.store.notes import Mark, WithdrawnState
-from p2pmods.store.recovery import LIFT_EVENTS, unknown_file
-from p2pmods.store.stored import HeldZip, RemoveReport, StoredFile
+from p2pmods.store.datadir import fs
+from p2pmods.store.index.recovery import LIFT_EVENTS, unknown_file
+from p2pmods.store.index.side_tables import Mark, WithdrawnState
+from p2pmods.store.types import HeldZip, RemoveReport, StoredFile
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Container, Iterable

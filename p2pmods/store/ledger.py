@@ -9,13 +9,14 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.errors import Poisoned, StoreError
-from p2pmods.store import fs, quarantine
-from p2pmods.store.checksum_files import FROZEN
 from p2pmods.store.core import QUARANTINED, StoreCore
-from p2pmods.store.notes import WithdrawnState
+from p2pmods.store.datadir import fs
+from p2pmods.store.files import quarantine
+from p2pmods.store.files.sumdb import FROZEN
+from p2pmods.store.index.side_tables import WithdrawnState
+from p2pmods.store.index.verdicts import Verdicts
 from p2pmods.store.space import shortage_of
-from p2pmods.store.stored import Alarm, Amount, FileTraffic, RememberedAnswer
-from p2pmods.store.verdicts import Verdicts
+from p2pmods.store.types import Alarm, Amount, FileTraffic, RememberedAnswer
 from p2pmods.trust.evidence import SourceKind
 
 if TYPE_CHECKING:

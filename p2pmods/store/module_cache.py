@@ -14,17 +14,17 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from p2pmods.concurrency.supervision import log_fault
 from p2pmods.errors import InvalidPath, MalformedData, ZipRefused
 from p2pmods.gomod.h1 import hash_go_mod
 from p2pmods.gomod.listing import in_order
 from p2pmods.gomod.modfile import MAX_GO_MOD
 from p2pmods.gomod.module import FileKey, FileKind, escape_path
-from p2pmods.store import fs
-from p2pmods.store.layout import VERSIONS, parse_names
-from p2pmods.store.recovery import walk
-from p2pmods.store.stored import HeldVersion, StoredFile
+from p2pmods.store.datadir import fs
+from p2pmods.store.datadir.layout import VERSIONS, parse_names
+from p2pmods.store.index.recovery import walk
+from p2pmods.store.types import HeldVersion, StoredFile
 from p2pmods.store.verification import check_file
-from p2pmods.supervision import log_fault
 from p2pmods.trust.evidence import Evidence, FromModuleCache, Source, SourceKind
 
 if TYPE_CHECKING:

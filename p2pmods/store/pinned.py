@@ -11,22 +11,22 @@ import threading
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.bounded_dict import BoundedDict
 from p2pmods.errors import MalformedData, StoreError, ZipRefused
 from p2pmods.gomod.h1 import h1_digest
 from p2pmods.gomod.module import FileKey, ModuleVersion
-from p2pmods.store import fs
+from p2pmods.store.datadir import fs
+from p2pmods.store.files.temp import TempFile
 from p2pmods.store.space import shortage_of
-from p2pmods.store.stored import StoredFile
-from p2pmods.store.temp import TempFile
+from p2pmods.store.types import StoredFile
 from p2pmods.store.verification import check_file
 from p2pmods.trust.evidence import Pin, Source, SourceKind
+from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from p2pmods.store.layout import Layout
-    from p2pmods.store.notes import Notes
+    from p2pmods.store.datadir.layout import Layout
+    from p2pmods.store.index.side_tables import Notes
     from p2pmods.trust.files import CheckedFile, VerifiedFile
 
 _REMEMBERED: Final = 20_000  # files that need not be verified again

@@ -14,34 +14,34 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.bounded_dict import BoundedDict
 from p2pmods.errors import HashMismatch, MalformedData, StoreChanged, StoreError, ZipRefused
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.store import data_directory, fs
-from p2pmods.store.audit_rotation import rotate_audit
 from p2pmods.store.commit import Committer, Content
 from p2pmods.store.core import StoreCore
+from p2pmods.store.datadir import fs, prepare
+from p2pmods.store.datadir.layout import Layout
 from p2pmods.store.eviction import Evictor, Withdrawer
-from p2pmods.store.layout import Layout
+from p2pmods.store.files.manifests import ManifestFiles
+from p2pmods.store.files.temp import TempFile
+from p2pmods.store.index.audit_rotation import rotate_audit
+from p2pmods.store.index.side_tables import Mark, WithdrawnState
 from p2pmods.store.ledger import Ledger
 from p2pmods.store.limits import StoreLimits
-from p2pmods.store.manifest_files import ManifestFiles
 from p2pmods.store.module_cache import ModuleCache, ModuleCacheScanner
-from p2pmods.store.notes import Mark, WithdrawnState
 from p2pmods.store.pinned import PinnedFiles
 from p2pmods.store.space import using_reserve
-from p2pmods.store.stored import Alarm, HeldVersion, HeldZip, RefusedBytes, RemoveReport, StoredFile, rank
-from p2pmods.store.temp import TempFile
+from p2pmods.store.types import Alarm, HeldVersion, HeldZip, RefusedBytes, RemoveReport, StoredFile, rank
 from p2pmods.store.verification import FileVerifier, Scrubber, ScrubReport
 from p2pmods.trust.evidence import SourceKind
 from p2pmods.trust.files import admit
+from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
     from pathlib import Path
 
-    from p2pmods.store.data_directory import Lock
-    from p2pmods.store.database import Row
+    from p2pmods.store.datadir.prepare import Lock
+    from p2pmods.store.index.database import Row
     from p2pmods.trust.evidence import Evidence, Source
     from p2pmods.trust.files import Statement, VerifiedFile
     from p2pmods.trust.manifest import Signers
@@ -74,10 +74,10 @@ class Store(Ledger):
     def open(cls, data: Path, *, clock: Callable[[], float] = time.time, limits: StoreLimits | None = None) -> Store:
         """Create or open the store in directory `data`. Raises StoreError, whose text says what to do."""
         layout = Layout(data)
-        data_directory.prepare(layout)
-        lock = data_directory.lock(layout)
+        prepare.prepare(layout)
+        lock = prepare.lock(layout)
         try:
-            data_directory.sweep(layout)
+            prepare.sweep(layout)
             return cls(StoreCore(layout, clock, limits or StoreLimits()), lock)
         except BaseException:
             lock.release()

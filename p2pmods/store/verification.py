@@ -13,17 +13,17 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from p2pmods.concurrency.supervision import border, stop_if_cancelled
 from p2pmods.errors import MalformedData, StoreError, ZipRefused
 from p2pmods.gomod.info import MAX_INFO
 from p2pmods.gomod.modfile import MAX_GO_MOD
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.gomod.paths import is_toolchain
-from p2pmods.store import fs
-from p2pmods.store.file_proxy import synthesised_info, synthesised_row
-from p2pmods.store.quarantine import hash_file
-from p2pmods.store.recovery import unknown_file, walk
-from p2pmods.store.stored import StoredFile
-from p2pmods.supervision import border, stop_if_cancelled
+from p2pmods.store.datadir import fs
+from p2pmods.store.files.file_proxy import synthesised_info, synthesised_row
+from p2pmods.store.files.quarantine import hash_file
+from p2pmods.store.index.recovery import unknown_file, walk
+from p2pmods.store.types import StoredFile
 from p2pmods.trust.evidence import Source, SourceKind
 from p2pmods.trust.files import CheckedFile, NeedsProof, VerifiedFile, admit, check_info, check_mod, check_zip
 

@@ -11,9 +11,9 @@ from urllib.parse import unquote, urlsplit
 import trio
 
 from p2pmods.errors import printable
-from p2pmods.store.fs import is_inside, stream_regular
-from p2pmods.upstream.failure import UpstreamNotFound, UpstreamRefused, UpstreamUnavailable
-from p2pmods.upstream.transfer import Transfer
+from p2pmods.store.datadir.fs import is_inside, stream_regular
+from p2pmods.upstream.errors import UpstreamNotFound, UpstreamRefused, UpstreamUnavailable
+from p2pmods.upstream.proxy.transfer import Transfer
 
 if TYPE_CHECKING:
     from p2pmods.upstream.limits import Want

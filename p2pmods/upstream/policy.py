@@ -22,7 +22,7 @@ import trio
 
 from p2pmods.errors import NotFound
 from p2pmods.gomod.gosumdb import PUBLIC_NAME
-from p2pmods.upstream.failure import (
+from p2pmods.upstream.errors import (
     MalwareNotice,
     MalwareRefusal,
     PolicyRefusal,
@@ -39,9 +39,9 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from p2pmods.gomod.goproxy import ProxyStep
-    from p2pmods.upstream.answer import ResponseHead
-    from p2pmods.upstream.command_shell import CommandShell
-    from p2pmods.upstream.proxy import ProxyClient
+    from p2pmods.upstream.proxy.client import ProxyClient
+    from p2pmods.upstream.proxy.client_env import CommandShell
+    from p2pmods.upstream.proxy.response import ResponseHead
 
 _POLICY_STATUSES: Final = (403, 451)
 _DENIAL_STATUSES: Final = (401, 403, 407, 451)

@@ -23,10 +23,10 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 import trio
 
-from p2pmods.bounded_dict import BoundedDict
 from p2pmods.errors import InvalidPath, NotFound
 from p2pmods.gomod.module import escape_path
-from p2pmods.upstream.failure import UpstreamFailed
+from p2pmods.upstream.errors import UpstreamFailed
+from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence

@@ -15,25 +15,25 @@ from typing import TYPE_CHECKING, Any, Final
 from p2pmods.errors import P2pmodsError
 from simulations.bench.children import BenchFailed
 from simulations.bench.downloads import cold_rows, cold_run, warm_rows
-from simulations.bench.far import far_rows, format_far
 from simulations.bench.graphs import KNOWN, built_in_upstream, fetch_graph
 from simulations.bench.hashing import hash_rows
-from simulations.bench.holding import holding_rows
-from simulations.bench.linking import link_rows
-from simulations.bench.neighbours import cold_mesh_row, small_mesh_rows, warm_mesh_row
+from simulations.bench.large_cache import holding_rows
+from simulations.bench.link_throughput import link_rows
+from simulations.bench.mesh_overhead import cold_mesh_row, small_mesh_rows, warm_mesh_row
 from simulations.bench.plan import FULL, QUICK
+from simulations.bench.remote_downloads import far_rows, format_far
 from simulations.bench.serving import huge_rows, small_rows, zip_rows
-from simulations.bench.starting import start_rows
+from simulations.bench.startup import start_rows
 from simulations.bench.table import Row, format_table
-from simulations.bench.workshop import Workshop, open_workshop, users_proxy
+from simulations.bench.workspace import Workshop, open_workshop, users_proxy
 from simulations.lab.netns import why_not
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from simulations.bench.far import FarRow
     from simulations.bench.graphs import BuiltIn, Graph
-    from simulations.bench.workshop import Proxy
+    from simulations.bench.remote_downloads import FarRow
+    from simulations.bench.workspace import Proxy
 
 PARTS: Final = ("cold", "warm", "small", "hash", "start", "mesh", "link", "peer", "zip", "huge", "held", "far")
 GRAPH_PARTS: Final = frozenset(PARTS[:6])

@@ -12,7 +12,7 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final, Self
 
 from p2pmods.errors import printable
-from simulations.bench.meter import Usage, read_usage
+from simulations.bench.process_usage import Usage, read_usage
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence

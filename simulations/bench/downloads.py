@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING
 from simulations.bench.graphs import Graph, download
 from simulations.bench.nodes import BenchNode, running_node
 from simulations.bench.table import Reach, Row, amount
-from simulations.bench.workshop import Proxy, Workshop
+from simulations.bench.workspace import Proxy, Workshop
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from simulations.bench.meter import Usage
+    from simulations.bench.process_usage import Usage
 
 
 @dataclass(frozen=True, slots=True)

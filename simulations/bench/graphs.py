@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from simulations.bench.children import BenchFailed, Child
-from simulations.bench.workshop import ROOT, Proxy, Workshop, python
+from simulations.bench.workspace import ROOT, Proxy, Workshop, python
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence

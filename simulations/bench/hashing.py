@@ -10,7 +10,7 @@ from p2pmods.gomod.zipcheck import check_module_zip
 from simulations.bench.children import BenchFailed, Child
 from simulations.bench.downloads import store_for
 from simulations.bench.table import Reach, Row
-from simulations.bench.workshop import ROOT, Workshop
+from simulations.bench.workspace import ROOT, Workshop
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -8,17 +8,17 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.cli.client import read_node_file
-from p2pmods.config.ownfile import NODE_FILE
+from p2pmods.cli.client.control_api import read_node_file
+from p2pmods.config.secret_files import NODE_FILE
 from simulations.bench.children import BenchFailed, Child
-from simulations.bench.workshop import ROOT, Proxy, Workshop, python
+from simulations.bench.workspace import ROOT, Proxy, Workshop, python
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-    from p2pmods.cli.client import RunningNode
-    from simulations.bench.meter import Usage
+    from p2pmods.cli.client.control_api import RunningNode
+    from simulations.bench.process_usage import Usage
 
 NODE_LIFE: Final = 3600.0  # seconds
 SECRET: Final = "be" * 32  # of the swarm that the nodes are in, when they are in one

@@ -17,14 +17,14 @@ from simulations.bench.downloads import store_for
 from simulations.bench.nodes import BenchNode, running_node
 from simulations.bench.table import Reach, Row, amount
 from simulations.bench.upstream import COUNT, HUGE, LARGE
-from simulations.bench.workshop import ROOT, Proxy, Workshop
+from simulations.bench.workspace import ROOT, Proxy, Workshop
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
     from pathlib import Path
 
     from p2pmods.gomod.module import ModuleVersion
-    from simulations.bench.meter import Usage
+    from simulations.bench.process_usage import Usage
 
 _Results = list[dict[str, float]]
 

@@ -15,23 +15,31 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from p2pmods.goenv import find_go
+from p2pmods.gocmd.env import find_go
 from simulations.bench.children import BenchFailed
-from simulations.bench.workshop import ROOT
-from simulations.lab import arrival, breakages, canary, compiling, quiet, sleeper, team
-from simulations.lab.breakages import build_after_each
-from simulations.lab.canary import look_for_canaries
-from simulations.lab.disturbing import Disturber, format_verdicts
-from simulations.lab.excerpt import cut_out
+from simulations.bench.workspace import ROOT
+from simulations.lab import (
+    build_cache,
+    idle,
+    origin_failures,
+    privacy_canary,
+    simultaneous_start,
+    suspend_resume,
+    team_privacy,
+)
+from simulations.lab.caddy_subsets import cut_out
+from simulations.lab.fault_runner import Disturber, format_verdicts
 from simulations.lab.faults import FAULTS
+from simulations.lab.flash_crowd import Room, Storm
 from simulations.lab.machines import Machine, environ_of_machines, running_upstream
-from simulations.lab.madeup import MADE_UP
 from simulations.lab.mirrors import MIRRORS, mirror_named
-from simulations.lab.neighbour import build_from_a_neighbour
 from simulations.lab.netns import open_lab, why_not
+from simulations.lab.offline_peer import build_from_a_neighbour
+from simulations.lab.origin_failures import build_after_each
+from simulations.lab.privacy_canary import look_for_canaries
 from simulations.lab.projects import get_project
-from simulations.lab.room import Room, Storm
-from simulations.lab.team import look_outside_the_team
+from simulations.lab.synthetic_projects import MADE_UP
+from simulations.lab.team_privacy import look_outside_the_team
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -122,7 +130,7 @@ def _faults(options: argparse.Namespace, base: Path) -> int:
 def _breakages(options: argparse.Namespace, base: Path) -> int:
     with open_lab(2, uplink_mbit=options.uplink) as lab:
         rows = build_after_each(lab, base, _go(), environ_of_machines(_go()))
-    print(_aligned(breakages.table(rows)))
+    print(_aligned(origin_failures.table(rows)))
     for row in rows:
         print(f"  {row.breakage}, without p2pmods: {row.directly[-160:]}")
         if row.after.complaint:
@@ -132,12 +140,14 @@ def _breakages(options: argparse.Namespace, base: Path) -> int:
 
 
 def _canary(options: argparse.Namespace, base: Path) -> int:
-    chosen = _chosen(options.only, {"alone": (canary, look_for_canaries), "team": (team, look_outside_the_team)})
+    chosen = _chosen(
+        options.only, {"alone": (privacy_canary, look_for_canaries), "team": (team_privacy, look_outside_the_team)}
+    )
     found, written = [], []
     for way, look in chosen:
         with open_lab(way.MACHINES, uplink_mbit=options.uplink) as lab:
             rows = look(lab, base / way.__name__.rpartition(".")[2], _go(), environ_of_machines(_go()))
-        print(_aligned(canary.table(rows)))
+        print(_aligned(privacy_canary.table(rows)))
         written += [asdict(row) for row in rows]
         found.append(way.problem(rows))
         print(found[-1] or way.ALL_IS_WELL, flush=True)
@@ -147,17 +157,17 @@ def _canary(options: argparse.Namespace, base: Path) -> int:
 
 def _sleeper(options: argparse.Namespace, base: Path) -> int:
     with open_lab(2, uplink_mbit=options.uplink) as lab:
-        rows = sleeper.serve_after_each(lab, base, _go(), environ_of_machines(_go()))
-    print(_aligned(sleeper.table(rows)))
+        rows = suspend_resume.serve_after_each(lab, base, _go(), environ_of_machines(_go()))
+    print(_aligned(suspend_resume.table(rows)))
     _write(options, [asdict(row) for row in rows])
-    return 1 if any(row.seconds > sleeper.ENOUGH for row in rows) else 0
+    return 1 if any(row.seconds > suspend_resume.ENOUGH for row in rows) else 0
 
 
 def _quiet(options: argparse.Namespace, base: Path) -> int:
     options.project = "bigzip"
     with _open(options, base) as (lab, project, environ):
-        found = quiet.rest(_machines(lab, base / "quiet", environ), project, base, environ)
-    print(_aligned(quiet.table(found)))
+        found = idle.rest(_machines(lab, base / "quiet", environ), project, base, environ)
+    print(_aligned(idle.table(found)))
     _write(options, asdict(found))
     return 0
 
@@ -167,10 +177,10 @@ def _compiled(options: argparse.Namespace, base: Path) -> int:
     with (
         _open(options, base) as (lab, project, environ),
         running_upstream(lab, project.modules, environ),
-        compiling.apart(lab, options.round_trip),
+        build_cache.apart(lab, options.round_trip),
     ):
-        rows = compiling.build_each_way(_machines(lab, base / "compiled", environ), project, options.package)
-    print(_aligned(compiling.table(rows)))
+        rows = build_cache.build_each_way(_machines(lab, base / "compiled", environ), project, options.package)
+    print(_aligned(build_cache.table(rows)))
     _write(options, [asdict(row) for row in rows])
     return 0
 
@@ -179,8 +189,8 @@ def _arrival(options: argparse.Namespace, base: Path) -> int:
     options.project, options.uplink = "bigzip", math.inf
     with _open(options, base) as (lab, project, environ):
         alone, together = (_machines(lab, base / name, environ, options.older) for name in ("alone", "together"))
-        found = arrival.compare(lab, alone, together, project)
-    print(_aligned(arrival.table(*found)))
+        found = simultaneous_start.compare(lab, alone, together, project)
+    print(_aligned(simultaneous_start.table(*found)))
     _write(options, [asdict(one) for one in found])
     return 0
 

@@ -6,7 +6,7 @@ import time
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
-from simulations.lab.scene import Odd, Scene, StormReport
+from simulations.lab.fault_scenario import Odd, Scene, StormReport
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

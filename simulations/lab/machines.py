@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 from urllib.request import ProxyHandler, Request, build_opener
 
 from simulations.bench.children import BenchFailed, Child
-from simulations.bench.workshop import ROOT, go_settings, python
+from simulations.bench.workspace import ROOT, go_settings, python
 from simulations.lab.netns import UPSTREAM, inside
 
 if TYPE_CHECKING:

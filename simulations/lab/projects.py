@@ -9,7 +9,7 @@ from simulations.bench.children import Child
 from simulations.bench.graphs import KNOWN, download, fetch_graph
 from simulations.bench.nodes import running_node
 from simulations.bench.plan import FULL
-from simulations.bench.workshop import Proxy, Workshop, open_workshop, users_proxy
+from simulations.bench.workspace import Proxy, Workshop, open_workshop, users_proxy
 from simulations.lab.machines import Project
 
 if TYPE_CHECKING:

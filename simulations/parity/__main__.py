@@ -19,8 +19,8 @@ import trio
 from p2pmods.errors import printable
 from simulations.bench.children import BenchFailed
 from simulations.parity.cases import SECTIONS
-from simulations.parity.outside import is_sealed, open_outside, run_sealed
-from simulations.parity.ways import ALONE, WAYS, ParityCase, Result, Way, try_case
+from simulations.parity.modes import ALONE, WAYS, ParityCase, Result, Way, try_case
+from simulations.parity.namespace import is_sealed, open_outside, run_sealed
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

@@ -8,16 +8,16 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.testing.upstream_faults import gzipped, only_if, pause, redirects, status
 from simulations.bench.upstream import far_away
-from simulations.bench.workshop import ROOT
-from simulations.parity.outside import CODE
-from simulations.parity.ways import ParityCase
+from simulations.bench.workspace import ROOT
+from simulations.parity.modes import ParityCase
+from simulations.parity.namespace import CODE
 from simulations.parity.world import LATER, NEWER
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from p2pmods.testing.upstream_faults import Fault
-    from simulations.parity.ways import Step
+    from simulations.parity.modes import Step
     from simulations.parity.world import ParityWorld
 
 _SHOW: Final = " && cat go.mod go.sum"

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from simulations.scale.run import Figures, Run
 from simulations.scale.scenarios import SCENARIOS
 from simulations.scale.table import format_table
-from simulations.virtual.promises import Broken
+from simulations.virtual.invariants import Broken
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

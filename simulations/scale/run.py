@@ -12,17 +12,17 @@ from itertools import product
 from statistics import fmean
 from typing import TYPE_CHECKING, Final
 
-from simulations.scale.mischief import ForgetfulNode, flood
-from simulations.virtual.crowd import Crowd
-from simulations.virtual.lines import MBIT, Line
-from simulations.virtual.places import AIR, CABLE, JAMMED, Place, Site
-from simulations.virtual.roomnode import Lie, RoomDownload
+from simulations.scale.disruptions import ForgetfulNode, flood
+from simulations.virtual.bandwidth import MBIT, Line
+from simulations.virtual.directory_node import Lie, RoomDownload
+from simulations.virtual.mesh_cluster import Crowd
+from simulations.virtual.topology import AIR, CABLE, JAMMED, Place, Site
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from simulations.scale.scenarios import Scenario
-    from simulations.virtual.zipnode import Machine
+    from simulations.virtual.zip_node import Machine
 
 NEWCOMERS: Final = 3
 NEWCOMERS_FILES: Final = 300

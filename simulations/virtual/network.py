@@ -27,16 +27,16 @@ from typing import TYPE_CHECKING
 
 from simulations.virtual.conditions import IP_AND_UDP, LAN
 from simulations.virtual.program import LinkAnswer, LinkRequest, Notice, SendDatagram
-from simulations.virtual.reach import Reachability
+from simulations.virtual.reachability import Reachability
 from simulations.virtual.trace import Trace
-from simulations.virtual.virtualnode import SOCKET_BUFFER, VirtualNode
+from simulations.virtual.virtual_node import SOCKET_BUFFER, VirtualNode
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from simulations.virtual.conditions import Conditions
     from simulations.virtual.program import Action, Address, Program
-    from simulations.virtual.virtualnode import Start
+    from simulations.virtual.virtual_node import Start
 
     Invariant = Callable[["Network"], None]
 

@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Protocol
 from p2pmods.errors import MalformedData, PeerError
 from p2pmods.mesh.transfer.incoming_files import START_TIME
 from p2pmods.protocol.identity.key import public_bytes, public_of_id
-from p2pmods.protocol.pieces.distribution import PieceDistribution
-from p2pmods.protocol.pieces.gathering import Gathering
-from p2pmods.protocol.pieces.messages import (
+from p2pmods.protocol.transfer.distribution import PieceDistribution
+from p2pmods.protocol.transfer.download import Gathering
+from p2pmods.protocol.transfer.messages import (
     BUSY,
     NOT_HELD,
     PIECE,
@@ -29,10 +29,10 @@ from p2pmods.protocol.pieces.messages import (
     count_of,
     pack_news,
 )
-from p2pmods.protocol.pieces.offer import TOGETHER, PieceOffer
-from p2pmods.protocol.pieces.piece_list import PieceList
-from p2pmods.protocol.pieces.slots import UploadSlots
-from simulations.virtual.roomnode import Lie
+from p2pmods.protocol.transfer.offer import TOGETHER, PieceOffer
+from p2pmods.protocol.transfer.piece_list import PieceList
+from p2pmods.protocol.transfer.upload_slots import UploadSlots
+from simulations.virtual.directory_node import Lie
 from simulations.virtual.streams import ENDED, Answering, Asked, Streams
 
 if TYPE_CHECKING:
@@ -40,11 +40,11 @@ if TYPE_CHECKING:
     from random import Random
 
     from p2pmods.protocol.identity.records import SignedRecord
-    from p2pmods.protocol.pieces.download import PieceRequest
-    from p2pmods.protocol.pieces.limits import GivingLimits, ReceivingLimits
-    from p2pmods.protocol.pieces.messages import PieceNews
-    from simulations.virtual.roomlinks import RoomLinks
-    from simulations.virtual.roomnode import RoomMember
+    from p2pmods.protocol.transfer.limits import GivingLimits, ReceivingLimits
+    from p2pmods.protocol.transfer.messages import PieceNews
+    from p2pmods.protocol.transfer.piece_picker import PieceRequest
+    from simulations.virtual.directory_links import RoomLinks
+    from simulations.virtual.directory_node import RoomMember
 
 
 def piece_of(number: int, *, is_forged: bool) -> bytes:

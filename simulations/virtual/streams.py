@@ -14,7 +14,7 @@ from p2pmods.protocol.wire.codec import decode, encode
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from simulations.virtual.roomlinks import RoomLinks
+    from simulations.virtual.directory_links import RoomLinks
 
 # Like PULL they begin no msgpack value. Four bytes with the stream's number follow.
 OPEN: Final = b"\xc1open"

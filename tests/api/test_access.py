@@ -18,7 +18,7 @@ from tests.world import WIDGET, World
 
 if TYPE_CHECKING:
     from p2pmods.store.commit import Content
-    from p2pmods.store.stored import StoredFile
+    from p2pmods.store.types import StoredFile
     from p2pmods.trust.files import VerifiedFile
 
 OTHER = ModuleVersion("example.org/other", "v1.0.0")

@@ -9,8 +9,8 @@ import trio
 
 from p2pmods.api import go_sessions
 from p2pmods.api.limits import ApiLimits
-from p2pmods.project.command import GoCommand
-from p2pmods.project.files import GoFiles
+from p2pmods.gocmd.arguments import GoCommand
+from p2pmods.gocmd.project import GoFiles
 from tests.api.test_go_sessions import LIE, ask, commands, on_linux, project, until
 from tests.world import WIDGET
 
@@ -30,7 +30,7 @@ async def test_a_blocked_project_takes_one_thread_and_delays_no_request(world, m
         return original(*arguments)
 
     monkeypatch.setattr(owner, name, read)
-    monkeypatch.setattr("p2pmods.api.download.DownloadApi.is_settled", lambda _self, _route: False)
+    monkeypatch.setattr("p2pmods.api.module_proxy.DownloadApi.is_settled", lambda _self, _route: False)
     documents, other = project(world, [world.publish()], "Documents"), project(world, [WIDGET], "other", go_sum=LIE)
     async with world.node() as node:
         try:

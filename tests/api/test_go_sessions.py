@@ -14,13 +14,13 @@ from functools import partial
 import pytest
 import trio
 
-from p2pmods.api import go_sessions, who_asks
+from p2pmods.api import client_process, go_sessions
 from p2pmods.api.limits import ApiLimits
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.testing import upstream_faults
-from tests.api.test_command_shell import kept
-from tests.fetch.test_look_ahead import MODULES, sums
-from tests.mesh.test_by_hash import start_pair
+from tests.api.test_client_env import kept
+from tests.fetch.test_prefetch import MODULES, sums
+from tests.mesh.transfer.test_by_hash import start_pair
 from tests.world import WIDGET, open_room, zip_h1
 
 pytestmark = pytest.mark.go
@@ -72,13 +72,13 @@ def answer_in_crowds(world, ending, count):
 @pytest.fixture
 def patient(monkeypatch):
     """However busy this machine is, no file is served before its client is known."""
-    monkeypatch.setattr("p2pmods.api.download.DownloadApi.is_settled", lambda _self, _route: False)
+    monkeypatch.setattr("p2pmods.api.module_proxy.DownloadApi.is_settled", lambda _self, _route: False)
 
 
 @pytest.mark.parametrize("has_sock_diag", [True, False], ids=["as on Linux", "as elsewhere"])
 async def test_what_a_project_takes_is_fetched_ahead_and_the_command_is_listed(world, monkeypatch, has_sock_diag):
     if not has_sock_diag:
-        monkeypatch.setattr(who_asks, "client_socket", lambda _: (None, None))
+        monkeypatch.setattr(client_process, "client_socket", lambda _: (None, None))
     directory = project(world, [world.publish(module) for module in MODULES[:12]], "mit Ü")
     answer_in_crowds(world, ".mod", 12)
     answer_in_crowds(world, ".zip", 8)
@@ -168,7 +168,7 @@ async def test_the_environment_is_shown_nowhere_and_goes_with_the_process(world)
 
 
 async def test_a_hidden_environment_leaves_the_go_sum(world, monkeypatch):
-    monkeypatch.setattr(who_asks, "_environment", lambda _: {})
+    monkeypatch.setattr(client_process, "_environment", lambda _: {})
     async with world.node() as node:
         await go(node, project(world, [world.publish(recorded=False)]), "mod download")
         assert "pin" in [one["kind"] for one in (await node.why(WIDGET))["files"][-1]["evidence"]]

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from p2pmods.fetch.singleflight import Singleflight
+from p2pmods.concurrency.request_context import is_command_offline, offline_command
+from p2pmods.concurrency.singleflight import Singleflight
 from p2pmods.gomod.module import FileKey, FileKind
-from p2pmods.upstream.offline import is_command_offline, offline_command
 from tests.world import WIDGET, wait_met, wait_offered
 
 if TYPE_CHECKING:

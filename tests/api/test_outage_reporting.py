@@ -9,10 +9,10 @@ from structlog.testing import capture_logs
 
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.testing import upstream_faults as faults
-from p2pmods.upstream.failure import UpstreamFailed
+from p2pmods.upstream.errors import UpstreamFailed
 from p2pmods.upstream.limits import UpstreamLimits
-from p2pmods.upstream.offline import OfflineState
-from p2pmods.upstream.proxy import ProxyClient
+from p2pmods.upstream.net.reachability import OfflineState
+from p2pmods.upstream.proxy.client import ProxyClient
 from tests.world import WIDGET
 
 if TYPE_CHECKING:

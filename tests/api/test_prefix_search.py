@@ -10,8 +10,8 @@ from p2pmods.testing import upstream_faults
 from p2pmods.testing.modzips import make_module_zip
 from p2pmods.testing.upstream import FakeUpstream
 from p2pmods.upstream import prefix_search
-from p2pmods.upstream.failure import UpstreamNotFound
-from p2pmods.upstream.route import Upstream
+from p2pmods.upstream.errors import UpstreamNotFound
+from p2pmods.upstream.goproxy_list import Upstream
 from tests.api.test_go_sessions import go, project
 
 pytestmark = [pytest.mark.go, pytest.mark.usefixtures("only_asked")]

@@ -13,7 +13,7 @@ from p2pmods.errors import StoreError
 from p2pmods.gomod.h1 import hash_go_mod
 from p2pmods.gomod.module import FileKind, ModuleVersion
 from p2pmods.store.store import Store, StoredFile
-from tests.mesh.test_by_hash import fill_module_cache
+from tests.mesh.transfer.test_by_hash import fill_module_cache
 from tests.store.test_commit_faults import Fault
 from tests.world import WIDGET, World, quick_zip, zip_h1
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from p2pmods.api.responses import failure_answer
-from p2pmods.api.tally import Tally
+from p2pmods.api.session_stats import Tally
 from p2pmods.errors import NotFound, Refused, SourceError, Unavailable
-from p2pmods.fetch.outcome import FailureVerdict, FetchFailed, verdict_of
-from p2pmods.upstream.failure import ProxiesLackIt, Unreachable
+from p2pmods.ingest.outcome import FailureVerdict, FetchFailed, verdict_of
+from p2pmods.upstream.errors import ProxiesLackIt, Unreachable
 
 
 @pytest.mark.parametrize(

@@ -7,8 +7,8 @@ import re
 
 import pytest
 
-from simulations.bench.far import Bytes, FarRow, format_far, proxy_name
 from simulations.bench.plan import Distance
+from simulations.bench.remote_downloads import Bytes, FarRow, format_far, proxy_name
 
 SECONDS = {"direct": [4.0, 2.0, 30.0], "node": [6.0, 5.0, 8.0], "run": [2.0, 2.0, 2.0], "other": []}
 ROW = FarRow(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from simulations.bench.meter import parse_usage
+from simulations.bench.process_usage import parse_usage
 
 STAT = "7 (a ) name (x) S 1 7 7 0 -1 4194560 100 0 0 0 250 50 9 9 20 0 4 0 100 1000 10"
 STATUS = "Name:\ta name\nVmHWM:\t    2000 kB\nVmRSS:\t    1000 kB\nThreads:\t4\n"

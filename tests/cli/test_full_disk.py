@@ -6,12 +6,12 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from p2pmods.cli.client import read_node_file
-from p2pmods.cli.node_lease import NodeLease, is_leased
+from p2pmods.cli.client.control_api import read_node_file
+from p2pmods.cli.client.node_lease import NodeLease, is_leased
 from p2pmods.node.node_file import NodeFile, remove_node_file, write_node_file
 from p2pmods.protocol.identity.key import node_id
-from p2pmods.store import fs
-from p2pmods.store.identity_file import load_or_create
+from p2pmods.store.datadir import fs
+from p2pmods.store.datadir.identity_file import load_or_create
 from tests.disks import as_ordinary_user, seal, unseal
 
 if TYPE_CHECKING:

@@ -19,24 +19,24 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2pmods.cli.client import NODE_FILE, RunningNode, find_node, read_node_file
+from p2pmods.cli.client.control_api import NODE_FILE, RunningNode, find_node, read_node_file
+from p2pmods.cli.client.limits import CommandLimits
+from p2pmods.cli.client.node_lease import _wait_ready, node_command
+from p2pmods.cli.client.port_holder import process_on
 from p2pmods.cli.commands.run import _project
 from p2pmods.cli.commands.status import human as status_human
-from p2pmods.cli.get_plan import Query, plan_targets
-from p2pmods.cli.limits import CommandLimits
-from p2pmods.cli.node_lease import _wait_ready, node_command
-from p2pmods.cli.port_holder import process_on
-from p2pmods.cli.process import NoSuchProgram, NotExecutable, execute, find_program
-from p2pmods.cli.sum_needs import needs_of
-from p2pmods.cli.toolchain import LocalGo, needed_toolchain, toolchain_module
+from p2pmods.cli.go.required_files import needs_of
+from p2pmods.cli.modules.get_plan import Query, plan_targets
+from p2pmods.cli.run_child import NoSuchProgram, NotExecutable, execute, find_program
+from p2pmods.control.reports import status_report
 from p2pmods.errors import UsageError, UserError
-from p2pmods.fetch.store_report import status_report
+from p2pmods.gocmd.arguments import GoCommand
+from p2pmods.gocmd.project import find_go_files, read_sums
+from p2pmods.gocmd.toolchain import LocalGo, needed_toolchain, toolchain_module
 from p2pmods.gomod.modfile import parse_go_mod
 from p2pmods.gomod.module import FileKind
-from p2pmods.project.command import GoCommand
-from p2pmods.project.files import find_go_files, read_sums
-from p2pmods.store.fs import remove_tree
-from p2pmods.store.leases import NodeLease, is_leased
+from p2pmods.store.datadir.fs import remove_tree
+from p2pmods.store.datadir.node_leases import NodeLease, is_leased
 from p2pmods.store.ledger import StoreStatistics
 from p2pmods.store.store import Store
 from tests.cli.runner import is_one_error

@@ -17,7 +17,7 @@ from p2pmods import __version__
 from p2pmods.cli import signals as ending
 from p2pmods.cli.app import app
 from p2pmods.cli.main import run
-from p2pmods.cli.output import duration, plural, size, table
+from p2pmods.cli.terminal.output import duration, plural, size, table
 from tests.cli.runner import is_one_error, p2pmods, p2pmods_here
 from tests.cli.world import wait_for
 

@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from p2pmods.cli import node_lease
-from p2pmods.cli.limits import CommandLimits
-from p2pmods.cli.node_lease import _environment, node_command
-from p2pmods.cli.service_manager import node_arguments
-from p2pmods.onefile import STARTED, free_children, hold_unpacked
+from p2pmods.cli.client import node_lease
+from p2pmods.cli.client.limits import CommandLimits
+from p2pmods.cli.client.node_lease import _environment, node_command
+from p2pmods.cli.service.managers import node_arguments
+from p2pmods.system.onefile import STARTED, free_children, hold_unpacked
 from tests.cli.runner import p2pmods_here
 
 if TYPE_CHECKING:

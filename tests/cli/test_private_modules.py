@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING
 import pytest
 import trio
 
-from p2pmods.cli.client import read_node_file
+from p2pmods.cli.client.control_api import read_node_file
 from p2pmods.gomod.module import ModuleVersion
-from simulations.virtual.repos import GitHost
+from simulations.virtual.git_repos import GitHost
 from tests.cli.world import GREET, World, read_until
 from tests.scripts import need_git
 

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 import pytest
 import trio
 
+from tests.cli.commands.test_setup import go_env
 from tests.cli.runner import p2pmods_here
-from tests.cli.test_setup import go_env
 from tests.cli.world import GREET, World, read_until
 
 if TYPE_CHECKING:

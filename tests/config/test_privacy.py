@@ -7,15 +7,15 @@ import json
 import pytest
 
 from p2pmods.config import load_config
-from p2pmods.config.gosettings import GoSettings
+from p2pmods.config.joined_swarms import OwnSwarm
 from p2pmods.config.load import load_private
-from p2pmods.config.own_swarms import OwnSwarm
 from p2pmods.config.privacy import MAX_REMEMBERED, Privacy
 from p2pmods.config.private_lists import PrivateLists
 from p2pmods.config.shared_paths import SharedPaths
 from p2pmods.errors import UsageError
+from p2pmods.gocmd.settings import GoSettings
 from p2pmods.gomod.patterns import Patterns
-from tests.config.test_gosettings import Clock
+from tests.gocmd.test_settings import Clock
 
 PATH = "git.corp.example/team/secret"
 CORP = PrivateLists(*[Patterns("git.corp.example")] * 3)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from p2pmods.config import load_config
-from p2pmods.config.own_swarms import OwnSwarm
+from p2pmods.config.joined_swarms import OwnSwarm
 from p2pmods.config.shared_paths import SharedPaths
 from p2pmods.config.swarm_patterns import MAX_PATTERNS, parse_shared, shared_by_go
 from p2pmods.gomod.patterns import Patterns

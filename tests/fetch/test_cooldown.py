@@ -15,12 +15,12 @@ import pytest
 import trio
 
 from p2pmods.errors import NotFound
-from p2pmods.fetch.checksums.interface import NoChecksums
 from p2pmods.fetch.cooldown import EARLIER, Cooldown
 from p2pmods.fetch.limits import SearchLimits
-from p2pmods.fetch.outcome import FailureVerdict, FetchFailed
 from p2pmods.gomod.info import Info, format_info
 from p2pmods.gomod.module import FileKind, ModuleVersion
+from p2pmods.ingest.outcome import FailureVerdict, FetchFailed
+from p2pmods.sumdb_client.interface import NoChecksums
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.trust.evidence import Source, SourceKind
 from tests.world import WIDGET, Client, World
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.fetch.fetcher import Fetcher
-    from p2pmods.upstream.route import Upstream
+    from p2pmods.upstream.goproxy_list import Upstream
 
 LIST = "/example.org/acme/widget/@v/list"
 LATEST = "/example.org/acme/widget/@latest"

@@ -21,7 +21,7 @@ from p2pmods.store.limits import StoreLimits
 from p2pmods.testing import upstream_faults as faults
 from tests.api.test_go_sessions import go, project
 from tests.api.test_publishing import put
-from tests.fetch.test_look_ahead import sums
+from tests.fetch.test_prefetch import sums
 from tests.world import WIDGET, noise, open_room, wait_met, wait_offered
 
 KINDS: Final = ("info", "mod", "zip")

@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING, cast
 import httpx
 import pytest
 
+from p2pmods.cli.client.sessions import ProxySession
 from p2pmods.cli.commands.get import GetRun
-from p2pmods.cli.get_plan import Query
-from p2pmods.cli.sessions import ProxySession
+from p2pmods.cli.modules.get_plan import Query
 from p2pmods.errors import MalformedData
 from p2pmods.gomod.latest_version import chosen_of_list, is_of_list, latest_of_list
 
 if TYPE_CHECKING:
-    from p2pmods.cli.client import RunningNode
+    from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.gomod.module import ModuleVersion
 
 PATH = "example.com/a"

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.testing.modzips import make_module_zip
 from simulations.bench.upstream import World, go_mod
-from simulations.lab.excerpt import Material, rezip
-from simulations.lab.madeup import write_project
+from simulations.lab.caddy_subsets import Material, rezip
+from simulations.lab.synthetic_projects import write_project
 
 if TYPE_CHECKING:
     from pathlib import Path

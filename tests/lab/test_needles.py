@@ -10,7 +10,7 @@ import pytest
 
 from p2pmods.gomod.module import ModuleVersion, escape_path
 from p2pmods.protocol.identity.swarm import PUBLIC, Swarm
-from simulations.lab.needles import count, needles
+from simulations.lab.leak_search import count, needles
 
 if TYPE_CHECKING:
     from collections.abc import Callable

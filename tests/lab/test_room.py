@@ -9,19 +9,19 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from p2pmods.goenv import find_go
-from simulations.lab.disturbing import Disturber
+from p2pmods.gocmd.env import find_go
+from simulations.lab.fault_runner import Disturber
 from simulations.lab.faults import FAULTS, UNDISTURBED
+from simulations.lab.flash_crowd import Room
 from simulations.lab.machines import Machine, environ_of_machines
 from simulations.lab.mirrors import mirror_named
 from simulations.lab.netns import open_lab, why_not
-from simulations.lab.room import Room
 from tests.lab.material import made_up
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from simulations.lab.disturbing import Verdict
+    from simulations.lab.fault_runner import Verdict
     from simulations.lab.netns import Lab
 
 GO = find_go(os.environ)

@@ -6,7 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from simulations.lab.disturbing import Verdict, format_verdicts
+from simulations.lab.fault_runner import Verdict, format_verdicts
+from simulations.lab.fault_scenario import Sent, StormReport
 from simulations.lab.faults import (
     BUILDS,
     FAULTS,
@@ -19,7 +20,6 @@ from simulations.lab.faults import (
     within,
 )
 from simulations.lab.machines import Downloaded
-from simulations.lab.scene import Sent, StormReport
 
 STORM = StormReport((Downloaded(10.0, ""), None, Downloaded(12.0, "")), Sent(2_500_000, 2_000_000, 1_000_000), 0.5)
 CALM = replace(STORM, downloads=(Downloaded(10.0, ""),), sent=Sent(1_500_000, 1_000_000, 1_000_000))

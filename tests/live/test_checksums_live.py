@@ -16,8 +16,8 @@ import trio
 from p2pmods.errors import NotFound, Unavailable
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.sumdb.records import lookup_path
-from tests.fetch.checksums.world import ask, open_node, read_file
 from tests.sumdb.reference import GoClient
+from tests.sumdb_client.world import ask, open_node, read_file
 
 if TYPE_CHECKING:
     from pathlib import Path

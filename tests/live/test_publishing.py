@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from p2pmods.cli.module_tree import open_tree
-from p2pmods.cli.module_zip import module_zip
+from p2pmods.cli.modules.make_zip import module_zip
+from p2pmods.cli.modules.source_tree import open_tree
 from p2pmods.gomod.zipcheck import check_module_zip
 
 pytestmark = [pytest.mark.live, pytest.mark.go]

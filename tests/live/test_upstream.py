@@ -11,9 +11,9 @@ import trio
 from p2pmods.gomod.goproxy import parse_goproxy
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.patterns import Patterns
-from p2pmods.upstream.offline import OfflineState
-from p2pmods.upstream.proxy import ProxyClient
-from p2pmods.upstream.route import Upstream
+from p2pmods.upstream.goproxy_list import Upstream
+from p2pmods.upstream.net.reachability import OfflineState
+from p2pmods.upstream.proxy.client import ProxyClient
 from p2pmods.upstream.sink import BytesSink
 from tests.upstream.world import delivered
 

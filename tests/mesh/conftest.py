@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.mesh.scene import Scene, open_scene
+from tests.mesh.hostile_setup import Scene, open_scene
 from tests.world import Room, World, open_room
 
 if TYPE_CHECKING:

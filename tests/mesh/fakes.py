@@ -7,8 +7,8 @@ from typing import Any
 
 import trio
 
-from p2pmods.mesh.policy import SharingPolicy
-from p2pmods.mesh.transfer.gate import Gate
+from p2pmods.mesh.sharing_policy import SharingPolicy
+from p2pmods.mesh.transfer.streaming_gate import Gate
 from p2pmods.trust.evidence import SumdbProof
 from p2pmods.trust.files import Statement
 from p2pmods.upstream.sink import BytesSink

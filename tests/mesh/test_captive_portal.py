@@ -10,12 +10,12 @@ import trio
 
 from p2pmods.fetch.limits import SearchLimits
 from p2pmods.gomod.module import ModuleVersion
-from p2pmods.mesh.members.penalties import Penalties
+from p2pmods.mesh.membership.bans import Penalties
 from p2pmods.protocol.directory.claimant import Claimant
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.upstream import FakeUpstream
 from p2pmods.upstream.limits import UpstreamLimits
-from tests.mesh.hostile import versions_at
+from tests.mesh.hostile_peer import versions_at
 from tests.world import wait_met
 
 if TYPE_CHECKING:

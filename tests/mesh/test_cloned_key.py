@@ -13,7 +13,7 @@ from p2pmods.errors import StoreError
 from p2pmods.mesh.discovery.ports import CannotListenForPeers
 from p2pmods.mesh.limits import MeshLimits, SwarmLimits
 from p2pmods.mesh.mesh import Mesh
-from p2pmods.node import swarm_entry
+from p2pmods.node import swarm_runner
 from p2pmods.protocol.identity.key import format_key, node_id, parse_key
 from tests.mesh.test_two_nodes import download
 from tests.world import Client, Room, World, wait_met, wait_offered
@@ -74,7 +74,7 @@ async def test_new_key_is_used_even_if_it_cannot_be_saved(
     def full(*_: object) -> None:
         raise StoreError("no space left")
 
-    monkeypatch.setattr(swarm_entry, "replace", full)
+    monkeypatch.setattr(swarm_runner, "replace", full)
     bob = await start_from_image(world, room, "bob")
     assert bob.node.mesh is not None
     bob.node.mesh.cloned.set()
@@ -97,7 +97,7 @@ async def test_busy_port_is_retried_while_the_api_works(
             raise CannotListenForPeers("peers: cannot listen")
         return Mesh(*arguments)  # type: ignore[arg-type]
 
-    monkeypatch.setattr(swarm_entry, "Mesh", taken)
+    monkeypatch.setattr(swarm_runner, "Mesh", taken)
     before.cloned.set()
     await wait_for(lambda: bob.node.mesh is not before)
     assert len(tries) == 3

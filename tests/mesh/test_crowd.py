@@ -14,8 +14,8 @@ from p2pmods.mesh.links.limits import LinkLimits
 from p2pmods.protocol.directory.messages import AdvertThrough, AskHome, Entrust, Lookup
 from p2pmods.protocol.directory.rendezvous import homes
 from p2pmods.protocol.membership.seats import Seats
-from p2pmods.protocol.pieces.messages import GetSmall
 from p2pmods.protocol.roles.machine import CROWD_REFRESH
+from p2pmods.protocol.transfer.messages import GetSmall
 from p2pmods.protocol.wire.codec import encode
 from tests.mesh.test_two_nodes import download
 from tests.world import WIDGET

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from tests.mesh.test_two_nodes import FROM_PEERS, download
-from tests.silent_host import on_linux, swallowing, url_of
+from tests.unresponsive_host import on_linux, swallowing, url_of
 from tests.world import WIDGET, wait_met, wait_offered
 
 if TYPE_CHECKING:

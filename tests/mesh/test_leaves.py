@@ -11,8 +11,8 @@ from p2pmods.gomod.h1 import hash_go_mod
 from p2pmods.mesh.discovery.ports import open_sockets
 from p2pmods.mesh.links.pool import Links
 from p2pmods.testing import upstream_faults as faults
-from tests.mesh.test_by_hash import command, fill_module_cache, go_sum
 from tests.mesh.test_two_nodes import FROM_PEERS, download, fetch_all
+from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum
 from tests.world import WIDGET, Client, Room, World, noise, wait_offered, zip_h1
 
 if TYPE_CHECKING:

@@ -7,14 +7,14 @@ from typing import Any
 import pytest
 import trio
 
-from p2pmods.config.own_swarms import OwnSwarm
+from p2pmods.config.joined_swarms import OwnSwarm
 from p2pmods.errors import PeerRefused
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.gomod.patterns import Patterns
-from p2pmods.mesh.routing.neighbours import MORE_VOUCHERS
-from p2pmods.protocol.pieces.messages import GetManifest, Vouched
-from tests.mesh.test_by_hash import command, fill_module_cache, go_sum
-from tests.mesh.test_own_swarms import join, wait_members
+from p2pmods.mesh.directory.neighbor_queries import MORE_VOUCHERS
+from p2pmods.protocol.transfer.messages import GetManifest, Vouched
+from tests.mesh.test_private_swarms import join, wait_members
+from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum
 from tests.world import Client, Room, World, zip_h1
 
 LIB = ModuleVersion("corp.example/lib", "v1.2.0")

@@ -16,7 +16,7 @@ from p2pmods.protocol.directory.messages import METERED, UPLOADS
 from tests.mesh.test_upload_policy import AUTO, OFF, SOME
 
 if TYPE_CHECKING:
-    from tests.mesh.scene import Scene
+    from tests.mesh.hostile_setup import Scene
 
 HERE = Path(__file__).parent
 

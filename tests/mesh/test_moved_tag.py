@@ -8,9 +8,9 @@ import pytest
 
 from p2pmods.testing import upstream_faults as faults
 from tests.fetch.test_policy_check import let_a_day_pass
-from tests.mesh.test_by_hash import command, fill_module_cache, go_sum
 from tests.mesh.test_manifests import LIB, TEAM, start, take
-from tests.mesh.test_own_swarms import join, wait_members
+from tests.mesh.test_private_swarms import join, wait_members
+from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum
 from tests.world import WIDGET, Client, Room, World, zip_h1
 
 if TYPE_CHECKING:

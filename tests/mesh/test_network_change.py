@@ -9,13 +9,13 @@ import trio
 from p2pmods.mesh.discovery.interfaces import InterfaceKind, presence
 from p2pmods.protocol.identity.records import open_record
 from p2pmods.protocol.membership.actions import Changed
-from tests.mesh.people import interface
+from tests.mesh.samples import interface
 
 if TYPE_CHECKING:
     import pytest
 
     from p2pmods.mesh.discovery.interfaces import Interface
-    from tests.mesh.scene import Scene
+    from tests.mesh.hostile_setup import Scene
 
 LO = interface("lo", InterfaceKind.LOOPBACK, "127.0.0.1/8")
 WIFI = interface("wlan0", InterfaceKind.WIFI, "192.168.2.5/24")

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.mesh.routing import lookup_client
-from p2pmods.mesh.routing.lookup_client import LastSeen, Sighting
+from p2pmods.mesh.directory import lookup_client
+from p2pmods.mesh.directory.lookup_client import LastSeen, Sighting
 from p2pmods.mesh.transfer import byte_counts
 from p2pmods.mesh.transfer.byte_counts import ByteCounts
 from p2pmods.protocol.directory.messages import Holder
 from p2pmods.protocol.identity.key import node_id
-from p2pmods.store.stored import FileTraffic
+from p2pmods.store.types import FileTraffic
 from tests.mesh.world import KEYS
 
 ANN, BOB = map(node_id, KEYS[:2])

@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING
 
 import httpx
 
-from tests.mesh.test_by_hash import command, go_sum
-from tests.mesh.test_own_swarms import TEAM, join, wait_members
+from tests.mesh.test_private_swarms import TEAM, join, wait_members
+from tests.mesh.transfer.test_by_hash import command, go_sum
 from tests.world import WIDGET, Room, World, quick_zip
 
 if TYPE_CHECKING:

@@ -11,29 +11,29 @@ import pytest
 import trio
 import trio.testing
 
+from p2pmods.concurrency.singleflight import SharedWork
 from p2pmods.errors import PeerRefused, SumdbError
 from p2pmods.fetch.limits import SearchLimits
-from p2pmods.fetch.replicator import NOT_OURS
-from p2pmods.fetch.singleflight import SharedWork
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.mesh.directory.keys import key_of_file
 from p2pmods.mesh.limits import MeshLimits
-from p2pmods.mesh.routing.keys import key_of_file
 from p2pmods.protocol.directory.limits import SeedLimits
 from p2pmods.protocol.directory.messages import Entrust, Entrusted, Holding
 from p2pmods.protocol.directory.rendezvous import homes
 from p2pmods.protocol.identity.records import SEED
-from p2pmods.protocol.pieces.messages import FileHead, GetFile
+from p2pmods.protocol.transfer.messages import FileHead, GetFile
 from p2pmods.protocol.wire.events import Code
+from p2pmods.sharing.replicator import NOT_OURS
 from p2pmods.testing.modzips import make_module_zip
-from tests.mesh.hostile import digest, open_eve, sending, versions_at
+from tests.mesh.hostile_peer import digest, open_eve, sending, versions_at
 from tests.world import SWARM, WIDGET, noise, wait_met, wait_offered
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-    from tests.mesh.hostile import Eve
-    from tests.mesh.scene import Scene
+    from tests.mesh.hostile_peer import Eve
+    from tests.mesh.hostile_setup import Scene
     from tests.world import Client, Room, World
 
 SMALL = ModuleVersion("example.org/acme/small", "v1.2.3")
@@ -235,7 +235,7 @@ async def test_full_or_paused_seed_refuses_for_now(
     elif reason == "in use":  # above high water, and nothing of it may go
         monkeypatch.setattr(work._disk_limiter, "is_stuck", True)
         monkeypatch.setattr(work._disk_limiter, "_limit", lambda: 1000)
-        monkeypatch.setattr("p2pmods.fetch.disk_limit.is_above", lambda held, limit: limit == 1000)
+        monkeypatch.setattr("p2pmods.maintenance.disk_limit.is_above", lambda held, limit: limit == 1000)
     elif reason == "disk":
         monkeypatch.setattr(shutil, "disk_usage", lambda _path: usage)
     else:

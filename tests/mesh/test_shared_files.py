@@ -9,12 +9,11 @@ import pytest
 import trio
 
 from p2pmods.errors import PeerError, PeerRefused
-from p2pmods.fetch.limits import ForPeersLimits
-from p2pmods.files import unlink
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.ingest.limits import ForPeersLimits
 from p2pmods.mesh.limits import MeshLimits
-from p2pmods.protocol.pieces.limits import GivingLimits
-from p2pmods.protocol.pieces.messages import (
+from p2pmods.protocol.transfer.limits import GivingLimits
+from p2pmods.protocol.transfer.messages import (
     BUSY,
     INFO,
     MOD,
@@ -32,15 +31,16 @@ from p2pmods.protocol.pieces.messages import (
     SmallHead,
     unpack_small,
 )
-from p2pmods.protocol.wire.proofs import AskRecord, NotHeld
+from p2pmods.protocol.wire.sumdb_messages import AskRecord, NotHeld
+from p2pmods.system.files import unlink
 from p2pmods.testing import upstream_faults as faults
-from tests.mesh.hostile import TOKEN, Eve, digest, open_eve, versions_at
+from tests.mesh.hostile_peer import TOKEN, Eve, digest, open_eve, versions_at
 from tests.world import SWARM, WIDGET, Client, Room, World, noise
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from tests.mesh.scene import Scene
+    from tests.mesh.hostile_setup import Scene
 
 SECRET = ModuleVersion("corp.example/secret/widget", "v1.0.0")
 

@@ -7,17 +7,17 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import trio
 
-from p2pmods.mesh.routing.zip_claim import FOR_ALL
+from p2pmods.mesh.directory.zip_claim import FOR_ALL
 from p2pmods.protocol.directory.lease import grant_terms
 from p2pmods.protocol.directory.messages import LEFT, Claim, Grant, Release
 from p2pmods.testing import upstream_faults as faults
-from tests.mesh.test_pieces import publish_large, received
 from tests.mesh.test_two_nodes import ask_in_vain, start_room
+from tests.mesh.transfer.test_pieces import publish_large, received
 from tests.world import WIDGET
 
 if TYPE_CHECKING:
     from p2pmods.mesh.links.request import PeerRequest
-    from tests.mesh.scene import Scene
+    from tests.mesh.hostile_setup import Scene
     from tests.world import Client, Room, World
 
 

@@ -12,19 +12,19 @@ import pytest
 import trio
 
 from p2pmods.fetch.limits import SearchLimits
-from p2pmods.fetch.peer_fetching import PeerFetching
-from p2pmods.fetch.proofs import Proofs
+from p2pmods.fetch.peers.client import PeerFetching
 from p2pmods.gomod.info import Info
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.ingest.prover import Proofs
 from p2pmods.mesh.discovery.interfaces import InterfaceKind, current_presence
 from p2pmods.mesh.discovery.network_watch import MachineWatch
 from p2pmods.mesh.limits import MeshLimits
-from p2pmods.node import swarm_entry
+from p2pmods.node import swarm_runner
 from p2pmods.protocol.directory.limits import DirectoryLimits
-from p2pmods.protocol.directory.patience import PatienceLimits
 from p2pmods.protocol.directory.rendezvous import homes
+from p2pmods.protocol.directory.slow_peer import PatienceLimits
 from p2pmods.testing import upstream_faults as faults
-from tests.mesh.scene import HASTY
+from tests.mesh.hostile_setup import HASTY
 from tests.world import SWARM, WIDGET, Client, Room, World, noise, wait_met, wait_offered
 
 if TYPE_CHECKING:
@@ -247,7 +247,7 @@ async def test_five_nodes_share_one_upstream_request(world: World, room: Room) -
 async def test_starting_nodes_meet_before_going_upstream(
     world: World, room: Room, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(swarm_entry, "BEGAN", time.monotonic())
+    monkeypatch.setattr(swarm_runner, "BEGAN", time.monotonic())
     world.publish()
     ann = await room.start("ann")
     bob = await room.start("bob", ann)

@@ -15,7 +15,7 @@ from p2pmods.mesh import upload_policy
 from p2pmods.mesh.discovery.interfaces import InterfaceKind, presence
 from p2pmods.mesh.upload_policy import WIFI_RATE, battery, upload_rate, why_not_give
 from p2pmods.protocol.directory.messages import LARGE, UPLOADS, Advert, Found, Location, Lookup, Release
-from p2pmods.protocol.pieces.messages import (
+from p2pmods.protocol.transfer.messages import (
     BUSY,
     MOD,
     NOT_HELD,
@@ -31,9 +31,9 @@ from p2pmods.protocol.pieces.messages import (
     SmallHead,
     Versions,
 )
-from p2pmods.protocol.wire.proofs import AskHead, AskRecord, AskTile, HeadBundle, NotHeld
-from tests.mesh.hostile import digest
-from tests.mesh.people import interface
+from p2pmods.protocol.wire.sumdb_messages import AskHead, AskRecord, AskTile, HeadBundle, NotHeld
+from tests.mesh.hostile_peer import digest
+from tests.mesh.samples import interface
 from tests.mesh.test_shared_files import body, hold, refused
 from tests.world import noise, wait_offered
 
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.mesh.discovery.interfaces import Interface
-    from tests.mesh.scene import Scene
+    from tests.mesh.hostile_setup import Scene
 
 AUTO, OFF, SOME = UploadLimit(None, True), UploadLimit(None, False), UploadLimit(1e6, False)
 WIRE, AIR = (

@@ -5,14 +5,14 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from p2pmods.gomod.module import ModuleVersion
-from p2pmods.protocol.pieces.messages import Versions
+from p2pmods.protocol.transfer.messages import Versions
 from p2pmods.testing import upstream_faults as faults
 from tests.world import WIDGET, Client, Room, World, wait_met, wait_offered
 
 if TYPE_CHECKING:
     import pytest
 
-    from p2pmods.mesh.routing.neighbours import NeighbourVersions
+    from p2pmods.mesh.directory.neighbor_queries import NeighbourVersions
 
 LIST = "/example.org/acme/widget/@v/list"
 NEXT = ModuleVersion(WIDGET.path, "v1.1.0")
@@ -61,7 +61,7 @@ async def test_versions_unknown_to_the_database_are_not_listed(
         return ["v1.0.0", INVENTED, "no version", "v2.0.0"]
 
     _ann, bob = await start_pair(world, room)
-    monkeypatch.setattr("p2pmods.mesh.routing.neighbours.NeighbourVersions.ask", lie)
+    monkeypatch.setattr("p2pmods.mesh.directory.neighbor_queries.NeighbourVersions.ask", lie)
     assert (await bob.get(LIST)).text == "v1.0.0\n"
 
 
@@ -95,13 +95,13 @@ async def test_private_paths_are_not_sent_to_neighbours(
     bob = await room.start("bob", ann, private="example.org/acme/*")
     await wait_met(ann, bob)
     world.upstream.fault("/@v/list", faults.status(500))
-    monkeypatch.setattr("p2pmods.mesh.routing.neighbours.NeighbourVersions.ask", note)
+    monkeypatch.setattr("p2pmods.mesh.directory.neighbor_queries.NeighbourVersions.ask", note)
     assert (await bob.get(LIST)).status_code == 404
     assert asked == []
 
 
 def test_longest_list_fits_a_message() -> None:
-    from p2pmods.protocol.pieces.messages import MAX_VERSION, MAX_VERSIONS
+    from p2pmods.protocol.transfer.messages import MAX_VERSION, MAX_VERSIONS
     from p2pmods.protocol.wire.codec import encode
 
     assert encode(Versions(("v" * MAX_VERSION,) * MAX_VERSIONS))

@@ -17,7 +17,7 @@ LISTS = {"private": "git.corp.example", "no_proxy": "git.corp.example", "no_sumd
 @pytest.fixture
 def environ(tmp_path, monkeypatch):
     """Of a service: there is no go command that it could ask."""
-    monkeypatch.setattr("p2pmods.goenv._packaged_go", lambda: None)
+    monkeypatch.setattr("p2pmods.gocmd.env._packaged_go", lambda: None)
     return {"GOENV": str(tmp_path / "env"), "PATH": str(tmp_path / "empty")}
 
 

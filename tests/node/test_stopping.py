@@ -11,8 +11,8 @@ import trio
 from p2pmods.protocol.directory.home import LeaseHome
 from p2pmods.protocol.directory.messages import LEFT, Release
 from p2pmods.testing import upstream_faults as faults
-from tests.mesh.test_pieces import received
 from tests.mesh.test_two_nodes import download
+from tests.mesh.transfer.test_pieces import received
 from tests.world import WIDGET, Client, Room, World, noise, open_room, wait_met, wait_offered
 
 if TYPE_CHECKING:

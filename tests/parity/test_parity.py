@@ -8,9 +8,9 @@ import sys
 
 import pytest
 
-from simulations.bench.workshop import ROOT
+from simulations.bench.workspace import ROOT
 from simulations.parity.__main__ import is_worse
-from simulations.parity.ways import ParityCase, Result
+from simulations.parity.modes import ParityCase, Result
 
 CASES = ("nothing is wrong", "not found becomes found", "GOPROXY=A,off")
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from p2pmods.errors import StoreError
 from p2pmods.store.store import Store
-from tests.store.files import key, put
+from tests.store.samples import key, put
 
 if TYPE_CHECKING:
     from collections.abc import Callable

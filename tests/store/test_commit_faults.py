@@ -19,7 +19,7 @@ from p2pmods.errors import StoreError
 from p2pmods.store.store import Store
 from tests.disks import place_of
 from tests.store.crashing import STEPS
-from tests.store.files import content_of, key, put, put_all, verified
+from tests.store.samples import content_of, key, put, put_all, verified
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

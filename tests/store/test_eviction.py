@@ -13,18 +13,18 @@ from p2pmods.store.limits import StoreLimits
 from p2pmods.store.module_cache import ModuleCache
 from p2pmods.store.store import Store
 from p2pmods.trust.evidence import Source, SourceKind
-from tests.store.files import WIDGET, content_of, key, put, put_all, verified
+from tests.store.samples import WIDGET, content_of, key, put, put_all, verified
 from tests.store.test_store import audit, read
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from p2pmods.store.stored import HeldZip
+    from p2pmods.store.types import HeldZip
     from tests.store.conftest import Clock
 
 OTHER = ModuleVersion("example.com/other", "v0.1.0")
 GREEN = ModuleVersion("example.com/acme/widget", "v1.3.0")
-CAME = 1000.0  # as in tests.store.files.UPSTREAM
+CAME = 1000.0  # as in tests.store.samples.UPSTREAM
 
 
 def zips(store: Store) -> dict[ModuleVersion, HeldZip]:
@@ -266,7 +266,7 @@ def test_a_file_that_cannot_be_removed_stays_and_is_served(
         raise PermissionError(13, "in use")
 
     with monkeypatch.context() as patch:
-        patch.setattr("p2pmods.store.fs.unlink", refuse)
+        patch.setattr("p2pmods.store.datadir.fs.unlink", refuse)
         with pytest.raises(StoreError, match="cannot remove"):
             store.evict(found, "")
     assert read(store, key("zip")) == content_of(key("zip"))

@@ -19,7 +19,7 @@ from p2pmods.store.eviction import (
     surplus,
 )
 from p2pmods.store.limits import StoreLimits
-from p2pmods.store.stored import HeldZip
+from p2pmods.store.types import HeldZip
 
 NOW = 1_700_000_000.0
 IN_USE = StoreLimits().in_use

@@ -7,7 +7,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from p2pmods.store.stored import rank
+from p2pmods.store.types import rank
 from p2pmods.trust.evidence import (
     FromModuleCache,
     FromPeer,
@@ -21,7 +21,7 @@ from p2pmods.trust.evidence import (
 )
 from p2pmods.trust.files import Statement, admit, check_mod
 from p2pmods.trust.manifest import Signers
-from tests.store.files import key
+from tests.store.samples import key
 
 if TYPE_CHECKING:
     from p2pmods.store.store import Store

@@ -10,11 +10,11 @@ import pytest
 from p2pmods.errors import HashMismatch, StoreError
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store import commit as committing
-from p2pmods.store import quarantine
+from p2pmods.store.files import quarantine
+from p2pmods.store.files.quarantine import hash_file
 from p2pmods.store.module_cache import ModuleCache
-from p2pmods.store.quarantine import hash_file
 from p2pmods.trust.evidence import FromModuleCache, Source, SourceKind
-from tests.store.files import PROOF, WIDGET, content_of, key, put, verified
+from tests.store.samples import PROOF, WIDGET, content_of, key, put, verified
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING
 import trio
 
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.store import fs, verification
-from tests.store.files import WIDGET, content_of, key, put, put_all
+from p2pmods.store import verification
+from p2pmods.store.datadir import fs
+from tests.store.samples import WIDGET, content_of, key, put, put_all
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

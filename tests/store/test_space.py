@@ -9,8 +9,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from p2pmods.store import space, temp
-from p2pmods.store.temp import TempFile
+from p2pmods.store import space
+from p2pmods.store.files import temp
+from p2pmods.store.files.temp import TempFile
 
 MB = 1 << 20
 

@@ -11,14 +11,14 @@ import trio
 
 from p2pmods.errors import HashMismatch, Poisoned, StoreChanged, StoreError, Tombstoned
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.store import fs
-from p2pmods.store import quarantine as keeping
 from p2pmods.store import verification as verifying
 from p2pmods.store.commit import MAX_EVIDENCE
+from p2pmods.store.datadir import fs
+from p2pmods.store.files import quarantine as keeping
 from p2pmods.store.limits import StoreLimits
 from p2pmods.store.store import Store
 from p2pmods.trust.evidence import FromUpstream, Pin, Source, SourceKind, SumdbProof
-from tests.store.files import PROOF, UPSTREAM, WIDGET, content_of, key, put, put_all, verified
+from tests.store.samples import PROOF, UPSTREAM, WIDGET, content_of, key, put, put_all, verified
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from p2pmods.testing.upstream import FakeUpstream
-from p2pmods.upstream.offline import OfflineState
-from p2pmods.upstream.proxy import ProxyClient
+from p2pmods.upstream.net.reachability import OfflineState
+from p2pmods.upstream.proxy.client import ProxyClient
 from tests.upstream.world import QUICK, WIDGET, ZIP
 
 if TYPE_CHECKING:

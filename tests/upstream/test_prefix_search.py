@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from p2pmods.gomod.goproxy import parse_goproxy
-from p2pmods.upstream.failure import UpstreamNotFound
+from p2pmods.upstream.errors import UpstreamNotFound
 from p2pmods.upstream.prefix_search import ARRIVAL_SPREAD, LIST, PrefixSearch, Probe
 
 STEPS = parse_goproxy("https://mirror.example,direct")

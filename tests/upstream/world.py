@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING
 from p2pmods.gomod.goproxy import parse_goproxy
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.patterns import Patterns
+from p2pmods.upstream.goproxy_list import Upstream
 from p2pmods.upstream.limits import UpstreamLimits
-from p2pmods.upstream.route import Upstream
 
 if TYPE_CHECKING:
     from p2pmods.trust.evidence import Source
-    from p2pmods.upstream.proxy import ProxyClient
-    from p2pmods.upstream.vcs import VersionControl
+    from p2pmods.upstream.proxy.client import ProxyClient
+    from p2pmods.upstream.vcs.client import VersionControl
 
 # Patience in hundredths of a second, so that every way to be too slow is soon over.
 QUICK = UpstreamLimits(

@@ -17,17 +17,17 @@ from p2pmods.protocol.directory.claimant import Claimant
 from p2pmods.protocol.directory.messages import LARGE
 from p2pmods.protocol.directory.rendezvous import homes
 from p2pmods.protocol.membership.seats import Seats
-from p2pmods.protocol.pieces.limits import GivingLimits, ReceivingLimits
-from p2pmods.protocol.roles.looking import ANSWERING
+from p2pmods.protocol.roles.discovery_effort import ANSWERING
 from p2pmods.protocol.roles.machine import FILLING
-from simulations.bench.workshop import ROOT
+from p2pmods.protocol.transfer.limits import GivingLimits, ReceivingLimits
+from simulations.bench.workspace import ROOT
 from simulations.scale.__main__ import main
 from simulations.scale.run import Run
 from simulations.scale.scenarios import SCENARIOS, Scenario
-from simulations.virtual.crowd import Crowd
-from simulations.virtual.lines import MBIT, Line
-from simulations.virtual.places import CABLE, Place, Site
-from simulations.virtual.promises import Broken
+from simulations.virtual.bandwidth import MBIT, Line
+from simulations.virtual.invariants import Broken
+from simulations.virtual.mesh_cluster import Crowd
+from simulations.virtual.topology import CABLE, Place, Site
 from simulations.virtual.zips import Zips
 
 SEATS = Seats(unchecked=5, crowd=10, enough=12, most=16)

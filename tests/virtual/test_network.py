@@ -10,7 +10,7 @@ import pytest
 from simulations.virtual.conditions import IP_AND_UDP, Conditions
 from simulations.virtual.network import Network
 from simulations.virtual.program import Action, LinkAnswer, LinkRequest, Notice, SendDatagram
-from simulations.virtual.virtualnode import SOCKET_BUFFER
+from simulations.virtual.virtual_node import SOCKET_BUFFER
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

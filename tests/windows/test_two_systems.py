@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from p2pmods.gomod.module import ModuleVersion
-from tests.windows.room import DEADLINE, LINUX, WINDOWS, open_room
+from tests.windows.two_systems import DEADLINE, LINUX, WINDOWS, open_room
 
 pytestmark = pytest.mark.wine
 

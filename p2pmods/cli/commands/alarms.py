@@ -6,12 +6,23 @@ import sys
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.cli.any_node import node_of
-from p2pmods.cli.context import NoStore, data_directory
-from p2pmods.cli.mesh_text import say_with_names, source_text
-from p2pmods.cli.output import FailureLine, ago, confirmed, date, hint_lines, note, plural, say, say_json, table
+from p2pmods.alarms.kinds import name_in, what_happened, what_to_do
+from p2pmods.cli.client.connect import node_of
+from p2pmods.cli.client.context import NoStore, data_directory
+from p2pmods.cli.report.mesh import say_with_names, source_text
+from p2pmods.cli.terminal.output import (
+    FailureLine,
+    ago,
+    confirmed,
+    date,
+    hint_lines,
+    note,
+    plural,
+    say,
+    say_json,
+    table,
+)
 from p2pmods.errors import UsageError, UserError, printable
-from p2pmods.fetch.alarm_kinds import name_in, what_happened, what_to_do
 from p2pmods.hints import hint
 
 if TYPE_CHECKING:

@@ -8,13 +8,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.cli.context import data_directory
-from p2pmods.cli.goflags_setting import add_trimpath, plan_trimpath, remove_trimpath
-from p2pmods.cli.output import confirmed, plural, say
+from p2pmods.cli.client.context import data_directory
+from p2pmods.cli.go.goflags import add_trimpath, plan_trimpath, remove_trimpath
+from p2pmods.cli.terminal.output import confirmed, plural, say
 from p2pmods.config.build_cache import goflags_edit, is_on, switch_off, switch_on, wrote_trimpath
 from p2pmods.errors import UserError, words
+from p2pmods.gocmd.arguments import GoCommand
 from p2pmods.hints import hint
-from p2pmods.project.command import GoCommand
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -75,7 +75,7 @@ def off(data: Path | None) -> None:
 def undo(data: Path) -> str:
     """Take back all that `on` led to, and say what that was. Raises UserError, StoreError."""
     from p2pmods.api.build_processes import caches_in_use
-    from p2pmods.compiled.index import CompiledIndex
+    from p2pmods.buildcache.index import CompiledIndex
 
     if had_written := wrote_trimpath(data):
         remove_trimpath(goflags_edit(data), os.environ)

@@ -10,31 +10,31 @@ import os
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.cli.client import find_node
-from p2pmods.cli.context import data_directory, load
-from p2pmods.cli.failure_report import display_name
-from p2pmods.cli.go_loader import GoLoader, Loaded
-from p2pmods.cli.local_proxy import local_proxy
-from p2pmods.cli.mesh_text import short
-from p2pmods.cli.module_counts import count_files, count_parts, counted_files, joined
-from p2pmods.cli.output import FailureLine, plural, say, say_json, table
-from p2pmods.cli.scratch import scratch_directory
-from p2pmods.cli.sessions import FILES_PER_REQUEST, open_session
-from p2pmods.cli.sum_needs import Needs, listed_files, needs_of, no_project
-from p2pmods.cli.toolchain import TOOLCHAIN_PATH, toolchain_name
+from p2pmods.cli.client.context import data_directory, load
+from p2pmods.cli.client.control_api import find_node
+from p2pmods.cli.client.sessions import FILES_PER_REQUEST, open_session
+from p2pmods.cli.go.loader import GoLoader, Loaded
+from p2pmods.cli.go.local_proxy import local_proxy
+from p2pmods.cli.go.required_files import Needs, listed_files, needs_of, no_project
+from p2pmods.cli.report.failures import display_name
+from p2pmods.cli.report.mesh import short
+from p2pmods.cli.tempdirs import scratch_directory
+from p2pmods.cli.terminal.module_counts import count_files, count_parts, counted_files, joined
+from p2pmods.cli.terminal.output import FailureLine, plural, say, say_json, table
 from p2pmods.config.load import load_private
 from p2pmods.config.machine_names import read_names, told_apart
 from p2pmods.errors import UserError, printable
-from p2pmods.goenv import find_go
+from p2pmods.gocmd.env import find_go
+from p2pmods.gocmd.project import find_go_files
+from p2pmods.gocmd.toolchain import TOOLCHAIN_PATH, toolchain_name
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.hints import hint, quoted
-from p2pmods.project.files import find_go_files
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
     from pathlib import Path
 
-    from p2pmods.project.files import GoFiles
+    from p2pmods.gocmd.project import GoFiles
 
 WOULD_BUILD: Final = 0
 WOULD_NOT: Final = 1
@@ -183,8 +183,8 @@ def _name(item: Any) -> str:
 
 def _here_on_disk(data: Path, keys: Iterable[FileKey]) -> set[str]:
     """The names of the files in the store of `data` or in the module cache."""
-    from p2pmods.cli.context import opened_store
-    from p2pmods.fetch.holdings import HeldVersions
+    from p2pmods.cli.client.context import opened_store
+    from p2pmods.fetch.local_files import HeldVersions
     from p2pmods.store.module_cache import ModuleCache
 
     cache = load({"data": str(data)}, show_notices=False).module_cache

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from p2pmods.cli.context import load
-from p2pmods.cli.output import say, say_json, table
+from p2pmods.cli.client.context import load
+from p2pmods.cli.terminal.output import say, say_json, table
 from p2pmods.errors import printable
 
 if TYPE_CHECKING:

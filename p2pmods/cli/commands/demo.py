@@ -13,18 +13,18 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
-from p2pmods.cli.client import read_node_file
+from p2pmods.cli.client.control_api import read_node_file
 from p2pmods.cli.demo.story import DemoNode, Story
 from p2pmods.cli.demo.world import DemoWorld, downloader, make_world
-from p2pmods.cli.output import say
-from p2pmods.cli.scratch import scratch_directory
 from p2pmods.cli.signals import cancel_on_signal, interrupted, was_signalled
+from p2pmods.cli.tempdirs import scratch_directory
+from p2pmods.cli.terminal.output import say
 from p2pmods.config import load_config
 from p2pmods.errors import UserError
-from p2pmods.goenv import find_go
+from p2pmods.gocmd.env import find_go
 from p2pmods.hints import quoted
 from p2pmods.node import run_node
-from p2pmods.programs import look_path
+from p2pmods.system.programs import look_path
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

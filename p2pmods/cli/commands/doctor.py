@@ -9,31 +9,31 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
-from p2pmods.cli.client import find_node
+from p2pmods.cli.client.context import data_directory
+from p2pmods.cli.client.control_api import find_node
+from p2pmods.cli.client.port_holder import find_listener
+from p2pmods.cli.client.version_check import restart_hint
 from p2pmods.cli.commands.status import status_of
-from p2pmods.cli.context import data_directory
-from p2pmods.cli.disk_check import check_disk
-from p2pmods.cli.finding import Finding, fine, fixable, reset_go, set_go, wrong
-from p2pmods.cli.goproxy_setting import shown_value
-from p2pmods.cli.node_findings import no_checksums, node_findings
-from p2pmods.cli.output import HINT, FailureLine, plural, say, say_json
-from p2pmods.cli.port_holder import find_listener
-from p2pmods.cli.version_check import restart_hint
-from p2pmods.config.gosettings import GoSettings
+from p2pmods.cli.doctor.disk_checks import check_disk
+from p2pmods.cli.doctor.finding import Finding, fine, fixable, reset_go, set_go, wrong
+from p2pmods.cli.doctor.node_checks import no_checksums, node_findings
+from p2pmods.cli.go.goproxy import shown_value
+from p2pmods.cli.terminal.output import HINT, FailureLine, plural, say, say_json
 from p2pmods.config.load import GO_KEYS, load_config
-from p2pmods.config.pattern_text import BY_NODE, problem_of_gos, understand
 from p2pmods.config.private_lists import GO_NAMES
+from p2pmods.config.private_patterns import BY_NODE, problem_of_gos, understand
 from p2pmods.config.saved_port import LISTEN_PORT_FILE
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.config.swarm_patterns import why_too_wide
 from p2pmods.errors import P2pmodsError, UserError, printable
-from p2pmods.goenv import go_env_reader
+from p2pmods.gocmd.env import go_env_reader
+from p2pmods.gocmd.settings import GoSettings
 from p2pmods.hints import hint
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
-    from p2pmods.cli.client import RunningNode
+    from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.config import Config
 
 # The labels of the checks. Those that are missing here are shown under their JSON names.

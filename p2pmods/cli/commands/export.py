@@ -13,17 +13,17 @@ from typing import TYPE_CHECKING, Final
 
 import httpx
 
+from p2pmods.cli.client.context import data_directory_of_flags, load
+from p2pmods.cli.client.sessions import reason_of
 from p2pmods.cli.commands.get import CONNECT_DEADLINE, FAILED, fetched, note_failures
-from p2pmods.cli.context import data_directory_of_flags, load
-from p2pmods.cli.module_counts import count_parts, count_text, joined
-from p2pmods.cli.output import say, size, warn, with_retry_hint
-from p2pmods.cli.progress import progress
-from p2pmods.cli.proxy_tree import ProxyTree
-from p2pmods.cli.sessions import reason_of
+from p2pmods.cli.modules.proxy_tree import ProxyTree
+from p2pmods.cli.terminal.module_counts import count_parts, count_text, joined
+from p2pmods.cli.terminal.output import say, size, warn, with_retry_hint
+from p2pmods.cli.terminal.progress import progress
 from p2pmods.errors import MalformedData, P2pmodsError, printable, words
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.store.layout import Layout
-from p2pmods.store.manifest_files import manifest_name, read_manifest
+from p2pmods.store.datadir.layout import Layout
+from p2pmods.store.files.manifests import manifest_name, read_manifest
 from p2pmods.sumdb.bundle import tiles_for_head
 from p2pmods.sumdb.note import MAX_NOTE, parse_verifier
 from p2pmods.sumdb.records import format_lookup, lookup_path, parse_lookup

@@ -12,33 +12,33 @@ from typing import TYPE_CHECKING, Any, Final
 import httpx
 import trio
 
-from p2pmods.cli.failure_report import failure_lines
-from p2pmods.cli.get_plan import GetPlan, Query, plan_targets
-from p2pmods.cli.go_prefetch import prefetch_with_go
-from p2pmods.cli.last_line import summary
-from p2pmods.cli.node_lease import leased_node
-from p2pmods.cli.outage_note import outage_noted
-from p2pmods.cli.output import note, plural, say, say_json, size, warn
-from p2pmods.cli.progress import progress, waiting
-from p2pmods.cli.sessions import open_session, reason_of
+from p2pmods.cli.client.node_lease import leased_node
+from p2pmods.cli.client.sessions import open_session, reason_of
+from p2pmods.cli.modules.get_plan import GetPlan, Query, plan_targets
+from p2pmods.cli.modules.get_with_go import prefetch_with_go
+from p2pmods.cli.report.failures import failure_lines
+from p2pmods.cli.report.outage_note import outage_noted
+from p2pmods.cli.report.session_summary import summary
+from p2pmods.cli.terminal.output import note, plural, say, say_json, size, warn
+from p2pmods.cli.terminal.progress import progress, waiting
 from p2pmods.config.load import load_offline, load_private
 from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData, UserError, printable
-from p2pmods.goenv import find_go
+from p2pmods.gocmd.env import find_go
+from p2pmods.gocmd.project import find_go_files, load_go_sum
 from p2pmods.gomod.info import parse_info
 from p2pmods.gomod.latest_version import chosen_of_list, is_of_list, latest_of_list
 from p2pmods.gomod.modfile import parse_go_mod
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.semver import is_pseudo_version, is_valid
 from p2pmods.hints import hint
-from p2pmods.project.files import find_go_files, load_go_sum
 from p2pmods.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
     from pathlib import Path
 
-    from p2pmods.cli.client import RunningNode
-    from p2pmods.cli.sessions import ProxySession
+    from p2pmods.cli.client.control_api import RunningNode
+    from p2pmods.cli.client.sessions import ProxySession
     from p2pmods.gomod.h1 import GoSum
 
 FAILED: Final = 1

@@ -6,11 +6,11 @@ import os
 from functools import partial
 from typing import TYPE_CHECKING
 
-from p2pmods.cli.module_targets import parse_module_version
-from p2pmods.cli.output import say, say_json
+from p2pmods.cli.modules.targets import parse_module_version
+from p2pmods.cli.terminal.output import say, say_json
 from p2pmods.errors import UserError, ZipRefused
-from p2pmods.files import pread
 from p2pmods.gomod.zipcheck import check_module_zip
+from p2pmods.system.files import pread
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -6,13 +6,13 @@ import os
 from itertools import groupby
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.cli.client.limits import LIMITS
+from p2pmods.cli.client.node_lease import leased_node
 from p2pmods.cli.commands.get import FAILED, note_failures
-from p2pmods.cli.limits import LIMITS
-from p2pmods.cli.module_counts import count_parts, count_text, counted_files, joined
-from p2pmods.cli.node_lease import leased_node
-from p2pmods.cli.output import say, size
-from p2pmods.cli.progress import progress
-from p2pmods.cli.proxy_tree import ProxyTree
+from p2pmods.cli.modules.proxy_tree import ProxyTree
+from p2pmods.cli.terminal.module_counts import count_parts, count_text, counted_files, joined
+from p2pmods.cli.terminal.output import say, size
+from p2pmods.cli.terminal.progress import progress
 from p2pmods.config.load import load_offline
 from p2pmods.errors import UserError, printable
 from p2pmods.hints import hint

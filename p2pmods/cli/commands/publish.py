@@ -7,12 +7,12 @@ import os
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlencode
 
-from p2pmods.cli.context import data_directory_of_flags
-from p2pmods.cli.module_tree import open_tree
-from p2pmods.cli.module_zip import module_zip
-from p2pmods.cli.node_lease import leased_node
-from p2pmods.cli.output import say, say_json, warn
-from p2pmods.cli.sessions import open_session
+from p2pmods.cli.client.context import data_directory_of_flags
+from p2pmods.cli.client.node_lease import leased_node
+from p2pmods.cli.client.sessions import open_session
+from p2pmods.cli.modules.make_zip import module_zip
+from p2pmods.cli.modules.source_tree import open_tree
+from p2pmods.cli.terminal.output import say, say_json, warn
 from p2pmods.config.load import load_offline, load_private
 from p2pmods.config.publish_token import make_publish_token
 from p2pmods.errors import printable

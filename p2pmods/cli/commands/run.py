@@ -7,26 +7,27 @@ import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.cli.bottom_row import BottomRow
-from p2pmods.cli.last_line import last_lines
-from p2pmods.cli.mesh_text import unreached
-from p2pmods.cli.node_lease import leased_node
-from p2pmods.cli.outage_note import outage_noted
-from p2pmods.cli.output import note, warn
-from p2pmods.cli.process import execute, find_program
-from p2pmods.cli.progress import SessionText, shown_while, waiting
-from p2pmods.cli.scratch import scratch_directory
-from p2pmods.cli.sessions import open_session
+from p2pmods.cli.client.node_lease import leased_node
+from p2pmods.cli.client.sessions import open_session
+from p2pmods.cli.report.mesh import unreached
+from p2pmods.cli.report.outage_note import outage_noted
+from p2pmods.cli.report.session_progress import SessionText
+from p2pmods.cli.report.session_summary import last_lines
+from p2pmods.cli.run_child import execute, find_program
+from p2pmods.cli.tempdirs import scratch_directory
+from p2pmods.cli.terminal.output import note, warn
+from p2pmods.cli.terminal.progress import shown_while, waiting
+from p2pmods.cli.terminal.status_bar import BottomRow
 from p2pmods.config.load import load_offline, load_private
 from p2pmods.errors import P2pmodsError, UserError, words
-from p2pmods.project.command import GO, GoCommand
+from p2pmods.gocmd.arguments import GO, GoCommand
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-    from p2pmods.cli.client import RunningNode
-    from p2pmods.cli.sessions import ProxySession
-    from p2pmods.project.files import Project
+    from p2pmods.cli.client.control_api import RunningNode
+    from p2pmods.cli.client.sessions import ProxySession
+    from p2pmods.gocmd.project import Project
 
 UNSEEN: Final = 1.5  # seconds that a command has the terminal for itself alone
 _ERRORS_AS_DATA: Final = frozenset({"-e", "-json"})  # with these go goes on, and prints what it was told

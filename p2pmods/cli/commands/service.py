@@ -9,12 +9,12 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.cli.client import find_node
-from p2pmods.cli.context import data_directory, load, speak_of
+from p2pmods.cli.client.context import data_directory, load, speak_of
+from p2pmods.cli.client.control_api import find_node
+from p2pmods.cli.client.version_check import warn_if_node_differs
 from p2pmods.cli.listen_port import keep_free_port
-from p2pmods.cli.output import date, duration, note, say, say_json, table
-from p2pmods.cli.service_manager import service_manager, start_without_window
-from p2pmods.cli.service_settings import (
+from p2pmods.cli.service.managers import service_manager, start_without_window
+from p2pmods.cli.service.settings import (
     LOG_FILE,
     ServiceSettings,
     kept_environment,
@@ -23,19 +23,19 @@ from p2pmods.cli.service_settings import (
     settings_file,
     write_settings,
 )
-from p2pmods.cli.systemd_unit import unit_of
-from p2pmods.cli.version_check import warn_if_node_differs
+from p2pmods.cli.service.systemd_unit import unit_of
+from p2pmods.cli.terminal.output import date, duration, note, say, say_json, table
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.errors import UserError
 from p2pmods.hints import hint
-from p2pmods.onefile import install_directory
-from p2pmods.store.leases import is_leased
+from p2pmods.store.datadir.node_leases import is_leased
+from p2pmods.system.onefile import install_directory
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-    from p2pmods.cli.client import RunningNode
-    from p2pmods.cli.service_manager import ServiceManager
+    from p2pmods.cli.client.control_api import RunningNode
+    from p2pmods.cli.service.managers import ServiceManager
 
 START_DEADLINE: Final = 20.0  # seconds until the service's node answers
 STOP_DEADLINE: Final = 360.0  # seconds; longer than a stopping node waits for downloads (`ServerLimits.grace`)
@@ -244,7 +244,7 @@ def _find_settled_node(data: Path) -> RunningNode | None:
 
 def _while_locked(data: Path, notice: str, error: str) -> Iterator[None]:
     """Yield while a process has `data` open. Print `notice` if that takes long, and fail with `error` eventually."""
-    from p2pmods.store.data_directory import is_locked
+    from p2pmods.store.datadir.prepare import is_locked
 
     started, is_announced = time.monotonic(), False
     while is_locked(data):

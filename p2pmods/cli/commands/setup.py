@@ -9,11 +9,13 @@ from itertools import chain
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
-from p2pmods.cli.client import find_node
-from p2pmods.cli.context import load
-from p2pmods.cli.finding import set_go
-from p2pmods.cli.go_private import add_to_go, read_added, remove_from_go, route_private, shared_paths
-from p2pmods.cli.goproxy_setting import (
+from p2pmods.cli.client.context import load
+from p2pmods.cli.client.control_api import find_node
+from p2pmods.cli.client.port_holder import find_listener
+from p2pmods.cli.client.version_check import restart_hint
+from p2pmods.cli.doctor.finding import set_go
+from p2pmods.cli.go.goprivate import add_to_go, read_added, remove_from_go, route_private, shared_paths
+from p2pmods.cli.go.goproxy import (
     plan,
     private_settings_to_restore,
     read_setting,
@@ -26,14 +28,12 @@ from p2pmods.cli.goproxy_setting import (
     write,
 )
 from p2pmods.cli.listen_port import keep_free_port, replacement_port
-from p2pmods.cli.output import say, say_json, table
-from p2pmods.cli.port_holder import find_listener
-from p2pmods.cli.version_check import restart_hint
-from p2pmods.config.gosettings import GoSettings
-from p2pmods.config.ownself import OwnAddresses
+from p2pmods.cli.terminal.output import say, say_json, table
+from p2pmods.config.self_address import OwnAddresses
 from p2pmods.config.setup_record import FILE_NAME, delete_setup_record, read_setup_record, write_setup_record
 from p2pmods.config.swarm_patterns import NO_PATTERNS, without
 from p2pmods.errors import UsageError, UserError, printable
+from p2pmods.gocmd.settings import GoSettings
 from p2pmods.gomod.patterns import Patterns
 from p2pmods.hints import hint
 
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
     from pathlib import Path
 
-    from p2pmods.cli.goproxy_setting import GoProxySetting
+    from p2pmods.cli.go.goproxy import GoProxySetting
     from p2pmods.config import Config
     from p2pmods.config.setup_record import SetupRecord
 
@@ -124,7 +124,7 @@ def node_lines(config: Config) -> list[str]:
 
 def sharing_lines(config: Config) -> list[str]:
     """What the node requests from peers and offers to them; or why it has none."""
-    from p2pmods.node.swarm_entry import why_no_mesh
+    from p2pmods.node.swarm_runner import why_no_mesh
 
     problem = why_no_mesh(config)
     if problem is not None or config.sumdb is None:

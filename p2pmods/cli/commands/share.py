@@ -10,21 +10,21 @@ from contextlib import suppress
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.cli.client import exchange
+from p2pmods.cli.client.control_api import exchange
+from p2pmods.cli.client.node_lease import leased_node
+from p2pmods.cli.client.sessions import open_session
 from p2pmods.cli.commands.get import get
-from p2pmods.cli.node_lease import leased_node
-from p2pmods.cli.output import plural, say, size, table, with_retry_hint
-from p2pmods.cli.sessions import open_session
-from p2pmods.cli.sum_needs import go_of_machine
-from p2pmods.cli.toolchain import TOOLCHAIN_PATH, LocalGo, newest, toolchain_module, toolchain_name
+from p2pmods.cli.go.required_files import go_of_machine
+from p2pmods.cli.terminal.output import plural, say, size, table, with_retry_hint
 from p2pmods.errors import UsageError, UserError, printable, words
+from p2pmods.gocmd.toolchain import TOOLCHAIN_PATH, LocalGo, newest, toolchain_module, toolchain_name
 from p2pmods.gomod.listing import parse_list
 from p2pmods.gomod.module import ModuleVersion
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from p2pmods.cli.client import RunningNode
+    from p2pmods.cli.client.control_api import RunningNode
 
 EVERY: Final = 1.0  # seconds between two looks at who is there; also tells the node that this command lives
 LIST_TIME: Final = 60.0  # seconds that the node has for the list of toolchains

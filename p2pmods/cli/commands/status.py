@@ -7,13 +7,13 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from p2pmods.cli.any_node import node_of
-from p2pmods.cli.context import NoStore, data_directory
-from p2pmods.cli.disk_check import DISK_HINT
-from p2pmods.cli.failure_report import display_name
-from p2pmods.cli.last_line import missing_text, origins
-from p2pmods.cli.mesh_text import mesh_advice, mesh_rows, source_name, start_hint
-from p2pmods.cli.output import (
+from p2pmods.cli.client.connect import node_of
+from p2pmods.cli.client.context import NoStore, data_directory
+from p2pmods.cli.doctor.disk_checks import DISK_HINT
+from p2pmods.cli.report.failures import display_name
+from p2pmods.cli.report.mesh import mesh_advice, mesh_rows, source_name, start_hint
+from p2pmods.cli.report.session_summary import missing_text, origins
+from p2pmods.cli.terminal.output import (
     HINT,
     FailureLine,
     ago,
@@ -57,7 +57,7 @@ def status_of(data: Path) -> dict[str, Any]:
     """`status --json`; `api` is null where no node runs."""
     with suppress(NoStore), node_of(data) as node:
         return dict(node.get("status"))
-    from p2pmods.fetch.store_report import status_report
+    from p2pmods.control.reports import status_report
     from p2pmods.store.ledger import StoreStatistics
 
     return status_report(StoreStatistics(), None, None)

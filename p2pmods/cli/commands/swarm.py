@@ -11,17 +11,15 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote
 
-from p2pmods.cli.any_node import TooOld, node_of
-from p2pmods.cli.client import RunningNode
-from p2pmods.cli.context import data_directory
-from p2pmods.cli.go_private import add_to_go, is_strict, remove_from_go, route_private, shared_paths
-from p2pmods.cli.mesh_text import NOT_RUNNING, PUBLIC, start_hint
-from p2pmods.cli.output import HINT, hint_lines, plural, say, say_json, split_hint, table
-from p2pmods.cli.public_modules import refuse_public
-from p2pmods.cli.version_check import restart_hint
-from p2pmods.config.gosettings import GoSettings
-from p2pmods.config.machine_names import identified, read_names
-from p2pmods.config.own_swarms import (
+from p2pmods.cli.client.connect import TooOld, node_of
+from p2pmods.cli.client.context import data_directory
+from p2pmods.cli.client.control_api import RunningNode
+from p2pmods.cli.client.version_check import restart_hint
+from p2pmods.cli.go.goprivate import add_to_go, is_strict, remove_from_go, route_private, shared_paths
+from p2pmods.cli.go.public_modules import refuse_public
+from p2pmods.cli.report.mesh import NOT_RUNNING, PUBLIC, start_hint
+from p2pmods.cli.terminal.output import HINT, hint_lines, plural, say, say_json, split_hint, table
+from p2pmods.config.joined_swarms import (
     MAX_ADDRESSES,
     MAX_PASTED,
     OwnSwarm,
@@ -30,10 +28,12 @@ from p2pmods.config.own_swarms import (
     parse_invitation,
     read_own_swarms,
 )
+from p2pmods.config.machine_names import identified, read_names
 from p2pmods.config.shared_paths import SharedPaths
 from p2pmods.config.swarm_patterns import MAX_PATTERNS, NO_PATTERNS, parse_shared, shared_by_go, without
 from p2pmods.config.values import parse_peers
 from p2pmods.errors import UsageError, UserError, printable
+from p2pmods.gocmd.settings import GoSettings
 from p2pmods.hints import hint
 
 if TYPE_CHECKING:

@@ -11,25 +11,25 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.cli.client import find_node
+from p2pmods.cli.client.context import data_directory
+from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.commands import build_cache, service
 from p2pmods.cli.commands import setup as setupcmd
-from p2pmods.cli.context import data_directory
-from p2pmods.cli.output import FailureLine, confirmed, note, plural, say, size, table
-from p2pmods.cli.systemd_unit import unit_of
+from p2pmods.cli.service.systemd_unit import unit_of
+from p2pmods.cli.terminal.output import FailureLine, confirmed, note, plural, say, size, table
 from p2pmods.config.build_cache import is_on
 from p2pmods.config.setup_record import FILE_NAME as SETUP_RECORD
 from p2pmods.config.sources import default_data, user_config_file
 from p2pmods.errors import P2pmodsError, UsageError, UserError, printable, words
 from p2pmods.hints import command_line, hint
-from p2pmods.onefile import one_file
-from p2pmods.store.data_directory import delete, is_locked, why_not_own
-from p2pmods.store.only_here import contents
+from p2pmods.store.datadir.inventory import contents
+from p2pmods.store.datadir.prepare import delete, is_locked, why_not_own
+from p2pmods.system.onefile import one_file
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
 
-    from p2pmods.store.only_here import Contents
+    from p2pmods.store.datadir.inventory import Contents
 
 MAX_NAMED: Final = 5  # published modules
 START_UP: Final = (".profile", ".bashrc", ".bash_profile", ".zshrc", ".zprofile", ".config/fish/config.fish")

@@ -11,25 +11,25 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 import trio
 
-from p2pmods.cli.context import load
-from p2pmods.cli.live_status import show_live
-from p2pmods.cli.mesh_text import swarm_text
-from p2pmods.cli.node_lease import BUSY, READY
-from p2pmods.cli.output import hint_lines, labeled, module_count, plural, say, sections, size, split_hint
-from p2pmods.cli.port_holder import who_listens
+from p2pmods.cli.client.context import load
+from p2pmods.cli.client.node_lease import BUSY, READY
+from p2pmods.cli.client.port_holder import who_listens
+from p2pmods.cli.report.live_status import show_live
+from p2pmods.cli.report.mesh import swarm_text
 from p2pmods.cli.signals import cancel_on_signal
-from p2pmods.cli.streams import give_up_stderr, take_stdin
+from p2pmods.cli.terminal.output import hint_lines, labeled, module_count, plural, say, sections, size, split_hint
+from p2pmods.cli.terminal.streams import give_up_stderr, take_stdin
+from p2pmods.concurrency.supervision import supervised
 from p2pmods.config.settings import LOG_VARIABLE
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.errors import StoreInUse, UserError, leaves, printable
-from p2pmods.files import rename, unlink
 from p2pmods.hints import hint
 from p2pmods.httpd.listening import CannotListen
 from p2pmods.logs import configure_logs, may_rewrite_lines
 from p2pmods.mesh.discovery.interfaces import InterfaceKind
 from p2pmods.node import NODE_FILE, run_node
-from p2pmods.store.leases import is_leased
-from p2pmods.supervision import supervised
+from p2pmods.store.datadir.node_leases import is_leased
+from p2pmods.system.files import rename, unlink
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

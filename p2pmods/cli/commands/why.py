@@ -6,12 +6,12 @@ import re
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.cli.any_node import node_of
-from p2pmods.cli.client import NodeRefused
-from p2pmods.cli.context import data_directory
-from p2pmods.cli.mesh_text import say_with_names, source_text
-from p2pmods.cli.module_targets import parse_module_version
-from p2pmods.cli.output import FailureLine, date, hint_lines, labeled, say, say_json, size, split_hint, table
+from p2pmods.cli.client.connect import node_of
+from p2pmods.cli.client.context import data_directory
+from p2pmods.cli.client.control_api import NodeRefused
+from p2pmods.cli.modules.targets import parse_module_version
+from p2pmods.cli.report.mesh import say_with_names, source_text
+from p2pmods.cli.terminal.output import FailureLine, date, hint_lines, labeled, say, say_json, size, split_hint, table
 from p2pmods.errors import UserError, printable
 from p2pmods.hints import hint
 

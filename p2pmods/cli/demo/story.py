@@ -7,18 +7,18 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
 
+from p2pmods.cli.client.sessions import open_session
 from p2pmods.cli.demo.world import DATABASE, FORGED, HONEST, ask
-from p2pmods.cli.last_line import summary
-from p2pmods.cli.output import plural, say, table
-from p2pmods.cli.sessions import open_session
+from p2pmods.cli.report.session_summary import summary
+from p2pmods.cli.terminal.output import plural, say, table
+from p2pmods.control.reports import why_report
 from p2pmods.errors import UserError, printable
-from p2pmods.fetch.store_report import why_report
 from p2pmods.gomod.module import FileKey, FileKind
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from p2pmods.cli.client import RunningNode
+    from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.cli.demo.world import DemoWorld
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.node import Node

@@ -9,21 +9,21 @@ from typing import TYPE_CHECKING, Final, Protocol
 import structlog
 import trio
 
-from p2pmods.bounded_dict import BoundedDict
+from p2pmods.concurrency.supervision import border
 from p2pmods.config.values import Address
 from p2pmods.errors import P2pmodsError, PeerError
 from p2pmods.mesh.discovery.candidates import AddressSource, Candidates, DialAttempt
 from p2pmods.mesh.discovery.known_peers import MAX_MEMBERS, KnownPeer, KnownPeers, keep
 from p2pmods.protocol.identity.records import Endpoint
-from p2pmods.supervision import border
-from p2pmods.upstream.dial import NameResolver
+from p2pmods.upstream.net.dial import NameResolver
+from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable
 
     from p2pmods.mesh.discovery.interfaces import Presence
     from p2pmods.mesh.discovery.mdns import Hint
-    from p2pmods.protocol.roles.looking import Looking
+    from p2pmods.protocol.roles.discovery_effort import Looking
     from p2pmods.protocol.wire.entropy import Entropy
 
 DIAL_TIME: Final = 5.0  # seconds for a connection and its handshake

@@ -14,9 +14,9 @@ import ifaddr
 import psutil
 
 from p2pmods.config.values import Address
-from p2pmods.files import reading
 from p2pmods.mesh.discovery.adapters import Adapter, macos_functional_type, windows_adapters
 from p2pmods.protocol.identity.records import MAINS, MAX_ENDPOINTS, WIRED, Endpoint
+from p2pmods.system.files import reading
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -9,12 +9,12 @@ import attrs
 import structlog
 
 from p2pmods.errors import MalformedData, StoreError
-from p2pmods.files import reading
 from p2pmods.protocol.identity.key import public_of_id
 from p2pmods.protocol.identity.records import MAX_ENDPOINTS, Endpoint
 from p2pmods.protocol.wire.codec import MAX_MESSAGE, at_most, decode_part, encode_part, part
-from p2pmods.store import fs
-from p2pmods.store.layout import Layout
+from p2pmods.store.datadir import fs
+from p2pmods.store.datadir.layout import Layout
+from p2pmods.system.files import reading
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -18,14 +18,14 @@ from typing import TYPE_CHECKING, Any, Final
 import structlog
 import trio
 
-from p2pmods import macos
+from p2pmods.concurrency.supervision import border, call_soon
 from p2pmods.config.values import Address
 from p2pmods.errors import MalformedData, words
 from p2pmods.mesh.limits import DiscoveryLimits
 from p2pmods.protocol.identity.key import public_of_id
-from p2pmods.protocol.roles.looking import Looking
-from p2pmods.supervision import border, call_soon
-from p2pmods.token_bucket import TokenBucket
+from p2pmods.protocol.roles.discovery_effort import Looking
+from p2pmods.system import macos
+from p2pmods.util.token_bucket import TokenBucket
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping

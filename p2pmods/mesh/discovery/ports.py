@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.config.saved_port import read_port
 from p2pmods.config.values import PEER_PORT, Address
 from p2pmods.errors import UserError
-from p2pmods.store import fs
+from p2pmods.store.datadir import fs
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

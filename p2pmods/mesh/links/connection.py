@@ -7,17 +7,17 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
 
+from p2pmods.concurrency.lag_timeout import waiting
 from p2pmods.errors import PeerError
 from p2pmods.mesh.links.dispatch import Dispatcher
 from p2pmods.mesh.links.response import PeerResponse, RetryOnNewLink
 from p2pmods.mesh.links.sockets import SecureSocket, peer_of, reason_of
 from p2pmods.protocol.wire.events import Broken, Event
 from p2pmods.protocol.wire.mux import Mux
-from p2pmods.stalls import waiting
 
 if TYPE_CHECKING:
+    from p2pmods.mesh.links.adaptive_timeout import Pace
     from p2pmods.mesh.links.limits import LinkLimits
-    from p2pmods.mesh.links.pace import Pace
     from p2pmods.mesh.links.request import Handler
     from p2pmods.protocol.wire.outgoing import Budget
 

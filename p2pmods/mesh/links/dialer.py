@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
+from p2pmods.concurrency.lag_timeout import waiting
+from p2pmods.concurrency.race import ROUND_TRIP, Attempt, race
+from p2pmods.concurrency.supervision import border
 from p2pmods.errors import PeerError, PeerNotReached
-from p2pmods.race import ROUND_TRIP, Attempt, race
-from p2pmods.stalls import waiting
-from p2pmods.supervision import border
 
 if TYPE_CHECKING:
+    from p2pmods.mesh.links.adaptive_timeout import Pace
     from p2pmods.mesh.links.connection import Link
-    from p2pmods.mesh.links.pace import Pace
     from p2pmods.protocol.identity.records import Endpoint
 
 log = structlog.get_logger()

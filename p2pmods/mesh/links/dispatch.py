@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 import structlog
 
+from p2pmods.concurrency.supervision import border, log_fault
 from p2pmods.errors import MalformedData, P2pmodsError
 from p2pmods.mesh.links.request import Handler, PeerRequest, RequestLink
 from p2pmods.mesh.links.response import PeerResponse
@@ -22,7 +23,6 @@ from p2pmods.protocol.wire.events import (
     RequestCancelled,
     RequestFailed,
 )
-from p2pmods.supervision import border, log_fault
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -9,13 +9,14 @@ from typing import TYPE_CHECKING, Any, Final
 import structlog
 import trio
 
-from p2pmods.bounded_dict import BoundedDict
+from p2pmods.concurrency.lag_timeout import waiting
+from p2pmods.concurrency.supervision import border
 from p2pmods.errors import PeerError, PeerRefused, PeerSilent
 from p2pmods.httpd.listening import accept_from
+from p2pmods.mesh.links.adaptive_timeout import LATE, Pace
 from p2pmods.mesh.links.connection import Link
 from p2pmods.mesh.links.dialer import Dialler
 from p2pmods.mesh.links.limits import LinkLimits
-from p2pmods.mesh.links.pace import LATE, Pace
 from p2pmods.mesh.links.response import PeerResponse, RetryOnNewLink
 from p2pmods.mesh.links.sockets import READ_SIZE, SecureSocket, connect, contexts, reason_of
 from p2pmods.mesh.links.statistics import LinksStatistics, PeerStatistics
@@ -24,8 +25,7 @@ from p2pmods.protocol.identity.key import node_id as id_of_key
 from p2pmods.protocol.wire.codec import encode
 from p2pmods.protocol.wire.events import Code
 from p2pmods.protocol.wire.outgoing import Budget
-from p2pmods.stalls import waiting
-from p2pmods.supervision import border
+from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     import socket

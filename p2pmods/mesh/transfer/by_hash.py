@@ -11,16 +11,16 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from p2pmods.concurrency.race import ROUND_TRIP, Attempt, NoOffer, race
+from p2pmods.concurrency.supervision import border, open_tasks
 from p2pmods.errors import MalformedData, PeerError, PeerRefused
+from p2pmods.mesh.membership.neighbors import neighbours
 from p2pmods.mesh.messages import FindFor
-from p2pmods.mesh.routing.neighbours import neighbours
 from p2pmods.mesh.transfer.piece_client import retry_while_busy
 from p2pmods.mesh.transfer.receiver import ByteSink, read_file
-from p2pmods.mesh.transfer.unclaimed import unclaimed
-from p2pmods.protocol.pieces import bits
-from p2pmods.protocol.pieces.messages import KINDS, MAX_NAMED, FileHead, GetByHash, Have, WhichByHash
-from p2pmods.race import ROUND_TRIP, Attempt, NoOffer, race
-from p2pmods.supervision import border, open_tasks
+from p2pmods.mesh.transfer.slow_transfer import unclaimed
+from p2pmods.protocol.transfer import bitfield
+from p2pmods.protocol.transfer.messages import KINDS, MAX_NAMED, FileHead, GetByHash, Have, WhichByHash
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Sequence
@@ -28,11 +28,11 @@ if TYPE_CHECKING:
     from p2pmods.gomod.module import FileKey
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.links.response import PeerResponse
-    from p2pmods.mesh.members.penalties import Penalties
-    from p2pmods.mesh.policy import SharingPolicy
+    from p2pmods.mesh.membership.bans import Penalties
+    from p2pmods.mesh.sharing_policy import SharingPolicy
     from p2pmods.mesh.transfer.byte_counts import ByteCounts
-    from p2pmods.protocol.directory.patience import ReceiveRate
-    from p2pmods.protocol.pieces.limits import ReceivingLimits
+    from p2pmods.protocol.directory.slow_peer import ReceiveRate
+    from p2pmods.protocol.transfer.limits import ReceivingLimits
 
 
 class HashClient:
@@ -91,13 +91,15 @@ class HashClient:
                 try:
                     answer = await self._links.request(node, WhichByHash(files), deadline=deadline)
                     await answer.discard()
-                    held = bits.unpack(answer.message.pieces, len(files)) if isinstance(answer.message, Have) else 0
+                    held = (
+                        bitfield.unpack(answer.message.pieces, len(files)) if isinstance(answer.message, Have) else 0
+                    )
                 except (PeerRefused, MalformedData):  # or of an earlier version, which does not know the question
                     return
                 except PeerError:
                     self._blame.unreached.strike(node, now=trio.current_time())
                     return
-                for number in bits.pieces_of(held):
+                for number in bitfield.pieces_of(held):
                     found.setdefault(files[number].key, []).append(node)
 
         deadline = trio.current_time() + self._limits.listing

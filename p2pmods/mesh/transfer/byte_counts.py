@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from p2pmods.bounded_dict import BoundedDict
-from p2pmods.store.stored import FileTraffic
+from p2pmods.store.types import FileTraffic
+from p2pmods.util.bounded_dict import BoundedDict
 
 MAX_PEERS: Final = 1024  # counted; the longest idle is dropped
 

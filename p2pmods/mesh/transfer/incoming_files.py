@@ -15,14 +15,14 @@ import trio
 
 from p2pmods.protocol.directory.lease import ADVANCING
 from p2pmods.protocol.directory.messages import LARGE
-from p2pmods.store import fs
+from p2pmods.store.datadir import fs
 from p2pmods.upstream.sink import TransferListener
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
     from p2pmods.gomod.module import FileKey
-    from p2pmods.mesh.transfer.gate import Gate
+    from p2pmods.mesh.transfer.streaming_gate import Gate
 
 WINDOW: Final = 256 << 10  # bytes read at once
 START_TIME: Final = 1.5  # seconds that a fetcher has from the grant of its lease to the start of its fetch

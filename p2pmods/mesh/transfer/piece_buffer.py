@@ -5,13 +5,13 @@ from __future__ import annotations
 import hashlib
 from typing import TYPE_CHECKING, Protocol
 
-from p2pmods.protocol.pieces.messages import PIECE
+from p2pmods.protocol.transfer.messages import PIECE
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from p2pmods.mesh.transfer.gate import Gate
-    from p2pmods.store.temp import TempFile
+    from p2pmods.mesh.transfer.streaming_gate import Gate
+    from p2pmods.store.files.temp import TempFile
 
 
 class PieceStorage(Protocol):

@@ -8,12 +8,13 @@ from typing import TYPE_CHECKING
 import structlog
 import trio
 
+from p2pmods.concurrency.supervision import open_tasks
 from p2pmods.errors import MalformedData, PeerError, PeerRefused, StoreError
 from p2pmods.mesh.transfer.byte_counts import ByteCounts
 from p2pmods.mesh.transfer.piece_sources import PieceSource, PieceSources
-from p2pmods.protocol.pieces.gathering import Gathering
-from p2pmods.protocol.pieces.limits import ReceivingLimits
-from p2pmods.protocol.pieces.messages import (
+from p2pmods.protocol.transfer.download import Gathering
+from p2pmods.protocol.transfer.limits import ReceivingLimits
+from p2pmods.protocol.transfer.messages import (
     BUSY,
     PIECE,
     Follow,
@@ -25,19 +26,18 @@ from p2pmods.protocol.pieces.messages import (
     PieceNews,
     Pieces,
 )
-from p2pmods.protocol.pieces.piece_list import PieceList
-from p2pmods.supervision import open_tasks
+from p2pmods.protocol.transfer.piece_list import PieceList
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
 
+    from p2pmods.concurrency.supervision import Tasks
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.links.response import PeerResponse
-    from p2pmods.mesh.members.own_record import OwnRecord
+    from p2pmods.mesh.membership.own_record import OwnRecord
     from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
-    from p2pmods.protocol.pieces.download import PieceRequest
+    from p2pmods.protocol.transfer.piece_picker import PieceRequest
     from p2pmods.protocol.wire.entropy import Entropy
-    from p2pmods.supervision import Tasks
 
 log = structlog.get_logger()
 

@@ -8,13 +8,14 @@ from typing import TYPE_CHECKING
 import structlog
 import trio
 
+from p2pmods.concurrency.supervision import open_tasks
 from p2pmods.errors import MalformedData, P2pmodsError, PeerError, StoreError
 from p2pmods.mesh.transfer.incoming_files import FetchStopped
 from p2pmods.mesh.transfer.piece_client import follow
 from p2pmods.mesh.transfer.piece_sources import PieceLists, PieceSource, PieceSourceStopped
 from p2pmods.protocol.identity.records import open_record
-from p2pmods.protocol.pieces.limits import GivingLimits, ReceivingLimits
-from p2pmods.protocol.pieces.messages import (
+from p2pmods.protocol.transfer.limits import GivingLimits, ReceivingLimits
+from p2pmods.protocol.transfer.messages import (
     BUSY,
     NOT_HELD,
     STOPPED,
@@ -25,9 +26,8 @@ from p2pmods.protocol.pieces.messages import (
     Pieces,
     pack_news,
 )
-from p2pmods.protocol.pieces.offer import TOGETHER
-from p2pmods.protocol.pieces.slots import UploadSlots
-from p2pmods.supervision import open_tasks
+from p2pmods.protocol.transfer.offer import TOGETHER
+from p2pmods.protocol.transfer.upload_slots import UploadSlots
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from p2pmods.gomod.module import FileKey
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.links.request import PeerRequest
-    from p2pmods.mesh.members.own_record import OwnRecord
+    from p2pmods.mesh.membership.own_record import OwnRecord
     from p2pmods.mesh.transfer.sender import FileSender
 
 

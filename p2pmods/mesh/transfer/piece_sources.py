@@ -9,26 +9,26 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 import trio
 
+from p2pmods.concurrency.supervision import border, open_tasks
 from p2pmods.errors import StoreError
-from p2pmods.mesh.transfer.gate import Gate
 from p2pmods.mesh.transfer.incoming_files import FetchStopped, IncomingFile, IncomingFiles
 from p2pmods.mesh.transfer.sender import FilesForPeers, OpenFile, find_incoming, open_verified
+from p2pmods.mesh.transfer.streaming_gate import Gate
 from p2pmods.protocol.identity.key import public_bytes
-from p2pmods.protocol.pieces.distribution import PieceDistribution
-from p2pmods.protocol.pieces.messages import PIECE, GetPieces, ObjectName, PieceNews
-from p2pmods.protocol.pieces.offer import PieceOffer
-from p2pmods.protocol.pieces.piece_list import PieceList
-from p2pmods.store import fs
-from p2pmods.supervision import border, open_tasks
+from p2pmods.protocol.transfer.distribution import PieceDistribution
+from p2pmods.protocol.transfer.messages import PIECE, GetPieces, ObjectName, PieceNews
+from p2pmods.protocol.transfer.offer import PieceOffer
+from p2pmods.protocol.transfer.piece_list import PieceList
+from p2pmods.store.datadir import fs
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+    from p2pmods.concurrency.supervision import Tasks
     from p2pmods.gomod.module import FileKey
-    from p2pmods.mesh.policy import SharingPolicy
-    from p2pmods.supervision import Tasks
+    from p2pmods.mesh.sharing_policy import SharingPolicy
 
 
 T = TypeVar("T")

@@ -10,10 +10,10 @@ import trio
 
 from p2pmods.errors import PeerError, PeerNotReached, PeerRefused
 from p2pmods.mesh.transfer.piece_client import PieceClient, retry_while_busy
-from p2pmods.mesh.transfer.unclaimed import unclaimed
+from p2pmods.mesh.transfer.slow_transfer import unclaimed
 from p2pmods.protocol.directory.messages import LARGE, BeingFetched, Holder
 from p2pmods.protocol.identity.key import public_of_id
-from p2pmods.protocol.pieces.messages import IN_PIECES, KINDS, MAX_SMALL_BODY, FileHead, GetFile, ObjectName
+from p2pmods.protocol.transfer.messages import IN_PIECES, KINDS, MAX_SMALL_BODY, FileHead, GetFile, ObjectName
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -25,8 +25,8 @@ if TYPE_CHECKING:
     from p2pmods.mesh.transfer.byte_counts import ByteCounts
     from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
     from p2pmods.mesh.transfer.relay import ZipRelay
-    from p2pmods.protocol.directory.patience import ReceiveRate
-    from p2pmods.protocol.pieces.limits import ReceivingLimits
+    from p2pmods.protocol.directory.slow_peer import ReceiveRate
+    from p2pmods.protocol.transfer.limits import ReceivingLimits
 
 
 class ByteSink(Protocol):

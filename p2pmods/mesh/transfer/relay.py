@@ -16,13 +16,13 @@ from typing import TYPE_CHECKING, Protocol
 import structlog
 import trio
 
+from p2pmods.concurrency.supervision import border
 from p2pmods.errors import P2pmodsError, PeerError, PeerRefused
 from p2pmods.gomod.h1 import h1_text
 from p2pmods.mesh.messages import FetchFor, FindFor
 from p2pmods.protocol.directory.messages import BeingFetched, Holder
-from p2pmods.protocol.pieces.limits import GivingLimits
-from p2pmods.protocol.pieces.messages import BUSY, NOT_HELD, TOKEN_SIZE, ZIP, GetFile
-from p2pmods.supervision import border
+from p2pmods.protocol.transfer.limits import GivingLimits
+from p2pmods.protocol.transfer.messages import BUSY, NOT_HELD, TOKEN_SIZE, ZIP, GetFile
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -31,8 +31,8 @@ if TYPE_CHECKING:
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.links.request import PeerRequest
     from p2pmods.mesh.links.response import PeerResponse
-    from p2pmods.mesh.members.dial_back import Introductions
-    from p2pmods.mesh.policy import SharingPolicy
+    from p2pmods.mesh.membership.dial_back import Introductions
+    from p2pmods.mesh.sharing_policy import SharingPolicy
     from p2pmods.mesh.transfer.sender import FileSender, FilesForPeers
 
 

@@ -17,9 +17,9 @@ from p2pmods.gomod.h1 import h1_text
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.transfer.byte_counts import ByteCounts
 from p2pmods.mesh.transfer.incoming_files import WINDOW, FetchStopped, IncomingFile, IncomingFiles
-from p2pmods.protocol.pieces import bits
-from p2pmods.protocol.pieces.limits import GivingLimits
-from p2pmods.protocol.pieces.messages import (
+from p2pmods.protocol.transfer import bitfield
+from p2pmods.protocol.transfer.limits import GivingLimits
+from p2pmods.protocol.transfer.messages import (
     BUSY,
     FETCHING,
     IN_PIECES,
@@ -38,14 +38,14 @@ from p2pmods.protocol.pieces.messages import (
     WhichByHash,
     pack_small,
 )
-from p2pmods.store import fs
+from p2pmods.store.datadir import fs
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Sequence
 
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.links.request import PeerRequest
-    from p2pmods.mesh.policy import SharingPolicy
+    from p2pmods.mesh.sharing_policy import SharingPolicy
     from p2pmods.mesh.upload_policy import UploadRate
 
 
@@ -237,7 +237,7 @@ class FileSender:
         for number, file in enumerate(files):
             with suppress(P2pmodsError):  # an invalid name
                 held |= self.peer_files.has_by_hash(file.key, h1_text(file.h1)) << number
-        return Have(bits.pack(held, len(files)))
+        return Have(bitfield.pack(held, len(files)))
 
     async def _upload(self, call: PeerRequest, send: Callable[[PeerRequest, FileKey], Awaitable[None]]) -> None:
         """The same as `upload`, for a request that names a file."""

@@ -17,7 +17,7 @@ from p2pmods.protocol.directory.messages import (
     Advertised,
     Holding,
 )
-from p2pmods.token_bucket import TokenBucket
+from p2pmods.util.token_bucket import TokenBucket
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

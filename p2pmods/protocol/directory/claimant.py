@@ -34,7 +34,7 @@ from p2pmods.protocol.directory.messages import (
     Terms,
     Wait,
 )
-from p2pmods.protocol.directory.patience import Deadline, Patience
+from p2pmods.protocol.directory.slow_peer import Deadline, Patience
 
 if TYPE_CHECKING:
     from p2pmods.protocol.directory.rendezvous import Rendezvous

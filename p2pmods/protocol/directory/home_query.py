@@ -13,9 +13,9 @@ from p2pmods.protocol.directory.messages import IN_A_CROWD, MAX_AVOIDED, Ability
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from p2pmods.protocol.directory.patience import ReceiveRate
+    from p2pmods.protocol.directory.bans import Strikes
     from p2pmods.protocol.directory.rendezvous import Rendezvous
-    from p2pmods.protocol.directory.strikes import Strikes
+    from p2pmods.protocol.directory.slow_peer import ReceiveRate
 
 
 LEAST_TIMEOUT: Final = 1.0  # seconds for an answer once the link is up, or

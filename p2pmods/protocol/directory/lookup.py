@@ -12,8 +12,8 @@ from p2pmods.protocol.directory.messages import MAX_BATCH, Found, Location, Look
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
+    from p2pmods.protocol.directory.bans import Strikes
     from p2pmods.protocol.directory.rendezvous import Rendezvous
-    from p2pmods.protocol.directory.strikes import Strikes
 
 TIMEOUT: Final = 1.0  # seconds; a key without an answer by then counts as not found
 HEDGE: Final = 0.15  # seconds until the second home is asked

@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.bounded_dict import BoundedDict
 from p2pmods.protocol.identity.key import id_of_public
 from p2pmods.protocol.membership.actions import AskByLink, TellByLink
 from p2pmods.protocol.membership.core import MembershipCore, size_of
@@ -19,7 +18,8 @@ from p2pmods.protocol.membership.messages import (
     TableDigests,
 )
 from p2pmods.protocol.wire.entropy import sample
-from p2pmods.token_bucket import TokenBucket
+from p2pmods.util.bounded_dict import BoundedDict
+from p2pmods.util.token_bucket import TokenBucket
 
 if TYPE_CHECKING:
     from p2pmods.protocol.membership.updates import Updates

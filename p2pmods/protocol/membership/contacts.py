@@ -5,13 +5,13 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.bounded_dict import BoundedDict
 from p2pmods.protocol.identity.key import id_of_public
 from p2pmods.protocol.membership import timing
 from p2pmods.protocol.membership.actions import Address, MeetByLink, ProbeByLink
 from p2pmods.protocol.membership.core import MembershipCore, Timer
 from p2pmods.protocol.membership.table import Member
 from p2pmods.protocol.wire.entropy import jitter, sample
+from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

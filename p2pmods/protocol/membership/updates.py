@@ -12,7 +12,7 @@ from p2pmods.protocol.membership.messages import Accusation, accuse
 from p2pmods.protocol.membership.seats import rank
 from p2pmods.protocol.membership.table import Gone, Member, Offer, Suspicion
 from p2pmods.protocol.membership.timing import ALONE_REVIVE_INTERVAL
-from p2pmods.token_bucket import TokenBucket
+from p2pmods.util.token_bucket import TokenBucket
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

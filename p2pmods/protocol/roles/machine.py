@@ -11,15 +11,15 @@ import math
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.bounded_dict import BoundedDict
 from p2pmods.protocol.directory.actions import Ask
 from p2pmods.protocol.directory.rendezvous import View, homes
 from p2pmods.protocol.identity.records import DIRECTOR, LONG_UP, MAX_ENDPOINTS, SEED, SERVES_LEAVES, open_record
 from p2pmods.protocol.membership.actions import Outranked
 from p2pmods.protocol.membership.seats import lot, merit
-from p2pmods.protocol.roles.lists import DirectorList, ListReader, best
+from p2pmods.protocol.roles.director_lists import DirectorList, ListReader, best
 from p2pmods.protocol.roles.messages import DialBack, DialledBack, Directors, ListDirectors, Listed, WhoDirects
 from p2pmods.protocol.wire.entropy import jitter, sample
+from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

@@ -10,7 +10,7 @@ from p2pmods.protocol.wire.events import Code, RequestArrived, RequestCancelled
 from p2pmods.protocol.wire.frames import CODE, CREDIT, LENGTH, UNKNOWN_LENGTH, Frame, FrameKind, encode_text
 from p2pmods.protocol.wire.outbox import ROOM, Outbox
 from p2pmods.protocol.wire.outgoing import MAX_REQUESTS
-from p2pmods.token_bucket import TokenBucket
+from p2pmods.util.token_bucket import TokenBucket
 
 MAX_CREDIT: Final = 16 << 20  # bytes outstanding for one request
 STALL_TIME: Final = 60.0  # seconds that a body may wait for credit

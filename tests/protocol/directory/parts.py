@@ -10,19 +10,19 @@ import attrs
 
 from p2pmods.errors import MalformedData
 from p2pmods.protocol.directory.actions import Ask, Reply
+from p2pmods.protocol.directory.bans import EXCLUDED_FOR, Strikes
 from p2pmods.protocol.directory.home import LeaseHome
 from p2pmods.protocol.directory.messages import Claim, Holding
 from p2pmods.protocol.directory.providers import ProviderRecords
 from p2pmods.protocol.directory.rendezvous import Rendezvous, homes
-from p2pmods.protocol.directory.strikes import EXCLUDED_FOR, Strikes
-from simulations.virtual.room import ABLE, MODULE, member
+from simulations.virtual.directory_cluster import ABLE, MODULE, member
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from p2pmods.protocol.directory.limits import DirectoryLimits
     from p2pmods.protocol.directory.messages import Ability
-    from simulations.virtual.roomnode import RoomMember
+    from simulations.virtual.directory_node import RoomMember
 
 T = TypeVar("T")
 

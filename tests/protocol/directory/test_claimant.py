@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from p2pmods.protocol.directory.actions import Ask, Tell
+from p2pmods.protocol.directory.bans import Strikes
 from p2pmods.protocol.directory.claim_states import ClaimState
 from p2pmods.protocol.directory.claimant import (
     INSIST,
@@ -39,17 +40,16 @@ from p2pmods.protocol.directory.messages import (
     Stop,
     Wait,
 )
-from p2pmods.protocol.directory.patience import PatienceLimits, ReceiveRate
 from p2pmods.protocol.directory.rendezvous import Rendezvous, View
-from p2pmods.protocol.directory.strikes import Strikes
-from simulations.virtual.room import ABLE, MODULE
+from p2pmods.protocol.directory.slow_peer import PatienceLimits, ReceiveRate
+from simulations.virtual.directory_cluster import ABLE, MODULE
 from tests.protocol.directory.parts import ANN, BOB, EVE, FIRST, KEY, SECOND, THIRD, changed, holding_of, of
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from p2pmods.protocol.directory.messages import Terms
-    from simulations.virtual.roomnode import RoomMember
+    from simulations.virtual.directory_node import RoomMember
 
 LIMITS = PatienceLimits(claim=90)
 

@@ -10,6 +10,7 @@ import pytest
 from p2pmods.errors import MalformedData
 from p2pmods.protocol.directory.actions import Ask, Refuse
 from p2pmods.protocol.directory.adverts import Advertiser
+from p2pmods.protocol.directory.claim_pacing import OF_GIVER
 from p2pmods.protocol.directory.claimant import GoUpstream
 from p2pmods.protocol.directory.lease import RENEWED_EVERY
 from p2pmods.protocol.directory.leaves import LeafHoldings
@@ -32,9 +33,8 @@ from p2pmods.protocol.directory.messages import (
 )
 from p2pmods.protocol.directory.providers import ProviderRecords
 from p2pmods.protocol.directory.rendezvous import Rendezvous, View, homes
-from p2pmods.protocol.directory.turns import OF_GIVER
 from p2pmods.protocol.wire.codec import decode, encode
-from simulations.virtual.room import ABLE, member
+from simulations.virtual.directory_cluster import ABLE, member
 from tests.protocol.directory.parts import (
     ANN,
     FIRST,

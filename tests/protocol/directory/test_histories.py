@@ -9,15 +9,15 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from p2pmods.protocol.directory.cases import Case, Cases
 from p2pmods.protocol.directory.claim_states import ClaimState
 from p2pmods.protocol.directory.claimant import Claimant
+from p2pmods.protocol.directory.key_state import Case, Cases
 from p2pmods.protocol.directory.lease import RENEWED_EVERY
 from p2pmods.protocol.directory.limits import DirectoryLimits
-from p2pmods.protocol.directory.patience import PatienceLimits
 from p2pmods.protocol.directory.renewals import Renewals
+from p2pmods.protocol.directory.slow_peer import PatienceLimits
 from simulations.virtual.conditions import Conditions
-from simulations.virtual.room import VirtualRoom
+from simulations.virtual.directory_cluster import VirtualRoom
 
 if TYPE_CHECKING:
     from simulations.virtual.network import Network

@@ -9,6 +9,7 @@ import pytest
 
 from p2pmods.errors import MalformedData
 from p2pmods.protocol.directory.actions import Refuse, Tell
+from p2pmods.protocol.directory.bans import EXCLUDED_FOR, Strikes
 from p2pmods.protocol.directory.lease import grant_terms
 from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.messages import (
@@ -28,7 +29,6 @@ from p2pmods.protocol.directory.messages import (
     Wait,
 )
 from p2pmods.protocol.directory.rendezvous import View
-from p2pmods.protocol.directory.strikes import EXCLUDED_FOR, Strikes
 from tests.protocol.directory.parts import (
     ANN,
     BOB,
@@ -53,7 +53,7 @@ if TYPE_CHECKING:
     from typing import Any
 
     from p2pmods.protocol.directory.home import LeaseHome
-    from simulations.virtual.roomnode import RoomMember
+    from simulations.virtual.directory_node import RoomMember
 
 
 def granted(home: LeaseHome, who: RoomMember = ANN, *, now: float = 0.0, call: int = 1) -> Terms:

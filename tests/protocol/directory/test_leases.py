@@ -30,7 +30,7 @@ from p2pmods.protocol.directory.messages import (
     Stop,
     Wait,
 )
-from simulations.virtual.room import ABLE, MODULE, VirtualRoom
+from simulations.virtual.directory_cluster import ABLE, MODULE, VirtualRoom
 from tests.protocol.directory.parts import (
     ANN,
     BOB,
@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from p2pmods.protocol.directory.messages import Terms
-    from simulations.virtual.roomnode import RoomMember
+    from simulations.virtual.directory_node import RoomMember
 
 TAKES = 10.0  # seconds for a zip from upstream
 NO_DELAY = pytest.approx(TAKES, abs=0.5)  # nobody waited for anything else

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from p2pmods.protocol.directory.claim_states import ClaimState
-from simulations.virtual.room import VirtualRoom
-from simulations.virtual.roomnode import RoomNode
+from simulations.virtual.directory_cluster import VirtualRoom
+from simulations.virtual.directory_node import RoomNode
 
 
 def leave(room: VirtualRoom, name: str) -> None:

@@ -5,18 +5,18 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING
 
+from p2pmods.protocol.directory.bans import SILENT_FOR, Strikes
 from p2pmods.protocol.directory.lookup import HEDGE, LookupRound
 from p2pmods.protocol.directory.messages import MAX_BATCH, BeingFetched, Found, Location
 from p2pmods.protocol.directory.rendezvous import Rendezvous
-from p2pmods.protocol.directory.strikes import SILENT_FOR, Strikes
-from simulations.virtual.room import MODULE
+from simulations.virtual.directory_cluster import MODULE
 from tests.protocol.directory.parts import ANN, FIRST, KEY, MEMBERS, SECOND, THIRD, key_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from p2pmods.protocol.directory.actions import Ask
-    from simulations.virtual.roomnode import RoomMember
+    from simulations.virtual.directory_node import RoomMember
 
 HERE = Location((), BeingFetched(ANN.id, bytes(16), 0))
 NOWHERE = Location((), None)

@@ -52,7 +52,7 @@ from p2pmods.protocol.directory.messages import (
 )
 from p2pmods.protocol.identity.records import MAX_RECORD
 from p2pmods.protocol.wire.codec import MAX_INT, MAX_MESSAGE, decode, encode, registered
-from simulations.virtual.room import ABLE
+from simulations.virtual.directory_cluster import ABLE
 from tests.protocol.directory.parts import ANN, KEY, holding
 
 NODE = ANN.id

@@ -7,15 +7,15 @@ import math
 import pytest
 
 from p2pmods.errors import MalformedData
-from p2pmods.protocol.directory.cases import KeyTimers
+from p2pmods.protocol.directory.bans import EXCLUDED_FOR, GRACE, Strikes
 from p2pmods.protocol.directory.home_query import ColdStart
+from p2pmods.protocol.directory.key_state import KeyTimers
 from p2pmods.protocol.directory.lease import grant_terms, is_genuine
 from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.messages import CAPTIVE, DATABASE, FAILING, METERED, ORIGIN, PROXY, UPLOADS, Ability
-from p2pmods.protocol.directory.patience import Patience, PatienceLimits, ReceiveRate
 from p2pmods.protocol.directory.providers import AddressBook
-from p2pmods.protocol.directory.strikes import EXCLUDED_FOR, GRACE, Strikes
-from simulations.virtual.room import member
+from p2pmods.protocol.directory.slow_peer import Patience, PatienceLimits, ReceiveRate
+from simulations.virtual.directory_cluster import member
 from tests.protocol.directory.parts import ANN, BOB, FIRST, KEY, SECOND, changed
 
 

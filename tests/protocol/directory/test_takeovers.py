@@ -7,8 +7,8 @@ from random import Random
 import pytest
 
 from simulations.virtual.conditions import Conditions
-from simulations.virtual.room import VirtualRoom
-from simulations.virtual.roomnode import Lie
+from simulations.virtual.directory_cluster import VirtualRoom
+from simulations.virtual.directory_node import Lie
 
 NETWORKS = {
     "a good one": Conditions(),

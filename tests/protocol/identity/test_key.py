@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from p2pmods.errors import MalformedData, StoreError
 from p2pmods.protocol.identity.key import format_key, id_of_public, node_id, parse_key
-from p2pmods.store.identity_file import FILE_NAME, load_or_create
+from p2pmods.store.datadir.identity_file import FILE_NAME, load_or_create
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -16,7 +16,7 @@ from p2pmods.protocol.wire.seal import seal
 
 if TYPE_CHECKING:
     from p2pmods.protocol.membership.actions import Address
-    from simulations.virtual.cluster import Cluster
+    from simulations.virtual.membership_cluster import Cluster
 
 HERE: Address = ("192.0.2.66", 6666)
 

@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 
 from p2pmods.protocol.membership.core import MAX_QUEUED
 from p2pmods.protocol.membership.table import MAX_GONE, MAX_MEMBERS
-from simulations.virtual.cluster import Cluster
 from simulations.virtual.conditions import Conditions
+from simulations.virtual.membership_cluster import Cluster
 
 if TYPE_CHECKING:
     from simulations.virtual.network import Network

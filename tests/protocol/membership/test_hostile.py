@@ -39,7 +39,7 @@ from p2pmods.protocol.membership.table import (
     Offer,
 )
 from p2pmods.protocol.wire.codec import MAX_MESSAGE, encode, encode_part
-from simulations.virtual.cluster import Cluster
+from simulations.virtual.membership_cluster import Cluster
 from tests.protocol.membership.attacker import HERE, Attacker, key_number, record_of
 
 if TYPE_CHECKING:

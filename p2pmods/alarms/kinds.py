@@ -1,0 +1,297 @@
+"""Each kind of alarm: what its evidence says, how it is put in words, and whether a person may clear it.
+
+An alarm's id is KIND:NAME, and `alarms.py` raises it. Its `facts` are JSON values, so that a command can word them.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final
+
+from p2pmods.errors import MalformedData, Withdrawn, printable
+from p2pmods.store.index.side_tables import UPSTREAM_STATES, WithdrawnState
+from p2pmods.sumdb.tlog import parse_tree
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from p2pmods.gomod.module import ModuleVersion
+    from p2pmods.store.index.side_tables import Mark
+    from p2pmods.store.store import Store
+    from p2pmods.store.types import Alarm
+
+Facts = dict[str, Any]
+WITHDRAWAL_FILE: Final = "withdrawal.json"
+MAX_PROJECTS_NAMED: Final = 5  # in one line; `alarms show` lists all
+
+
+@dataclass(frozen=True, slots=True)
+class Known:
+    """`frozen` is the name of the checksum database that the running node has frozen, whatever the disk says."""
+
+    store: Store
+    alarms: Sequence[Alarm]
+    frozen: str | None
+
+
+class AlarmKind:
+    """What holds where a kind says nothing else, and for a kind that only a later version knows."""
+
+    def evidence(self, alarm: Alarm, known: Known) -> str | None:
+        """Its names below DATA/evidence."""
+        return alarm.evidence
+
+    def facts(self, alarm: Alarm, known: Known) -> Facts | None:
+        """What the evidence holds; None when that cannot be read. Blocks."""
+        return None
+
+    def what(self, name: str, facts: Facts) -> str | None:
+        """What happened, in a few words; None for the alarm's own text."""
+        return None
+
+    def advice(self, facts: Facts) -> str:
+        """What to do about it, in a few words."""
+        return "inspect the evidence"
+
+    def must_stay(self, alarm: Alarm, known: Known) -> bool:
+        """Whether `alarms clear` leaves it."""
+        return False
+
+    def is_told_by_why(self, name: str, module: ModuleVersion) -> bool:
+        return False
+
+
+class WrongBytes(AlarmKind):
+    """`hash:FILE:H1`: these bytes contradict the checksum database. See `Alarms.contradicted`."""
+
+    def facts(self, alarm: Alarm, known: Known) -> Facts | None:
+        return _contradiction(known.store, alarm.evidence)
+
+    def what(self, name: str, facts: Facts) -> str:
+        source = facts.get("source")
+        origin = f" from {printable(source['id'])}" if source else ""
+        return f"checksum mismatch for {printable(name, 500)}{origin}"
+
+    def advice(self, facts: Facts) -> str:
+        if facts.get("served_to"):
+            clients = ", ".join(dict.fromkeys(printable(one["client"]) for one in facts["served_to"]))
+            return f"check that no go.sum lists the bad hash, because the file was already served to {clients}"
+        match facts and facts["source"]["kind"]:
+            case "module-cache":
+                return "remove the bad copy with `go clean -modcache`"
+            case "vcs":
+                return "ask the module's author whether the tag was moved"
+        return "do not use that source for this module until you know the cause"
+
+    def is_told_by_why(self, name: str, module: ModuleVersion) -> bool:
+        return name.startswith(f"{module}.")
+
+
+class PoisonedVersion(AlarmKind):
+    """`poisoned:MODULE@VERSION`: not served. The store makes this alarm of its mark, and lifts that with it."""
+
+    def evidence(self, alarm: Alarm, known: Known) -> str | None:
+        """That of the last contradiction about one of its files."""
+        own = f"hash:{alarm.poisoned}."
+        return next((one.evidence for one in reversed(known.alarms) if one.id.startswith(own)), None)
+
+    def facts(self, alarm: Alarm, known: Known) -> Facts | None:
+        return _contradiction(known.store, self.evidence(alarm, known))
+
+    def what(self, name: str, facts: Facts) -> str:
+        return f"{printable(name, 500)} is quarantined: the checksum database returned two different hashes for it"
+
+    def advice(self, facts: Facts) -> str:
+        return "compare the hashes with other people's go.sum files before you clear this alarm"
+
+
+class ForkedDatabase(AlarmKind):
+    """`sumdb:NAME`: that checksum database contradicts itself."""
+
+    def facts(self, alarm: Alarm, known: Known) -> Facts:
+        """The two trees that cannot both be true. A tree is None when its note cannot be read."""
+        trees: dict[str, Facts | None] = {"ours": None, "theirs": None}
+        for name in (alarm.evidence or "").split(", "):
+            side = name.removesuffix(".note").rpartition("-")[2]
+            if name.endswith(".note") and side in trees:
+                try:
+                    tree = parse_tree(known.store.read_evidence(name) or b"")
+                except MalformedData:
+                    continue
+                trees[side] = {"tree": tree.size, "root": base64.b64encode(tree.root).decode()}
+        return {"database": name_in(alarm.id), "frozen": self.must_stay(alarm, known), **trees}
+
+    def what(self, name: str, facts: Facts) -> str:
+        return f"the checksum database {printable(name)} signed two conflicting trees"
+
+    def advice(self, facts: Facts) -> str:
+        if facts.get("frozen"):
+            return "find out which tree is correct; the node rejects new records until you do"
+        return "clear this alarm; the database is no longer frozen"
+
+    def must_stay(self, alarm: Alarm, known: Known) -> bool:
+        """While it is frozen: only people can find out which of its trees is the right one."""
+        name = name_in(alarm.id)
+        return name == known.frozen or known.store.is_frozen(name)
+
+
+class TwoContents(AlarmKind):
+    """`signed:MODULE@VERSION`: a private version was signed with one content, and signed or given with another."""
+
+    def facts(self, alarm: Alarm, known: Known) -> Facts | None:
+        contents = contents_in(known.store, alarm.evidence)
+        return {"signed": [{"h1": h1, "by": who} for h1, who in contents.items()]} if contents else None
+
+    def what(self, name: str, facts: Facts) -> str:
+        return f"conflicting contents for {printable(name, 500)}"
+
+    def advice(self, facts: Facts) -> str:
+        return (
+            "ask the signers which content is correct; "
+            "until then, each project gets the content that matches its go.sum"
+        )
+
+    def is_told_by_why(self, name: str, module: ModuleVersion) -> bool:
+        return name == str(module)
+
+
+class TwoBuilds(AlarmKind):
+    """`compiled:NODE+NODE`: these two compiled a package to other bytes. See `Alarms.compiled_otherwise`."""
+
+    def facts(self, alarm: Alarm, known: Known) -> Facts | None:
+        try:
+            kept = json.loads(known.store.read_evidence(f"{alarm.evidence}/evidence.json") or b"")
+            results = [{"sha256": str(one["sha256"]), "by": str(one["by"])} for one in kept["results"]]
+            return {"package": str(kept["package"]), "module": str(kept["module"]), "results": results}
+        except (ValueError, KeyError, TypeError, RecursionError):
+            return None
+
+    def what(self, name: str, facts: Facts) -> str | None:
+        return f"two teammates compiled {printable(facts['package'], 500)} differently" if facts else None
+
+    def advice(self, facts: Facts) -> str:
+        return (
+            "rebuild your programs and find out which result is wrong; both teammates' builds are ignored meanwhile"
+        )
+
+
+class WithdrawnVersion(AlarmKind):
+    """`malware:MODULE@VERSION` and `blocked:MODULE@VERSION`: the upstream refuses it. See `Alarms.withdrawn`.
+
+    Clearing the alarm does not reinstate the version. Only the upstream can do that.
+    """
+
+    def __init__(self, state: WithdrawnState) -> None:
+        self._state = state
+
+    def facts(self, alarm: Alarm, known: Known) -> Facts | None:
+        return withdrawal_in(known.store, alarm.evidence)
+
+    def what(self, name: str, facts: Facts) -> str | None:
+        return describe_withdrawal(self._state, name, facts["projects"]) if facts else None
+
+    def advice(self, facts: Facts) -> str:
+        if self._state is WithdrawnState.BLOCKED:
+            return "use another version, or ask the operator of the proxy"
+        return "remove it from go.mod and run `go clean -modcache`; if its code has run, report a security incident"
+
+    def is_told_by_why(self, name: str, module: ModuleVersion) -> bool:
+        return name == str(module)
+
+
+KINDS: Final = {
+    "hash": WrongBytes(),
+    "poisoned": PoisonedVersion(),
+    "sumdb": ForkedDatabase(),
+    "signed": TwoContents(),
+    "compiled": TwoBuilds(),
+    **{state.value: WithdrawnVersion(state) for state in UPSTREAM_STATES},
+}
+
+
+def kind_of(alarm_id: str) -> AlarmKind:
+    return KINDS.get(alarm_id.partition(":")[0], AlarmKind())
+
+
+def name_in(alarm_id: str) -> str:
+    """The file, module version or database that the alarm is about."""
+    return alarm_id.partition(":")[2].partition(":h1:")[0]
+
+
+def alarm_of_builds(one: str, other: str) -> str:
+    return f"compiled:{'+'.join(sorted((one, other)))}"
+
+
+def alarm_of_mark(mark: Mark) -> str:
+    return f"{mark.state.value}:{mark.module}"
+
+
+def describe_withdrawal(state: WithdrawnState, module: str, projects: Sequence[str]) -> str:
+    """One line that says what the upstream did, and which local projects are affected."""
+    summary = Withdrawn(printable(module, 500), "", is_malware=state is WithdrawnState.MALWARE).summary
+    if not projects:
+        return f"{summary}; no known project uses it"
+    more = f" and {len(projects) - MAX_PROJECTS_NAMED} more" if len(projects) > MAX_PROJECTS_NAMED else ""
+    return f"{summary}; it is used by {', '.join(printable(one, 500) for one in projects[:MAX_PROJECTS_NAMED])}{more}"
+
+
+def withdrawal_in(store: Store, evidence: str | None) -> Facts | None:
+    """The facts of an alarm about a withdrawn version, or None if its evidence cannot be read."""
+    try:
+        kept = json.loads(store.read_evidence(f"{evidence}/{WITHDRAWAL_FILE}") or b"")
+        projects = list(map(str, kept["projects"]))
+        return {
+            "module": str(kept["module"]),
+            "reason": str(kept["reason"]),
+            "at": float(kept["at"]),
+            "projects": projects,
+        }
+    except (ValueError, KeyError, TypeError, RecursionError):
+        return None
+
+
+def builders_in(alarm_id: str) -> list[str]:
+    """The inverse of `alarm_of_builds`; none for another kind."""
+    return name_in(alarm_id).split("+") if isinstance(kind_of(alarm_id), TwoBuilds) else []
+
+
+def what_happened(alarm: dict[str, Any]) -> str:
+    """In a few words, from the JSON of `alarms`."""
+    return kind_of(alarm["id"]).what(name_in(alarm["id"]), alarm["facts"] or {}) or printable(alarm["text"], 500)
+
+
+def what_to_do(alarm: dict[str, Any]) -> str:
+    """In a few words, from the JSON of `alarms`."""
+    return kind_of(alarm["id"]).advice(alarm["facts"] or {})
+
+
+def contents_in(store: Store, evidence: str | None) -> dict[str, list[str]]:
+    """The hashes that an alarm about several contents names, with who signed or gave each.
+
+    Empty when the evidence cannot be read.
+    """
+    try:
+        known = json.loads(store.read_evidence(f"{evidence}/evidence.json") or b"")
+        return {str(one["h1"]): list(map(str, one["by"])) for one in known["signed"]}
+    except (ValueError, KeyError, TypeError, RecursionError):
+        return {}
+
+
+def _contradiction(store: Store, evidence: str | None) -> Facts | None:
+    try:
+        kept = json.loads(store.read_evidence(f"{evidence}/evidence.json") or b"")
+        proof, source = kept["by"], kept["source"]
+        return {
+            "file": str(kept["file"]),
+            "stated": str(kept["stated"]),
+            "found": str(kept["found"]),
+            "database": str(proof["database"]),
+            "record": int(proof["record"]),
+            "tree": int(proof["tree"]),
+            "source": {"kind": str(source["kind"]), "id": str(source["id"]), "at": float(source["at"])},
+            "served_to": [{"at": float(one["at"]), "client": str(one["client"])} for one in kept["served_to"]],
+        }
+    except (ValueError, KeyError, TypeError, RecursionError):
+        return None

@@ -1,0 +1,175 @@
+"""Watches the user's `go` commands that compile. They may need no module, and so never connect to the node.
+
+Every such command is recorded in the build history, which decides what the node may sign. Packages are downloaded
+and offered only for the commands that use this node as their proxy.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import re
+import time
+from contextlib import closing
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import structlog
+import trio
+
+from p2pmods.api.build_processes import BuildScanner, caches_in_use, temporary_directory, wait_for_exit
+from p2pmods.api.client_process import is_alive
+from p2pmods.api.go_work_dirs import Created, open_watcher
+from p2pmods.buildcache.builds import NoCache, NotShared, describe
+from p2pmods.buildcache.provenance import Period
+from p2pmods.buildcache.service import Activity
+from p2pmods.concurrency.supervision import open_tasks, supervised
+from p2pmods.config.private_lists import lists_of_go
+from p2pmods.errors import StoreError, UserError, leaves
+from p2pmods.gocmd.arguments import GoCommand
+from p2pmods.gocmd.settings import GoSettings
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Mapping, Sequence
+    from pathlib import Path
+
+    from p2pmods.api.build_processes import RunningBuild
+    from p2pmods.buildcache.builds import Build
+    from p2pmods.buildcache.service import BuildCache
+    from p2pmods.concurrency.supervision import Tasks
+    from p2pmods.config.privacy import Privacy
+    from p2pmods.config.self_address import OwnAddresses
+
+log = structlog.get_logger()
+
+
+class GoBuilds:
+    """A command is this node's when its GOPROXY names one of `addresses`. `environ` is the node's own."""
+
+    def __init__(
+        self, cache: BuildCache, privacy: Privacy, addresses: OwnAddresses, environ: Mapping[str, str]
+    ) -> None:
+        self._cache = cache
+        self._limits = cache.limits
+        self._privacy = privacy
+        self._addresses = addresses
+        self._environ = environ
+        self._last_busy = trio.current_time()
+        self._tracked: set[trio.Event] = set()  # Each running build has an event that is set when it finishes.
+        cache.caches_in_use = caches_in_use
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Until cancelled. While build-cache is off it looks at no process."""
+        async with open_tasks() as tasks:
+            tasks.start_soon(supervised, "build cache cleanup", self._cache.clean_up)
+            task_status.started()
+            while True:
+                if self._cache.is_on():
+                    await self._watch(tasks)
+                    self._cache.request_cleanup()
+                await trio.sleep(self._limits.look_off)
+
+    async def _watch(self, tasks: Tasks) -> None:
+        """Start a task for each new build, until build-cache is switched off."""
+        scanner, was_busy, last_scan = BuildScanner(self._environ), False, time.time_ns()
+        created = Created([], last_scan)
+        settings = await trio.to_thread.run_sync(lambda: GoSettings(self._environ).current()[0])
+        defaults = temporary_directory({}, {}), temporary_directory(settings, self._environ)
+        with closing(open_watcher(self._limits.look)) as watcher:
+            while self._cache.is_on():
+                for directory in defaults:
+                    watcher.watch(directory)
+                scan_start = time.time_ns()
+                builds, has_missed = await trio.to_thread.run_sync(_scan, scanner, created.directories)
+                now = time.time_ns()
+                is_late = was_busy and now - last_scan > self._limits.max_scan_gap * 1e9
+                if has_missed or is_late:
+                    start = last_scan if is_late else created.after
+                    self._cache.history.add(Period(None, is_ordinary=False, start=start, end=now))
+                last_scan = scan_start
+                for build, is_ordinary in builds:
+                    watcher.watch(temporary_directory(build.command.settings, build.command.environment))
+                    start, end = (scan_start, scan_start) if is_ordinary else (build.earliest_start, math.inf)
+                    self._start(build, Period(build.cache, is_ordinary, start, end), tasks)
+                if trio.current_time() > self._last_busy + self._limits.quiet:
+                    self._last_busy = trio.current_time()
+                    tasks.start_soon(_logged, self._cache.compile_again)
+                was_busy = bool(self._tracked)
+                timeout = self._limits.look if was_busy else self._limits.scan_interval
+                created = await watcher.wait(timeout, is_precise=was_busy)
+
+    def _start(self, build: RunningBuild, period: Period, tasks: Tasks) -> None:
+        finished = trio.Event()
+        self._tracked.add(finished)
+        self._cache.history.add(period)
+        tasks.start_soon(self._track, build, period, finished)
+        proxies = re.split("[,|]", build.command.settings.get("GOPROXY", ""))
+        if build.is_local and any(map(self._addresses.matches, proxies)):
+            tasks.start_soon(_logged, self._follow, build, finished)
+
+    async def _track(self, build: RunningBuild, period: Period, finished: trio.Event) -> None:
+        """Extend the build's period while it compiles, then set `finished`."""
+        try:
+            while self._cache.is_on():
+                self._last_busy = trio.current_time()
+                if await wait_for_exit(build.process, self._limits.look):
+                    period.end = time.time_ns()
+                    break
+                checked_at = time.time_ns()
+                if not await trio.to_thread.run_sync(build.is_compiling):
+                    break
+                period.end = max(period.end, checked_at)
+        finally:
+            period.end = min(period.end, time.time_ns())
+            self._tracked.remove(finished)
+            finished.set()
+
+    async def bring(self, go: Path, directory: Path, environ: Mapping[str, str]) -> dict[str, Any]:
+        """What the builds and tests of the project in `directory` take. Raises UserError, StoreError."""
+        command = await trio.to_thread.run_sync(GoCommand, directory, ["test", "./..."], environ)
+        try:
+            build = await self._describe(go, command)
+        except NotShared as error:
+            log.warning("cannot use the shared build cache for this build", reason=str(error))
+            return {"taken": 0, "bytes": 0}
+        return await self._cache.bring(build)
+
+    async def _follow(self, running: RunningBuild, finished: trio.Event) -> None:
+        build = None
+        while build is None:
+            try:
+                build = await self._describe(running.program, running.command)
+            except (NoCache, NotShared):
+                raise
+            except UserError:  # It may still be downloading its toolchain.
+                with trio.move_on_after(self._limits.asking):
+                    await finished.wait()
+                    return
+        await self._cache.follow(
+            build, Activity(running.earliest_start, partial(is_alive, running.process), finished)
+        )
+
+    async def _describe(self, go: Path, command: GoCommand) -> Build:
+        if lists := lists_of_go(command.settings):  # before a member is asked for any module, or told of one
+            await trio.to_thread.run_sync(self._privacy.remember, [lists])
+        return await describe(go, command, self._cache.scratch, self._limits)
+
+
+def _scan(scanner: BuildScanner, created: Sequence[Path]) -> tuple[list[tuple[RunningBuild, bool]], bool]:
+    """Return the new builds, whether each is ordinary, and whether one may have been missed.
+
+    `created` are the new work directories. Usually each belongs to a new process, so that no full scan is needed.
+    If a directory still exists after a full scan, its command ran during the whole scan and was examined.
+    """
+    builds = scanner.scan(is_full=False)
+    if len(builds) < len(created):
+        builds += scanner.scan(is_full=True)
+    has_missed = len(builds) < len(created) and not all(map(os.path.exists, created))
+    return [(build, build.is_ordinary()) for build in builds], has_missed
+
+
+async def _logged(work: Callable[..., Awaitable[None]], *arguments: object) -> None:
+    try:
+        await work(*arguments)
+    except* (UserError, StoreError) as errors:
+        log.warning("cannot use the shared build cache for this build", reason=str(next(leaves(errors))))

@@ -1,0 +1,132 @@
+"""Notices when a build starts, without listing processes.
+
+Every `go` command that compiles first creates a `go-build…` work directory in its temporary directory. Watching that
+directory works for any toolchain and any GOCACHE, and also when a shell has become `go` by exec. Linux reports new
+directories through inotify. Elsewhere the modification time of the temporary directory is polled.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import struct
+import sys
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import trio
+
+from p2pmods.util.bounded_dict import BoundedDict
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+MAX_WATCHED: Final = 16  # temporary directories
+_PREFIX: Final = "go-build"
+_IN_CREATE: Final = 0x100
+_EVENT: Final = struct.Struct("iIII")  # struct inotify_event: watch, mask, cookie, length of the name that follows
+_READ_SIZE: Final = 64 << 10
+_READ_INTERVAL: Final = 0.01  # seconds
+
+
+class Created(NamedTuple):
+    """Work directories that were created `after` a time, in nanoseconds since the epoch."""
+
+    directories: list[Path]
+    after: int
+
+
+class PollingWatcher:
+    """Finds new work directories by checking the watched directories every `interval` seconds."""
+
+    def __init__(self, interval: float) -> None:
+        self._interval = interval
+        self._polled_at = time.time_ns()
+        self._watched: BoundedDict[Path, tuple[int, set[str]]] = BoundedDict(MAX_WATCHED)
+
+    def watch(self, directory: Path) -> None:
+        """Watch a temporary directory. Beyond MAX_WATCHED, the one that was named longest ago is dropped."""
+        self._watched[directory] = self._watched.get(directory, (0, set()))
+
+    async def wait(self, timeout: float, *, is_precise: bool = False) -> Created:
+        """Return the work directories created since the last call, or none after about `timeout` seconds.
+
+        With `is_precise`, a watcher that can do so cheaply narrows down the time of their creation.
+        """
+        deadline = trio.current_time() + timeout
+        while True:
+            await trio.sleep(self._interval)
+            after, self._polled_at = self._polled_at, time.time_ns()
+            if (created := await trio.to_thread.run_sync(self._poll)) or trio.current_time() >= deadline:
+                return Created(created, after)
+
+    def _poll(self) -> list[Path]:
+        created = []
+        for directory, (last_modified, known) in list(self._watched.items()):
+            with suppress(OSError):
+                if (modified := directory.stat().st_mtime_ns) != last_modified:
+                    names = {name for name in os.listdir(directory) if name.startswith(_PREFIX)}  # noqa: PTH208
+                    created += [directory / name for name in names - known]
+                    self._watched[directory] = modified, names
+        return created
+
+    def close(self) -> None:
+        """There is nothing to release."""
+
+
+class InotifyWatcher:
+    """The same interface on Linux, without polling. The constructor raises OSError if inotify is unavailable."""
+
+    def __init__(self) -> None:
+        self._libc = ctypes.CDLL(None, use_errno=True)
+        self._descriptor: int = self._libc.inotify_init1(0)
+        if self._descriptor < 0:
+            raise OSError(ctypes.get_errno(), "inotify is unavailable")
+        os.set_inheritable(self._descriptor, False)
+        os.set_blocking(self._descriptor, False)
+        self._watched: dict[int, Path] = {}
+        self._read_at = time.time_ns()
+
+    def watch(self, directory: Path) -> None:
+        if (number := self._libc.inotify_add_watch(self._descriptor, os.fsencode(directory), _IN_CREATE)) >= 0:
+            self._watched.pop(number, None)
+            self._watched[number] = directory
+        if len(self._watched) > MAX_WATCHED:
+            del self._watched[oldest := next(iter(self._watched))]
+            self._libc.inotify_rm_watch(self._descriptor, oldest)
+
+    async def wait(self, timeout: float, *, is_precise: bool = False) -> Created:
+        deadline = trio.current_time() + timeout
+        while True:
+            # Events have no timestamps, so only a read that finds none tells when they had not happened yet.
+            with trio.move_on_at(min(deadline, trio.current_time() + _READ_INTERVAL) if is_precise else deadline):
+                await trio.lowlevel.wait_readable(self._descriptor)
+            after, self._read_at = self._read_at, time.time_ns()
+            if (created := self._read()) or trio.current_time() >= deadline:
+                return Created(created, after)
+            if not is_precise:
+                await trio.sleep(_READ_INTERVAL)  # Other programs may be creating many temporary files.
+
+    def _read(self) -> list[Path]:
+        created, offset = [], 0
+        with suppress(BlockingIOError):
+            events = os.read(self._descriptor, _READ_SIZE)
+            while offset < len(events):
+                number, _, _, length = _EVENT.unpack_from(events, offset)
+                offset += _EVENT.size + length
+                name = os.fsdecode(events[offset - length : offset].rstrip(b"\0"))
+                if name.startswith(_PREFIX) and number in self._watched:
+                    created.append(self._watched[number] / name)
+        return created
+
+    def close(self) -> None:
+        os.close(self._descriptor)
+
+
+def open_watcher(interval: float) -> InotifyWatcher | PollingWatcher:
+    """Return the best watcher for this system. The caller closes it."""
+    if sys.platform == "linux":
+        with suppress(OSError):
+            return InotifyWatcher()
+    return PollingWatcher(interval)

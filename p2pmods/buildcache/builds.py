@@ -1,0 +1,385 @@
+"""One build, and what its own go command says of it: where its cache is, and which package is which entry there."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+from collections import defaultdict
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field, replace
+from functools import cache
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+import trio
+
+from p2pmods.buildcache.eligibility import is_stock_toolchain, why_not_shared
+from p2pmods.buildcache.gocache import GoCache
+from p2pmods.buildcache.scratch_caches import linked_view, scratch_directory
+from p2pmods.concurrency.subprocesses import Overrun, run_bounded
+from p2pmods.errors import P2pmodsError, UserError, printable, words
+from p2pmods.gocmd.project import read_bounded
+from p2pmods.gomod.modfile import MAX_GO_MOD, read_statements, unquote
+from p2pmods.protocol.buildcache import MAX_NAME, STANDARD, Compiled, tag_of
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+
+    from p2pmods.buildcache.gocache import Entry
+    from p2pmods.buildcache.limits import CompiledLimits
+    from p2pmods.gocmd.arguments import GoCommand
+
+_COMPILING: Final = ("build", "fix", "install", "run", "test", "vet")
+OWN_FORMAT: Final = "p2pmods"  # The node passes this to `go list -f`, so that it can recognise its own compilations.
+# With these flags, and no others, go is asked again. So it finds nothing that has a trace of the project in it, as
+# by -overlay, -pgo or -cover.
+_SWITCHES: Final = ("trimpath", "race", "msan", "asan")
+_PER_PACKAGE: Final = ("gcflags", "asmflags")
+_FLAGS: Final = (*_PER_PACKAGE, "tags", "buildmode", "modfile", "mod")
+_SETTINGS: Final = (
+    *("GOVERSION", "GOHOSTOS", "GOHOSTARCH", "GOOS", "GOARCH", "GOEXPERIMENT", "GOFIPS140", "CGO_ENABLED"),
+    *("GO386", "GOAMD64", "GOARM", "GOARM64", "GOMIPS", "GOMIPS64", "GOPPC64", "GORISCV64", "GOWASM"),
+)
+_DIRECTORIES: Final = ("GOCACHE", "GOROOT", "GOMODCACHE", "GOTOOLDIR")
+# Of a command's environment no more is kept than go needs: no login, and no way to the network.
+_KEPT: Final = re.compile(
+    r"GO(?!AUTH)[A-Z0-9]+|CGO_.*|CC|CXX|FC|PKG_CONFIG.*|SDKROOT"
+    r"|PATH|PATHEXT|PWD|HOME|USERPROFILE|(LOCAL)?APPDATA|XDG_(CACHE|CONFIG)_HOME|TMP|TMPDIR|TEMP|SYSTEMROOT",
+    re.IGNORECASE,
+)
+_OF_C: Final = {"CgoFiles", "SwigFiles", "SwigCXXFiles"}
+_FILES: Final = ("GoFiles", "SFiles", "HFiles", "SysoFiles", "EmbedFiles", *sorted(_OF_C))
+_FIELDS: Final = ",".join(("ImportPath", "Name", "Dir", "Standard", "Module", "Imports", *_FILES))
+_MAX_ZIPHASH: Final = 100  # bytes
+
+
+class NoCache(UserError):
+    """go keeps none in a directory."""
+
+
+class NotShared(UserError):
+    """The build's flags or toolchain rule out sharing."""
+
+
+def compiles(command: GoCommand) -> bool:
+    """Report whether the command may compile packages."""
+    if command.name == "tool":  # With -n it builds the tool too. For all other commands, -n means a dry run.
+        return bool(command.targets)
+    if command.name == "list":
+        return command.is_set("export") and not command.is_set("n")
+    return command.name in _COMPILING and not command.is_set("n")
+
+
+class Source(NamedTuple):
+    """A module version and the hash of its zip, as in a line of go.sum."""
+
+    path: str
+    version: str
+    h1: str
+
+    @property
+    def module(self) -> str:
+        return f"{self.path}@{self.version}"
+
+
+@dataclass(frozen=True, slots=True)
+class Package:
+    """A package of the standard library or of a module version, and its entry in the cache.
+
+    `sources` has its module and those of all its dependencies, whose code it may have inlined. `zip` is its module's
+    zip in the module cache, and `files` maps names within the module to the files that were compiled.
+    """
+
+    compiled: Compiled
+    entry: Entry
+    imports: Sequence[str]
+    sources: frozenset[Source]
+    uses_cgo: bool
+    zip: Path | None
+    files: Mapping[str, Path]
+
+    @property
+    def name(self) -> str:
+        return self.compiled.package
+
+    @property
+    def is_taken(self) -> bool:
+        return self.entry.is_taken
+
+
+@dataclass(frozen=True, slots=True)
+class Listing:
+    """What may be shared of a build: `packages` are in the cache, each after those below it; `missing` are not."""
+
+    packages: list[Package]
+    missing: set[str]
+
+    def with_dependencies(self, packages: Sequence[Package]) -> list[Package]:
+        """Return `packages` and everything that they import, directly or not, in the order of the listing."""
+        names = {package.name for package in packages}
+        for package in reversed(self.packages):
+            if package.name in names:
+                names.update(package.imports)
+        return [package for package in self.packages if package.name in names]
+
+
+@dataclass(frozen=True, slots=True)
+class Build:
+    """`modules` are the versions that it selects; none without -trimpath, as go's actions then name directories.
+
+    `hashes` has the go.sum hashes of their zips. The node keeps its temporary files in `scratch`.
+    """
+
+    go: Path
+    directory: Path
+    flags: tuple[str, ...]
+    targets: tuple[str, ...]
+    environ: Mapping[str, str] = field(compare=False, repr=False)
+    limits: CompiledLimits = field(compare=False)
+    scratch: Path
+    cache: GoCache = field(default=GoCache(Path()))
+    goroot: Path = Path()
+    module_cache: Path = Path()
+    variant: bytes = b""
+    modules: frozenset[str] = frozenset()
+    hashes: Mapping[str, str] = field(default_factory=dict, compare=False, repr=False)
+
+    def is_intact(self) -> bool:
+        """Report whether the directories still exist that `go list` needs and would recreate. This blocks."""
+        return self.cache.exists() and self.directory.is_dir() and (not self.modules or self.module_cache.is_dir())
+
+    async def listing(self, *, in_background: bool = False) -> Listing:
+        """List the build's packages without compiling, and without writing to its cache. Raises UserError.
+
+        `go list -export` would write to the cache even with -n. Asking for the field Stale makes `go` compute the
+        same action IDs, and the action graph contains them. `goindex=0` keeps it from caching its module index.
+        """
+        async with scratch_directory(self.scratch) as scratch:
+            view, graph = await trio.to_thread.run_sync(linked_view, self.cache, scratch / "cache"), scratch / "graph"
+            options = "-n", "-e", "-deps", f"-json={_FIELDS},Stale", f"-debug-actiongraph={graph}"
+            settings = {"GOCACHE": str(view.directory), "GODEBUG": "goindex=0"}
+            arguments = "list", *options, *self.flags, "--", *self.targets
+            listed = await self.ask(*arguments, settings=settings, in_background=in_background)
+            return await trio.to_thread.run_sync(lambda: self._read(listed, self._build_ids(graph)))
+
+    async def create_cache(self) -> None:
+        """Have `go` create the cache's directories. Raises UserError."""
+        await self.ask("list", "-n", "-export", "errors", settings={"GO111MODULE": "off"})
+
+    @asynccontextmanager
+    async def recompiled(
+        self, listing: Listing, packages: Sequence[Package], *, in_background: bool
+    ) -> AsyncIterator[GoCache]:
+        """Compile `packages` again in a private cache, which exists during the block. Raises UserError.
+
+        Their other dependencies are copied from the build's cache.
+        """
+        async with scratch_directory(self.scratch) as scratch:
+            private = GoCache(scratch / "cache")
+            await trio.to_thread.run_sync(self._seed, private, listing, packages)
+            # A flag without a package pattern applied only to the user's targets, not to these dependencies.
+            flags = [flag for flag in self.flags if not re.match(r"-test$|-(gc|asm)flags=\s*-", flag)]
+            options = ["-e", "-export", f"-f={OWN_FORMAT}", *flags, *["-p=1"] * in_background, "--"]
+            settings = {"GOCACHE": str(private.directory), "GOTMPDIR": str(scratch)}
+            for names in _batches([package.name for package in packages]):
+                await self.ask(
+                    *("list", *options, *names),
+                    settings=settings,
+                    timeout=self.limits.compile_timeout,
+                    in_background=in_background,
+                )
+            yield private
+
+    def _seed(self, private: GoCache, listing: Listing, packages: Sequence[Package]) -> None:
+        needed, names = listing.with_dependencies(packages), {package.name for package in packages}
+        try:
+            # Each archive exists twice while `go` runs: in its work directory and in the cache.
+            size = 2 * sum(package.compiled.size for package in needed)
+            if shutil.disk_usage(self.scratch).free - size < self.limits.free:
+                raise UserError(f"cannot check compiled packages: low disk space in {self.scratch}")
+            for package in needed:
+                if package.name not in names:
+                    self.cache.copy_entry(package.compiled, private)
+        except OSError as error:
+            raise UserError(f"cannot copy packages from {self.cache.directory}: {words(error)}") from error
+
+    async def ask(
+        self,
+        *arguments: str,
+        settings: Mapping[str, str] | None = None,
+        timeout: float | None = None,
+        in_background: bool = False,
+    ) -> str:
+        """Run `go` with additional environment `settings`, and return its output. Raises UserError."""
+        try:
+            done = await run_bounded(
+                [self.go, *arguments],
+                cwd=self.directory,
+                env={**self.environ, **(settings or {})},
+                deadline=timeout or self.limits.go,
+                max_output=self.limits.listed,
+                in_background=in_background,
+            )
+        except (Overrun, OSError) as error:
+            raise UserError(f"`go {arguments[0]}` failed: {words(error)}") from error
+        if done.status != 0:
+            raise UserError(
+                f"`go {arguments[0]}` failed: {printable(done.stderr[-500:].decode(errors='replace').strip(), 500)}"
+            )
+        return done.stdout.decode(errors="replace")
+
+    def _build_ids(self, graph: Path) -> dict[str, str]:
+        """Read the build ID of each package from an action graph. Raises UserError."""
+        found = defaultdict(set)
+        try:
+            for action in json.loads(read_bounded(graph, self.limits.listed)):
+                if action["Mode"] == "build" and "BuildID" in action:
+                    found[action["Package"]].add(action["BuildID"])
+        except (ValueError, TypeError, KeyError) as error:
+            raise UserError("this version of `go` writes its action graph in an unknown format") from error
+        # A package that is also compiled for a test appears twice, and the graph does not say which is which.
+        return {name: ids.pop() for name, ids in found.items() if len(ids) == 1}
+
+    def _read(self, listed: str, build_ids: Mapping[str, str]) -> Listing:
+        below: dict[str, frozenset[Source]] = {"C": frozenset()}  # of the packages without any code of the project
+        listing, source_of = Listing([], set()), cache(_source_of)
+        for one in _objects(listed):
+            name, module, imports = one["ImportPath"], self._module_of(one), one.get("Imports", ())
+            if module is None or max(len(name), len(module)) > MAX_NAME or not all(map(below.__contains__, imports)):
+                continue
+            module_zip = None if module == STANDARD else Path(one["Module"]["GoMod"]).with_suffix(".zip")
+            own = source_of(module, module_zip) if module_zip else frozenset()
+            if own is None:
+                continue
+            below[name] = own.union(*map(below.__getitem__, imports))
+            if one.get("Name") == "main" or name == "unsafe":  # A program contains the project's settings.
+                continue
+            if (entry := self.cache.find(build_ids[name]) if name in build_ids else None) is None:
+                listing.missing.add(name)
+                continue
+            compiled = Compiled(self.variant, module, name, entry.action, entry.output, entry.size)
+            files, uses_cgo = _files_of(one) if module_zip else {}, bool(one.keys() & _OF_C)
+            listing.packages.append(Package(compiled, entry, imports, below[name], uses_cgo, module_zip, files))
+        return listing
+
+    def _module_of(self, package: Mapping[str, Any]) -> str | None:
+        """None for what the project itself, a `replace` or vendor/ supplied, or was compiled for a test."""
+        module, directory = package.get("Module", {}), Path(package.get("Dir", ""))
+        if " " in package["ImportPath"] or module.get("Main") or "Replace" in module:
+            return None
+        if package.get("Standard"):
+            # GOFIPS140 puts part of the standard library into the module cache, whose path ends up in the archives.
+            return STANDARD if "-trimpath" in self.flags or directory.is_relative_to(self.goroot) else None
+        name = f"{module.get('Path')}@{module.get('Version')}"
+        is_of_cache = "Dir" in module and "GoMod" in module and directory.is_relative_to(module["Dir"])
+        return name if is_of_cache and name in self.modules else None
+
+
+async def describe(go: Path, command: GoCommand, scratch: Path, limits: CompiledLimits) -> Build:
+    """The build that the program `go` does for `command`. Raises UserError, and of these NoCache and NotShared."""
+    environ = {name: value for name, value in command.environment.items() if _KEPT.fullmatch(name)}
+    environ |= {"GOPROXY": "off", "GONOPROXY": "none", "GOFLAGS": "-buildvcs=false"}  # empty is go's env file's
+    flags = _flags_of(command)
+    with_tests = command.name in ("test", "vet", "fix") or (command.name == "list" and command.is_set("test"))
+    arguments = *(flag for repeated in flags.values() for flag in repeated), "-pgo=off", *["-test"] * with_tests
+    targets = await trio.to_thread.run_sync(_targets_of, command, abandon_on_cancel=True)
+    build = Build(go, command.directory, arguments, targets, environ, limits, scratch)
+    said = next(_objects(await build.ask("env", "-json", "GOCACHEPROG", *_DIRECTORIES, *_SETTINGS)), {})
+    gocache, goroot, module_cache, tools = (Path(said.get(name, "")) for name in _DIRECTORIES)
+    if said.get("GOCACHEPROG") or not gocache.is_absolute():
+        raise NoCache("no build cache directory: GOCACHE is off or GOCACHEPROG is set")
+    if reason := why_not_shared(command):
+        raise NotShared(reason)
+    if not await trio.to_thread.run_sync(is_stock_toolchain, tools):
+        raise NotShared(f"the compiler or assembler in {tools} has been replaced")
+    variant = [said.get(name, "") for name in _SETTINGS]
+    variant += [" ".join(flags.get(name, ())) for name in (*_SWITCHES, *_PER_PACKAGE)]
+    hashes = await trio.to_thread.run_sync(_selected, command, abandon_on_cancel=True) if "trimpath" in flags else {}
+    return replace(
+        build,
+        cache=GoCache(gocache),
+        goroot=goroot,
+        module_cache=module_cache,
+        variant=tag_of("\n".join(variant)),
+        modules=frozenset(hashes),
+        hashes={name: h1 for name, h1 in hashes.items() if h1},
+    )
+
+
+def _flags_of(command: GoCommand) -> dict[str, list[str]]:
+    """Return the flags that select the command's packages and action IDs, by name."""
+    flags = {name: [f"-{name}"] for name in _SWITCHES if command.is_set(name)}
+    for name in _FLAGS:
+        values = [value for given, value in command.all_flags if given == name]
+        if any(values := values if name in _PER_PACKAGE else values[-1:]):
+            flags[name] = [f"-{name}={value}" for value in values]
+    if flags.get("mod") == ["-mod=mod"]:
+        flags["mod"] = ["-mod=readonly"]
+    # `go tool` ignores the build flags in GOFLAGS, even -trimpath.
+    return {name: value for name, value in flags.items() if command.name != "tool" or name == "modfile"}
+
+
+def _targets_of(command: GoCommand) -> tuple[str, ...]:
+    if command.name == "tool":
+        return tuple(_tool_package(command, name) for name in command.targets)
+    return tuple(
+        target if target.startswith(".") or os.path.isabs(target) else target.partition("@")[0]  # noqa: PTH117
+        for target in command.targets
+    ) or (".",)
+
+
+def _tool_package(command: GoCommand, name: str) -> str:
+    """Return the package that `go tool NAME` builds: a tool that go.mod declares, or else one of Go's own."""
+    with suppress(P2pmodsError, OSError):
+        for go_mod in files.mods if (files := command.find_files()) else ():
+            for statement in read_statements(read_bounded(go_mod, MAX_GO_MOD).decode(errors="replace")):
+                for package in map(unquote, statement.arguments if statement.verb == "tool" else ()):
+                    if re.fullmatch(rf"(.*/)?{re.escape(name)}(/v\d+)?", package):
+                        return package
+    return f"cmd/{name}"
+
+
+def _selected(command: GoCommand) -> dict[str, str | None]:
+    """Return the module versions that the build selects, with the go.sum hashes of their zips."""
+    with suppress(P2pmodsError, OSError):  # go says what is wrong with them
+        if (files := command.find_files()) is not None:
+            project = files.read()
+            return {str(module): project.sums.zip_h1(module) for module in project.selected}
+    return {}
+
+
+def _source_of(module: str, module_zip: Path) -> frozenset[Source] | None:
+    """Return the module with the hash that `go` recorded beside its zip, or None if there is no hash."""
+    path, _, version = module.partition("@")
+    with suppress(UserError, ValueError):
+        [h1] = read_bounded(module_zip.with_suffix(".ziphash"), _MAX_ZIPHASH).decode().split()
+        return frozenset([Source(path, version, h1)])
+    return None
+
+
+def _files_of(package: Mapping[str, Any]) -> dict[str, Path]:
+    directory = Path(package["Dir"])
+    within = directory.relative_to(package["Module"]["Dir"])
+    return {(within / name).as_posix(): directory / name for kind in _FILES for name in package.get(kind, ())}
+
+
+def _batches(names: Sequence[str], max_length: int = 20_000) -> Iterator[list[str]]:
+    """Split arguments into batches that fit on a Windows command line."""
+    batch: list[str] = []
+    for name in names:
+        if sum(map(len, batch)) + len(batch) + len(name) > max_length:
+            yield batch
+            batch = []
+        batch.append(name)
+    yield batch
+
+
+def _objects(text: str) -> Iterator[dict[str, Any]]:
+    """As go prints them: indented, one after the other. Raises UserError."""
+    try:
+        for one in text.split("\n}\n")[:-1]:
+            yield json.loads(one + "}")
+    except ValueError as error:
+        raise UserError("`go` printed invalid JSON") from error

@@ -1,0 +1,60 @@
+"""Remembers when `go` commands ran, in order to tell which command wrote a cache entry.
+
+`go` records the time of writing in each entry. An entry is trusted if an ordinary command was using its cache at
+that time, and no other command was. A doubt costs only CPU time: the node then compiles the package again.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from p2pmods.buildcache.gocache import Entry, GoCache
+
+MAX_PERIODS: Final = 1000
+
+
+@dataclass(slots=True)
+class Period:
+    """The time during which a command used a cache, in nanoseconds since the epoch.
+
+    `cache` is the real path of the cache, or None if it is unknown. The period of an ordinary command covers only
+    the time in which it is known to have run. Any other period covers all the time in which it may have run.
+    """
+
+    cache: str | None
+    is_ordinary: bool
+    start: float
+    end: float = math.inf
+
+
+class BuildHistory:
+    """The most recent periods. They are kept in memory only."""
+
+    def __init__(self) -> None:
+        self._periods: list[Period] = []
+        self._forgotten_until = 0.0
+
+    def add(self, period: Period) -> None:
+        """Record a period. The caller may go on updating its end."""
+        self._periods.append(period)
+        if len(self._periods) > MAX_PERIODS:
+            oldest = min(self._periods, key=lambda one: one.end)
+            self._periods.remove(oldest)
+            self._forgotten_until = max(self._forgotten_until, oldest.end)
+
+    def witness(self, cache: GoCache) -> Callable[[Entry], bool]:
+        """Return a function that reports whether an ordinary command is known to have written an entry of `cache`."""
+        path = os.path.realpath(cache.directory)
+        periods = [period for period in self._periods if period.cache in (None, path)]
+
+        def was_seen(entry: Entry) -> bool:
+            writers = {period.is_ordinary for period in periods if period.start <= entry.written <= period.end}
+            return writers == {True} and entry.written > self._forgotten_until and not entry.is_other_users
+
+        return was_seen

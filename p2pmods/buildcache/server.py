@@ -1,0 +1,119 @@
+"""Answers members who ask what this machine compiled. It signs and gives only that, never what it took.
+
+An archive reveals much of its source, and of the source of everything it imports: constants, embedded files and the
+bodies of inlinable functions. So a teammate gets it only if they could also get the zip of each of those modules.
+That is so if the checksum database lists the zip, if the team shares the module's private path, or if the teammate
+knows the zip's hash. Nobody gets it if one of those versions has been withdrawn, for example as malware.
+"""
+
+from __future__ import annotations
+
+import threading
+from contextlib import suppress
+from functools import cache, partial
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from p2pmods.errors import StoreError
+from p2pmods.gomod.inflate import shrink
+from p2pmods.mesh.transfer.incoming_files import WINDOW
+from p2pmods.protocol.buildcache import CompiledFollows, GetCompiled, WhatCompiled, join_words, source_tag, word_of
+from p2pmods.protocol.transfer.messages import NOT_HELD
+from p2pmods.protocol.wire.sumdb_messages import AskRecord, RecordBundle
+from p2pmods.util.bounded_dict import BoundedDict
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Iterable
+
+    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
+    from p2pmods.buildcache.builds import Source
+    from p2pmods.buildcache.index import CompiledIndex, Row
+    from p2pmods.buildcache.limits import CompiledLimits
+    from p2pmods.mesh.links.request import PeerRequest
+    from p2pmods.mesh.mesh import Mesh
+
+MAX_GRANTS: Final = 50_000  # remembered pairs of a teammate and a module whose hash they know
+
+
+class Giving:
+    """`key` gives the node's present one."""
+
+    def __init__(
+        self,
+        index: CompiledIndex,
+        key: Callable[[], Ed25519PrivateKey],
+        is_on: Callable[[], bool],
+        limits: CompiledLimits,
+    ) -> None:
+        self._index = index
+        self._key = key
+        self._is_on = is_on
+        self._limits = limits
+        self._threads = trio.CapacityLimiter(limits.under_way)
+        self._grants: BoundedDict[bytes, None] = BoundedDict(MAX_GRANTS)
+        self._grants_lock = threading.Lock()
+
+    def serve(self, mesh: Mesh) -> None:
+        mesh.links.on(WhatCompiled, partial(self._answer, mesh, self._words))
+        mesh.links.on(GetCompiled, partial(self._answer, mesh, self._package))
+
+    async def _answer(self, mesh: Mesh, read: Callable[[Mesh, PeerRequest], bytes], call: PeerRequest) -> None:
+        async def send() -> None:
+            body = b""
+            with suppress(OSError, StoreError):
+                body = await trio.to_thread.run_sync(read, mesh, call, limiter=self._threads)
+            if not body:
+                await call.refuse(NOT_HELD, "compiled package not available")
+                return
+            await call.reply_stream(CompiledFollows(), len(body))
+            for at in range(0, len(body), WINDOW):
+                await mesh.sender.rate_cap.take(len(part := body[at : at + WINDOW]))
+                await call.send(part)
+            await call.end()
+
+        if self._is_on():
+            await mesh.sender.upload(call, send)
+        else:
+            await call.refuse(NOT_HELD, "the shared build cache is disabled")
+
+    def _words(self, mesh: Mesh, call: PeerRequest) -> bytes:
+        tags = call.message.tags
+        rows = self._allowed(mesh, call.peer, self._index.own_of(call.message.variant, tags), tags)
+        while len(body := join_words(word_of(self._key(), [row.compiled for row in rows]))) > self._limits.words:
+            rows = rows[: len(rows) // 2]
+        return body
+
+    def _package(self, mesh: Mesh, call: PeerRequest) -> bytes:
+        for row in self._allowed(mesh, call.peer, self._index.own([call.message.action])):
+            if row.compiled.output == call.message.output:
+                return shrink(row.cache.read(row.compiled))
+        return b""
+
+    def _allowed(self, mesh: Mesh, peer: str, rows: Iterable[Row], tags: Collection[bytes] = ()) -> list[Row]:
+        """Return the rows that `peer` may get. `tags` are those of its request. This runs in a worker thread."""
+        withdrawn = mesh.withdrawn_modules()
+
+        @cache
+        def may_have(source: Source) -> bool:
+            if source.module in withdrawn or not mesh.policy.may_ask(source.path):
+                return False
+            return mesh.policy.owns(source.path) or self._knows_hash(peer, source, tags) or _is_verified(mesh, source)
+
+        return [row for row in rows if row.compiled.size <= self._limits.size and all(map(may_have, row.sources))]
+
+    def _knows_hash(self, peer: str, source: Source, tags: Collection[bytes]) -> bool:
+        """A request for an archive carries no tags, so the tags of earlier requests are remembered."""
+        tag = source_tag(peer, source.module, source.h1)
+        with self._grants_lock:
+            if tag in tags:
+                self._grants[tag] = None
+            return tag in self._grants
+
+
+def _is_verified(mesh: Mesh, source: Source) -> bool:
+    """Report whether the node has a record of the swarm's checksum database with this very hash."""
+    question = AskRecord(mesh.policy.database, source.path, source.version, size=0, levels=0)
+    record = trio.from_thread.run_sync(mesh.context.reply, question)
+    return isinstance(record, RecordBundle) and " ".join(source).encode() in record.text.splitlines()

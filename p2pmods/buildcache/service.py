@@ -1,0 +1,302 @@
+"""What a node does for a build: take what members compiled while it runs, and note afterwards what it compiled."""
+
+from __future__ import annotations
+
+import math
+import random
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+import structlog
+import trio
+
+from p2pmods.buildcache.attesting import Attester
+from p2pmods.buildcache.client import Member
+from p2pmods.buildcache.disputes import Disputes
+from p2pmods.buildcache.download import Taking, ask_all, choose
+from p2pmods.buildcache.index import CompiledIndex
+from p2pmods.buildcache.provenance import BuildHistory
+from p2pmods.buildcache.server import Giving
+from p2pmods.buildcache.source_checks import SourceChecker, Verdict
+from p2pmods.config.build_cache import is_on
+from p2pmods.errors import StoreError, UserError
+from p2pmods.hints import hint
+from p2pmods.mesh.membership.neighbors import neighbours
+from p2pmods.protocol.buildcache import STANDARD, WordsDiffer
+from p2pmods.protocol.wire.codec import evolve
+from p2pmods.store.datadir.layout import Layout
+from p2pmods.util.bounded_dict import BoundedDict
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Sequence
+    from pathlib import Path
+
+    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
+    from p2pmods.alarms.raising import Alarms
+    from p2pmods.buildcache.builds import Build, Package
+    from p2pmods.buildcache.download import Wanted
+    from p2pmods.buildcache.gocache import GoCache
+    from p2pmods.buildcache.limits import CompiledLimits
+    from p2pmods.concurrency.supervision import Tasks
+    from p2pmods.mesh.links.request import PeerRequest
+    from p2pmods.mesh.mesh import Mesh
+    from p2pmods.protocol.buildcache import Compiled
+    from p2pmods.trust.manifest import Signers
+
+log = structlog.get_logger()
+
+CACHE_POLL_INTERVAL: Final = 0.03  # seconds between checks of whether `go` has created its cache
+
+
+@dataclass(frozen=True, slots=True)
+class Activity:
+    """The `go` command behind a build.
+
+    It started after `earliest_start`, in nanoseconds since the epoch. `is_running` asks the system, and may be called
+    from any thread. `finished` is set shortly after the command has stopped compiling.
+    """
+
+    earliest_start: int
+    is_running: Callable[[], bool]
+    finished: trio.Event
+
+
+class BuildCache:
+    """`meshes` gives all of the node's, `key` its present one. Its methods raise UserError and StoreError.
+
+    Whoever watches the user's processes fills `history` and sets `caches_in_use`. Until then, no entry counts as
+    seen and every cache counts as busy.
+    """
+
+    def __init__(
+        self,
+        data: Path,
+        meshes: Callable[[], Sequence[Mesh]],
+        key: Callable[[], Ed25519PrivateKey],
+        signers: Signers,
+        alarms: Alarms,
+        tasks: Tasks,
+        limits: CompiledLimits,
+    ) -> None:
+        self.limits = limits
+        self.history = BuildHistory()
+        self.caches_in_use: Callable[[set[GoCache]], set[GoCache]] = set
+        self.scratch = Layout(data).tmp
+        self._data = data
+        self._meshes = meshes
+        self._signers = signers
+        self._tasks = tasks
+        self._index = CompiledIndex(data)
+        self._giving = Giving(self._index, key, self.is_on, limits)
+        self._disputes = Disputes(self._index, alarms, key, self._members, self._evict_distrusted, limits)
+        self._attester = Attester(self._index, self.history, limits)
+        self._turn = trio.Lock()  # builds at the same time want much the same
+        # When each build was last listed, and its last package if none was missing then.
+        self._listed: BoundedDict[Build, tuple[float, Compiled | None]] = BoundedDict(100)
+        self._with_taken: Build | None = None  # the latest that has packages of others
+        self._compiled_again: BoundedDict[bytes, None] = BoundedDict(limits.own)  # hashes of downloaded archives
+        self._cleanup_due = trio.Event()
+
+    def is_on(self) -> bool:
+        return is_on(self._data)
+
+    def serve(self, mesh: Mesh) -> None:
+        """Strangers are answered as by a node that knows nothing of all this."""
+        if not mesh.policy.is_public:
+            self._giving.serve(mesh)
+            mesh.links.on(WordsDiffer, self._told)
+
+    async def follow(self, build: Build, activity: Activity) -> None:
+        """Be of use to a go command until it has ended, and then learn from it."""
+        in_thread = trio.to_thread.run_sync
+        at, last = self._listed.get(build, (-math.inf, None))
+        is_fresh = trio.current_time() < at + self.limits.fresh
+        is_complete = is_fresh and last is not None and await in_thread(build.cache.knows, last.action)
+        found = Taking(build, lambda: self.is_on() and activity.is_running())
+        try:
+            async with trio.open_nursery() as nursery:
+                if not is_complete:
+                    nursery.start_soon(self._prefetch, found)
+                await activity.finished.wait()
+                nursery.cancel_scope.cancel()
+            await self._note_taken(found)
+            # If the next command of a script deletes the caches, let it begin, so that `is_intact` notices.
+            await trio.sleep(self.limits.look)
+            is_new = not is_fresh or await in_thread(build.cache.has_changed_since, activity.earliest_start)
+            if is_new and self.is_on() and await in_thread(build.is_intact):
+                await self._learn(found, in_background=True)
+        except* UserError:
+            if await in_thread(build.is_intact):  # Otherwise the user has deleted it, which needs no warning.
+                raise
+        finally:
+            if found.words:
+                self.request_cleanup()
+
+    async def bring(self, build: Build) -> dict[str, Any]:
+        """Take what this build would, without one, and offer what the cache already has. For `get --build`."""
+        if not self.is_on():
+            raise UserError(f"the shared build cache is disabled\nhint: enable it with `{hint('build-cache on')}`")
+        if not await trio.to_thread.run_sync(build.cache.exists):
+            await build.create_cache()
+        found = Taking(build, self.is_on)
+        try:
+            await self._take(found, only=(await build.listing()).missing if await self._is_metered() else None)
+            await self._note_taken(found)
+            if await trio.to_thread.run_sync(build.cache.exists):
+                await self._learn(found, in_background=False)
+        finally:
+            async with self._turn:
+                await self._evict()
+        return {"taken": len(found.taken), "bytes": sum(one.compiled.size for one in found.taken)}
+
+    async def compile_again(self) -> None:
+        """Compile a few of the downloaded packages in a private cache, and compare the results."""
+        build, in_thread = self._with_taken, trio.to_thread.run_sync
+        if build is None or not self._may_spend_power() or not await in_thread(build.is_intact):
+            return
+        listing = await build.listing()
+        taken = [one for one in listing.packages if one.is_taken and one.entry.output not in self._compiled_again]
+        chosen = random.SystemRandom().sample(taken, min(len(taken), self.limits.again))
+        if len(chosen) == len(taken):
+            self._with_taken = None
+        if chosen:
+            self._compiled_again.update(dict.fromkeys(one.entry.output for one in chosen))
+            said = await in_thread(self._index.said_of, [one.entry.action for one in chosen])
+            async with build.recompiled(listing, chosen, in_background=True) as cache:
+                await self._disputes.compare(said, await in_thread(_portable_results, build, chosen, cache), cache)
+
+    def request_cleanup(self) -> None:
+        self._cleanup_due.set()
+
+    async def clean_up(self) -> None:
+        """Evict packages on request, and delete their archives once no build needs them. Runs until cancelled."""
+        while True:
+            await trio.sleep(self.limits.cleanup_delay)
+            self._cleanup_due = trio.Event()
+            try:
+                await self._disputes.look()
+                async with self._turn:
+                    busy = await self._evict()
+            except StoreError as error:
+                log.warning("failed to evict compiled packages", reason=str(error))
+                busy = set()
+            while busy and not self._cleanup_due.is_set():
+                await trio.sleep(self.limits.scan_interval)
+                if await trio.to_thread.run_sync(self.caches_in_use, busy) != busy:
+                    self.request_cleanup()
+            await self._cleanup_due.wait()
+
+    async def _evict(self) -> set[GoCache]:
+        """Apply the size limit, alarms, withdrawals and `build-cache off`. Return the caches that are busy."""
+        tidy = partial(
+            self._index.tidy,
+            self.limits.taken if self.is_on() else 0,
+            self.caches_in_use,
+            distrusted=set(self._disputes.distrusted),
+            withdrawn=self._withdrawn(),
+        )
+        return (await trio.to_thread.run_sync(tidy)).busy
+
+    def _withdrawn(self) -> set[str]:
+        return {module for mesh in self._meshes() for module in mesh.withdrawn_modules()}
+
+    def _may_download(self, build: Build, wanted: Wanted) -> bool:
+        """Report whether no alarm or withdrawal rules out the package.
+
+        Any module of the build may have inlined code of a withdrawn one, so that leaves only the standard library.
+        """
+        if any(word.node in self._disputes.distrusted for word in wanted.words):
+            return False
+        return wanted.compiled.module == STANDARD or build.modules.isdisjoint(self._withdrawn())
+
+    async def _evict_distrusted(self) -> None:
+        if await self._evict():
+            self.request_cleanup()
+
+    def _may_spend_power(self) -> bool:
+        """Report whether background compilation is worthwhile. It is not without a team, or while not uploading."""
+        return any(mesh.policy.gives and not mesh.policy.is_public for mesh in self._meshes())
+
+    async def _members(self) -> dict[str, Member]:
+        found: dict[str, Member] = {}
+        for mesh in self._meshes():
+            if not mesh.policy.is_public:
+                await mesh.zip_claims.settled()
+                for node in neighbours(mesh.links, mesh.peers.known):
+                    found.setdefault(node, Member(mesh, node, self.limits))
+        return found
+
+    async def _is_metered(self) -> bool:
+        policies = [mesh.policy for mesh in self._meshes()]
+        for policy in policies:
+            await policy.line_known.wait()
+        return any(policy.is_metered for policy in policies)
+
+    async def _prefetch(self, found: Taking) -> None:
+        """Download for a running build. This is speculative, so a metered connection is not used for it."""
+        if await self._is_metered():
+            return
+        while not await trio.to_thread.run_sync(found.build.cache.exists):  # noqa: ASYNC110 - `go` creates it
+            await trio.sleep(CACHE_POLL_INTERVAL)
+        await self._take(found)
+
+    async def _take(self, found: Taking, only: Collection[str] | None = None) -> None:
+        """Download what teammates have for the build. `only` restricts that to the packages with these names."""
+        build = found.build
+        in_thread, need, distrusted = trio.to_thread.run_sync, self._signers.need, self._disputes.distrusted
+        async with self._turn:
+            await self._disputes.look()
+            members = await self._members()
+            members = {node: members[node] for node in self._signers.counted(members) - distrusted}
+            said = await ask_all(members.values(), build, need)
+            found.words = [word for words in said.values() for word in words]
+            if not found.words:
+                return
+            if (reason := await in_thread(build.cache.why_not)) is not None:
+                raise UserError(f"cannot use the build cache {build.cache.directory}: {reason}")
+            wanted, differences = await in_thread(choose, said.values(), build, need)
+            wanted = [one for one in wanted if only is None or one.compiled.package in only]
+            for difference in differences:
+                self._tasks.start_soon(self._disputes.judge, difference, build.cache)
+            await in_thread(self._index.note_taken, build.cache, [one.words for one in wanted])
+            found.members = members
+            await found.run(wanted, partial(self._may_download, build))
+
+    async def _note_taken(self, found: Taking) -> None:
+        """An alarm or `build-cache off` may have tidied up while packages were still being written."""
+        await trio.to_thread.run_sync(self._index.note_taken, found.build.cache, [one.words for one in found.taken])
+
+    async def _learn(self, found: Taking, *, in_background: bool) -> None:
+        """Record the packages that may be signed, and compare them with what teammates have signed."""
+        build, in_thread = found.build, trio.to_thread.run_sync
+        listing = await build.listing(in_background=in_background and build in self._listed)
+        may_recompile = not in_background or self._may_spend_power()
+        own = await self._attester.select(build, listing, may_recompile=may_recompile, in_background=in_background)
+        taken = [one for one in listing.packages if one.is_taken]
+        before = await in_thread(self._index.said_of, [one.compiled.action for one in own])
+        await in_thread(self._index.note_own, build.cache, [*own, *taken], self.limits.own)
+        await self._disputes.compare([*before, *found.words], [one.compiled for one in own], build.cache)
+        if taken:
+            self._with_taken = build
+        last = listing.packages[-1].compiled if listing.packages and not listing.missing else None
+        self._listed[build] = trio.current_time(), last
+        log.info("indexed the compiled packages of a build", compiled_here=len(own), taken=len(taken))
+
+    async def _told(self, call: PeerRequest) -> None:
+        difference: WordsDiffer = call.message
+        nodes = {difference.first.node, difference.second.node}
+        if self.is_on() and self._signers.counted(nodes) == nodes:
+            await self._disputes.judge(difference, peer=call.peer)
+
+
+def _portable_results(build: Build, packages: Sequence[Package], cache: GoCache) -> list[Compiled]:
+    """Return the results for `packages` in `cache` that every honest machine must agree on. This blocks."""
+    checker, results = SourceChecker(build, cache), []
+    for package in packages:
+        if (entry := cache.entry(package.entry.action)) is not None:
+            compiled = evolve(package.compiled, output=entry.output, size=entry.size)
+            if checker.check(replace(package, compiled=compiled)) is Verdict.PORTABLE:
+                results.append(compiled)
+    return results

@@ -1,0 +1,103 @@
+"""Stands in for a node where none runs: the commands of `control/commands.py`, on its data directory."""
+
+from __future__ import annotations
+
+import json
+import os
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass
+from functools import cached_property
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Any
+from urllib.parse import unquote
+
+import trio
+
+from p2pmods.cli.client.context import load, opened_store
+from p2pmods.cli.client.control_api import NodeRefused
+from p2pmods.concurrency.supervision import Tasks, open_tasks
+from p2pmods.config.joined_swarms import read_own_swarms
+from p2pmods.config.privacy import Privacy
+from p2pmods.control.commands import COMMANDS, Asked, Swarms, Unknown
+from p2pmods.control.store_commands import StoreState
+from p2pmods.errors import P2pmodsError, UserError, leaves
+from p2pmods.fetch.local_files import HeldVersions
+from p2pmods.gocmd.settings import GoSettings
+from p2pmods.maintenance.disk_limit import limit_on
+from p2pmods.protocol.identity.key import node_id
+from p2pmods.store.datadir.identity_file import FILE_NAME, load_or_create
+from p2pmods.store.module_cache import ModuleCache
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from pathlib import Path
+
+
+@dataclass(frozen=True)
+class NodeAtRest:
+    """As RunningNode. The store is open only while a command works on it."""
+
+    data: Path
+
+    def get(self, path: str, query: Mapping[str, str] | None = None) -> Any:
+        return self._ask("GET", path, query or {}, None)
+
+    def post(self, path: str, body: object, *, deadline: float = 0.0) -> Any:
+        return self._ask("POST", path, {}, body)
+
+    def delete(self, path: str) -> Any:
+        return self._ask("DELETE", path, {}, None)
+
+    def _ask(self, method: str, path: str, query: Mapping[str, str], body: object) -> Any:
+        name, _, rest = path.partition("/")
+        asked = Asked(unquote(rest), query, json.dumps(body).encode())
+
+        async def answer() -> object:
+            with ExitStack() as opened:
+                async with open_tasks() as tasks:
+                    return await COMMANDS[method, name](_Directory(self.data, opened, tasks), asked)
+
+        try:
+            return trio.run(answer)
+        except BaseExceptionGroup as group:
+            error = next(leaves(group))
+            raise (NodeRefused(HTTPStatus.NOT_FOUND, str(error)) if isinstance(error, Unknown) else error) from None
+
+
+@dataclass(frozen=True)
+class _Directory:
+    data: Path
+    opened: ExitStack
+    tasks: Tasks
+
+    @cached_property
+    def held(self) -> StoreState:
+        """Where the settings cannot be read, what depends on them is not told."""
+        store, config = self.opened.enter_context(opened_store(self.data)), None
+        with suppress(UserError):
+            config = load({"data": str(self.data)}, show_notices=False)
+        cache = ModuleCache(config.module_cache) if config and config.module_cache else None
+        return StoreState(
+            store,
+            HeldVersions(store, cache),
+            is_public=lambda path: config is None or not config.no_sumdb.matches(path),
+            has_database=config is not None and config.sumdb is not None,
+            in_module_cache=lambda: None if cache is None else store.in_module_cache(),
+            is_scanned=lambda: config is not None,
+            limit=lambda: None if config is None else limit_on(config.disk_limit, self.data),
+            about=self._about,
+        )
+
+    @cached_property
+    def swarms(self) -> Swarms:
+        from p2pmods.node.swarms import SwarmsAtRest
+
+        read_own_swarms(self.data)  # a node goes on when that is damaged, a command says so
+        config = load({"data": str(self.data)}, show_notices=False)
+        return SwarmsAtRest(config, Privacy(config, GoSettings(os.environ)), self.tasks)
+
+    def _about(self) -> dict[str, Any]:
+        if (self.data / FILE_NAME).is_file():
+            with suppress(P2pmodsError):
+                return {"node_id": node_id(load_or_create(self.data, b""))}
+        return {}

@@ -1,0 +1,49 @@
+"""Warn when the running node is not the installed version, as happens after an upgrade without a restart."""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from p2pmods.cli.terminal.output import warn
+from p2pmods.config.secret_files import MAX_NODE_FILE, NODE_FILE
+from p2pmods.errors import UserError, printable
+from p2pmods.hints import hint
+from p2pmods.system.files import reading
+from p2pmods.version import installed_version, is_older
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+
+def warn_if_node_differs(data: Path) -> None:
+    """Print a warning if a node of another version runs on `data`. A current node costs no request."""
+    with suppress(OSError, ValueError, AttributeError, RecursionError, UserError):  # The command reports these.
+        if not (data / NODE_FILE).is_file():
+            return
+        with reading(data / NODE_FILE) as file:
+            running = str(json.loads(file.read(MAX_NODE_FILE)).get("version", "0.1.0"))
+        if running == installed_version():
+            return
+        from p2pmods.cli.client.control_api import (
+            find_node,  # Importing the HTTP client would slow down every command.
+        )
+
+        if find_node(data) is not None:
+            warn(f"{describe_mismatch(running)}\nhint: {restart_hint()}")
+
+
+def describe_mismatch(running: str) -> str:
+    """Say how the running node's version relates to the installed one."""
+    installed = installed_version()
+    relation = "a different version from"
+    if is_older(running, installed):
+        relation = "older than"
+    elif is_older(installed, running):
+        relation = "newer than"
+    return f"the running node ({printable(running, 40)}) is {relation} the installed program ({installed})"
+
+
+def restart_hint() -> str:
+    return f"stop the node with `{hint('stop')}`, then start it again"

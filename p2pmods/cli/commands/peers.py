@@ -1,0 +1,138 @@
+"""`p2pmods peers`, `offered`, `pause` and `resume`: the mesh of the running node."""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING, Any, Final
+
+from p2pmods.cli.client.context import data_directory
+from p2pmods.cli.client.control_api import find_node
+from p2pmods.cli.report.mesh import NOT_RUNNING, called, living, mesh_advice, mesh_rows, resume_hint, start_hint
+from p2pmods.cli.terminal.output import HINT, columns, hint_lines, plural, say, say_json, size, split_hint, table
+from p2pmods.errors import UserError, printable
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from pathlib import Path
+
+    from p2pmods.cli.client.control_api import RunningNode
+
+_STATES: Final = {
+    "alive": "online",
+    "leaf": "online",
+    "linked": "online",
+    "suspect": "unresponsive",
+    "dead": "offline",
+}
+
+
+def peers(data: Path | None, *, as_json: bool) -> None:
+    """Print the peers. Never starts a node."""
+    node = find_node(data_directory(data))
+    nothing = {"mesh": {"state": "off", "problem": NOT_RUNNING}, "peers": []}
+    report = nothing if node is None else node.get("peers")
+    if as_json:
+        say_json(report)
+        return
+    for line in human_peers(report, node.peer if node is not None else None, columns(sys.stdout)):
+        say(line)
+
+
+def human_peers(report: dict[str, Any], own: str | None, width: int | None = None) -> list[str]:
+    """`report` for a person. `own`: this node's address. A table wider than `width` columns is shortened."""
+    mesh, found = report["mesh"], report["peers"]
+    if mesh.get("problem") == NOT_RUNNING:
+        return ["p2pmods is not running.", *hint_lines(start_hint())]
+    lines, advice = table(mesh_rows(report, own)), hint_lines(*mesh_advice(report))
+    if not found:
+        return [*lines, *advice]
+    head = ("PEER", "STATE", "ADDRESS", "LATENCY", "SENT", "RECEIVED", "VERSION")
+    ordered = sorted(found, key=lambda peer: (peer not in living(found), peer["rtt_ms"] is None, peer["rtt_ms"]))
+    full, brief = ([head, *(_peer_row(peer, amount) for peer in ordered)] for amount in (_counts, _bytes))
+    layouts = table(full), table(brief), table(row[:-1] for row in brief)
+    rows = next((rows for rows in layouts if width is None or max(map(len, rows)) <= width), layouts[-1])
+    return [*lines, "", *rows, *advice]
+
+
+def _counts(counts: dict[str, int]) -> str:
+    return f"{size(counts['bytes'])} ({plural(counts['files'], 'file')})" if counts["bytes"] else "-"
+
+
+def _bytes(counts: dict[str, int]) -> str:
+    return size(counts["bytes"]) if counts["bytes"] else "-"
+
+
+def _peer_row(peer: dict[str, Any], amount: Callable[[dict[str, int]], str]) -> tuple[str, ...]:
+    return (
+        called(peer),
+        _STATES.get(peer["state"], printable(peer["state"])),
+        printable(peer["address"] or "-"),
+        "-" if peer["rtt_ms"] is None else f"{peer['rtt_ms']:.1f} ms",
+        amount(peer["given"]),
+        amount(peer["received"]),
+        printable(peer.get("version") or "-"),
+    )
+
+
+def offered(data: Path | None, *, as_json: bool) -> None:
+    """Print what peers can get from the running node. UserError when none runs."""
+    report = running(data).get("offered")
+    if as_json:
+        say_json(report)
+        return
+    for line in human_offered(report):
+        say(line)
+
+
+def human_offered(report: dict[str, Any]) -> list[str]:
+    """A line for each module version with its file kinds and bytes, then the total; or why nothing is offered."""
+    mesh, files = report["mesh"], report["files"]
+    if mesh["state"] == "off":
+        problem, advice = split_hint(mesh["problem"] or "")
+        return [f"Nothing is offered because peer sharing is off: {problem}.", *hint_lines(advice)]
+    if mesh["state"] == "paused":
+        return ["Nothing is offered because uploads are paused.", *hint_lines(resume_hint())]
+    if mesh.get("reluctance"):
+        return [f"Nothing is offered because uploads are suspended ({printable(mesh['reluctance'])})."]
+    database = printable(mesh["database"])
+    if not files:
+        return [f"Nothing is offered yet because no cached module has been verified against {database}."]
+    kinds: dict[tuple[str, str], list[str]] = {}
+    sizes: dict[tuple[str, str], int] = {}
+    for file in files:
+        module = (file["module"], file["version"])
+        kinds.setdefault(module, []).append(file["kind"])
+        sizes[module] = sizes.get(module, 0) + file["bytes"]
+    rows = [
+        (printable("@".join(module)), ", ".join(names).replace("mod", "go.mod"), size(sizes[module]))
+        for module, names in kinds.items()
+    ]
+    modules = sum("zip" in names for names in kinds.values())
+    others = len(kinds) - modules
+    bare = f" and the go.mod file{'s' * (others > 1)} of {plural(others, 'other version')}" if others else ""
+    total = f"{plural(modules, 'module')}{bare} ({size(report['bytes'])})"
+    return [*table([("MODULE", "FILES", "SIZE"), *rows]), "", f"Offering {total}, verified against {database}."]
+
+
+def pause(data: Path | None, *, paused: bool, as_json: bool) -> None:
+    """Pause or resume uploads. UserError when no node runs, or one without a mesh."""
+    mesh = running(data).post("pause", {"paused": paused})["mesh"]
+    if mesh["state"] == "off":
+        problem, advice = split_hint(mesh["problem"] or "")
+        failed = f"cannot {'pause' if paused else 'resume'} uploads while peer sharing is off: {problem}"
+        raise UserError(f"{failed}{HINT}{advice}" if advice else failed)
+    if as_json:
+        say_json({"mesh": mesh})
+    elif paused:
+        say("Uploads are paused until you resume them or restart the node. Downloads from peers continue.")
+        say(f"hint: {resume_hint()}")
+    else:
+        say("Uploads resumed.")
+
+
+def running(data: Path | None) -> RunningNode:
+    """The node that runs on `data`. Raises UserError."""
+    node = find_node(data_directory(data))
+    if node is None:
+        raise UserError(f"{NOT_RUNNING}{HINT}{start_hint()}")
+    return node

@@ -1,0 +1,78 @@
+"""What `p2pmods doctor` says of one thing."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from p2pmods.cli.terminal.output import HINT
+from p2pmods.errors import UserError
+from p2pmods.gocmd.env import go_env_reader
+from p2pmods.gocmd.settings import GoSettings
+from p2pmods.hints import quoted
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+_DEFAULTS: Final = {"GOPROXY": "direct", "GOSUMDB": "sum.golang.org"}
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """The result of one check. `cure` is None if it passed, else advice, or a bare shell command if `is_command`."""
+
+    name: str
+    text: str
+    cure: str | None
+    is_command: bool = False
+
+    @property
+    def advice(self) -> str | None:
+        """The text of the `hint:` line."""
+        return f"run `{self.cure}`" if self.is_command else self.cure
+
+
+def fine(name: str, text: str) -> Finding:
+    return Finding(name, text, None)
+
+
+def wrong(name: str, text: str, cure: str) -> Finding:
+    """Return a failed check. If `text` has a `hint:` line of its own, that replaces `cure`."""
+    problem, _, advice = text.partition(HINT)
+    return Finding(name, problem, advice or cure)
+
+
+def fixable(name: str, text: str, command: str) -> Finding:
+    """Return a failed check that one shell command fixes."""
+    return Finding(name, text, command, is_command=True)
+
+
+def set_go(name: str, value: str) -> str:
+    """What to type for a setting of go's, which may come from the shell."""
+    if os.environ.get(name) or os.environ.get("GOENV") == "off":
+        return f"export {name}={quoted(value)}"
+    return f"go env -w {name}={quoted(value)}"
+
+
+def reset_go(name: str, is_wrong: Callable[[str], object]) -> str:
+    """What to type so that a setting of go's is no more wrong, wherever it comes from.
+
+    go takes the shell's variable, else the user's file, else GOROOT/go.env, which a distribution may have changed.
+    `go env -u` changes the user's file alone, and a line there, even an empty one, goes before GOROOT/go.env.
+    """
+    steps = [f"unset {name}"] if os.environ.get(name) else []
+    environ = {key: value for key, value in os.environ.items() if key != name}
+    if is_wrong(_go_says(name, environ)):
+        if environ.get("GOENV") == "off":
+            steps.append("unset GOENV")
+        of_goroot = _go_says(name, {**environ, "GOENV": "off"})
+        steps.append(f"go env -w {name}={_DEFAULTS.get(name, '')}" if is_wrong(of_goroot) else f"go env -u {name}")
+    return "; ".join(steps)
+
+
+def _go_says(name: str, environ: Mapping[str, str]) -> str:
+    try:
+        return (go_env_reader([name], environ)() or {}).get(name, "")
+    except UserError:  # a version manager's `go` outside a project
+        return GoSettings(environ).get(name)

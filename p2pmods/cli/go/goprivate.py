@@ -1,0 +1,174 @@
+"""Add the private paths of joined swarms to go's GOPRIVATE, and take away exactly these again.
+
+Otherwise the first plain `go build` of somebody who was invited names them to the public proxy and database. What was
+added stands in DATA/go-private.json.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from p2pmods.cli.client.control_api import find_node
+from p2pmods.config.joined_swarms import read_own_swarms
+from p2pmods.config.private_lists import GO_NAMES
+from p2pmods.config.private_patterns import BY_NODE
+from p2pmods.config.secret_files import write_own
+from p2pmods.config.setup_record import read_setup_record
+from p2pmods.config.shared_paths import SharedPaths
+from p2pmods.config.swarm_patterns import without
+from p2pmods.errors import UserError, words
+from p2pmods.gocmd.env import find_go_itself, run_go
+from p2pmods.gocmd.settings import GoSettings, env_file
+from p2pmods.gomod.patterns import Patterns
+from p2pmods.hints import command_line, hint
+from p2pmods.system.files import reading
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from pathlib import Path
+
+FILE_NAME: Final = "go-private.json"
+MAX_FILE: Final = 1 << 20
+
+
+def shared_paths(data: Path) -> Patterns:
+    """The private paths of all joined swarms."""
+    return Patterns(SharedPaths(swarms=tuple(read_own_swarms(data).values())).patterns())
+
+
+def add_to_go(data: Path, patterns: Patterns, environ: Mapping[str, str]) -> list[str]:
+    """Add the patterns that go's settings do not have; returns a line for each thing that the user should know.
+
+    GONOPROXY and GONOSUMDB follow GOPRIVATE unless they are set. Without a go command nothing is done.
+    """
+    go = find_go_itself(environ) if patterns else None
+    if go is None:
+        return []
+    lines = [
+        line
+        for name in GO_NAMES
+        if environ.get(name) and (missing := without(patterns, Patterns(environ[name])))
+        for line in (
+            f"warning: the {name} variable in this shell overrides Go's settings",
+            f"hint: add {missing} to {name} in your shell",
+        )
+    ]
+    if env_file(environ) is None:
+        if not environ.get("GOPRIVATE"):
+            lines.append("warning: cannot update Go's settings because GOENV=off")
+            lines.append(f"hint: set GOPRIVATE={patterns} in your environment")
+        return lines
+    values, added = _values(environ), read_added(data)
+    wanted = {}
+    for name in GO_NAMES:
+        missing = without(patterns, Patterns(values[name]))
+        if name == "GONOPROXY":  # who has it leave out what GOPRIVATE names gets that from a company's proxy
+            missing = without(missing, Patterns(values["GOPRIVATE"]))
+        if (
+            not missing
+            or (name != "GOPRIVATE" and not values[name])
+            or (name == "GONOPROXY" and is_strict(data, environ))
+        ):
+            continue
+        wanted[name] = f"{values[name]},{missing}".lstrip(",")
+        added[name] = [*added.get(name, []), *str(missing).split(",")]
+    if wanted:
+        arguments = ["env", "-w", *(f"{name}={value}" for name, value in wanted.items())]
+        command = command_line("go", *arguments)
+        try:
+            write_own(data / FILE_NAME, added)
+            run_go(go, arguments, environ)
+        except (UserError, OSError) as error:
+            return [
+                *lines,
+                f"warning: failed to update Go's settings: {words(error)}",
+                f"hint: run `{command}` so that `go` does not send these paths to public servers",
+            ]
+        lines.append(f"Ran `{command}` so that `go` does not send these paths to public servers.")
+    return lines
+
+
+def remove_from_go(data: Path, still: Patterns, environ: Mapping[str, str]) -> list[str]:
+    """Take away what was added, except what `still` has: the patterns of the swarms that are left.
+
+    Returns lines as `add_to_go`.
+    """
+    added = read_added(data)
+    kept = {name: [one for one in patterns if still.matches(one)] for name, patterns in added.items()}
+    go = find_go_itself(environ) if added != kept else None
+    if go is None or env_file(environ) is None:
+        return []
+    values, lines = _values(environ), list[str]()
+    for name, patterns in added.items():
+        gone = set(patterns).difference(kept[name])
+        value = ",".join(one for one in values[name].split(",") if one not in gone)
+        if value == values[name]:
+            continue
+        arguments = ["env", "-w", f"{name}={value}"] if value else ["env", "-u", name]
+        command = command_line("go", *arguments)
+        try:
+            run_go(go, arguments, environ)
+        except UserError as error:
+            return [
+                *lines,
+                f"warning: failed to update Go's settings: {words(error)}",
+                f"hint: run `{command}` to remove the team's private patterns",
+            ]
+        lines.append(f"Ran `{command}` to remove the team's private patterns.")
+    with suppress(OSError):
+        write_own(data / FILE_NAME, kept)
+    return lines
+
+
+def route_private(data: Path, environ: Mapping[str, str], *, is_alone: bool) -> list[str]:
+    """Have go ask the node for private modules, as under `run`, or end that. Returns lines as `add_to_go`.
+
+    Only where the node `is_alone` in GOPROXY, a swarm shares some, and the node can see the logins and patterns of
+    go commands: macOS may hide them, and a node of an earlier version does not look. Raises UserError.
+    """
+    now = _values(environ)["GONOPROXY"]
+    wanted = BY_NODE if is_alone and shared_paths(data) and sys.platform != "darwin" else ""
+    if now == wanted or now not in ("", BY_NODE) or (go := find_go_itself(environ)) is None:
+        return []
+    if not wanted:
+        run_go(go, ["env", "-u", "GONOPROXY"], environ)
+        return ["Ran `go env -u GONOPROXY`, so `go` downloads private modules directly again."]
+    if (node := find_node(data)) is not None and "commands" not in node.get("status"):
+        return [
+            "warning: the running node is too old to serve private modules to the `go` command",
+            f"hint: restart the node, then run `{hint('setup --strict')}`",
+        ]
+    run_go(go, ["env", "-w", f"GONOPROXY={BY_NODE}"], environ)
+    return [
+        f"Set GONOPROXY={BY_NODE}, so `go` also requests private modules from the node.",
+        (
+            "hint: if you later change GOPROXY, first run `go env -u GONOPROXY`; "
+            "otherwise `go` sends private module paths to the new proxy"
+        ),
+    ]
+
+
+def _values(environ: Mapping[str, str]) -> dict[str, str]:
+    """GOPROXY and the three lists in go's files, which `go env -w` changes; variables do not count."""
+    names = ("GOPROXY", *GO_NAMES)
+    settings = GoSettings({name: value for name, value in environ.items() if name not in names})
+    return {name: settings.get(name) for name in names}
+
+
+def is_strict(data: Path, environ: Mapping[str, str]) -> bool:
+    """Whether go asks this node alone, which knows by itself what is private."""
+    record = read_setup_record(data)
+    return record is not None and record.strict and _values(environ)["GOPROXY"] == record.written
+
+
+def read_added(data: Path) -> dict[str, list[str]]:
+    """What was added; nothing when the file is damaged."""
+    try:
+        with reading(data / FILE_NAME) as file:
+            table = json.loads(file.read(MAX_FILE))
+        return {name: [str(one) for one in table.get(name, [])] for name in GO_NAMES}
+    except (OSError, ValueError, TypeError, AttributeError, RecursionError):
+        return {}

@@ -1,0 +1,180 @@
+"""Put a node in front of go's GOPROXY, and restore exactly what was there.
+
+Changes are made with `go env -w` and `go env -u`, and checked with `go env`.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import secrets
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from p2pmods.config.private_lists import GO_NAMES
+from p2pmods.config.private_patterns import BY_NODE
+from p2pmods.config.self_address import OwnAddresses, without_own
+from p2pmods.config.setup_record import FILE_NAME, SetupRecord
+from p2pmods.errors import MalformedData, UserError
+from p2pmods.gocmd.env import find_go, read_go_env, run_go
+from p2pmods.gomod.goproxy import format_goproxy, parse_goproxy, shown_goproxy
+from p2pmods.hints import command_line
+from p2pmods.system.files import reading
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from p2pmods.config import Config
+
+MAX_ENV_FILE: Final = 1 << 20
+_STRICT_TOKEN: Final = re.compile(r"/[0-9a-f]{32}(?=[,|]|\Z)")
+
+
+@dataclass(frozen=True, slots=True)
+class GoProxySetting:
+    """GOPROXY: `in_force` is what `go env` reports, and `file` holds all settings in Go's env file."""
+
+    go: Path
+    in_force: str
+    file: Mapping[str, str]
+
+    @property
+    def in_file(self) -> str | None:
+        """GOPROXY in the env file, or None if it is absent."""
+        return self.file.get("GOPROXY")
+
+
+def read_setting(environ: Mapping[str, str]) -> GoProxySetting:
+    """UserError without a go command, or with GOENV=off."""
+    go = find_go(environ)
+    if go is None:
+        raise UserError("cannot find the `go` command\nhint: install Go, or add it to PATH")
+    values = read_go_env(go, ["GOPROXY", "GOENV"], environ)
+    file = values.get("GOENV", "")
+    if file in ("", "off"):
+        raise UserError(
+            "cannot change Go's settings: GOENV is off\n"
+            "hint: unset GOENV, or add the node to the GOPROXY environment variable"
+        )
+    return GoProxySetting(go, values.get("GOPROXY", ""), read_env_file(Path(file)))
+
+
+def read_env_file(path: Path) -> dict[str, str]:
+    """go's env file as cmd/go reads it: NAME=value lines that begin with a capital letter, the last one wins."""
+    try:
+        with reading(path) as file:
+            text = file.read(MAX_ENV_FILE).decode("utf-8", "surrogateescape")
+    except FileNotFoundError:
+        return {}
+    except OSError as error:
+        raise UserError(f"cannot read Go's settings in {path}: {error.strerror}") from error
+    pairs = (line.removesuffix("\r").partition("=") for line in text.split("\n"))
+    return {name: value for name, equals, value in pairs if equals and "A" <= name[:1] <= "Z"}
+
+
+def plan(
+    setting: GoProxySetting, record: SetupRecord | None, urls: tuple[str, str], own: OwnAddresses, *, strict: bool
+) -> SetupRecord:
+    """What setup writes and records. A second setup keeps the value from before the first one for `--undo`.
+
+    `urls`: the node's bare URL, and the one that includes the API token, if one is set.
+    """
+    node, shared = urls
+    if record is not None and setting.in_file == record.written:
+        before, upstream = record.before, record.upstream
+    else:
+        before, upstream = _cleaned(setting.in_file, own), _cleaned(setting.in_force, own) or ""
+    if strict:
+        token = (record.token if record else None) or secrets.token_hex(16)
+        return SetupRecord(node, f"{node}/{token}", before, upstream, token)
+    return SetupRecord(node, f"{shared}|{upstream}" if upstream else shared, before, upstream, None)
+
+
+def _cleaned(value: str | None, own: OwnAddresses) -> str | None:
+    """`value` without this node's URLs; None if nothing else is left. Unchanged if it does not contain the node."""
+    if value is None or value == "":
+        return value
+    try:
+        kept, removed = without_own(parse_goproxy(value), own)
+    except MalformedData as error:
+        raise UserError(
+            f"invalid GOPROXY={shown_goproxy(value)}: {error.reason}\nhint: fix it with `go env -w GOPROXY=…`"
+        ) from error
+    if not removed:
+        return value
+    return format_goproxy(kept) if kept else None
+
+
+def value_to_restore(setting: GoProxySetting, record: SetupRecord | None, own: OwnAddresses) -> str | None:
+    """The value for go's env file without the node; None for no GOPROXY at all."""
+    if record is not None and setting.in_file == record.written:
+        return record.before
+    return _cleaned(setting.in_file, own)
+
+
+def go_arguments(value: str | None) -> list[str]:
+    """The arguments of go that write `value` to its env file, or (None) remove GOPROXY from it."""
+    return ["env", "-u", "GOPROXY"] if value is None else ["env", "-w", f"GOPROXY={value}"]
+
+
+def shown_value(value: str, config: Config) -> str:
+    """A GOPROXY without passwords, signatures, and the tokens that open this node where it wants one."""
+    shown = shown_goproxy(value)
+    if config.api_token:
+        shown = _STRICT_TOKEN.sub("/TOKEN", shown.replace(f"/{config.api_token}", "/TOKEN"))
+    return shown
+
+
+def shown_command(value: str | None, config: Config) -> str:
+    """The command of `go_arguments` as a line for people, without secrets."""
+    return command_line("go", *go_arguments(None if value is None else shown_value(value, config)))
+
+
+def private_settings_to_restore(
+    before: GoProxySetting, now: GoProxySetting, *, strict: bool
+) -> dict[str, str | None]:
+    """Return the private-path settings that undoing the setup must restore. None means that a setting was absent.
+
+    A strict setup also sets GONOPROXY when the user joins a team later, so it is listed even if it is still unset.
+    """
+    changed = {name: before.file.get(name) for name in GO_NAMES if before.file.get(name) != now.file.get(name)}
+    if changed.get("GONOPROXY") == BY_NODE:  # An earlier strict setup wrote this value, not the user.
+        del changed["GONOPROXY"]
+    if strict and now.file.get("GONOPROXY", "") in ("", BY_NODE):
+        changed["GONOPROXY"] = "" if before.file.get("GONOPROXY") == "" else None
+    return changed
+
+
+def restore_commands(values: Mapping[str, str | None]) -> list[list[str]]:
+    """Return the `go` commands that write these values to the env file and remove those that are None."""
+    removed = [name for name, value in values.items() if value is None]
+    written = [f"{name}={value}" for name, value in values.items() if value is not None]
+    return [["go", "env", flag, *words] for flag, words in (("-u", removed), ("-w", written)) if words]
+
+
+def way_back(record: SetupRecord, config: Config, private: Mapping[str, str | None]) -> str:
+    """Return the command line that undoes the setup without p2pmods, and where to find the secrets that it omits.
+
+    `private` is the result of `private_settings_to_restore`.
+    """
+    values = {"GOPROXY": record.before and shown_value(record.before, config), **private}
+    if os.name == "nt" and len(restore_commands(values)) > 1:
+        # cmd and Windows PowerShell share no command separator. An empty value means "unset" to `go`.
+        values = {name: value or "" for name, value in values.items()}
+    line = " && ".join(command_line(*command) for command in restore_commands(values))
+    if record.before is None or shown_value(record.before, config) == record.before:
+        return line
+    return f"{line}   (replace … with the credentials saved in {config.data / FILE_NAME})"
+
+
+def winning_variable(wanted: str, environ: Mapping[str, str]) -> str | None:
+    """The value of the environment variable GOPROXY if it would override `wanted` in go's env file."""
+    variable = environ.get("GOPROXY", "")
+    return variable if variable and variable != wanted else None
+
+
+def write(setting: GoProxySetting, value: str | None, environ: Mapping[str, str]) -> str:
+    """Write `value` to go's env file and return what `go env GOPROXY` then reports."""
+    run_go(setting.go, go_arguments(value), environ)
+    return read_go_env(setting.go, ["GOPROXY"], environ).get("GOPROXY", "")

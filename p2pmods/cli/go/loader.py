@@ -1,0 +1,237 @@
+"""Let the go command load packages as `go build` and `go test` do, without changing the project or the module cache.
+
+go writes to a scratch directory instead: it has a module cache of its own, and copies of go.mod, go.work and their
+sums if go may update them.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import shutil
+import subprocess
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from p2pmods.errors import InvalidPath, InvalidVersion, UserError, printable
+from p2pmods.gocmd.arguments import split_flag, split_goflags
+from p2pmods.gocmd.project import absolute_go_work, is_vendored, used_directories
+from p2pmods.gocmd.toolchain import newest
+from p2pmods.gomod.module import ModuleVersion, escape_path, escape_version
+from p2pmods.system.programs import invocation
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping, Sequence
+
+OLDEST_MAIN: Final = "1.21"  # the lowest `go` line for the go.mod of the scratch project
+DEADLINE: Final = 1800.0  # seconds; go may have to download and unpack hundreds of modules
+# One line for each package: `PATH VERSION` of its module, or `!PACKAGE "error"`.
+_MODULE: Final = "{{with .Replace}}{{.Path}} {{.Version}}{{else}}{{.Path}} {{.Version}}{{end}}"
+_FORMAT: Final = (
+    '{{if .Error}}!{{.ImportPath}} {{printf "%q" .Error.Err}}{{else}}{{with .Module}}{{if .Dir}}'
+    + _MODULE
+    + "{{end}}{{end}}{{end}}|"
+)
+_PROGRESS: Final = ("go: downloading ", "go: finding ", "go: found ", "go: added ", "go: upgraded ", "go: warning: ")
+_TOOLCHAINS: Final = "golang.org/toolchain@*"
+
+
+@dataclass(frozen=True, slots=True)
+class Loaded:
+    """The result: the number of packages, the module versions that contain them, and go's error lines (`complaints`).
+
+    `modules` excludes modules in a directory (the main module, vendored and replaced ones). `errors` are those of
+    single packages.
+    """
+
+    packages: int
+    modules: tuple[ModuleVersion, ...]
+    complaints: tuple[str, ...]
+    errors: tuple[str, ...] = ()
+
+    @property
+    def is_complete(self) -> bool:
+        return not self.complaints
+
+
+class GoLoader:
+    """Runs the command `go` with `proxy` as its only source, and `scratch` for everything that it writes."""
+
+    def __init__(self, go: Path, proxy: str, scratch: Path, environ: Mapping[str, str]) -> None:
+        self._go = go
+        self._scratch = scratch
+        self._proxy = proxy
+        self._environ = {
+            **environ,
+            "GOPROXY": proxy,
+            "GONOPROXY": "none",  # `proxy` serves private modules too
+            "GOVCS": "*:off",
+            "GOMODCACHE": str(scratch / "mod"),
+        }
+
+    def link_unpacked(self, module_cache: Path, modules: Iterable[ModuleVersion]) -> None:
+        """Link to the directories of these modules, and of toolchains, that `module_cache` has unpacked already.
+
+        go only reads them. This saves unpacking, which takes most of the time. Not on Windows, where few users may
+        create symbolic links.
+        """
+        if os.name == "nt":
+            return
+        for module in modules:
+            self._link_unpacked(module_cache, escape_path(module.path), escape_version(module.version))
+        for place in module_cache.glob(_TOOLCHAINS):
+            path, _, version = place.relative_to(module_cache).as_posix().partition("@")
+            self._link_unpacked(module_cache, path, version)
+
+    def _link_unpacked(self, module_cache: Path, path: str, version: str) -> None:
+        unpacked = f"{path}@{version}"
+        name = Path("cache", "download", path, "@v", f"{version}.ziphash")
+        hashed, mine = module_cache / name, self._scratch / "mod" / name
+        # As modfetch.DownloadDir: a directory is complete if there is a `.ziphash` and no `.partial`.
+        if hashed.with_suffix(".partial").exists() or not hashed.is_file() or not (module_cache / unpacked).is_dir():
+            return
+        link = self._scratch / "mod" / unpacked
+        with contextlib.suppress(OSError):
+            mine.parent.mkdir(parents=True, exist_ok=True)
+            link.parent.mkdir(parents=True, exist_ok=True)
+            shutil.copyfile(hashed, mine)
+            link.symlink_to((module_cache / unpacked).absolute(), target_is_directory=True)
+
+    def load_project(self, directory: Path, *, update: bool = False) -> Loaded:
+        """Load the packages of `directory` and below, their tests, and everything that these import.
+
+        With `update`, go also fetches modules missing in go.mod and go.sum, and all that `go mod tidy` needs.
+        """
+        settings = self._read_settings(directory)
+        work = settings.get("GOWORK", "")
+        if work not in ("", "off"):
+            changes, patterns = self._workspace(Path(work), directory)
+            return self._list(directory, ["-test", *patterns], changes)
+        copied = self._copied_go_mod(settings, directory, update=update)
+        loaded = self._list(directory, ["-test", *copied, "./..."], {})
+        if update and copied:  # last, as it may choose other versions
+            self._run(directory, ["mod", "tidy", "-e", *copied[1:]], {})
+        return loaded
+
+    def load_module(self, module: ModuleVersion, package: str) -> Loaded:
+        """Load the packages of `module`, or only `package` if that is not its root, as a new project would.
+
+        Only missing files and a missing `package` count as complaints, as packages of others may have errors.
+        """
+        project = self._scratch / "new"
+        project.mkdir(exist_ok=True)
+        (project / "go.mod").write_text("module p2pmods.invalid/new\n")
+        flags = split_goflags(self._read_settings(project).get("GOFLAGS", ""))
+        kept = [flag for flag in flags if split_flag(flag)[0] not in ("mod", "modfile")]
+        # Never empty: then the flags of `go env -w` would count.
+        changes = {"GOWORK": "off", "GOFLAGS": " ".join(f"'{flag}'" if " " in flag else flag for flag in kept) or " "}
+        asked = self._run(project, ["list", "-m", "-f", "{{.GoVersion}}", str(module)], changes)
+        if asked.returncode != 0:
+            return Loaded(0, (), _complaints(asked.stderr))
+        version = newest([OLDEST_MAIN, asked.stdout.decode("utf-8", "replace").strip()])
+        (project / "go.mod").write_text(
+            f"module p2pmods.invalid/new\n\ngo {version}\n\nrequire {module.path} {module.version}\n"
+        )
+        (project / "go.sum").unlink(missing_ok=True)
+        is_whole = package == module.path
+        loaded = self._list(project, ["-e", "-mod=mod", f"{package}/..." if is_whole else package], changes)
+        wanted = [
+            line
+            for line in loaded.errors
+            if self._proxy in line or (not is_whole and line.startswith(f"{package}: "))
+        ]
+        return replace(loaded, complaints=loaded.complaints + tuple(wanted))
+
+    def _workspace(self, work: Path, directory: Path) -> tuple[dict[str, str], list[str]]:
+        """Environment variables for a copy of the go.work, beside which go writes sums; and the package patterns."""
+        places = [place.resolve() for place in used_directories(work)]
+        here = directory.resolve()
+        below = [place for place in places if place.is_relative_to(here)]
+        patterns = ["./..."]
+        if below and not any(here.is_relative_to(place) for place in places):
+            patterns = [f"./{place.relative_to(here).as_posix()}/..." for place in below]
+        if is_vendored(work):
+            return {}, patterns  # go writes no sums then, and needs vendor/ beside the go.work
+        copy = self._scratch / "go.work"
+        copy.write_text(absolute_go_work(work), encoding="utf-8")
+        with contextlib.suppress(FileNotFoundError):
+            shutil.copyfile(work.with_name("go.work.sum"), copy.with_name("go.work.sum"))
+        return {"GOWORK": str(copy)}, patterns
+
+    def _copied_go_mod(self, settings: Mapping[str, str], directory: Path, *, update: bool) -> list[str]:
+        """Flags that make go write to a copy of go.mod; none if it would not write."""
+        flags = dict(map(split_flag, split_goflags(settings.get("GOFLAGS", ""))))
+        mode, named = flags.get("mod"), flags.get("modfile")
+        root = Path(settings.get("GOMOD", ""))
+        from_vendor = mode == "vendor" or (not mode and is_vendored(root))
+        if not root.is_file() or from_vendor or not (update or mode == "mod"):
+            return []
+        source = directory / named if named else root
+        copy = self._scratch / "go.mod"
+        try:
+            shutil.copyfile(source, copy)
+            shutil.copyfile(source.with_suffix(".sum"), copy.with_suffix(".sum"))
+        except FileNotFoundError:
+            pass
+        except OSError as error:
+            raise UserError(f"cannot read {source}: {error.strerror or error}") from error
+        return ["-mod=mod", f"-modfile={copy}"]
+
+    def _read_settings(self, directory: Path) -> dict[str, str]:
+        asked = self._run(directory, ["env", "-json", "GOMOD", "GOWORK", "GOFLAGS"], {"GOTOOLCHAIN": "local"})
+        try:
+            table = json.loads(asked.stdout)
+        except ValueError:
+            table = None
+        if asked.returncode != 0 or not isinstance(table, dict):
+            raise UserError("; ".join(_complaints(asked.stderr)))
+        return table
+
+    def _list(self, directory: Path, arguments: Sequence[str], changes: Mapping[str, str]) -> Loaded:
+        done = self._run(directory, ["list", "-deps", "-f", _FORMAT, *arguments], changes)
+        modules: dict[ModuleVersion, None] = {}
+        errors = []
+        lines = done.stdout.decode("utf-8", "replace").splitlines()
+        for line in dict.fromkeys(lines):
+            path, _, rest = line.removesuffix("|").partition(" ")
+            if path.startswith("!"):
+                errors.append(f"{path[1:]}: {printable(rest[1:-1], 500)}")
+            elif rest:
+                with contextlib.suppress(InvalidPath, InvalidVersion):
+                    modules[ModuleVersion(path, rest)] = None
+        complaints = _complaints(done.stderr) if done.returncode else ()
+        return Loaded(len(lines), tuple(modules), complaints, tuple(errors))
+
+    def _run(
+        self, directory: Path, arguments: Sequence[str], changes: Mapping[str, str]
+    ) -> subprocess.CompletedProcess[bytes]:
+        environ = {**self._environ, **changes, "PWD": str(directory.absolute())}
+        try:
+            return subprocess.run(
+                invocation([self._go, *arguments], environ),
+                cwd=directory,
+                env=environ,
+                stdin=subprocess.DEVNULL,
+                capture_output=True,
+                timeout=DEADLINE,
+                check=False,
+            )
+        except subprocess.TimeoutExpired as error:
+            raise UserError(f"`go {arguments[0]}` timed out after {DEADLINE:.0f} s") from error
+        except OSError as error:
+            raise UserError(f"cannot run {self._go}: {error.strerror or error}") from error
+
+
+def _complaints(stderr: bytes) -> tuple[str, ...]:
+    """The lines that go printed, without progress messages; an indented line is joined to the one before it."""
+    found: list[str] = []
+    for line in stderr.decode("utf-8", "replace").splitlines():
+        if line.startswith(_PROGRESS) or not line.strip():
+            continue
+        if line[0].isspace() and found:
+            found[-1] = f"{found[-1]} {printable(line.strip(), 500)}"
+        else:
+            found.append(printable(line.strip(), 500))
+    return tuple(found) or ("`go` failed without an error message",)

@@ -1,0 +1,125 @@
+"""A GOPROXY on loopback that serves only files already on this machine, and records which requests failed.
+
+It reads directories laid out like `$GOMODCACHE/cache/download`: the store, which a running node may be writing to,
+and the module cache. So its answers do not depend on a running node, and it makes no request itself.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import secrets
+import shutil
+import threading
+from http import HTTPStatus
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import unquote
+
+from p2pmods.api.routes import BadRoute, FileRoute, parse_route
+from p2pmods.system.files import reading
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+    from pathlib import Path
+
+    from p2pmods.gomod.module import FileKey
+
+IDLE: Final = 60.0  # seconds after which an idle connection is closed
+
+
+class LocalFiles:
+    """Looks for requested paths in `places`, in order. `given` and `lacked` are the found and missing module files.
+
+    `lacks_answers`: whether a list, a query, or a record of the checksum database was missing.
+    """
+
+    def __init__(self, places: Sequence[Path]) -> None:
+        self.places = tuple(places)
+        self.given: dict[FileKey, None] = {}
+        self.lacked: dict[FileKey, None] = {}
+        self.lacks_answers = False
+
+    def find(self, path: str) -> Path | None:
+        """The file for the percent-decoded request path (without its leading slash), or None."""
+        try:
+            route, _ = parse_route(path)
+        except BadRoute:
+            return None
+        parts = path.split("/")
+        if any(part in ("", ".", "..") or "\\" in part or "\0" in part for part in parts):
+            return None
+        found = next((file for place in self.places if (file := place.joinpath(*parts)).is_file()), None)
+        if isinstance(route, FileRoute):
+            (self.lacked if found is None else self.given)[route.key] = None
+        elif found is None:
+            self.lacks_answers = True
+        return found
+
+
+@contextlib.contextmanager
+def local_proxy(places: Sequence[Path]) -> Iterator[tuple[str, LocalFiles]]:
+    """Serve while the block runs. Yields the GOPROXY URL, with a secret token in it, and the requests' results."""
+    files = LocalFiles(places)
+    token = secrets.token_urlsafe(16)
+    server = _Server(("127.0.0.1", 0), _Handler)
+    server.files, server.token = files, token
+    thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.05}, daemon=True)
+    thread.start()
+    try:
+        yield f"http://127.0.0.1:{server.server_address[1]}/{token}", files
+    finally:
+        server.shutdown()
+        server.server_close()
+        thread.join()
+
+
+class _Server(ThreadingHTTPServer):
+    daemon_threads = True
+    block_on_close = False
+    request_queue_size = 128
+    files: LocalFiles
+    token: str
+
+    def handle_error(self, request: Any, client_address: Any) -> None:
+        """Print nothing, as go closes connections that it no longer needs."""
+
+
+class _Handler(BaseHTTPRequestHandler):
+    server: _Server
+    protocol_version = "HTTP/1.1"
+    timeout = IDLE
+    disable_nagle_algorithm = True
+
+    def do_GET(self) -> None:
+        token, _, path = unquote(self.path).removeprefix("/").partition("/")
+        if not secrets.compare_digest(token.encode(), self.server.token.encode()):
+            self._answer(HTTPStatus.NOT_FOUND, b"")
+        elif path.startswith("sumdb/") and path.endswith("/supported"):
+            self._answer(HTTPStatus.OK, b"")  # else go would ask the database itself
+        elif (found := self.server.files.find(path)) is None:
+            self._answer(HTTPStatus.NOT_FOUND, b"not on this machine\n")
+        else:
+            self._give(found)
+
+    def _answer(self, status: HTTPStatus, body: bytes) -> None:
+        self.send_response(status)
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+    def _give(self, path: Path) -> None:
+        try:
+            file = reading(path)
+        except OSError:
+            self._answer(HTTPStatus.NOT_FOUND, b"cannot be read\n")
+            return
+        with file:
+            length = file.seek(0, 2)
+            file.seek(0)
+            self.send_response(HTTPStatus.OK)
+            self.send_header("Content-Length", str(length))
+            self.end_headers()
+            shutil.copyfileobj(file, self.wfile, 1 << 20)
+
+    def log_message(self, format: str, *args: Any) -> None:  # noqa: A002 - the name of the base class
+        """Print nothing on the command's terminal."""

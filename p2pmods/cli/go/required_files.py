@@ -1,0 +1,97 @@
+"""Work out from go.sum and go.mod which module files, and which toolchain, a build needs."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING
+
+from p2pmods.errors import InvalidPath, InvalidVersion, UserError
+from p2pmods.gocmd.project import GoFiles, load_go_mod
+from p2pmods.gocmd.settings import GoSettings
+from p2pmods.gocmd.toolchain import LocalGo, local_go, needed_toolchain, no_go, toolchain_module
+from p2pmods.gomod.module import FileKey, FileKind
+from p2pmods.system.programs import look_path
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from pathlib import Path
+
+    from p2pmods.gomod.h1 import GoSum
+    from p2pmods.gomod.modfile import ModFile
+
+
+@dataclass(frozen=True, slots=True)
+class Needs:
+    """`files` are those in go.sum; `toolchain` is the name of one that go would have to download, or None."""
+
+    files: tuple[FileKey, ...]
+    toolchain: str | None
+    toolchain_file: FileKey | None
+
+    @property
+    def all(self) -> tuple[FileKey, ...]:
+        return self.files if self.toolchain_file is None else (*self.files, self.toolchain_file)
+
+
+def no_project(directory: Path) -> UserError:
+    """Return the error for a directory that belongs to no Go project."""
+    return UserError(
+        f"no go.mod or go.sum found in {directory.absolute()} or any parent directory"
+        "\nhint: run this command in a Go project, or pass the project's directory"
+    )
+
+
+def needs_of(files: GoFiles, environ: Mapping[str, str]) -> Needs:
+    """The files of every go.sum line, and the toolchain; only the latter if vendor/ has the modules.
+
+    UserError when a go.mod requires modules that no go.sum lists.
+    """
+    project = files.read()
+    mods, sums, required = project.mods, project.sums, project.required
+    name, file = toolchain_of(files, mods, environ)
+    if files.is_vendored:
+        return Needs((), name, file)
+    keys = listed_files(sums)
+    if not keys and required:
+        raise UserError(f"{files.root} has dependencies but no go.sum\nhint: run `go mod tidy` first")
+    unlisted = next((str(module) for module in required if sums.mod_h1(module) is None), None)
+    unlisted = next((f"{path}@{query}" for mod in mods for path, query in mod.queries), unlisted)
+    if unlisted is not None:
+        raise UserError(f"{files.root}: missing go.sum entry for {unlisted}\nhint: run `go mod tidy` first")
+    return Needs(tuple(keys), name, file)
+
+
+def listed_files(sums: GoSum) -> list[FileKey]:
+    """The files with a hash in go.sum."""
+    keys = []
+    for module, has_zip in sums.modules:
+        if sums.mod_h1(module) is not None:
+            keys.append(FileKey(module, FileKind.MOD))
+        if has_zip:
+            keys.append(FileKey(module, FileKind.ZIP))
+    return keys
+
+
+def toolchain_of(
+    files: GoFiles, mods: list[ModFile], environ: Mapping[str, str]
+) -> tuple[str | None, FileKey | None]:
+    """The toolchain that go would have to download for these main modules, and its zip."""
+    if files.work is not None:  # in a workspace only the toolchain line of go.work counts
+        mods = [load_go_mod(files.work), *(replace(mod, toolchain=None) for mod in mods)]
+    local = go_of_machine(environ)
+    name = needed_toolchain(mods, local, GoSettings(environ).get("GOTOOLCHAIN"))
+    if name is None or look_path(name, environ):
+        return None, None
+    try:
+        return name, FileKey(toolchain_module(name, local), FileKind.ZIP)
+    except (InvalidPath, InvalidVersion) as error:
+        raise UserError(f"invalid toolchain {name}: {error}") from error
+
+
+def go_of_machine(environ: Mapping[str, str]) -> LocalGo:
+    """The go command that `environ` finds, or else `no_go()`."""
+    from p2pmods.gocmd.env import find_go, read_go_env
+
+    go = find_go(environ)
+    return no_go() if go is None else local_go(read_go_env(go, ["GOVERSION", "GOHOSTOS", "GOHOSTARCH"], os.environ))

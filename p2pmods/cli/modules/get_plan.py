@@ -1,0 +1,221 @@
+"""Turn the targets of `p2pmods get`, as a person types them, into files to fetch and version queries to resolve."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from p2pmods.cli.go.required_files import no_project, toolchain_of
+from p2pmods.cli.modules.targets import LATEST, split_target
+from p2pmods.errors import InvalidPath, InvalidVersion, UsageError, printable
+from p2pmods.gocmd.project import find_go_files, load_go_mod, read_sums
+from p2pmods.gocmd.settings import GoSettings
+from p2pmods.gomod.latest_version import is_of_list
+from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion, escape_path, escape_version
+from p2pmods.gomod.paths import check_path, paths_above, split_path_version
+from p2pmods.gomod.semver import canonical
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Mapping
+    from collections.abc import Set as AbstractSet
+
+    from p2pmods.gomod.h1 import GoSum
+    from p2pmods.gomod.modfile import ModFile
+
+ALL_KINDS = frozenset(FileKind)
+
+
+@dataclass(frozen=True, slots=True)
+class Query:
+    """A module path with a version query to resolve: `latest`, a range, a branch, a tag, the start of a commit hash.
+
+    What a person typed (`is_typed`) may be the path of a package; what a go.mod requires is that of a module.
+    """
+
+    path: str
+    query: str
+    is_typed: bool = True
+
+    def __str__(self) -> str:
+        return f"{self.path}@{self.query}"
+
+    @property
+    def list_path(self) -> str:
+        """The request path of the module's list."""
+        return f"{escape_path(self.path)}/@v/list"
+
+    @property
+    def url_path(self) -> str:
+        """The request path of the query itself."""
+        escaped = escape_path(self.path)
+        return f"{escaped}/@latest" if self.is_latest else f"{escaped}/@v/{escape_version(self.query)}.info"
+
+    @property
+    def is_latest(self) -> bool:
+        return self.query == LATEST
+
+    def parents(self) -> Iterator[Query]:
+        """The same query for each parent path, as `path` may be a package within a module."""
+        for path in paths_above(self.path) if self.is_typed else ():
+            yield Query(path, self.query)
+
+
+@dataclass(slots=True)
+class GetPlan:
+    """Files to fetch, in order, and queries to resolve first.
+
+    `named` maps the modules that were typed to the import path that was typed; `dropped` are files of those that
+    turned out to be packages. `optional` are files that a build may not need: lines of a project's go.sum, and
+    requirements in the go.mod of a module. `projects` are directories for go to load; True if go.sum lists all
+    required modules. `sums` are go.sum files, by the first of each project.
+    """
+
+    files: dict[FileKey, None] = field(default_factory=dict)
+    optional: set[FileKey] = field(default_factory=set)
+    queries: list[Query] = field(default_factory=list)
+    named: dict[ModuleVersion, str] = field(default_factory=dict)
+    dropped: set[str] = field(default_factory=set)
+    projects: dict[Path, bool] = field(default_factory=dict)
+    sums: dict[Path, GoSum] = field(default_factory=dict)
+
+    def add(
+        self, module: ModuleVersion, kinds: AbstractSet[FileKind] = ALL_KINDS, *, optional: bool = False
+    ) -> list[FileKey]:
+        """Add these files of `module`; returns the new ones."""
+        keys = [FileKey(module, kind) for kind in FileKind if kind in kinds]
+        new = [key for key in keys if key not in self.files]
+        if optional:
+            self.optional.update(new)
+        else:
+            self.optional.difference_update(keys)
+        self.files.update(dict.fromkeys(keys))
+        return new
+
+    def name(self, module: ModuleVersion, path: str) -> list[FileKey]:
+        """Add `module`, which contains the import path `path` that was typed."""
+        self.named[module] = path
+        return self.add(module)
+
+    def drop(self, module: ModuleVersion) -> None:
+        """Remove a named module that does not exist."""
+        del self.named[module]
+        for key in [FileKey(module, kind) for kind in FileKind]:
+            self.files.pop(key, None)
+            self.dropped.add(str(key))
+
+    @property
+    def modules(self) -> list[ModuleVersion]:
+        """The module versions of all files, without duplicates."""
+        return list(dict.fromkeys(key.module for key in self.files))
+
+
+def plan_targets(targets: Iterable[str]) -> GetPlan:
+    """The plan for all targets. UsageError for an invalid target, UserError for a file that cannot be read."""
+    plan = GetPlan()
+    for target in targets:
+        path = Path(target)
+        if target == "all" or (target.endswith("...") and _is_directory(_above(target))):
+            _add_directory(plan, _above(target), os.environ)
+        elif _is_directory(path):
+            _add_directory(plan, path, os.environ)
+        elif path.name == "go.work":
+            _add_directory(plan, path.parent, {**os.environ, "GOWORK": str(path.absolute())}, is_project=False)
+        elif path.suffix == ".mod":
+            _add_go_mod(plan, path)
+        elif path.suffix == ".sum":
+            _add_go_sum(plan, path, read_sums([path]))
+        else:
+            _add_module(plan, target)
+    return plan
+
+
+def _is_directory(path: Path) -> bool:
+    try:
+        return path.is_dir()
+    except OSError:  # a name too long for a file, say
+        return False
+
+
+def _above(pattern: str) -> Path:
+    """The directory of `./...`."""
+    return Path(pattern.removesuffix("...") if pattern != "all" else ".")
+
+
+def _add_module(plan: GetPlan, target: str) -> None:
+    path, version = split_target(target)
+    if not path or not version or "." not in path.partition("/")[0].strip("."):
+        raise UsageError(
+            f"invalid target {printable(target)!r}\nhint: specify a module or package (optionally with @VERSION), "
+            "a go.mod or go.sum file, or a project directory"
+        )
+    try:
+        module = ModuleVersion(path, version)
+    except InvalidPath as error:
+        raise UsageError(str(error)) from error
+    except InvalidVersion as error:
+        # A full version that this path cannot have: v2.1.0 of a path without /v2 may be +incompatible, or the path
+        # that of a package in a module with /v2.
+        if canonical(version) == version and split_path_version(path) != (path, ""):
+            raise UsageError(str(error)) from error
+        _add_query(plan, Query(path, version))
+    else:
+        plan.name(module, path)
+
+
+def _add_query(plan: GetPlan, query: Query) -> None:
+    try:
+        check_path(query.path)
+        _ = query.list_path if is_of_list(query.query) else query.url_path
+    except (InvalidPath, InvalidVersion) as error:
+        raise UsageError(str(error)) from error
+    plan.queries.append(query)
+
+
+def _add_directory(plan: GetPlan, directory: Path, environ: Mapping[str, str], *, is_project: bool = True) -> None:
+    """Add what go.sum lists, the `.info` of every zip (`go mod download` requests it), and the toolchain."""
+    files = find_go_files(directory, environ)
+    if files is None:
+        raise no_project(directory)
+    project = files.read()
+    mods, sums, required = project.mods, project.sums, project.required
+    if files.sums:
+        _add_go_sum(plan, files.sums[0], sums, optional=is_project and bool(mods))
+    has_queries = _add_queries(plan, mods)
+    if not files.sums:
+        _add_all(plan, required)
+    if mods and is_project:
+        is_other = "-modfile" in GoSettings(environ).get("GOFLAGS")
+        # Without a requirement it may be new: only go finds what the code imports.
+        is_listed = bool(required) and not is_other and all(sums.zip_h1(module) is not None for module in required)
+        plan.projects[directory] = is_listed and not has_queries
+    _, toolchain = toolchain_of(files, mods, environ)
+    if toolchain is not None:
+        plan.files[toolchain] = None
+
+
+def _add_go_mod(plan: GetPlan, path: Path) -> None:
+    mod = load_go_mod(path)
+    _add_all(plan, mod.required)
+    _add_queries(plan, [mod])
+
+
+def _add_queries(plan: GetPlan, mods: Iterable[ModFile]) -> bool:
+    """Add what these go.mod files name without a version; False when there is nothing."""
+    found = dict.fromkeys(named for mod in mods for named in mod.queries)
+    for path, query in found:
+        _add_query(plan, Query(path, LATEST if query == "upgrade" else query, is_typed=False))
+    return bool(found)
+
+
+def _add_all(plan: GetPlan, modules: Iterable[ModuleVersion]) -> None:
+    for module in modules:
+        plan.add(module)
+
+
+def _add_go_sum(plan: GetPlan, path: Path, sums: GoSum, *, optional: bool = False) -> None:
+    """Add the files of every line: a zip with its go.mod and `.info`, or a go.mod alone."""
+    plan.sums[path] = sums
+    for module, has_zip in sums.modules:
+        plan.add(module, ALL_KINDS if has_zip else {FileKind.MOD}, optional=optional)

@@ -1,0 +1,125 @@
+"""Describe failed downloads: what is missing, what each source answered, and what to do about it.
+
+The failures have the form of `missing` in a session's report. Only `name` and `reason` are required.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Any, Final
+
+from p2pmods.cli.terminal.output import HINT, FailureLine, plural
+from p2pmods.errors import printable
+from p2pmods.hints import hint, quoted
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    Failure = Mapping[str, Any]
+
+MAX_CAUSES: Final = 6  # distinct causes that a report explains
+MAX_SOURCES: Final = 5  # sources listed for one cause
+MAX_NAMES: Final = 5  # further modules named for one cause
+_FILES: Final = (".zip", ".mod", ".info")
+_LIST: Final = "/@v/list"
+_RECORD: Final = "sumdb lookup/"
+_CACHE_MISSES: Final = ("not cached", "not there")  # The second comes from older nodes.
+_DURATION: Final = re.compile(r"\b[0-9.]+ (?:s|min)\b")  # "next attempt in 4 s" differs between equal failures
+_DENIED: Final = re.compile(r"\b(?:401|403|451) [A-Z]")  # an upstream's HTTP status
+
+
+def failure_lines(
+    failures: Sequence[Failure], *, action: str = "download", limit: int = MAX_CAUSES, is_offline: bool = False
+) -> list[str]:
+    """Return the lines of the report. Modules that failed for the same cause share one entry."""
+    groups: dict[tuple[str, ...], list[Failure]] = {}
+    for failure in _one_per_module(failures):
+        key = tuple(_DURATION.sub("", text) for text in (_cause(failure), *_answers(failure)))
+        groups.setdefault(key, []).append(failure)
+    lines: list[str] = []
+    for first, *others in list(groups.values())[:limit]:
+        cause, answers = _cause(first), _answers(first)
+        verb = f"cannot {action} " if "@" in first["name"] or "verdict" in first else ""
+        lines.append(FailureLine(f"p2pmods: {verb}{display_name(first['name'])}: {cause}"))
+        lines += [f"  {answer}" for answer in answers[:MAX_SOURCES]]
+        if len(answers) > MAX_SOURCES:
+            lines.append(f"  … and {plural(len(answers) - MAX_SOURCES, 'more source')}")
+        if others:
+            more = f" and {len(others) - MAX_NAMES:,} more" if len(others) > MAX_NAMES else ""
+            names = ", ".join(display_name(other["name"]) for other in others[:MAX_NAMES])
+            lines.append(f"  same error for {names}{more}")
+    if hidden := sum(map(len, list(groups.values())[limit:])):
+        lines.append(f"p2pmods: … and {plural(hidden, 'more failure')}")
+    return lines + [f"hint: {advice}" for advice in _advice(failures, is_offline=is_offline)]
+
+
+def missing_text(failures: Sequence[Failure]) -> str:
+    """Return the short form for a table cell: `missing example.com/m@v1.0.0: not found (and 2 more)`."""
+    first, *others = _one_per_module(failures)
+    more = f" (and {len(others):,} more)" if others else ""
+    return f"missing {display_name(first['name'])}: {_cause(first)}{more}"
+
+
+def display_name(name: str) -> str:
+    """Return the name of a request as people know it. A go.mod file is spelled as in go.sum."""
+    name = printable(name, 500)
+    if name.startswith(_RECORD):
+        return f"the checksum record of {name.removeprefix(_RECORD)}"
+    if name.endswith(_LIST):
+        return f"the version list of {name.removesuffix(_LIST)}"
+    return f"{_module_of(name)}/go.mod" if name.endswith(".mod") else _module_of(name)
+
+
+def _one_per_module(failures: Sequence[Failure]) -> list[Failure]:
+    """Keep one failure for each module version, the most relevant first.
+
+    Zips and go.mod files come first, because a build needs them. Among the rest the longest name comes first,
+    because an older node also lists the path prefixes that `go` probed.
+    """
+
+    def rank(failure: Failure) -> tuple[int, int]:
+        name = failure["name"]
+        return (0, 0) if name.endswith(".zip") else (1, 0) if name.endswith(".mod") else (2, -len(name))
+
+    chosen: dict[str, Failure] = {}
+    for failure in sorted(failures, key=rank):
+        chosen.setdefault(_module_of(failure["name"]), failure)
+    return list(chosen.values())
+
+
+def _module_of(name: str) -> str:
+    """Return the module version that a file or a checksum record belongs to."""
+    suffix = next((suffix for suffix in _FILES if name.endswith(suffix)), "")
+    return name.removesuffix(suffix).removeprefix(_RECORD)
+
+
+def _cause(failure: Failure) -> str:
+    reason = failure["reason"].partition(HINT)[0].removeprefix(f"{failure['name']}: ")
+    return printable(reason, 1000)
+
+
+def _answers(failure: Failure) -> list[str]:
+    """Return each source's answer. A miss in Go's module cache is left out, because it is the normal case."""
+    tried = failure.get("tried", ())
+    return [
+        f"{printable(source)}: {printable(reason, 500)}" for source, reason in tried if reason not in _CACHE_MISSES
+    ]
+
+
+def _advice(failures: Sequence[Failure], *, is_offline: bool) -> list[str]:
+    """Return the advice that came with the failures, or else general advice for the first one."""
+    given = (failure.get("advice") or failure["reason"].partition(HINT)[2] for failure in failures)
+    specific = dict.fromkeys(printable(advice.removeprefix("hint: "), 500) for advice in given if advice)
+    first = next((failure for failure in _one_per_module(failures) if "verdict" in failure), None)
+    if specific or first is None:
+        return list(specific)[:MAX_CAUSES]
+    if any(map(_DENIED.search, _answers(first))):
+        return ["check the module path and version, and that the upstream allows you to download it"]
+    if first["verdict"] == "refused" and first["name"].endswith(_FILES):
+        module = quoted(printable(_module_of(first["name"]), 500))
+        return [f"run `{hint(f'why {module}')}` for details"]
+    if is_offline:
+        return ["turn off offline mode (`--offline` or the `offline` setting) and try again"]
+    if first["verdict"] == "not found":
+        return ["check the module path and version, and that GOPRIVATE matches the module if it is private"]
+    return [f"check your network connection, or run `{hint('doctor')}`"]

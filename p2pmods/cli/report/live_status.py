@@ -1,0 +1,68 @@
+"""The status line that `up` keeps current on a terminal."""
+
+from __future__ import annotations
+
+import shutil
+import sys
+from typing import TYPE_CHECKING, Any, Final
+
+import trio
+
+from p2pmods.cli.report.mesh import living, names_of, seed_text
+from p2pmods.cli.terminal.output import held_text, plural, reached, size
+from p2pmods.hints import hint
+from p2pmods.logs import CLEAR_LINE, UnfailingStream
+
+if TYPE_CHECKING:
+    from p2pmods.node import Node
+
+EVERY: Final = 1.0  # seconds between updates
+COUNTING: Final = 0.1  # largest share of time spent on counting what is held
+SEPARATOR: Final = " · "
+
+
+async def show_live(node: Node) -> None:
+    """Rewrite the last line of stderr until cancelled, then clear it."""
+    last = ""
+    stderr = UnfailingStream(sys.stderr)
+    try:
+        while True:
+            began = trio.current_time()
+            await node.commands.count_held()
+            pause = max(EVERY, (trio.current_time() - began) / COUNTING)
+            line = status_line(node.commands.status(), shutil.get_terminal_size().columns - 1)
+            if line != last:
+                stderr.write(f"{CLEAR_LINE}{line}")
+                stderr.flush()
+                last = line
+            await trio.sleep(pause)
+    finally:
+        stderr.write(CLEAR_LINE)
+        stderr.flush()
+
+
+def status_line(status: dict[str, Any], width: int | None = None) -> str:
+    """The most important part comes first; parts that do not fit into `width` columns are left out."""
+    held, traffic, mesh = status["held"], status["traffic"], status["mesh"]
+    served = sum(kind["bytes"] for kind in traffic.values())
+    outside = sum(traffic.get(kind, {}).get("bytes", 0) for kind in ("upstream", "vcs"))
+    parts = []
+    if status["alarms"]:
+        parts.append(f"{plural(len(status['alarms']), 'ALARM', 'ALARMS')} (run `{hint('alarms')}`)")
+    parts.append("peer sharing off" if mesh["state"] == "off" else plural(len(living(status["peers"])), "peer"))
+    if mesh["state"] == "paused":
+        parts.append("uploads paused")
+    parts.append(held_text(held))
+    parts.append(f"upstream {reached(status['upstream'])}")
+    parts.append(f"{size(served)} served ({size(outside)} from upstream)")
+    if seed := mesh.get("seed"):
+        parts.append(f"seed: {seed_text(seed)}")
+    if held["unproven"]:
+        parts.append(plural(held["unproven"], "unverified file"))
+    if names := names_of(living(status["peers"])):
+        parts.append(f"online: {names}")
+    line = parts[0]
+    for part in parts[1:]:
+        if width is None or len(line) + len(SEPARATOR) + len(part) <= width:
+            line += SEPARATOR + part
+    return line[:width]

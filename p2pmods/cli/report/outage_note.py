@@ -1,0 +1,40 @@
+"""Says once, while a command works, that there is no network and who is asked instead."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+import threading
+from typing import TYPE_CHECKING
+
+from p2pmods.cli.terminal.output import note
+from p2pmods.cli.terminal.progress import EVERY
+from p2pmods.errors import UserError, printable
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from p2pmods.cli.client.sessions import ProxySession
+
+
+@contextlib.contextmanager
+def outage_noted(session: ProxySession) -> Iterator[None]:
+    """Print the node's line about an outage as soon as it notices one during the block."""
+    from p2pmods.logs import CLEAR_LINE, may_rewrite_lines
+
+    ended = threading.Event()
+
+    def look() -> None:
+        with contextlib.suppress(UserError):  # a node that is gone
+            while not ended.wait(EVERY):
+                if text := session.progress().get("outage"):  # a node of an earlier version has none
+                    if may_rewrite_lines():
+                        sys.stderr.write(CLEAR_LINE)
+                    note(f"p2pmods: {printable(text)}")
+                    return
+
+    threading.Thread(target=look, name="outage", daemon=True).start()
+    try:
+        yield
+    finally:
+        ended.set()

@@ -1,0 +1,131 @@
+"""The summary that `run` and `get` print at the end: where the modules came from, or what is missing."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from p2pmods.cli.report.failures import failure_lines, missing_text
+from p2pmods.cli.signals import ALL_END_SIGNALS
+from p2pmods.cli.terminal.module_counts import joined
+from p2pmods.cli.terminal.output import FailureLine, duration, plural, size
+from p2pmods.errors import printable
+
+__all__ = ["last_lines", "missing_text", "origins", "summary"]
+
+# The source kinds of a report and their names, in display order.
+_SOURCES: Final = (
+    (("peer",), "peers"),
+    (("store", "module-cache"), "the local cache"),
+    (("upstream",), "upstream"),
+    (("vcs",), "version control"),
+)
+_FROM_OUTSIDE: Final = tuple(128 + number for number in ALL_END_SIGNALS)
+MAX_HELD_BACK: Final = 5  # versions named that were too young
+
+
+def last_lines(
+    report: dict[str, Any], status: int = 0, *, fresh: bool = False, is_offline: bool = False
+) -> list[str]:
+    """Return the lines to print after a command exits with `status`. `fresh` says that its module cache was empty."""
+    held_back = held_back_text(report)
+    lines = [f"p2pmods: {held_back}"] if held_back else []
+    came = summary(report, report.get("waited_s"))  # compiling takes longer, and is not our doing
+    if status == 0:
+        advice = "" if fresh else " (to ignore Go's module cache, add `--fresh`)"
+        return [*lines, f"p2pmods: {came or f'no modules downloaded{advice}'}"]
+    if status in _FROM_OUTSIDE:
+        text = f"interrupted after downloading {came}" if came else "interrupted, no modules downloaded"
+    elif report["missing"]:
+        return [*lines, *failure_lines(_missing(report), is_offline=is_offline)]
+    elif came:
+        text = f"the command failed, but its downloads succeeded: {came}"
+    else:
+        text = "the command failed (no download errors)"
+    return [*lines, FailureLine(f"p2pmods: {text}")]
+
+
+def _missing(report: dict[str, Any]) -> list[dict[str, Any]]:
+    """Return the report's failures. An older node also lists some of the path prefixes that `go` probed."""
+    from p2pmods.fetch.prefix_probes import find_probes
+
+    missing = report["missing"]
+    probes = set() if "zips" in report else find_probes({one["name"]: one["reason"] for one in missing}, ())
+    return [one for one in missing if one["name"] not in probes] or missing
+
+
+def summary(report: dict[str, Any], seconds: float | None = None) -> str:
+    """`228 modules: 201 from 3 peers, 27 from upstream (181 MB, 9 s), all verified`; "" without any.
+
+    `seconds`: what they took, if not the whole time of the session.
+    """
+    if not _counted(report)[0]["count"]:
+        return ""
+    took = duration(report["elapsed_s"] if seconds is None else seconds)
+    return f"{origins(report)} ({size(report['bytes'])}, {took}), {_proof(report)}"
+
+
+def origins(report: dict[str, Any]) -> str:
+    """`228 modules: 201 from 3 peers, 27 from upstream`."""
+    counted, noun = _counted(report)
+    if not counted["count"]:
+        return "no modules"
+    parts = []
+    for kinds, name in _SOURCES:
+        if count := sum(counted["sources"].get(kind, 0) for kind in kinds):
+            parts.append((count, _givers(report.get("givers"), counted.get("peers")) if name == "peers" else name))
+    text = plural(counted["count"], noun)
+    if len(parts) == 1:
+        text += f" from {parts[0][1]}"
+    elif parts:
+        text += f": {', '.join(f'{count:,} from {name}' for count, name in parts)}"
+    return text
+
+
+def _counted(report: dict[str, Any]) -> tuple[dict[str, Any], str]:
+    """Return what the summary counts, and its noun: the modules, or the go.mod files if there was no module.
+
+    An older node does not tell the two apart, so its total is not called "modules".
+    """
+    if "zips" not in report:
+        sources = {kind: counts["modules"] for kind, counts in report["sources"].items()}
+        return {"count": report["modules"], "sources": sources, "private": report.get("private", 0)}, "module version"
+    return (report["zips"], "module") if report["zips"]["count"] else (report["go_mods"], "go.mod file")
+
+
+def _givers(givers: dict[str, int] | None, count: int | None) -> str:
+    """`2 teammates and 1 peer`. Only `count` of the `givers` sent a counted file. Older nodes may omit either."""
+    givers = givers or {}
+    teammates = givers.get("teammates", 0)
+    nearby = max(0, givers.get("colleagues", 0) - teammates)
+    kinds = {"teammate": teammates, "peer": nearby, "remote peer": givers.get("strangers", 0)}
+    kinds = {noun: number for noun, number in kinds.items() if number}
+    if count and count != sum(kinds.values()):
+        return plural(count, next(iter(kinds)) if len(kinds) == 1 else "peer")
+    return joined([plural(number, noun) for noun, number in kinds.items()]) or "peers"
+
+
+def _proof(report: dict[str, Any]) -> str:
+    """Say how many are verified. The checksum database cannot verify a private module."""
+    counted, _ = _counted(report)
+    count, private, files = counted["count"], counted["private"], report["unproven"]
+    unverified = min(counted.get("unproven", 0), files)  # `get` lowers the total when late proofs arrive.
+    if not private and not files:
+        return "all verified"
+    if unverified == count:
+        return "unverified"
+    parts = []
+    if (verified := count - private - unverified) and (unverified or not files):
+        parts.append(f"{verified:,} verified")
+    if files:
+        noun = "go.mod file" if "zips" in report else "file"
+        parts.append(f"{f'{unverified:,}' if unverified else plural(files, noun)} unverified")
+    if private:
+        parts.append(f"{'' if private == count else f'{private:,} '}private (not in the checksum database)")
+    return ", ".join(parts)
+
+
+def held_back_text(report: dict[str, Any]) -> str:
+    """The newest versions that lists left out; "" when there are none. A node of an earlier version names none."""
+    names = [printable(name) for name in report.get("held_back", [])]
+    more = f" and {len(names) - MAX_HELD_BACK} more" if len(names) > MAX_HELD_BACK else ""
+    return f"hidden by the cooldown: {', '.join(names[:MAX_HELD_BACK])}{more}" if names else ""

@@ -1,0 +1,126 @@
+"""service.json: the settings that `p2pmods service install` keeps for the node that the system starts.
+
+They may hold secrets, so they lie in a file that only its owner can read, and what describes the service to the
+system names nothing but that file.
+"""
+
+from __future__ import annotations
+
+import io
+import json
+import os
+import re
+import sys
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, TextIO
+
+from p2pmods.config.secret_files import make_data_directory, write_own
+from p2pmods.config.sources import user_config_file
+from p2pmods.errors import UserError
+from p2pmods.hints import hint
+from p2pmods.system.files import reading
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+LOG_FILE: Final = "service.log"  # in the data directory, where the system keeps no log of a service
+MAX_LOG: Final = 1 << 20  # bytes; of a longer one the older half goes
+_KEPT: Final = re.compile(
+    # go's names have no underscore, unlike GOOGLE_APPLICATION_CREDENTIALS
+    r"P2PMODS_\w+|GO[A-Z0-9]+|PATH|NETRC|SSL_CERT_(FILE|DIR)|GIT_SSL_CAINFO|GIT_SSH(_COMMAND)?|XDG_(CONFIG|DATA)_HOME"
+    r"|(?i:(HTTP|HTTPS|NO|ALL)_PROXY)"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class ServiceSettings:
+    """`flags` as `load_config` takes them, with `data`; `environ`: the variables that count as settings."""
+
+    flags: dict[str, Any]
+    environ: dict[str, str]
+
+    @property
+    def data(self) -> Path:
+        return Path(self.flags["data"])
+
+
+def settings_file() -> Path:
+    """Where `service install` keeps the settings; there is one service for each user."""
+    return user_config_file().with_name("service.json")
+
+
+def kept_environment(environ: Mapping[str, str]) -> dict[str, str]:
+    """The variables that p2pmods, go and git take settings from."""
+    return {name: text for name, text in environ.items() if _KEPT.fullmatch(name)}
+
+
+def write_settings(settings: ServiceSettings) -> None:
+    """Raises OSError."""
+    path = settings_file()
+    path.parent.mkdir(parents=True, exist_ok=True)
+    write_own(path, {"flags": settings.flags, "environ": settings.environ})
+
+
+def remove_settings() -> None:
+    """Raises OSError."""
+    settings_file().unlink(missing_ok=True)
+    with suppress(OSError):  # it is not empty
+        settings_file().parent.rmdir()
+
+
+def read_settings(path: Path) -> ServiceSettings | None:
+    """None when there are none. UserError when they cannot be read."""
+    try:
+        table = json.loads(path.read_bytes())
+        settings = ServiceSettings(dict(table["flags"]), {str(k): str(v) for k, v in table["environ"].items()})
+        settings.data  # noqa: B018 - there must be one
+    except FileNotFoundError:
+        return None
+    except OSError as error:
+        raise UserError(f"cannot read {path}: {error.strerror}") from error
+    except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
+        raise UserError(f"{path} is damaged\nhint: run `{hint('service install')}` again") from error
+    return settings
+
+
+def enter_service(path: Path) -> dict[str, Any]:
+    """Make this process the service's node: take over the kept environment, and return the kept flags.
+
+    Where the system keeps no log of a service, what it prints goes to LOG_FILE.
+    """
+    settings = read_settings(path)
+    if settings is None:
+        raise UserError(f"{path} does not exist\nhint: run `{hint('service install')}` again")
+    os.environ.update(settings.environ)
+    if sys.platform != "linux":
+        make_data_directory(settings.data)
+        sys.stdout = sys.stderr = open_log(settings.data / LOG_FILE)
+    return settings.flags
+
+
+def open_log(log: Path) -> TextIO:
+    """Open it to append lines. It never has many more bytes than MAX_LOG, however long the process runs."""
+    return _BoundedLog(log)
+
+
+class _BoundedLog(io.TextIOWrapper):
+    def __init__(self, log: Path) -> None:
+        super().__init__(log.open("ab"), "utf-8", "backslashreplace", line_buffering=True)
+        self._log = log
+
+    def write(self, text: str) -> int:
+        count = super().write(text)
+        if os.fstat(self.fileno()).st_size > MAX_LOG:
+            self._drop_older_half()
+        return count
+
+    def _drop_older_half(self) -> None:
+        self.flush()
+        with reading(self._log) as file:
+            file.seek(max(0, file.seek(0, os.SEEK_END) - MAX_LOG // 2))  # another thread may have done it just now
+            _, _, kept = file.read(MAX_LOG).partition(b"\n")
+        self.buffer.truncate(0)
+        self.buffer.write(kept)
+        self.buffer.flush()

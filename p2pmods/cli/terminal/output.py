@@ -1,0 +1,216 @@
+"""Print lines, numbers and tables for a person, or JSON; never the password or signature in a URL."""
+
+from __future__ import annotations
+
+import datetime
+import json
+import os
+import re
+import shutil
+import sys
+import time
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Final, TextIO
+
+from p2pmods.errors import printable
+from p2pmods.hints import hint
+from p2pmods.util.redact import without_secrets
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping, Sequence
+
+HINT: Final = "\nhint: "  # separates a message from its advice
+_RED: Final = "\x1b[31m"
+_PLAIN: Final = "\x1b[0m"
+_UPSTREAM_STATES: Final = {"offline": "unreachable", "off": "disabled"}
+_GAP: Final = re.compile(r"(?<=\S)  +(?=\S)")  # between two columns
+
+
+class FailureLine(str):
+    """A line about a failure. `say` and `note` print it in red on a terminal with colours."""
+
+    __slots__ = ()
+
+
+def say(text: str = "") -> None:
+    """Print a line on stdout."""
+    print(shown(text, sys.stdout))
+
+
+def note(text: str) -> None:
+    """Print a line on stderr, after flushing stdout."""
+    sys.stdout.flush()
+    print(shown(text, sys.stderr), file=sys.stderr, flush=True)
+
+
+def warn(text: str) -> None:
+    """Print a warning on stderr, followed by its `hint:` line if it has one."""
+    problem, _, advice = text.partition(HINT)
+    note(f"p2pmods: warning: {problem}")
+    if advice:
+        note(f"hint: {advice}")
+
+
+def split_hint(text: str, limit: int = 500) -> tuple[str, str]:
+    """Split a message into the problem and its advice ("" without any), and make both safe to print."""
+    problem, _, advice = text.partition(HINT)
+    return printable(problem, limit), printable(advice, limit)
+
+
+def with_retry_hint(problem: str) -> str:
+    """Add the advice for a request that the node did not answer."""
+    return f"{problem}{HINT}check the node with `{hint('status')}`, then try again"
+
+
+def hint_lines(*advice: str) -> list[str]:
+    """Return a `hint:` line for each distinct, non-empty piece of advice."""
+    return [f"hint: {text}" for text in dict.fromkeys(advice) if text]
+
+
+def say_json(data: Any) -> None:
+    """Print an indented JSON document on stdout."""
+    print(json.dumps(_without_secrets(data), indent=2, ensure_ascii=True))
+
+
+def _without_secrets(data: Any) -> Any:
+    match data:
+        case str():
+            return without_secrets(data)
+        case dict():
+            return {key: _without_secrets(value) for key, value in data.items()}
+        case list() | tuple():
+            return [_without_secrets(one) for one in data]
+        case _:
+            return data
+
+
+def shown(text: str, stream: TextIO) -> str:
+    """`text` for `stream`, without the secrets of URLs: on a terminal wrapped between words, with failures in red."""
+    width, told = columns(stream), without_secrets(text)
+    if width is None:
+        return told
+    lines = [part for line in told.split("\n") for part in wrapped(line, width)]
+    has_colours = os.environ.get("TERM") != "dumb" and not os.environ.get("NO_COLOR")
+    if isinstance(text, FailureLine) and has_colours:
+        lines = [f"{_RED}{line}{_PLAIN}" for line in lines]
+    return "\n".join(lines)
+
+
+def confirmed(question: str) -> bool:
+    """Ask on the terminal."""
+    print(f"{question} [y/N] ", end="", file=sys.stderr, flush=True)
+    return sys.stdin.readline().strip().lower() in ("y", "yes")
+
+
+def columns(stream: TextIO) -> int | None:
+    """The width of the terminal in characters; None if `stream` is not a terminal."""
+    return shutil.get_terminal_size().columns if stream.isatty() else None
+
+
+def wrapped(line: str, width: int) -> list[str]:
+    """Wrap `line` to `width` characters. Longer words stay whole, so that they can be copied.
+
+    Continuation lines are indented to the last column of the table that leaves a third of the width.
+    """
+    starts = [gap.end() for gap in _GAP.finditer(line) if gap.end() <= width * 2 // 3]
+    margin = starts[-1] if starts else len(line) - len(line.lstrip()) + 2
+    pieces = []
+    while len(line) > width:
+        end = line.rfind(" ", margin + 1, width + 1)
+        if end < 0:
+            end = line.find(" ", max(width, margin + 1))
+        if end < 0:
+            break
+        pieces.append(line[:end].rstrip())
+        line = " " * margin + line[end:].lstrip()
+    return [*pieces, line]
+
+
+def reached(upstream: dict[str, Any]) -> str:
+    """Whether the `upstream` of a status is reached, as far as anybody knows. An earlier node does not tell that."""
+    is_untried = upstream["state"] == "online" and not upstream.get("asked", True)
+    return "not contacted yet" if is_untried else _UPSTREAM_STATES.get(upstream["state"], str(upstream["state"]))
+
+
+def size(count: float) -> str:
+    """Bytes in decimal units: `0 B`, `812 B`, `3.4 kB`, `181 MB`."""
+    if count < 1000:
+        return f"{count:.0f} B"
+    for unit in ("kB", "MB", "GB", "TB"):
+        count /= 1000
+        if count < 9.95:
+            return f"{count:.1f} {unit}"
+        if count < 999.5:
+            return f"{count:.0f} {unit}"
+    return f"{count:.0f} TB"
+
+
+def duration(seconds: float) -> str:
+    """`0.4 s`, `9 s`, `2 min 5 s`, `3 h 10 min`, `4 d 2 h`."""
+    if seconds < 1:
+        return f"{seconds:.1f} s"
+    whole = round(seconds)
+    if whole < 120:
+        return f"{whole} s"
+    for small, unit, large, name in ((1, "s", 60, "min"), (60, "min", 3600, "h"), (3600, "h", 86400, "d")):
+        if whole < large * 60 or name == "d":
+            return f"{whole // large} {name} {whole % large // small} {unit}"
+    raise AssertionError("unreachable")
+
+
+def ago(at: float) -> str:
+    """`5 s ago` for a Unix time."""
+    return f"{duration(max(0.0, time.time() - at))} ago"
+
+
+def date(at: float) -> str:
+    """`2026-11-25 16:02:07` in local time for a Unix time, which may be any number."""
+    try:
+        return datetime.datetime.fromtimestamp(at).astimezone().strftime("%Y-%m-%d %H:%M:%S")
+    except (ValueError, OverflowError, OSError):
+        return "at an unknown time"
+
+
+def plural(count: int, noun: str, plural_form: str = "") -> str:
+    """`1 module`, `2 modules`, `1,234 modules`."""
+    return f"{count:,} {noun if count == 1 else plural_form or noun + 's'}"
+
+
+def module_count(amount: dict[str, Any] | None) -> int:
+    """Return how many modules of `held` or `held.module_cache` have their zip.
+
+    Older nodes do not report that. Their number includes versions that have only a go.mod file.
+    """
+    if not amount:
+        return 0
+    return int(amount["modules"] if amount.get("zips") is None else amount["zips"])
+
+
+def held_text(held: dict[str, Any]) -> str:
+    """`81 modules cached (300 MB)` for the `held` part of a status, including Go's module cache."""
+    cached = held.get("module_cache")
+    count, total = module_count(held) + module_count(cached), held["bytes"] + (cached["bytes"] if cached else 0)
+    return f"{plural(count, 'module')} cached ({size(total)})"
+
+
+def sections(groups: Mapping[str, Sequence[tuple[str, str]]]) -> list[str]:
+    """Lay out labeled rows under their titles, with one alignment for all. Empty sections are left out."""
+    aligned = iter(table([row for rows in groups.values() for row in rows], indent="  "))
+    return [line for title, rows in groups.items() if rows for line in ("", title, *islice(aligned, len(rows)))]
+
+
+def labeled(label: str, texts: Iterable[str]) -> list[tuple[str, str]]:
+    """Return a row for each text, with the label on the first only."""
+    return [("" if i else label, text) for i, text in enumerate(texts)]
+
+
+def table(rows: Iterable[Sequence[str]], *, indent: str = "") -> list[str]:
+    """Rows as lines with aligned columns; the last column is not padded."""
+    rows = [tuple(row) for row in rows]
+    if not rows:
+        return []
+    widths = [max(len(row[i]) for row in rows if i < len(row)) for i in range(max(map(len, rows)))]
+    return [
+        indent + "  ".join(cell.ljust(widths[i]) if i < len(row) - 1 else cell for i, cell in enumerate(row)).rstrip()
+        for row in rows
+    ]

@@ -1,0 +1,160 @@
+"""Run a program with a deadline and limited output, in its own process group, and kill it with its children."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import subprocess
+import sys
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final
+
+import trio
+
+from p2pmods.concurrency.waiters import patience
+from p2pmods.system.programs import invocation
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+    from pathlib import Path
+
+_READ_SIZE: Final = 64 << 10
+_PIPE_PATIENCE: Final = 2.0  # seconds to wait for more output after the program has ended
+_BACKGROUND_NICENESS: Final = 10  # At 19, a command hardly advances on a busy machine.
+# Besides its own errors, psutil raises these for a process that is exiting, especially on macOS.
+EXITING_PROCESS_ERRORS: Final = (OSError, SystemError, RuntimeError)
+
+
+class Overrun(Exception):
+    """The program was killed, because it took too long or printed too much. The text says which."""
+
+
+@dataclass(frozen=True, slots=True)
+class Completed:
+    """The exit status and output of a program."""
+
+    status: int
+    stdout: bytes
+    stderr: bytes
+
+
+async def run_bounded(
+    command: Sequence[str | Path],
+    *,
+    cwd: Path | None,
+    env: Mapping[str, str],
+    deadline: float,
+    max_output: int,
+    stdin: bytes = b"",
+    may_leave_some: bool = False,
+    in_background: bool = False,
+) -> Completed:
+    """Run `command` for at most `deadline` seconds, or as long as a client waits for it.
+
+    `cwd` None means the current directory. At most `max_output` bytes are read from each of stdout and stderr.
+    Afterwards, also after a cancellation, no process of the group is left, unless the command ended by itself and
+    `may_leave_some` is set. Raises Overrun, and OSError when the command cannot be started.
+
+    With `in_background`, the command runs at a low CPU priority.
+    """
+    process = await trio.lowlevel.open_process(
+        invocation(command, env),
+        stdin=subprocess.PIPE if stdin else subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        cwd=cwd,
+        env=dict(env),
+        **_own_group(),
+    )
+    outputs = (bytearray(), bytearray())
+    try:
+        if in_background:
+            _lower_priority(process.pid)
+        with patience(deadline) as scope:
+            await _converse(process, stdin, outputs, max_output)
+        if scope.cancelled_caught:
+            raise Overrun(f"timed out after {deadline:.0f} s")
+    finally:
+        with trio.CancelScope(shield=True):
+            if process.returncode is None or not may_leave_some:
+                await kill_tree(process)
+            for stream in (process.stdin, process.stdout, process.stderr):
+                if stream is not None:
+                    await trio.aclose_forcefully(stream)
+    assert process.returncode is not None
+    return Completed(process.returncode, bytes(outputs[0]), bytes(outputs[1]))
+
+
+async def _converse(
+    process: trio.Process, stdin: bytes, outputs: tuple[bytearray, bytearray], max_output: int
+) -> None:
+    assert process.stdout is not None
+    assert process.stderr is not None
+    too_much = False
+    async with trio.open_nursery() as nursery:
+
+        async def read(stream: trio.abc.ReceiveStream, into: bytearray) -> None:
+            nonlocal too_much
+            while data := await stream.receive_some(_READ_SIZE):
+                into += data
+                if len(into) > max_output:
+                    too_much = True
+                    nursery.cancel_scope.cancel()
+
+        if process.stdin is not None:
+            nursery.start_soon(_tell, process.stdin, stdin)
+        nursery.start_soon(read, process.stdout, outputs[0])
+        nursery.start_soon(read, process.stderr, outputs[1])
+        await process.wait()
+        # A child that was left behind may still hold the pipes open.
+        nursery.cancel_scope.deadline = trio.current_time() + _PIPE_PATIENCE
+    if too_much:
+        raise Overrun(f"output exceeds {max_output} bytes")
+
+
+async def _tell(stream: trio.abc.SendStream, data: bytes) -> None:
+    """Write `data` until the program stops reading."""
+    with contextlib.suppress(trio.BrokenResourceError):
+        await stream.send_all(data)
+    await stream.aclose()
+
+
+async def kill_tree(process: trio.Process) -> None:
+    """Kill the process and its group, and reap it. Does nothing when all have ended."""
+    if sys.platform == "win32":
+        if process.returncode is None:
+            with trio.CancelScope(shield=True):
+                await trio.to_thread.run_sync(kill_descendants, process.pid)
+            process.kill()
+    else:
+        with contextlib.suppress(ProcessLookupError, PermissionError):  # all ended; the latter on macOS, for zombies
+            os.killpg(process.pid, signal.SIGKILL)
+    await process.wait()
+
+
+def kill_descendants(pid: int) -> None:
+    """Kill all descendants of a process. This blocks, because it lists every process on the machine."""
+    import psutil
+
+    with contextlib.suppress(psutil.Error, *EXITING_PROCESS_ERRORS):
+        for child in psutil.Process(pid).children(recursive=True):
+            with contextlib.suppress(psutil.Error, *EXITING_PROCESS_ERRORS):
+                child.kill()
+
+
+def _lower_priority(pid: int) -> None:
+    """Give the process group that `pid` leads a low CPU priority."""
+    import psutil
+
+    with contextlib.suppress(psutil.Error, *EXITING_PROCESS_ERRORS):
+        if sys.platform == "win32":
+            psutil.Process(pid).nice(psutil.BELOW_NORMAL_PRIORITY_CLASS)
+        else:
+            os.setpriority(os.PRIO_PGRP, pid, _BACKGROUND_NICENESS)
+
+
+def _own_group() -> dict[str, Any]:
+    if sys.platform == "win32":
+        return {"creationflags": subprocess.CREATE_NEW_PROCESS_GROUP | subprocess.CREATE_NO_WINDOW}
+    return {"start_new_session": True}

@@ -1,0 +1,233 @@
+"""The swarms that `p2pmods swarm` created or joined: DATA/swarms.json, and the line that invites others.
+
+An invitation is `NAME:CODE`. CODE is base32 in small letters, so that neither a shell nor a chat changes it, of
+
+    4 bytes   the beginning of the SHA-256 of the name, a zero byte and all that follows
+    1 byte    the format: 1, or 2 where the swarm has patterns of private paths
+    32 bytes  the secret
+    in format 2 the size of the patterns in 2 bytes, and these as in GOPRIVATE
+    and for each address its size, 6 or 18, the IP address and 2 bytes of port.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import hmac
+import ipaddress
+import json
+import re
+import secrets
+import unicodedata
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING, Any, Final
+
+from p2pmods.config.secret_files import make_data_directory, write_own
+from p2pmods.config.swarm_patterns import NO_PATTERNS, check_patterns, why_too_wide
+from p2pmods.config.values import Address, SwarmSetting, parse_peers, parse_swarm
+from p2pmods.errors import UserError
+from p2pmods.hints import hint
+from p2pmods.system.files import reading
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+    from pathlib import Path
+
+    from p2pmods.gomod.patterns import Patterns
+
+FILE_NAME: Final = "swarms.json"
+MAX_SWARMS: Final = 16  # each has a port, sockets and tasks of its own
+MAX_ADDRESSES: Final = 4  # in an invitation
+MAX_FILE: Final = 64 << 10  # bytes
+MAX_PASTED: Final = 4096  # characters; an invitation has 250, and 3 for 2 characters of patterns
+_FORMAT: Final = 1
+_FORMAT_WITH_PATTERNS: Final = 2
+_SECRET: Final = 32  # bytes
+_RANDOM: Final = 24  # bytes of these in a secret that follows another; the others prove that it does
+_CHECK: Final = 4  # bytes
+_ADDRESS_SIZES: Final = (6, 18)  # bytes, of IPv4 and IPv6, each with a port
+_COMMAND: Final = re.compile(r".*\bswarm\s+join\s+", re.DOTALL)  # people copy the whole line
+_AROUND: Final = re.compile(r"""[\s"'`<>*_]|[.,;!?]+$""")  # spaces, quotes, mail quoting, emphasis, a full stop
+_QUOTES: Final = ("Cf", "Pi", "Pf", "Ps")  # Unicode's quotation marks, and characters without width
+NOT_WHOLE: Final = "invalid invite: it is incomplete or mistyped\nhint: copy it again, from the team name to the end"
+
+
+@dataclass(frozen=True, slots=True)
+class OwnSwarm:
+    """A swarm of the user's own, and at most MAX_ADDRESSES of members. Raises ValueError.
+
+    `patterns` match the private module paths that its members share with each other.
+    """
+
+    name: str
+    secret: bytes = field(repr=False)
+    peers: tuple[Address, ...] = ()
+    patterns: Patterns = NO_PATTERNS
+
+    def __post_init__(self) -> None:
+        check_patterns(str(self.patterns))
+        if parse_swarm(f"{self.name}:{self.secret.hex()}").secret is None or len(self.peers) > MAX_ADDRESSES:
+            raise ValueError("not a private swarm, or too many addresses")
+
+    @property
+    def setting(self) -> SwarmSetting:
+        """The same as a value of the setting `swarm`."""
+        return SwarmSetting(self.name, self.secret)
+
+    def to_json(self) -> dict[str, Any]:
+        return {
+            "name": self.name,
+            "secret": self.secret.hex(),
+            "peers": list(map(str, self.peers)),
+            "patterns": str(self.patterns),
+        }
+
+    @classmethod
+    def from_json(cls, table: Any) -> OwnSwarm:
+        """The inverse of `to_json`. Raises ValueError."""
+        match table:
+            case {"name": str(name), "secret": str(secret), "peers": list(peers)}:
+                patterns = table.get("patterns", "")  # a swarm of an earlier version has none
+                return cls(name, bytes.fromhex(secret), parse_peers(peers), check_patterns(patterns))
+        raise ValueError("a team needs a name, a secret and peers")
+
+
+def new_secret(old: bytes | None = None) -> bytes:
+    """A random secret. Who knows `old` can tell that it follows that one, and nobody else learns anything by it."""
+    return secrets.token_bytes(_SECRET) if old is None else _following(old, secrets.token_bytes(_RANDOM))
+
+
+def _following(old: bytes, random: bytes) -> bytes:
+    return random + hmac.digest(old, b"p2pmods new secret" + random, hashlib.sha256)[: _SECRET - _RANDOM]
+
+
+def format_invitation(swarm: OwnSwarm) -> str:
+    """`NAME:CODE`; `peers` must be IP addresses."""
+    body = bytes([_FORMAT]) + swarm.secret
+    if swarm.patterns:
+        text = str(swarm.patterns).encode()
+        body = bytes([_FORMAT_WITH_PATTERNS]) + swarm.secret + len(text).to_bytes(2, "big") + text
+    for peer in swarm.peers:
+        packed = ipaddress.ip_address(peer.host).packed + peer.port.to_bytes(2, "big")
+        body += bytes([len(packed)]) + packed
+    code = base64.b32encode(_check(swarm.name, body) + body)
+    return f"{swarm.name}:{code.decode().rstrip('=').lower()}"
+
+
+def parse_invitation(pasted: str) -> OwnSwarm:
+    """The swarm of an invitation as people paste it: in quotes, broken into lines, or the whole command.
+
+    `NAME:SECRET` as in the setting `swarm` will do too. Raises UserError.
+    """
+    if len(pasted) > MAX_PASTED:
+        raise UserError(NOT_WHOLE)
+    visible = "".join(c for c in pasted if unicodedata.category(c) not in _QUOTES)
+    text = _AROUND.sub("", _COMMAND.sub("", visible).strip()).lower()
+    name, _, code = text.partition(":")
+    try:
+        setting = parse_swarm(text)
+    except ValueError:
+        return _decoded(name, code)
+    if setting.secret is None:
+        raise UserError("the public swarm needs no invite: nodes join it by default")
+    return OwnSwarm(setting.name, setting.secret)
+
+
+def _decoded(name: str, code: str) -> OwnSwarm:
+    try:
+        data = base64.b32decode(code.upper() + "=" * (-len(code) % 8))
+        body = data[_CHECK:]
+        if not body or data[:_CHECK] != _check(name, body):
+            raise UserError(NOT_WHOLE)
+        if body[0] not in (_FORMAT, _FORMAT_WITH_PATTERNS):
+            raise UserError("cannot read the invite: it is from a newer version of p2pmods\nhint: upgrade p2pmods")
+        secret, rest = body[1 : 1 + _SECRET], body[1 + _SECRET :]
+        patterns = ""
+        if body[0] == _FORMAT_WITH_PATTERNS:
+            end = 2 + int.from_bytes(rest[:2], "big")
+            if len(rest) < end:
+                raise ValueError("truncated patterns")
+            patterns, rest = rest[2:end].decode("ascii"), rest[end:]
+        swarm = OwnSwarm(name, secret, tuple(_addresses(rest)), check_patterns(patterns))
+    except ValueError as error:
+        raise UserError(NOT_WHOLE) from error
+    for pattern in str(swarm.patterns).split(","):
+        if (problem := why_too_wide(pattern)) is not None:
+            cause = problem.partition("\nhint: ")[0]  # That hint is for the person who chose the pattern.
+            raise UserError(
+                f"cannot join the team: its private pattern {cause}\n"
+                "hint: ask a teammate for an invite with narrower patterns"
+            )
+    return swarm
+
+
+def _check(name: str, body: bytes) -> bytes:
+    return hashlib.sha256(name.encode() + b"\0" + body).digest()[:_CHECK]
+
+
+def _addresses(data: bytes) -> Iterable[Address]:
+    """Raises ValueError."""
+    while data:
+        size, packed, data = data[0], data[1 : 1 + data[0]], data[1 + data[0] :]
+        port = int.from_bytes(packed[-2:], "big")
+        if size not in _ADDRESS_SIZES or len(packed) != size or port == 0:
+            raise ValueError("invalid address")
+        yield Address(str(ipaddress.ip_address(packed[:-2])), port)
+
+
+def read_own_swarms(data: Path) -> dict[str, OwnSwarm]:
+    """The swarms in DATA/swarms.json by name; none without the file. UserError when it is damaged."""
+    path = data / FILE_NAME
+    try:
+        with reading(path) as file:
+            raw = file.read(MAX_FILE + 1)
+    except (FileNotFoundError, NotADirectoryError):
+        return {}
+    except OSError as error:
+        raise UserError(f"cannot read {path}: {error.strerror}") from error
+    try:
+        found = [OwnSwarm.from_json(table) for table in json.loads(raw)["swarms"]]
+        if len(found) > MAX_SWARMS:
+            raise ValueError("too many teams")
+        return {swarm.name: swarm for swarm in found}
+    except (ValueError, KeyError, TypeError, RecursionError) as error:
+        raise UserError(f"{path} is damaged\nhint: delete it, then join your teams again") from error
+
+
+def write_own_swarms(data: Path, swarms: Iterable[OwnSwarm]) -> None:
+    """Replace DATA/swarms.json, which only its owner can read. UserError when that fails."""
+    try:
+        make_data_directory(data)
+        write_own(data / FILE_NAME, {"swarms": [swarm.to_json() for swarm in swarms]})
+    except OSError as error:
+        raise UserError(f"cannot write {data / FILE_NAME}: {error.strerror or error}") from error
+
+
+def with_own_swarm(swarms: dict[str, OwnSwarm], new: OwnSwarm, setting: SwarmSetting) -> dict[str, OwnSwarm]:
+    """`swarms` with `new`, which replaces the one of that name if its secret is the same or follows that one's.
+
+    Under the same secret addresses are not replaced by none. `setting` is the swarm that the node has anyway.
+
+    UserError when there is another swarm of that name, or no room.
+    """
+    old = swarms.get(new.name)
+    if old is None and new.name == setting.name:
+        if new.secret == setting.secret:
+            raise UserError(f"this node is already in team {new.name} through the `swarm` setting")
+        raise UserError(
+            f"cannot join team {new.name}: the `swarm` setting has a different team with that name\n"
+            "hint: change that setting, or use another team name"
+        )
+    if old is not None and new.secret not in (old.secret, _following(old.secret, new.secret[:_RANDOM])):
+        raise UserError(
+            f"cannot join team {new.name}: this node is in a different team with that name\n"
+            f"hint: leave it first with `{hint(f'swarm leave {new.name}')}`"
+        )
+    if old is None and len(swarms) >= MAX_SWARMS:
+        raise UserError(
+            f"cannot join team {new.name}: a node can be in at most {MAX_SWARMS} teams\n"
+            f"hint: leave one first with `{hint('swarm leave NAME')}`"
+        )
+    if old is not None and old.secret == new.secret and not new.peers:
+        new = replace(new, peers=old.peers)
+    return {**swarms, new.name: new}

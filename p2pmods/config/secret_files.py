@@ -1,0 +1,97 @@
+"""Write files that only their owner may read, and warn when others can read one that holds a secret."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import json
+import os
+import shlex
+import stat
+from typing import TYPE_CHECKING, Final
+
+from p2pmods.errors import StoreError
+from p2pmods.system.files import write_whole
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+NODE_FILE: Final = "node.json"
+MAX_NODE_FILE: Final = 64 << 10  # bytes
+
+
+def make_data_directory(data: Path) -> None:
+    """Create it, if it is not there, for its owner alone. Raises OSError and StoreError."""
+    ensure_directory(data)
+    with contextlib.suppress(OSError):
+        if next(data.iterdir(), None) is None:
+            hide_from_git(data)
+
+
+def ensure_directory(data: Path) -> None:
+    """Check the path of the data directory and create it if it is missing. Raises OSError and StoreError."""
+    check_link(data)
+    try:
+        data.mkdir(mode=0o700, parents=True, exist_ok=True)
+    except FileExistsError as error:  # With `exist_ok`, this means that something else has the name.
+        raise NotADirectoryError(errno.ENOTDIR, "not a directory", error.filename) from error
+
+
+def check_link(data: Path) -> None:
+    """Refuse a data directory that is a dangling link, or a link that another user could redirect."""
+    if not data.is_symlink():
+        return
+    if hasattr(os, "geteuid") and (owner := data.lstat().st_uid) not in (os.geteuid(), 0):
+        raise StoreError(
+            f"{data} is a symbolic link that belongs to user {owner}"
+            "\nhint: create the link yourself, or choose another directory with --data"
+        )
+    if not data.exists():
+        raise StoreError(
+            f"{data} is a symbolic link to {data.readlink()}, which does not exist"
+            "\nhint: mount the disk or create that directory"
+        )
+
+
+def hide_from_git(data: Path) -> None:
+    """Keep a data directory in a repository from being committed: it holds passwords and private modules."""
+    with contextlib.suppress(OSError), (data / ".gitignore").open("x") as file:  # there already, or on a full disk
+        file.write("*\n")
+
+
+def write_own(path: Path, value: object) -> None:
+    """Write `value` to `path` as JSON, atomically, with mode 0600. Raises OSError."""
+    write_whole(path, json.dumps(value, indent=1).encode())
+
+
+def warn_of_readers(path: Path) -> str | None:
+    """A warning, with the command to fix it, if other users of this machine can read `path`; else None.
+
+    Checks the modes of the file and its directory, but not of those above, which may change at any time. Group access
+    counts only for this user's own files: services often read files of root by their group. Always None on Windows,
+    which has no such modes.
+    """
+    if os.name == "nt":
+        return None
+    try:
+        file, directory = path.stat(), path.parent.stat()
+    except OSError:
+        return None
+    by_all = file.st_mode & stat.S_IROTH and directory.st_mode & stat.S_IXOTH
+    by_group = file.st_mode & stat.S_IRGRP and directory.st_mode & stat.S_IXGRP and _is_shared_group(file)
+    if not (by_all or by_group):
+        return None
+    return f"{path} contains a secret and is readable by other users\nhint: run `chmod 600 {shlex.quote(str(path))}`"
+
+
+def _is_shared_group(file: os.stat_result) -> bool:
+    """Whether others may be in the file's group; False for a private group, named like the user."""
+    import grp
+    import pwd
+
+    if file.st_uid != os.getuid() or file.st_uid == 0:
+        return False
+    try:
+        return grp.getgrgid(file.st_gid).gr_name != pwd.getpwuid(file.st_uid).pw_name
+    except KeyError:
+        return True

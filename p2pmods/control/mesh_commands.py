@@ -1,0 +1,140 @@
+"""The commands of the control API about the mesh: peers, offered, pause; and which peers hold a file."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Any, Final
+
+import trio
+
+from p2pmods.gomod.h1 import h1_digest
+from p2pmods.mesh.report import mesh_report, peer_reports
+from p2pmods.protocol.transfer.messages import KINDS, GetByHash
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Iterable, Mapping
+
+    from p2pmods.gomod.module import FileKey
+    from p2pmods.mesh.mesh import Mesh
+    from p2pmods.protocol.directory.messages import Holding
+    from p2pmods.sharing.replicator import Replicator
+
+_IN_STATUS: Final = ("node_id", "name", "version", "address", "state", "swarm", "rtt_ms")
+
+
+class MeshCommands:
+    """`meshes` are those of its swarms; if there are none, `problem` says why. The methods return JSON values."""
+
+    def __init__(self, meshes: Callable[[], list[Mesh]], problem: str | None) -> None:
+        self._meshes = meshes
+        self._problem = problem
+        self.replicator: Replicator | None = None  # set where the node is a seed
+
+    def _first(self) -> Mesh | None:
+        return next(iter(self._meshes()), None)
+
+    def status(self) -> dict[str, Any]:
+        """`peers` and `mesh` of `status --json`."""
+        report = self.peers()
+        return {**report, "peers": [{name: peer[name] for name in _IN_STATUS} for peer in report["peers"]]}
+
+    def peers(self) -> dict[str, Any]:
+        """`peers --json`: `mesh` as of mesh_report, with `seed` (ReplicatorStatistics or None), or {`state`: `off`,
+        `problem`}; `peers` as of peer_reports."""
+        mesh = self._first()
+        if mesh is None:
+            return {"mesh": {"state": "off", "problem": self._problem}, "peers": []}
+        return {"mesh": {**mesh_report(mesh), "seed": self._seed()}, "peers": peer_reports(mesh)}
+
+    def in_all_swarms(self) -> dict[str, Any]:
+        """As `peers`, with the machines of all the node's swarms. One that is in several is there once.
+
+        `given`: `bytes` since the start, and to how many `machines`, gone ones too.
+        """
+        report = self.peers()
+        senders = [mesh.sender.by_peer for mesh in self._meshes()]
+        given = {
+            "bytes": sum(sender.total.bytes for sender in senders),
+            "machines": len(set[str]().union(*(sender.nodes() for sender in senders))),
+        }
+        found = {peer["node_id"]: peer for peer in report["peers"]}
+        for mesh in self._meshes()[1:]:
+            for peer in peer_reports(mesh):
+                known = found.get(peer["node_id"])
+                found[peer["node_id"]] = peer if known is None else _together(known, peer)
+        return {**report, "peers": list(found.values()), "given": given}
+
+    def tell_apart(self, nodes: Collection[str]) -> dict[str, int]:
+        """How many of these are `colleagues`, and how many `strangers`. `teammates` is a subset of the former."""
+        colleagues = len(self.colleagues(nodes))
+        teams = [mesh for mesh in self._meshes() if not mesh.policy.is_public]
+        teammates = sum(any(team.is_colleague(node) for team in teams) for node in nodes)
+        return {"colleagues": colleagues, "strangers": len(nodes) - colleagues, "teammates": teammates}
+
+    def colleagues(self, nodes: Iterable[str]) -> set[str]:
+        """Those of these nodes that are in a swarm of the user's own, or on this machine's network."""
+        meshes = self._meshes()
+        return {node for node in nodes if any(mesh.is_colleague(node) for mesh in meshes)}
+
+    def count_colleagues(self) -> int:
+        """The number of those that are there now."""
+        meshes = self._meshes()
+        return len(self.colleagues({node for mesh in meshes for node in (*mesh.peers.known, *mesh.links.linked())}))
+
+    def _seed(self) -> dict[str, Any] | None:
+        return None if self.replicator is None else asdict(self.replicator.statistics())
+
+    async def offered(self) -> dict[str, Any]:
+        """`offered --json`: the files that peers can get from here."""
+        mesh = self._first()
+        files = {} if mesh is None else mesh.offers.offered()
+        listed = await trio.to_thread.run_sync(_listed, files)
+        return {"mesh": self.peers()["mesh"], "files": listed, "bytes": sum(file["bytes"] for file in listed)}
+
+    def pause(self, paused: bool) -> dict[str, Any]:
+        """Stop or resume all uploads and advertising, until the node stops. Downloads from peers go on."""
+        for mesh in self._meshes():
+            if mesh.policy.paused != paused:
+                mesh.policy.paused = paused
+                mesh.offers.reconsider()
+        return {"mesh": self.peers()["mesh"]}
+
+    async def locate(self, keys: Iterable[FileKey]) -> dict[FileKey, list[str]]:
+        """The other nodes that hold each of these zips and `.mod`s. Private paths are not asked about."""
+        mesh = self._first()
+        if mesh is None or mesh.peers.is_alone:
+            return {}
+        may_look_up = mesh.policy.may_look_up
+        wanted = await trio.to_thread.run_sync(lambda: [key for key in keys if may_look_up(key.module.path)])
+        found = await mesh.peers.locate_all(wanted)
+        nodes = {key: [one.node for one in holders if one.node != mesh.node_id] for key, holders in found.items()}
+        return {key: names for key, names in nodes.items() if names}
+
+    async def locate_by_hash(self, hashes: Mapping[FileKey, str]) -> dict[FileKey, list[str]]:
+        """The members of swarms of the user's own that could give these files for their `h1:`, proven or not."""
+        located: dict[FileKey, list[str]] = {}
+        for mesh in self._meshes():
+            if not mesh.policy.is_public:
+                wanted = [
+                    GetByHash(key.module.path, key.module.version, KINDS.index(key.kind), digest)
+                    for key, h1 in hashes.items()
+                    if (digest := h1_digest(h1)) is not None and mesh.policy.may_ask(key.module.path)
+                ]
+                for key, nodes in (await mesh.by_hash.locate(wanted)).items():
+                    located.setdefault(key, []).extend(nodes)
+        return located
+
+
+def _together(one: dict[str, Any], other: dict[str, Any]) -> dict[str, Any]:
+    """What is reported of a machine in two swarms."""
+    counts = {way: {unit: one[way][unit] + other[way][unit] for unit in one[way]} for way in ("given", "received")}
+    told = {key: other[key] or one[key] for key in ("name", "giving", "receiving")}
+    return {**(one if one["linked"] else other), **told, **counts}
+
+
+def _listed(files: dict[FileKey, Holding]) -> list[dict[str, Any]]:
+    """Slow when many files are held: call it in a worker thread."""
+    return [
+        {"module": key.module.path, "version": key.module.version, "kind": key.kind.value, "bytes": files[key].size}
+        for key in sorted(files)
+    ]

@@ -1,0 +1,232 @@
+"""Takes a module version from who made it: this node is its origin, as no version control or proxy need have it."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from p2pmods.concurrency.waiters import patience
+from p2pmods.errors import (
+    HashMismatch,
+    NotFound,
+    P2pmodsError,
+    Poisoned,
+    SourceError,
+    SumdbError,
+    Tombstoned,
+    Unavailable,
+    ZipRefused,
+)
+from p2pmods.gomod.h1 import hash_go_mod
+from p2pmods.gomod.info import Info, format_info, synthesise_info
+from p2pmods.gomod.modfile import parse_go_mod
+from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.gomod.paths import is_toolchain
+from p2pmods.gomod.zipcheck import module_of_zip
+from p2pmods.ingest.manifests import opened, read_go_mod
+from p2pmods.ingest.outcome import FailureVerdict, FetchFailed
+from p2pmods.trust.evidence import Source, SourceKind
+from p2pmods.trust.files import CheckedFile, NeedsProof, admit, check_info, check_mod, check_zip
+from p2pmods.trust.manifest import Manifest
+
+if TYPE_CHECKING:
+    from p2pmods.fetch.fetcher import Fetcher
+    from p2pmods.fetch.peers.private_modules import Colleagues
+    from p2pmods.ingest.manifests import Manifests
+    from p2pmods.ingest.prover import Proofs
+    from p2pmods.store.commit import Content
+    from p2pmods.store.files.temp import TempFile
+    from p2pmods.store.module_cache import ModuleCache
+    from p2pmods.store.store import Store
+    from p2pmods.trust.files import VerifiedFile
+
+RECORD_TIME: Final = 60.0  # seconds for the checksum database's record
+
+
+class NotPublishable(P2pmodsError):
+    """The zip, or its name, is none that go would take from here."""
+
+
+class VersionTaken(P2pmodsError):
+    """The version exists with other content, and a version never changes."""
+
+
+@dataclass(frozen=True, slots=True)
+class Published:
+    """`is_new` is False when the same content was held already; `is_public`: the checksum database has it too."""
+
+    module: ModuleVersion
+    h1: str
+    is_new: bool
+    is_public: bool
+
+
+@dataclass(frozen=True, slots=True)
+class _Parts:
+    """The three files of one version, checked."""
+
+    zip: CheckedFile
+    mod: CheckedFile
+    info: CheckedFile
+    mod_text: bytes
+    info_text: bytes
+
+
+class Publisher:
+    """Makes this node the origin of a module version."""
+
+    def __init__(
+        self,
+        store: Store,
+        module_cache: ModuleCache | None,
+        fetcher: Fetcher,
+        proofs: Proofs,
+        manifests: Manifests,
+        colleagues: Colleagues | None,
+    ) -> None:
+        self._manifests = manifests
+        self._module_cache = module_cache
+        self._colleagues = colleagues
+        self._store = store
+        self._fetcher = fetcher
+        self._proofs = proofs
+        self._one_by_one = trio.CapacityLimiter(1)
+
+    async def publish(
+        self, content: TempFile, publisher: str, *, at: str | None, is_public: bool, mod_h1: str | None = None
+    ) -> Published:
+        """Keep the zip `content`, and the `.mod` and `.info` that follow from it; `at` is the version's time, or now.
+
+        `mod_h1` is the hash of the go.mod as it was committed, which may have other line ends than in the zip.
+        `is_public`: the checksum database may be asked about a path that no private pattern matches. Nothing is kept,
+        and what was removed stays so, when this raises: ZipRefused, MalformedData, NotPublishable, VersionTaken,
+        Unavailable or StoreError.
+        """
+        at = at or time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
+        parts = await trio.to_thread.run_sync(_check, content, at, mod_h1, limiter=self._one_by_one)
+        module = parts.zip.key.module
+        if self._proofs.is_wanted(parts.zip.key):
+            await self._fetch_record(module, may_ask=is_public)
+        source = Source(SourceKind.PUBLISHED, publisher, time.time())
+        files = [self._admit(checked, source) for checked in (parts.zip, parts.mod, parts.info)]
+        is_new = not all([await self._is_held(verified) for verified in files[:2]])
+        mesh = None if self._colleagues is None else self._colleagues.mesh_for(module.path)
+        assert parts.mod.h1 is not None
+        if is_new and await self._manifests.have_other(mesh, Manifest(module, parts.mod.h1, parts.zip.h1)):
+            raise _taken(module, "in your team")
+        contents: list[Content] = [content, parts.mod_text, parts.info_text]
+        await trio.to_thread.run_sync(self._commit, files, contents, limiter=self._one_by_one)
+        assert parts.zip.h1 is not None
+        return Published(module, parts.zip.h1, is_new, files[0].proven)
+
+    async def _fetch_record(self, module: ModuleVersion, *, may_ask: bool) -> None:
+        """Without its record go would refuse a public module, so there is no use in keeping it."""
+        if self._proofs.known(FileKey(module, FileKind.ZIP)):
+            return
+        advice = "hint: if the module is private, add its path to GOPRIVATE"
+        if not may_ask:
+            raise NotPublishable(
+                f"{module.path} is not marked as private, so `go` would send its path to the checksum database\n"
+                f"{advice}\nhint: if it is public, pass `--public` to verify it against the checksum database"
+            )
+        try:
+            with patience(RECORD_TIME):
+                await self._proofs.start(module).wait()
+                return
+        except NotFound as error:
+            raise NotPublishable(
+                f"{module} is not in the checksum database, so `go` would reject it\n{advice}"
+            ) from error
+        except (SourceError, SumdbError) as error:
+            raise Unavailable("checksum database", f"lookup of {module} failed: {error}") from error
+        raise Unavailable("checksum database", f"lookup of {module} timed out")
+
+    def _admit(self, checked: CheckedFile, source: Source) -> VerifiedFile:
+        key = checked.key
+        try:
+            return admit(checked, source, self._proofs.known(key), require_proof=is_toolchain(key.module.path))
+        except HashMismatch as error:
+            raise VersionTaken(
+                f"{key.module}: checksum mismatch: the checksum database has a different hash"
+            ) from error
+        except NeedsProof as error:
+            raise NotPublishable(f"{key.module}: a toolchain must be verified by the checksum database") from error
+
+    async def _is_held(self, verified: VerifiedFile) -> bool:
+        """Whether the store or go's module cache has it. Raises VersionTaken when that has other content."""
+        key = verified.key
+        try:
+            self._store.check_allowed(key.module)
+            held = await self._fetcher.get(key, only_held=True)
+        except Poisoned as error:
+            raise VersionTaken(str(error)) from error
+        except Tombstoned:
+            return await trio.to_thread.run_sync(self._is_cached, verified)
+        except FetchFailed as failure:
+            if failure.verdict is FailureVerdict.REFUSED:
+                raise VersionTaken(failure.hint) from failure
+            return False
+        if held.h1 != verified.file.h1 and not verified.proven:
+            raise _taken(
+                key.module, "in Go's module cache" if held.source is SourceKind.MODULE_CACHE else "on this node"
+            )
+        return held.h1 == verified.file.h1
+
+    def _is_cached(self, verified: VerifiedFile) -> bool:
+        """The same for a version that was removed, of which only go's module cache may still have something."""
+        h1 = None if self._module_cache is None else self._module_cache.h1_of(verified.key)
+        if h1 not in (None, verified.file.h1) and not verified.proven:
+            raise _taken(verified.key.module, "in Go's module cache")
+        return h1 == verified.file.h1
+
+    def _commit(self, files: list[VerifiedFile], contents: list[Content]) -> None:
+        """All of them or none. Only then a version that was removed may be served again."""
+        try:
+            for verified, content in zip(files, contents, strict=True):
+                stored = self._store.commit(verified, content)
+                if stored.h1 != verified.file.h1:
+                    raise _taken(verified.key.module, "on this node")
+            self._store.allow(files[0].key.module)
+        except BaseException:
+            self._store.take_back(files)
+            raise
+
+
+def _taken(module: ModuleVersion, place: str) -> VersionTaken:
+    return VersionTaken(
+        f"{module} already exists {place} with different content\n"
+        "hint: publish a new version, because versions are immutable"
+    )
+
+
+def _check(content: TempFile, at: str, mod_h1: str | None) -> _Parts:
+    """Blocks while the whole zip is read."""
+    module = module_of_zip(content.size, content.pread)
+    key = FileKey(module, FileKind.ZIP)
+    if module.version.endswith("+incompatible"):
+        raise NotPublishable(f"{module}: a module with a go.mod file cannot have a +incompatible version")
+    checked = check_zip(key, content.size, content.pread, from_stranger=True)
+    mod_text = read_go_mod(module, opened(content))
+    if mod_text is None:
+        raise ZipRefused(f"missing {module}/go.mod")
+    if mod_h1 not in (None, hash_go_mod(mod_text)):
+        mod_text = mod_text.replace(b"\r\n", b"\n")
+        if mod_h1 != hash_go_mod(mod_text):
+            raise NotPublishable("the go.mod file in the zip does not match the go_mod parameter")
+    named = parse_go_mod(mod_text).module_path
+    if named != module.path:
+        raise NotPublishable(f"go.mod declares {named or 'no module path'}, but the zip is for {module.path}")
+    info = synthesise_info(module)
+    if info.time is None:
+        info = Info(module.version, at)
+    info_text = format_info(info)
+    return _Parts(
+        checked,
+        check_mod(FileKey(module, FileKind.MOD), mod_text),
+        check_info(FileKey(module, FileKind.INFO), info_text),
+        mod_text,
+        info_text,
+    )

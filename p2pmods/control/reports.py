@@ -1,0 +1,146 @@
+"""The JSON of `status` and `why`, made from the store alone, so that it works without a running node."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Any, Final
+
+from p2pmods.alarms.kinds import kind_of, name_in
+from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.store.eviction import is_above
+from p2pmods.store.types import FileTraffic
+from p2pmods.trust.evidence import source_to_json
+
+if TYPE_CHECKING:
+    from p2pmods.store.ledger import StoreStatistics
+    from p2pmods.store.store import Store
+    from p2pmods.store.types import Alarm, Amount, StoredFile
+
+MAX_LISTED: Final = 100  # entries of one list on the page
+
+
+def status_report(
+    held: StoreStatistics,
+    unproven: int | None,
+    limit: int | None,
+    cached: Amount | None = None,
+    zips: tuple[int, int] | None = None,
+) -> dict[str, Any]:
+    """The part of `status --json` that is known without a running node. `limit` is in bytes.
+
+    `cached` is what only the module cache has; None while that is not known. `zips` is the result of
+    `Store.zip_counts`, if known.
+    """
+    stored_zips, cached_zips = zips or (None, None)
+    over = limit is not None and is_above(held.bytes, limit)
+    return {
+        "node_id": None,
+        "name": None,
+        "version": None,
+        "api": None,
+        "peer": None,
+        "uptime_s": None,
+        "held": {
+            "modules": held.modules,
+            "zips": stored_zips,
+            "files": held.files,
+            "bytes": held.bytes,
+            "unproven": unproven,
+            "limit": limit,
+            "over": over,
+            "module_cache": None if cached is None else {**asdict(cached), "zips": cached_zips},
+        },
+        "quarantined": held.quarantined,
+        "traffic": {name: _traffic(traffic) for name, traffic in held.traffic.items()},
+        "given": _traffic(held.given),
+        "today": {name: _traffic(held.traffic_today.get(name, FileTraffic())) for name in held.traffic},
+        "commands": [],
+        "upstream": {"state": "offline"},
+        "peers": [],
+        "mesh": {"state": "off", "problem": "the node is not running"},
+        "swarms": [],
+        "failures": [],
+        "alarms": [alarm_json(alarm) for alarm in held.alarms if not alarm.acknowledged],
+        "trouble": held.trouble,
+    }
+
+
+def why_report(store: Store, module: ModuleVersion, held_back: dict[str, Any] | None = None) -> dict[str, Any] | None:
+    """`why --json`: each file with its source and evidence; None when nothing is known of `module`. Blocks.
+
+    `held_back` is what `Cooldown.report` says.
+    """
+    files = [_file(held) for kind in FileKind for held in store.held(FileKey(module, kind))[:1]]
+    pinned = [
+        {"name": file.key.kind.value, "size": file.size, "h1": file.h1, "source": source_to_json(file.source)}
+        for file in store.pinned.of(module)
+    ]
+    refusals = [
+        {"name": r.key.kind.value, "source": source_to_json(r.source), "reason": r.reason}
+        for r in store.refusals(module)
+    ]
+    marks = [{"state": m.state.value, "name": m.kind, "reason": m.reason, "at": m.at} for m in store.marks(module)]
+    open_alarms = [alarm for alarm in store.alarms() if not alarm.acknowledged]
+    own = [a for a in open_alarms if kind_of(a.id).is_told_by_why(name_in(a.id), module)]
+    alarms = list(map(alarm_json, own))
+    given = [{"to": node, "at": at} for node, at in store.receivers(module).items()]
+    if not (files or pinned or refusals or marks or alarms or held_back or given):
+        return None
+    return {
+        "module": module.path,
+        "version": module.version,
+        "files": files,
+        "pinned": pinned,
+        "refused": refusals,
+        "marks": marks,
+        "alarms": alarms,
+        "cooldown": held_back,
+        "given": given,
+    }
+
+
+def held_report(store: Store, text: str) -> dict[str, Any]:
+    """The module versions whose PATH@VERSION has `text`, or the newest. Blocks."""
+    count, rows = store.search(text, MAX_LISTED)
+    names = ("module", "version", "bytes", "proven", "zip")
+    return {"count": count, "modules": [dict(zip(names, row, strict=True)) for row in rows]}
+
+
+def refused_report(store: Store) -> dict[str, Any]:
+    """Versions that are not served, and bytes that were refused, of all modules: the newest first. Blocks."""
+    marks = sorted(store.all_marks(), key=lambda mark: -mark.at)[:MAX_LISTED]
+    refusals = store.all_refusals()[: -MAX_LISTED - 1 : -1]
+    return {
+        "withdrawn": [
+            {"module": mark.module.path, "version": mark.module.version, "state": mark.state.value, "at": mark.at}
+            for mark in marks
+        ],
+        "refused": [
+            {
+                "module": one.key.module.path,
+                "version": one.key.module.version,
+                "name": one.key.kind.value,
+                "source": source_to_json(one.source),
+                "reason": one.reason,
+            }
+            for one in refusals
+        ],
+    }
+
+
+def alarm_json(alarm: Alarm) -> dict[str, Any]:
+    return {
+        "id": alarm.id,
+        "short": alarm.short,
+        "since": alarm.since,
+        "text": alarm.text,
+        "evidence": alarm.evidence,
+    }
+
+
+def _file(held: StoredFile) -> dict[str, Any]:
+    return {"name": held.key.kind.value, "sha256": held.sha256, **held.facts(), "proven": held.proven}
+
+
+def _traffic(traffic: FileTraffic) -> dict[str, int]:
+    return {"files": traffic.files, "bytes": traffic.bytes}

@@ -1,0 +1,157 @@
+"""Finds the file that has a certain `h1:` hash: here, at any member of a swarm, the next one after a lie, or
+upstream."""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
+
+import structlog
+import trio
+
+from p2pmods.errors import (
+    PeerError,
+    Poisoned,
+    Refused,
+    SourceError,
+    StoreChanged,
+    StoreError,
+    Tombstoned,
+    Unavailable,
+)
+from p2pmods.gomod.h1 import h1_digest
+from p2pmods.trust.evidence import Source, SourceKind
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from p2pmods.gomod.module import FileKey
+    from p2pmods.ingest.ingester import Intake
+    from p2pmods.ingest.outcome import Served
+    from p2pmods.ingest.prover import Proofs
+    from p2pmods.ingest.spool import Spool
+    from p2pmods.mesh.mesh import Mesh
+    from p2pmods.store.module_cache import ModuleCache
+    from p2pmods.store.store import Store
+    from p2pmods.upstream.goproxy_list import Upstream
+
+WRONG_AT_MOST: Final = 3  # neighbours that may send other bytes than were asked for before none is asked any more
+
+log = structlog.get_logger()
+
+
+class HeldByHash:
+    """The `.mod`s and zips that this node has, whatever vouches for them. `uncommitted` has those not stored yet."""
+
+    def __init__(
+        self,
+        store: Store,
+        module_cache: ModuleCache | None,
+        upstream: Upstream,
+        intake: Intake,
+        proofs: Proofs,
+        uncommitted: Callable[[FileKey], Served | None],
+    ) -> None:
+        self._store = store
+        self._module_cache = module_cache
+        self._upstream = upstream
+        self._intake = intake
+        self._proofs = proofs
+        self._uncommitted = uncommitted
+
+    async def find(self, key: FileKey, h1: str) -> Served | None:
+        """The file with this hash, if it lies in the store or the module cache; proven or not."""
+        with suppress(StoreError, Poisoned, Tombstoned):
+            self._store.check_allowed(key)
+            pending = self._uncommitted(key)
+            if pending is not None and pending.h1 == h1:
+                return pending
+            for held in self._store.held(key):
+                if held.h1 == h1:
+                    with suppress(StoreChanged):
+                        return self._intake.from_store(held)
+            if (pinned := await self.find_pinned(key, h1)) is not None:
+                return pinned
+            path = None if self._module_cache is None else self._module_cache.find(key)
+            if path is not None and self._noted(key) in (None, h1):  # else others could have all of the cache read
+                found = await trio.to_thread.run_sync(self._store.pinned.verify, key, h1, path)
+                return None if found is None else self._intake.from_store(found)
+        return None
+
+    def has(self, key: FileKey, h1: str) -> bool:
+        """Whether `find` would probably find it: no zip is read for that. Blocks a little."""
+        with suppress(StoreError, Poisoned, Tombstoned):
+            self._store.check_allowed(key)
+            if self._store.pinned.has(key, h1) or any(held.h1 == h1 for held in self._store.held(key)):
+                return True
+            return self._noted(key) == h1
+        return False
+
+    def _noted(self, key: FileKey) -> str | None:
+        """What go says that the file in its module cache has."""
+        return None if self._module_cache is None else self._module_cache.h1_of(key)
+
+    async def find_pinned(self, key: FileKey, h1: str) -> Served | None:
+        """What was kept for this hash earlier, unless a proof states another one now. Raises StoreError."""
+        if not self._store.pinned.has(key, h1):
+            return None
+        proofs = self._proofs.known(key) if self._upstream.is_offline else await self._proofs.statements(key)
+        if any(proof.h1 != h1 for proof in proofs):
+            return None
+        found = await trio.to_thread.run_sync(self._store.pinned.find, key, h1)
+        return None if found is None else replace(self._intake.from_store(found), lasting=False)
+
+
+async def receive_by_hash(
+    intake: Intake,
+    mesh: Mesh,
+    key: FileKey,
+    h1: str,
+    accept: Callable[[Spool, Source], Awaitable[Served]],
+    *,
+    through_others: bool = True,
+) -> Served | None:
+    """Receive the file, and return what `accept` makes of it; None if nobody delivers it.
+
+    `accept` uses up its Spool unless it raises. `through_others`: see HashClient.
+    """
+    digest = h1_digest(h1)
+    wrong: list[str] = []
+    spool, found = intake.spool(), None
+    try:
+        while found is None and digest is not None and len(wrong) < WRONG_AT_MOST:
+            try:
+                spool.restart()  # somebody may have broken off, or sent something else
+                node = await mesh.by_hash.fetch(key, digest, spool, but=wrong, through_others=through_others)
+                found = await accept(spool, Source(SourceKind.PEER, node, time.time()))
+            except (PeerError, StoreError, Unavailable):
+                break
+            except Refused as error:
+                blame(mesh, error.source, error.reason)
+                wrong.append(error.source)
+    finally:
+        if found is None:
+            spool.discard()
+    return found
+
+
+async def named_from_upstream(intake: Intake, upstream: Upstream, key: FileKey, h1: str) -> Served | None:
+    """The file with this hash from upstream, for commands whose go.sum names it; None if that has another one."""
+    spool, found = intake.spool(), None
+    try:
+        with suppress(SourceError, StoreError):
+            found = await upstream.fetch_file(
+                key, spool, lambda source: intake.take_pinned(key, spool.content(), source, h1)
+            )
+    finally:
+        if found is None:
+            spool.discard()
+    return found
+
+
+def blame(mesh: Mesh, node: str, reason: str) -> None:
+    """Give `node` a strike: it sent wrong bytes."""
+    log.info("rejected a file from a peer", peer=node, reason=reason)
+    mesh.blame.strike(node)

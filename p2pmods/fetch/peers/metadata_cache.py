@@ -1,0 +1,224 @@
+"""The `.info` and `.mod` files that this node, as their home, fetches for other nodes. They are kept in memory only.
+
+Other nodes choose what is fetched here, and there are millions of versions. So nothing of it reaches the store, its
+index or its logs until a client of this node asks for the same file.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import OrderedDict
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import structlog
+
+from p2pmods.concurrency.request_context import in_haste
+from p2pmods.concurrency.singleflight import Singleflight
+from p2pmods.errors import (
+    MalformedData,
+    NotFound,
+    PeerError,
+    PeerSilent,
+    Refused,
+    SourceError,
+    StoreError,
+    SumdbError,
+    Unavailable,
+)
+from p2pmods.gomod.info import format_info, parse_info, version_and_time
+from p2pmods.gomod.module import FileKey, FileKind
+from p2pmods.ingest.outcome import FailureVerdict, FetchFailed, Served, verdict_of
+from p2pmods.ingest.prover import statement_for
+from p2pmods.protocol.transfer.messages import MAX_SMALL
+from p2pmods.store.datadir import fs
+from p2pmods.trust.evidence import Source, SourceKind
+from p2pmods.trust.files import check_info, check_mod
+from p2pmods.upstream.errors import UpstreamUnavailable
+from p2pmods.upstream.sink import BytesSink
+from p2pmods.util.bounded_dict import BoundedDict
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from p2pmods.concurrency.supervision import Tasks
+    from p2pmods.fetch.peers.client import PeerFetching
+    from p2pmods.ingest.peer_prover import ChecksumsForPeers
+    from p2pmods.store.module_cache import ModuleCache
+    from p2pmods.upstream.goproxy_list import Upstream
+
+OVERHEAD: Final = 1 << 10  # bytes of memory that a file costs beside its content
+
+log = structlog.get_logger()
+
+
+class SmallFilesForPeers:
+    """An LRU cache that returns a file only once the checksum database proves it."""
+
+    def __init__(
+        self,
+        module_cache: ModuleCache | None,
+        upstream: Upstream,
+        checksums: ChecksumsForPeers,
+        peer_fetching: PeerFetching,
+        *,
+        nursery: Tasks,
+        clock: Callable[[], float],
+        monotonic: Callable[[], float],
+    ) -> None:
+        """`peer_fetching` gets files from nodes that advertised them here."""
+        self._limits = checksums.limits
+        self._module_cache = module_cache
+        self._upstream = upstream
+        self._checksums = checksums
+        self._peer_fetching = peer_fetching
+        self._clock = clock
+        self._monotonic = monotonic
+        self._not_found: BoundedDict[FileKey, tuple[float, FetchFailed]] = BoundedDict(self._limits.not_found_files)
+        self._singleflight: Singleflight[Served] = Singleflight(nursery, FetchFailed)
+        self._files: OrderedDict[FileKey, tuple[Served, Source]] = OrderedDict()
+        self.bytes = 0
+
+    def __len__(self) -> int:
+        return len(self._files)
+
+    def get(self, key: FileKey) -> Served | None:
+        """The file, if it is still here and proven. For an `.info` a record of its version is enough."""
+        found = self._files.get(key)
+        proof = None if found is None else self._checksums.held_proof(key.module)
+        if found is None or proof is None:
+            return None
+        statement = statement_for(key, proof)
+        if key.kind is not FileKind.INFO and (statement is None or statement.h1 != found[0].h1):
+            return None
+        self._files.move_to_end(key)
+        return found[0]
+
+    def find(self, key: FileKey) -> tuple[bytes, Source] | None:
+        """The same file's bytes, and their source."""
+        served = self.get(key)
+        return None if served is None or served.body is None else (served.body, self._files[key][1])
+
+    async def wait_for(self, key: FileKey) -> None:
+        """If the file is being fetched for other nodes, wait for it and for its checksum record."""
+        with suppress(FetchFailed, SourceError, SumdbError, StoreError), in_haste(math.inf):
+            if (work := self._singleflight.running(key)) is not None:
+                await work.wait()
+            if key in self._files and self._checksums.held_proof(key.module) is None:
+                await self._checksums.start(key.module).wait()
+
+    async def fetch(self, key: FileKey, held: tuple[bytes, Source] | None = None) -> Served:
+        """The file from `held`, the module cache, a node that advertised it, or an anonymous fetch from upstream.
+
+        It may not be proven yet. Raises FetchFailed.
+        """
+        not_found = self._not_found.get(key)
+        if not_found is not None and self._monotonic() < not_found[0] + self._limits.not_found:
+            raise not_found[1].with_traceback(None)
+        if len(self._singleflight) >= self._limits.under_way:
+            busy = Unavailable("upstream", "too many fetches on behalf of peers")
+            raise FetchFailed(str(key), FailureVerdict.UNAVAILABLE, [busy])
+        found = self._files.get(key)
+        if found is not None and (self._checksums.held_proof(key.module) is None or self.get(key) is not None):
+            return found[0]  # its proof may still come
+        return await self._singleflight.get(key, partial(self._fetch, key, held))
+
+    async def _fetch(self, key: FileKey, held: tuple[bytes, Source] | None) -> Served:
+        if held is not None:
+            with suppress(SourceError, MalformedData):
+                return self._keep(key, *held)
+        for source in (self._from_module_cache, self._from_holder):
+            with suppress(SourceError, SumdbError, MalformedData):
+                if (found := await source(key)) is not None:
+                    return self._keep(key, *found)
+        try:
+            return self._keep(key, *await self._from_upstream(key))
+        except (SourceError, MalformedData) as error:
+            log.debug("fetch on behalf of a peer failed", file=str(key), reason=str(error))
+            cause = error if isinstance(error, SourceError) else Unavailable("upstream", str(error))
+            failure = FetchFailed(str(key), verdict_of([cause]), [cause])
+            if isinstance(cause, NotFound):
+                self._not_found[key] = self._monotonic(), failure
+            raise failure from error
+
+    async def _from_module_cache(self, key: FileKey) -> tuple[bytes, Source] | None:
+        path = None if self._module_cache is None else self._module_cache.find(key)
+        if path is None:
+            return None
+        try:
+            with fs.stream_regular(path) as file:
+                data = file.read(MAX_SMALL + 1)
+        except OSError:
+            return None
+        return data, Source(SourceKind.MODULE_CACHE, str(path), self._clock())
+
+    async def _from_holder(self, key: FileKey) -> tuple[bytes, Source] | None:
+        """The file from a node that advertised it here, once there is a record to verify it with."""
+        found = await self._peer_fetching.mesh.peers.small_of_own_key(key)
+        if found is None:
+            return None
+        node, small = found
+        data = small.files.info if key.kind is FileKind.INFO else small.files.mod
+        if data is None:
+            return None
+        try:
+            if key.kind is FileKind.INFO:
+                data = format_info(version_and_time(parse_info(data)))
+            if small.record is not None:
+                await self._checksums.receive(key.module, small.record, node)
+        except (PeerSilent, SourceError, SumdbError):
+            pass  # the record is looked up elsewhere below
+        except (PeerError, MalformedData) as error:
+            self._peer_fetching.blame(node, str(error))
+            return None
+        if self._checksums.held_proof(key.module) is None:
+            await self._checksums.start(key.module).wait()
+        return data, Source(SourceKind.PEER, node, self._clock())
+
+    async def _from_upstream(self, key: FileKey) -> tuple[bytes, Source]:
+        sink = _ShortSink()
+
+        async def accept(source: Source) -> tuple[bytes, Source]:
+            return sink.getvalue(), source
+
+        with in_haste():  # who asks for it can ask others, or the upstream itself
+            return await self._upstream.fetch_file(key, sink, accept, anonymous=True)
+
+    def _keep(self, key: FileKey, data: bytes, source: Source) -> Served:
+        """Raises MalformedData; Refused when the database contradicts it; UpstreamUnavailable when it is too long."""
+        if len(data) > MAX_SMALL:
+            raise _too_long()
+        checked = check_info(key, data) if key.kind is FileKind.INFO else check_mod(key, data)
+        served = Served(key, source.kind, len(data), checked.sha256, checked.h1, False, True, data, None)
+        self._drop(key)
+        self._files[key] = served, source
+        self.bytes += len(data) + OVERHEAD
+        while self.bytes > self._limits.memory:
+            self._drop(next(iter(self._files)))
+        if self._checksums.held_proof(key.module) is not None and self.get(key) is None:
+            self._drop(key)
+            if source.kind is SourceKind.PEER:
+                self._peer_fetching.blame(source.id, "its go.mod file does not match the checksum database")
+            raise Refused(source.id, "checksum mismatch: the checksum database has a different hash")
+        return served
+
+    def _drop(self, key: FileKey) -> None:
+        found = self._files.pop(key, None)
+        if found is not None:
+            self.bytes -= found[0].size + OVERHEAD
+
+
+class _ShortSink(BytesSink):
+    """Takes MAX_SMALL bytes, as much as fits into an answer to a peer."""
+
+    def write(self, data: bytes, /) -> None:
+        super().write(data)
+        if self.size > MAX_SMALL:
+            raise _too_long()
+
+
+def _too_long() -> UpstreamUnavailable:
+    return UpstreamUnavailable(
+        "upstream", f"the file exceeds the {MAX_SMALL}-byte limit for metadata served to peers"
+    )

@@ -1,0 +1,414 @@
+"""Answers `list`, `@latest` and queries such as a branch name.
+
+Online the upstream is asked each time, as go does, so a tag that was just pushed is there. If it fails, its last
+answer may be used. Offline a list is made of the versions that this node or its neighbours can deliver. If the
+highest version ever seen is not among them, the request fails with an error that names both that one and the newest
+that can be delivered: with a shorter list, `go get x@latest` would downgrade and exit 0.
+
+Of a list and of `@latest` go gets only what is old enough for the setting `cooldown`.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import structlog
+import trio
+
+from p2pmods.concurrency.request_context import in_haste
+from p2pmods.concurrency.singleflight import Singleflight
+from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData, SourceError, StoreError, Unavailable
+from p2pmods.fetch.cooldown import AllTooYoung, Cooldown
+from p2pmods.fetch.local_files import deliverable
+from p2pmods.gomod.info import parse_info
+from p2pmods.gomod.latest_version import latest_of_list
+from p2pmods.gomod.listing import format_list, in_order, parse_list
+from p2pmods.gomod.listing import latest as latest_of
+from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.gomod.paths import paths_above
+from p2pmods.gomod.zipdirectory import read_directory
+from p2pmods.ingest.outcome import CACHED_ONLY_MISS, FailureVerdict, FetchFailed, Served, verdict_of
+from p2pmods.store.datadir import fs
+from p2pmods.store.types import RememberedAnswer
+from p2pmods.trust.evidence import SourceKind
+from p2pmods.upstream.errors import Silent
+from p2pmods.upstream.proxy.client_env import shell_for
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Collection
+
+    from p2pmods.concurrency.supervision import Tasks
+    from p2pmods.fetch.fetcher import Fetcher
+    from p2pmods.fetch.local_files import HeldVersions
+    from p2pmods.fetch.peers.private_modules import Colleagues
+    from p2pmods.fetch.recent_failures import Failures
+    from p2pmods.ingest.write_behind import WriteBehind
+    from p2pmods.store.store import Store
+    from p2pmods.trust.evidence import Source
+    from p2pmods.upstream.goproxy_list import Upstream
+
+SHORT: Final = 4 << 10  # bytes of an answer that is parsed without a thread: some ten milliseconds
+# Seconds for each answer that a silent upstream has before the versions that are held are listed. A connection by
+# satellite takes three.
+SLOW_LINE: Final = 4.0
+_LIST: Final = "list"
+_LATEST: Final = "@latest"
+
+log = structlog.get_logger()
+
+
+@dataclass(frozen=True, slots=True)
+class Listing:
+    """The body of an answer, and where it was found.
+
+    `held_back`: the module's newest version and until when the cooldown hides it, "" if it does not.
+    """
+
+    body: bytes
+    source: SourceKind
+    held_back: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class _Deliverable:
+    """Versions of one module that this node or its neighbours can deliver, and `list`, the answer that names them.
+
+    `highest` is the highest of the `known` versions, whether it can be delivered or not.
+    """
+
+    known: Collection[str]
+    versions: Collection[str]
+    newest: str | None
+    highest: str | None
+    is_newest_here: bool
+    list: bytes
+
+
+class Listings:
+    """Answers the requests of the module proxy protocol that name no exact version."""
+
+    def __init__(
+        self,
+        store: Store,
+        holdings: HeldVersions,
+        upstream: Upstream,
+        fetcher: Fetcher,
+        failures: Failures,
+        *,
+        write_behind: WriteBehind,
+        nursery: Tasks,
+        neighbours: Callable[[str], Awaitable[list[str]]],
+        colleagues: Colleagues | None,
+        cooldown: Cooldown,
+    ) -> None:
+        self._store = store
+        self._holdings = holdings
+        self._upstream = upstream
+        self._fetcher = fetcher
+        self._failures = failures
+        self._write_behind = write_behind
+        self._neighbours = neighbours
+        self._colleagues = colleagues
+        self._cooldown = cooldown
+        self._singleflight: Singleflight[Listing] = Singleflight(nursery, (FetchFailed, StoreError))
+
+    async def versions(self, path: str, *, only_held: bool = False) -> Listing:
+        """`@v/list`. Raises FetchFailed, and StoreError when the index is gone and no upstream has an answer."""
+        try:
+            return await self._list(path, only_held=only_held)
+        except FetchFailed as failure:
+            is_unknown = failure.verdict is FailureVerdict.NOT_FOUND and not isinstance(failure, AllTooYoung)
+            if is_unknown and not only_held and self._cooldown.covers(path):
+                await self._blame_cooldown(path, failure)
+            raise
+
+    async def _list(self, path: str, *, only_held: bool = False) -> Listing:
+        return await self._get(path, _LIST, partial(self._upstream.fetch_list, path), only_held=only_held)
+
+    async def _blame_cooldown(self, path: str, failure: FetchFailed) -> None:
+        """Raise AllTooYoung if `path` seems to be a package of a module that the cooldown hides.
+
+        go asks for a list at every prefix of an import path, at once, and shows the error of the longest one only.
+        """
+        for parent in paths_above(path):
+            try:
+                await self._list(parent)
+            except AllTooYoung as above:
+                raise AllTooYoung(failure.name, failure.verdict, failure.tried, above.hint, above.advice) from None
+            except FetchFailed:
+                continue
+            return
+
+    async def query(self, path: str, query: str | None, *, only_held: bool = False) -> Listing:
+        """`@latest` (`query` None) or `@v/<query>.info`. Raises as `versions` does."""
+        if query is None:
+            return await self._get(path, _LATEST, partial(self._upstream.fetch_latest, path), only_held=only_held)
+        ask = partial(self._upstream.fetch_query, path, query)
+        return await self._get(path, _key_of(query), ask, only_held=only_held)
+
+    async def lies_in_held_module(self, path: str, version: str | None) -> bool:
+        """Whether `path` is a directory in a held module, at this version or its newest one, so not a module itself.
+
+        go asks for a module at every prefix of an import path, and any failure but "not found" ends its search.
+        """
+        above = await trio.to_thread.run_sync(self._held_above, path, version)
+        if above is None:
+            return False
+        served = await self._fetcher.get(FileKey(above, FileKind.ZIP), only_held=True)
+        return await trio.to_thread.run_sync(_has_directory, served, path)
+
+    def _held_above(self, path: str, version: str | None) -> ModuleVersion | None:
+        """Blocks for a time that grows with the length of the path."""
+        for parent in paths_above(path):
+            held = self._holdings.deliverable(parent)
+            newest = version if version in held else None if version else latest_of(held)
+            if newest is not None:
+                return ModuleVersion(parent, newest)
+        return None
+
+    async def _get(
+        self, path: str, what: str, ask: Callable[[], Awaitable[tuple[bytes, Source]]], *, only_held: bool
+    ) -> Listing:
+        if only_held:
+            tried: list[SourceError] = [Unavailable("cache", CACHED_ONLY_MISS)]
+            return await self._from_held(path, what, tried, others=None)
+        return await self._singleflight.get((path, what, shell_for(path)), partial(self._ask, path, what, ask))
+
+    async def _ask(
+        self, path: str, what: str, ask: Callable[[], Awaitable[tuple[bytes, Source]]], patience: float = SLOW_LINE
+    ) -> Listing:
+        try:
+            with in_haste(patience):
+                body, source = await ask()
+            checked, newest = await _read(path, what, body)
+            answer = RememberedAnswer(checked, source)
+        except MalformedData as error:
+            return await self._instead(path, what, [Unavailable("upstream", str(error))])
+        except SourceError as error:
+            try:
+                return await self._instead(path, what, [error])
+            except FetchFailed:
+                if not isinstance(error, Silent) or patience == math.inf:
+                    raise
+            return await self._ask(path, what, ask, math.inf)  # nobody knows, and the line may be slower yet
+        shown, held_back = await self._old_enough(path, what, checked), ""
+        if shown is not checked:
+            highest = newest
+            _, newest = await _read(path, what, shown)
+            if highest != newest:
+                held_back = await self._cooldown.describe(ModuleVersion(path, highest[0]))
+        try:
+            await trio.to_thread.run_sync(self._keep, path, what, answer, newest)
+        except StoreError as error:
+            log.warning(
+                "served a version query but failed to cache the response", of=_name(path, what), error=str(error)
+            )
+        return Listing(shown, source.kind, held_back)
+
+    def _keep(self, path: str, what: str, answer: RememberedAnswer, newest: list[str]) -> None:
+        """Blocks, and long for a module of many versions: its list for file:// may have to be rewritten."""
+        self._store.remember(path, what, answer)
+        self._store.saw(path, newest)
+
+    def _recall(self, path: str, what: str) -> RememberedAnswer | None:
+        try:
+            return self._store.recall(path, what)
+        except StoreError as error:
+            log.warning("failed to read a cached version query", of=_name(path, what), error=str(error))
+            return None
+
+    async def _instead(self, path: str, what: str, tried: list[SourceError]) -> Listing:
+        """The upstream failed. While it still counts as online use its last answer; else answer from what is held."""
+        known = self._recall(path, what)
+        in_trouble = isinstance(tried[-1], Unavailable) and self._upstream.statistics().state == "online"
+        if known is not None and in_trouble:
+            return Listing(await self._old_enough(path, what, known.body), SourceKind.STORE)
+        try:
+            others = await self._others(path, tried[-1])
+            return await self._from_held(path, what, tried, others=others)
+        except FetchFailed as failure:
+            self._failures.add(failure)
+            raise
+
+    async def _others(self, path: str, failure: SourceError) -> list[str]:
+        """The versions that neighbours can deliver. An origin may call a private module "not found" for want of a
+        password, so colleagues are asked in any case."""
+        shared = None if self._colleagues is None else await self._colleagues.versions(path)
+        if shared is not None:
+            return shared
+        return await self._neighbours(path) if isinstance(failure, Unavailable) else []
+
+    async def _old_enough(self, path: str, what: str, body: bytes) -> bytes:
+        """The answer `body` without what the cooldown hides. Raises AllTooYoung when nothing is left."""
+        if what not in (_LIST, _LATEST) or not self._cooldown.covers(path):
+            return body
+        if what == _LATEST:
+            return await self._latest_old_enough(path, body)
+        lines = {line.partition(" ")[0]: line for line in body.decode().splitlines()}
+        if not lines:
+            await self._check_untagged(path)
+            return body
+        left = await self._cooldown.old_enough(path, list(lines))
+        if not left:
+            raise await self._all_hidden(path, _LIST, latest_of(lines))
+        return body if len(left) == len(lines) else "".join(f"{lines[version]}\n" for version in left).encode()
+
+    async def _latest_old_enough(self, path: str, body: bytes) -> bytes:
+        version = parse_info(body).version
+        if not await self._cooldown.is_young(ModuleVersion(path, version)):
+            return body
+        try:
+            newest = await latest_of_list(path, (await self._list(path)).body, self._cooldown.read_mod)
+        except MalformedData:  # it names no version, or only retracted ones
+            raise await self._all_hidden(path, _LATEST, version) from None
+        served = await self._fetcher.get(FileKey(ModuleVersion(path, newest), FileKind.INFO))
+        assert served.body is not None
+        return served.body
+
+    async def _check_untagged(self, path: str) -> None:
+        """Raise AllTooYoung if the newest commit of a module without tags is too young.
+
+        go asks for `@latest` next, but shows nobody why that fails.
+        """
+        with suppress(SourceError, MalformedData):
+            _, (version,) = _checked(path, _LATEST, (await self._upstream.fetch_latest(path))[0])
+            if await self._cooldown.is_young(ModuleVersion(path, version)):
+                raise await self._all_hidden(path, _LIST, version)
+
+    async def _all_hidden(self, path: str, what: str, newest: str | None) -> AllTooYoung:
+        assert newest is not None
+        failure = await self._cooldown.refusal(_name(path, what), ModuleVersion(path, newest))
+        self._failures.add(failure)
+        return failure
+
+    async def _from_held(
+        self, path: str, what: str, tried: list[SourceError], *, others: list[str] | None
+    ) -> Listing:
+        """Answer from what is held here and from `others`, the versions that neighbours can deliver.
+
+        Without `others` the question is what is held, whatever its age.
+        """
+        await self._write_behind.wait_empty()
+        found = await trio.to_thread.run_sync(self._look, path, others or [])
+        if what not in (_LIST, _LATEST):
+            return self._held_query(path, what, found.versions, tried)
+        if others is not None and found.newest is not None and self._cooldown.covers(path):
+            known = await trio.to_thread.run_sync(in_order, found.known)
+            left = await self._cooldown.old_enough(path, known)
+            if not left:
+                raise await self._all_hidden(path, what, found.newest)
+            hidden = set(known).difference(left)
+            found = await trio.to_thread.run_sync(self._look, path, others, hidden)
+        if found.newest is None:
+            raise FetchFailed(_name(path, what), verdict_of(tried), tried)
+        if found.highest is not None and latest_of([found.newest, found.highest]) != found.newest:
+            hint = f"the latest known version, {found.highest}, is not cached (the latest cached is {found.newest})"
+            advice = f"to use the cached version, run `go get {path}@{found.newest}`"
+            raise FetchFailed(_name(path, what), _without_the_newest(tried), tried, hint, advice)
+        if what == _LIST:
+            return Listing(found.list, SourceKind.STORE)
+        info = FileKey(ModuleVersion(path, found.newest), FileKind.INFO)
+        served = await self._fetcher.get(info, only_held=found.is_newest_here)
+        assert served.body is not None
+        return Listing(served.body, SourceKind.STORE)
+
+    def _look(self, path: str, others: list[str], hidden: Collection[str] = ()) -> _Deliverable:
+        """Blocks for a time that grows with the number of versions."""
+        kinds = self._holdings.kinds(path)
+        own = deliverable(path, kinds)
+        versions = {*own, *others}.difference(hidden)
+        newest = latest_of(versions)
+        # A version of which only the go.mod is held counts as seen too: a build may require it already.
+        named = self._store.highest(path)
+        known = {*kinds, *others, *([named] if named else [])}.difference(hidden)
+        return _Deliverable(known, versions, newest, latest_of(known), newest in own, format_list(versions))
+
+    def _held_query(self, path: str, what: str, held: Collection[str], tried: list[SourceError]) -> Listing:
+        """The version that the query last resolved to, if it can be delivered."""
+        known = self._store.recall(path, what)
+        if known is None:
+            raise FetchFailed(_name(path, what), verdict_of(tried), tried)
+        version = parse_info(known.body).version
+        if version not in held:
+            hint = f"{_bare(what)} last resolved to {version}, which is not cached"
+            raise FetchFailed(_name(path, what), _without_the_newest(tried), tried, hint)
+        return Listing(known.body, SourceKind.STORE)
+
+
+def _has_directory(served: Served, path: str) -> bool:
+    """Whether the zip has the directory of that import path. Raises OSError, StoreError and ZipRefused."""
+    module = served.key.module
+    if served.open is None:
+        return False  # it arrived just now and is still in memory
+    descriptor = served.open()
+    try:
+        entries = read_directory(served.size, lambda offset, length: fs.pread(descriptor, offset, length)).data
+    finally:
+        os.close(descriptor)
+    return f"{module}{path.removeprefix(module.path)}/".encode() in entries
+
+
+def _without_the_newest(tried: list[SourceError]) -> FailureVerdict:
+    """The verdict when the newest known version cannot be delivered.
+
+    If the upstream said "not found", so does this node: go then keeps the version that it has.
+    """
+    return FailureVerdict.NOT_FOUND if verdict_of(tried) is FailureVerdict.NOT_FOUND else FailureVerdict.UNAVAILABLE
+
+
+async def no_neighbours(path: str) -> list[str]:
+    """The versions that neighbours can deliver, for a node in no swarm."""
+    return []
+
+
+def _key_of(query: str) -> str:
+    """The key under which the answer to a query is stored. A branch may be called `list`, so that gets a prefix."""
+    return f"?{query}" if query in (_LIST, _LATEST) else query
+
+
+def list_name(path: str) -> str:
+    """The name of a module's list in failures and reports."""
+    return f"{path}/@v/list"
+
+
+def query_name(path: str, query: str | None) -> str:
+    """The name of a query in failures and reports; None is `@latest`."""
+    return f"{path}@{query or 'latest'}"
+
+
+def _name(path: str, what: str) -> str:
+    return list_name(path) if what == _LIST else query_name(path, _bare(what))
+
+
+def _bare(what: str) -> str:
+    return what.lstrip("@?")
+
+
+async def _read(path: str, what: str, body: bytes) -> tuple[bytes, list[str]]:
+    """`_checked`, in a thread unless the body is short: the longest list takes seconds."""
+    if len(body) <= SHORT:
+        return _checked(path, what, body)
+    return await trio.to_thread.run_sync(_checked, path, what, body)
+
+
+def _checked(path: str, what: str, body: bytes) -> tuple[bytes, list[str]]:
+    """The answer in canonical form, and the newest version that it names, if any.
+
+    Raises MalformedData.
+    """
+    if what == _LIST:
+        listed = parse_list(body, path)
+        newest = latest_of(item.version for item in listed)
+        lines = (f"{item.version} {item.time}" if item.time else item.version for item in listed)
+        return "".join(f"{line}\n" for line in lines).encode(), [newest] if newest else []
+    version = parse_info(body).version
+    try:
+        ModuleVersion(path, version)
+    except (InvalidPath, InvalidVersion) as error:
+        raise MalformedData("info", f"not a valid version of {path}: {error}") from error
+    return body, [version] if what == _LATEST else []

@@ -1,0 +1,105 @@
+"""One go command, and what its arguments and settings say of the files that it reads."""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from dataclasses import replace
+from itertools import takewhile
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from p2pmods.gocmd.project import GoFiles, find_go_files
+from p2pmods.gocmd.settings import GoSettings
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+
+GO: Final = re.compile(r"go(1\.[\w.]+)?(\.exe)?", re.IGNORECASE)  # `go1.26.1` is that release, by golang.org/dl
+GOFLAGS_WORD: Final = re.compile(r"'([^']*)'|\"([^\"]*)\"|([^ \t\r\n]+)")  # cmd/internal/quoted.Split
+# Flags of `go help build`, `run`, `list`, `vet` and `testflag` whose value may be the next argument.
+_WITH_VALUE: Final = re.compile(
+    r"[Cfop]|(asm|gc|gccgo|ld)flags|buildmode|compiler|cover(mode|pkg|profile)|(tool)?exec|installsuffix|mod(file)?"
+    r"|overlay|pgo|pkgdir|reuse|tags|debug-(actiongraph|(runtime-)?trace)|vet|(vet|fix)tool"
+    r"|(test\.)?(bench(time)?|(block|mem)profile(rate)?|count|cpu(profile)?|fuzz((minimize)?time)?|list"
+    r"|mutexprofile(fraction)?|outputdir|parallel|run|shuffle|skip|timeout|trace)"
+)
+# Only targets of this form are displayed. Any other word could be a secret that follows an unknown flag.
+_PACKAGE: Final = re.compile(r"all|std|tool|\.{1,3}([/\\].*)?|[\w/-]+\.go|[a-z0-9-]+(\.[a-z0-9-]+)+[/@].*")
+_WITHOUT_WORKSPACE: Final = ("get", "mod tidy")  # they do not call modload.InitWorkfile
+
+
+class GoCommand:
+    """A parsed `go` command line.
+
+    `name` is the subcommand, such as `build` or `mod tidy`. `targets` are packages, modules, or the name of a tool.
+    `all_flags` lists every flag in order, starting with those of GOFLAGS, and `flags` has the last value of each.
+    """
+
+    def __init__(self, directory: Path, arguments: Iterable[str], environment: Mapping[str, str]) -> None:
+        """`directory`: where it works, so after `-C`. `arguments` follow the program's name. Reads go's settings."""
+        self.directory = directory
+        self.environment = environment
+        self.settings = GoSettings(environment).current()[0]
+        with suppress(KeyError, OSError):  # os.Getwd: go.work is looked for above a link, not above where it leads
+            named = Path(environment["PWD"])
+            if named != directory and named.is_absolute() and directory.samefile(named):  # A stat can block.
+                self.directory = named
+        self.name = ""
+        self.all_flags = list(map(split_flag, split_goflags(self.settings.get("GOFLAGS", ""))))
+        self.targets: list[str] = []
+        words, follows_flag = iter(arguments), False
+        for word in words:
+            if word in ("-args", "--args"):
+                break
+            if word.startswith("-"):
+                name, value = split_flag(word)
+                takes_next = "=" not in word and _WITH_VALUE.fullmatch(name)
+                self.all_flags.append((name, next(words, "") if takes_next else value))
+                follows_flag = bool(self.targets)
+            elif self.name in ("", "mod", "work"):
+                self.name = f"{self.name} {word}".lstrip()
+            else:
+                self.targets += [] if follows_flag else [word]
+                if self.name == "run" and word.endswith(".go"):
+                    self.targets += takewhile(lambda file: file.endswith(".go"), words)
+                if self.name in ("run", "tool"):  # the rest is for that program
+                    break
+        self.flags = dict(self.all_flags)
+
+    def __str__(self) -> str:
+        """`go build ./...`: without flags and the arguments of programs, which may be secrets."""
+        return " ".join(["go", self.name, *filter(_PACKAGE.fullmatch, self.targets)])
+
+    def is_set(self, flag: str) -> bool:
+        """Of a flag without a value, which strconv.ParseBool reads if it has one."""
+        return self.flags.get(flag) in ("", "1", "t", "T", "true", "TRUE", "True")
+
+    @property
+    def loads_project(self) -> bool:
+        """False when it is about the modules that it names, and no others."""
+        is_about_modules = self.name == "mod download" or (self.name == "list" and "m" in self.flags)
+        return not (is_about_modules and self.targets and "all" not in self.targets)
+
+    def find_files(self) -> GoFiles | None:
+        """Those of its project; None without one. UserError when a go.work cannot be read."""
+        has_version = any("@" in target and not target.startswith(".") for target in self.targets)
+        if (has_version and self.name in ("install", "run")) or not self.directory.is_dir():
+            return None
+        work = "off" if self.name in _WITHOUT_WORKSPACE else self.settings.get("GOWORK", "")
+        files = find_go_files(self.directory, {"GOWORK": work or "auto"})
+        if files is None or not self.flags.get("modfile", "").endswith(".mod"):
+            return files
+        other = self.directory / self.flags["modfile"]
+        return replace(files, mods=(other,), sums=tuple(filter(Path.is_file, [other.with_suffix(".sum")])))
+
+
+def split_goflags(text: str) -> list[str]:
+    """The flags of a GOFLAGS value."""
+    return ["".join(match.groups(default="")) for match in GOFLAGS_WORD.finditer(text)]
+
+
+def split_flag(flag: str) -> tuple[str, str]:
+    """Name and value of `-name=value`."""
+    name, _, value = flag.lstrip("-").partition("=")
+    return name, value

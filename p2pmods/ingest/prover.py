@@ -1,0 +1,356 @@
+"""Fetches a checksum-database proof for every public `.mod` and zip that is held, though no client asks for it.
+
+go does not ask the database for what go.sum lists. So the node looks up each record itself: while the file is being
+fetched, or later from the store's durable queue, which survives a restart and waits while a build fetches hundreds of
+files. When a proof contradicts the bytes, even a late one, they are removed from the store and an alarm is raised.
+
+Failed lookups back off at two levels. Each module version waits longer after each of its own failures, and the whole
+queue waits when several lookups in a row have failed, because the remaining ones would most likely fail too.
+"""
+
+from __future__ import annotations
+
+import math
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import structlog
+import trio
+
+from p2pmods.alarms.raising import Alarms, Contradiction, Receivers
+from p2pmods.concurrency.backoff import Backoff, FailureLog, Retry
+from p2pmods.concurrency.lag_timeout import waiting
+from p2pmods.concurrency.request_context import in_haste
+from p2pmods.concurrency.singleflight import SharedWork, Singleflight
+from p2pmods.concurrency.waiters import patience
+from p2pmods.errors import (
+    NotFound,
+    PeerError,
+    Poisoned,
+    Refused,
+    SourceError,
+    StoreError,
+    SumdbError,
+    Tombstoned,
+    words,
+)
+from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.gomod.paths import is_toolchain
+from p2pmods.ingest.limits import ProofLimits
+from p2pmods.store.datadir import fs
+from p2pmods.trust.evidence import SumdbProof
+from p2pmods.trust.files import Statement
+from p2pmods.util.bounded_dict import BoundedDict
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from p2pmods.concurrency.supervision import Tasks
+    from p2pmods.ingest.burst_detector import BurstDetector
+    from p2pmods.store.store import Store, StoredFile
+    from p2pmods.sumdb_client.interface import Checksums, Proof
+    from p2pmods.trust.files import VerifiedFile
+
+NEEDED_WAIT: Final = 60.0  # seconds for toolchains and files from peers, which are never served without a proof
+MAX_TRACKED_FAILURES: Final = 10_000  # module versions whose failed lookups are counted
+_EXPECTED: Final = (SourceError, SumdbError)
+
+log = structlog.get_logger()
+
+
+def statement_for(key: FileKey, proof: Proof) -> Statement | None:
+    """The h1 that `proof` states for this file; None for an `.info`, or when the record has no such line."""
+    h1 = {FileKind.MOD: proof.mod_h1, FileKind.ZIP: proof.zip_h1}.get(key.kind)
+    return None if h1 is None else Statement(h1, SumdbProof(proof.database, proof.record_id, proof.tree))
+
+
+def _as_list(key: FileKey, proof: Proof | None) -> list[Statement]:
+    statement = None if proof is None else statement_for(key, proof)
+    return [] if statement is None else [statement]
+
+
+@dataclass(slots=True)
+class _Round:
+    """The state of one pass over the queue."""
+
+    limiter: trio.CapacityLimiter
+    delays: dict[ModuleVersion, float] = field(default_factory=dict)  # seconds until each version is tried again
+    failures_in_a_row: int = 0
+    last_error: str = ""
+
+
+class Proofs:
+    """Fetches proofs, one at a time for each module version, and compares them with the held files."""
+
+    def __init__(
+        self,
+        store: Store,
+        checksums: Checksums,
+        alarms: Alarms,
+        receivers: Receivers,
+        burst: BurstDetector,
+        *,
+        is_public: Callable[[str], bool],
+        nursery: Tasks,
+        limits: ProofLimits | None = None,
+    ) -> None:
+        self._limits = limits or ProofLimits()
+        self._store = store
+        self._checksums = checksums
+        self._alarms = alarms
+        self._receivers = receivers
+        self._is_public = is_public
+        self._singleflight: Singleflight[Proof] = Singleflight(nursery, _EXPECTED)
+        self._nursery = nursery
+        self._woken = trio.Event()
+        self._burst = burst
+        self._off = checksums.statistics().state == "off"
+        # The near node that is asked first for a record that nobody waits for, so that a room gets most of them once.
+        self.record_home: Callable[[ModuleVersion], str | None] = lambda _module: None
+        self._pinned_due: dict[ModuleVersion, float] = {}  # when to look again for the proof of a pinned file
+        self._backoff = Backoff(self._limits.unreached)
+        self._queue_retry = Retry("verify cached modules against the checksum database", self._backoff)
+        self._lookup_failures: BoundedDict[ModuleVersion, int] = BoundedDict(MAX_TRACKED_FAILURES)
+        self._lookup_log = FailureLog("checksum database lookup failed; will retry")
+
+    def is_public(self, path: str) -> bool:
+        """Whether the database may be asked about this module path."""
+        return self._is_public(path)
+
+    def is_wanted(self, key: FileKey) -> bool:
+        """Whether the database is asked about this file: a `.mod` or zip whose path is public."""
+        return not self._off and key.kind is not FileKind.INFO and self._is_public(key.module.path)
+
+    def start(self, module: ModuleVersion) -> SharedWork[Proof]:
+        """Start or join the lookup of this version's record, with which the held files are then compared."""
+        with in_haste(math.inf):  # the database's client knows whom else to ask
+            return self._singleflight.start(module, partial(self._prove, module))
+
+    def known(self, key: FileKey) -> list[Statement]:
+        """What the database states about `key`, as far as a proof is held."""
+        proof = self._checksums.held_proof(key.module) if self.is_wanted(key) else None
+        return _as_list(key, proof)
+
+    async def statements(self, key: FileKey, *, is_needed: bool = False) -> list[Statement]:
+        """The same, if it is known within the time that an answer may wait.
+
+        In a burst an answer does not wait, as go checks the file itself: the queue gets the proof soon after.
+        `is_needed`: the file cannot be served without its proof, as no toolchain can.
+        """
+        if not self.is_wanted(key):
+            return []
+        proof = self._checksums.held_proof(key.module)
+        urgent = is_needed or is_toolchain(key.module.path)
+        if proof is None and (urgent or not self._burst.is_on(now=trio.current_time())):
+            with patience(NEEDED_WAIT) if urgent else trio.move_on_after(self._limits.answer):
+                try:
+                    proof = await self.start(key.module).wait()
+                except _EXPECTED as error:
+                    log.debug("checksum database lookup failed during a download", file=str(key), reason=str(error))
+        return _as_list(key, proof)
+
+    def begin(self, key: FileKey) -> None:
+        """`key` is about to be fetched from outside: fetch its proof at the same time, unless in a burst."""
+        now = trio.current_time()
+        self._burst.note(now=now)
+        if self.is_wanted(key) and not self._burst.is_on(now=now):
+            self.start(key.module)
+
+    def keep_record(self, key: FileKey) -> None:
+        """A client wants a file that may have come for others: store its record too, for lookups."""
+        if self.is_wanted(key) and self._checksums.held_proof(key.module) is None:
+            self.start(key.module)
+
+    def committed(self, verified: VerifiedFile) -> None:
+        """Queue a file that was committed without its proof; compare it now with a proof that came meanwhile."""
+        key = verified.key
+        if verified.proven or not self.is_wanted(key):
+            return
+        self._woken.set()
+        if self._checksums.held_proof(key.module) is not None:
+            self._singleflight.start(key, partial(self._prove, key.module))
+
+    def wake(self) -> None:
+        """Look at the queue now: files without a proof may have been added."""
+        self._woken.set()
+
+    async def prove_all(self, modules: Iterable[ModuleVersion], *, within: float) -> int:
+        """Fetch proofs for the held files of `modules` within `within` seconds; return how many files lack one then.
+
+        Raises StoreError.
+        """
+        unproven = await trio.to_thread.run_sync(self._unproven, modules)
+        limiter = trio.CapacityLimiter(self._limits.under_way)
+
+        async def prove(module: ModuleVersion) -> None:
+            async with limiter:
+                with suppress(*_EXPECTED):
+                    await self.start(module).wait()
+
+        with trio.move_on_after(within):
+            async with trio.open_nursery() as nursery:
+                for module in dict.fromkeys(key.module for key in unproven):
+                    nursery.start_soon(prove, module)
+        return len(await trio.to_thread.run_sync(self._unproven, {key.module for key in unproven}))
+
+    def _unproven(self, modules: Iterable[ModuleVersion]) -> list[FileKey]:
+        """The held public `.mod`s and zips of `modules` that have no proof."""
+        return sorted(filter(self.is_wanted, self._store.which_unproven(modules)))
+
+    async def _prove(self, module: ModuleVersion) -> Proof:
+        if not self._is_public(module.path):  # it may have become private while it was queued
+            raise Refused(self._checksums.name, f"{module.path} is private, so it is not looked up")
+        proof = await self._checksums.prove(module)
+        await self.attach_proof(module, proof)
+        self._lookup_failures.pop(module, None)
+        if self._queue_retry.failures:
+            self.wake()  # The database may be reachable again.
+        return proof
+
+    async def attach_proof(self, module: ModuleVersion, proof: Proof) -> None:
+        """Attach `proof` to the held files of `module`, and take those that it contradicts out of service."""
+        for key in await trio.to_thread.run_sync(self._attach_proof, module, proof):
+            self._receivers.forget(key)
+
+    def _attach_proof(self, module: ModuleVersion, proof: Proof) -> list[FileKey]:
+        """Blocks. Returns the files that are proven now, and were not before."""
+        proven = []
+        for kind in (FileKind.MOD, FileKind.ZIP):
+            key = FileKey(module, kind)
+            statement = statement_for(key, proof)
+            if statement is None:
+                continue
+            try:
+                proven += [key for held in self._store.held(key) if self._judge_stored(held, statement)]
+                kept = [file for file in self._store.pinned.of(module) if file.key == key]
+                proven += [key for file in kept if self._judge_pinned(file, statement)]
+            except StoreError as error:
+                log.warning(
+                    "failed to verify a cached file against its checksum database record",
+                    file=str(key),
+                    error=str(error),
+                )
+        return proven
+
+    def _judge_stored(self, held: StoredFile, statement: Statement) -> bool:
+        """Whether the file got its proof now. Raises StoreError."""
+        assert isinstance(statement.evidence, SumdbProof)
+        if held.h1 is None or (held.h1 == statement.h1 and held.proven):
+            return False
+        if held.h1 == statement.h1:
+            self._store.add_evidence(held, statement.evidence)
+            return True
+        self._take_out(held, Contradiction(held.key, statement.h1, held.h1, statement.evidence, held.source))
+        return False
+
+    def _judge_pinned(self, kept: StoredFile, statement: Statement) -> bool:
+        """The same for a file that only a go.sum vouched for: it serves everybody from now on, or nobody."""
+        assert isinstance(statement.evidence, SumdbProof)
+        assert kept.h1 is not None
+        if kept.h1 == statement.h1:
+            if self._store.pinned.gives_way(kept.path):
+                return False  # others must not choose what is in the store
+            with suppress(Poisoned, Tombstoned):
+                self._store.adopt_pinned(kept, statement)
+            return True
+        if self._receivers.of(kept.key):
+            found = Contradiction(kept.key, statement.h1, kept.h1, statement.evidence, kept.source)
+            self._alarms.contradicted(found, kept.path)
+        fs.remove(kept.path)
+        return False
+
+    def _take_out(self, held: StoredFile, found: Contradiction) -> None:
+        self._alarms.contradicted(found, held.path)
+        if held.proven:
+            self._store.poison(held.key, "the checksum database returned two different hashes for it")
+        elif not held.in_module_cache:  # go owns that file: it is refused at each request instead
+            self._store.quarantine(held.key, "does not match the checksum database")
+
+    async def wait_calm(self) -> None:
+        """Wait while a burst of fetches lasts, so that the build goes first; BurstDetector bounds the wait."""
+        while pause := self._burst.wait(now=trio.current_time()):  # noqa: ASYNC110 - it waits for silence
+            await trio.sleep(pause)
+
+    async def run(self) -> None:
+        """Work through the durable queue until cancelled."""
+        while not self._off:
+            self._woken = trio.Event()
+            problem = None
+            try:
+                problem = await self._round()
+            except* StoreError as errors:
+                problem = str(errors.exceptions[0])
+            delay = self._limits.pause
+            if problem is not None:
+                # New files end the back-off early, but a build adds hundreds, so they cannot shorten the first part.
+                delay = self._queue_retry.failed(problem) - self._limits.pause
+                await trio.sleep(self._limits.pause)
+            with trio.move_on_after(max(delay, 0)):
+                await self._woken.wait()
+
+    async def _round(self) -> str | None:
+        """Look up everything that is due. Return the last error if too many lookups in a row failed, else None."""
+        # After a failed round, send one lookup at a time until the database answers.
+        state = _Round(trio.CapacityLimiter(1 if self._queue_retry.failures else self._limits.under_way))
+        await self._prove_pinned(state)
+        due = partial(self._store.unproven_due, self._limits.batch, self._is_public)
+        while not self._has_failed(state) and (modules := await trio.to_thread.run_sync(due)):
+            state.delays = {}
+            with_home = {module for module in modules if self.record_home(module) is not None}
+            for share in (set(modules) - with_home, with_home):  # first what others will ask here
+                await self._prove_each(share, state)
+            await trio.to_thread.run_sync(self._store.postpone_proofs, state.delays)
+        if self._has_failed(state):
+            return state.last_error
+        if state.delays and not state.failures_in_a_row:
+            self._queue_retry.succeeded()
+        return None
+
+    def _has_failed(self, state: _Round) -> bool:
+        return state.failures_in_a_row >= self._limits.max_failures
+
+    async def _prove_pinned(self, state: _Round) -> None:
+        """Look up the files that only a go.sum vouches for, which are not in the store's queue."""
+        modules, now = await trio.to_thread.run_sync(self._store.pinned.modules), trio.current_time()
+        due = [one for one in modules if self._is_public(one.path) and self._pinned_due.get(one, now) <= now]
+        for start in range(0, len(due), self._limits.batch):
+            await self._prove_each(due[start : start + self._limits.batch], state)
+        self._pinned_due.update({module: now + seconds for module, seconds in state.delays.items()})
+
+    async def _prove_each(self, modules: Iterable[ModuleVersion], state: _Round) -> None:
+        async with trio.open_nursery() as nursery:
+            for module in modules:
+                nursery.start_soon(self._prove_queued, module, state)
+
+    async def _ask_home(self, module: ModuleVersion) -> None:
+        """Get the record from the near node that looks it up for all, if it has it already."""
+        home = self.record_home(module)
+        if home is not None and self._checksums.held_proof(module) is None:
+            with suppress(*_EXPECTED, PeerError), waiting(self._limits.home):
+                await self._checksums.receive(module, None, home)
+
+    async def _prove_queued(self, module: ModuleVersion, state: _Round) -> None:
+        """Look up one version, unless the round has failed, and record in `state` when to try it again."""
+        async with state.limiter:
+            if self._has_failed(state):
+                return
+            await self.wait_calm()
+            try:
+                await self._ask_home(module)
+                with suppress(NotFound):
+                    await self.start(module).wait()
+            except StoreError:
+                raise
+            except Exception as error:  # even a bug, which was logged, must not block the queue
+                failures = self._lookup_failures[module] = self._lookup_failures.get(module, 0) + 1
+                state.delays[module] = self._backoff.delay(failures)
+                state.failures_in_a_row += 1
+                state.last_error = words(error)
+                self._lookup_log.failed(state.last_error, module=str(module), retry_in_s=state.delays[module])
+            else:
+                # This delay matters only if the database has no record, or the record has no line for the file.
+                state.delays[module] = self._limits.no_record
+                state.failures_in_a_row = 0
+                state.limiter.total_tokens = self._limits.under_way

@@ -1,0 +1,272 @@
+"""A write-behind queue: a verified file is served at once, and committed to the store afterwards.
+
+Until then the file is found here, so it is not fetched twice. If a commit fails, only the stored copy is lost: the
+client got verified bytes. During a burst of fetches commits wait, until it ends or the queue is half full, to leave
+processor and disk to the build. While the disk is low on space, files are served without being queued.
+"""
+
+from __future__ import annotations
+
+import os
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import structlog
+import trio
+
+from p2pmods.concurrency.backoff import FailureLog
+from p2pmods.concurrency.supervision import border, log_fault
+from p2pmods.errors import HashMismatch, Poisoned, StoreError, Tombstoned, words
+from p2pmods.ingest.limits import CommitLimits
+from p2pmods.ingest.outcome import Served
+from p2pmods.store.datadir.fs import SharedDescriptor
+from p2pmods.store.files.temp import TempFile
+from p2pmods.system.files import open_file
+from p2pmods.trust.evidence import SourceKind
+from p2pmods.trust.files import pinned
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from p2pmods.concurrency.supervision import Tasks
+    from p2pmods.gomod.module import FileKey
+    from p2pmods.ingest.burst_detector import BurstDetector
+    from p2pmods.store.commit import Content
+    from p2pmods.store.store import Store
+    from p2pmods.trust.evidence import Pin
+    from p2pmods.trust.files import VerifiedFile
+
+
+log = structlog.get_logger()
+
+
+@dataclass(frozen=True, slots=True)
+class _Item:
+    """One file that waits for its commit."""
+
+    verified: VerifiedFile
+    content: TempFile | bytes
+    served: Served
+
+
+class WriteBehind:
+    """The queue. `on_committed` is called for each file once it is in the store.
+
+    `on_shortage` is called when the disk has become too low on space to store files. `unstored` counts the files that
+    were served but not stored.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        nursery: Tasks,
+        burst: BurstDetector,
+        on_committed: Callable[[VerifiedFile], None],
+        *,
+        limits: CommitLimits | None = None,
+        on_shortage: Callable[[], None] = lambda: None,
+    ) -> None:
+        self.unstored = 0
+        self._on_shortage = on_shortage
+        self._had_shortage = False
+        self._failure_log = FailureLog("served a file but did not cache it", "caching new files again")
+        self._limits = limits or CommitLimits()
+        self._store = store
+        self._nursery = nursery
+        self._burst = burst
+        self._on_committed = on_committed
+        self._pending: dict[FileKey, Served] = {}
+        self._pins: dict[FileKey, Pin] = {}  # for pending files
+        self._actions: dict[FileKey, list[Callable[[], object]]] = {}
+        self._queue: list[_Item] = []
+        self._is_working = False
+        self._files = self._open = self._bytes = 0
+        self._writers = trio.CapacityLimiter(self._limits.writers)
+        self._flush_wanted = trio.Event()
+        self._batch_done = trio.Event()
+
+    def __len__(self) -> int:
+        return len(self._pending)
+
+    def get(self, key: FileKey) -> Served | None:
+        """A verified file that is not committed yet."""
+        return self._pending.get(key)
+
+    def after_commit(self, key: FileKey, action: Callable[[], object]) -> None:
+        """Call `action` once `key` is committed or its commit failed; at once when it is not in the queue."""
+        if key in self._pending:
+            self._actions.setdefault(key, []).append(action)
+        else:
+            action()
+
+    def pin(self, served: Served, pin: Pin) -> bool:
+        """Commit the file with `pin` as evidence; False when it is not in the queue."""
+        pending = self._pending.get(served.key)
+        if pending is None or pending.h1 != served.h1:
+            return False
+        self._pins[served.key] = pin
+        return True
+
+    async def put(self, verified: VerifiedFile, content: Content) -> Served:
+        """Queue the file and return it, ready to be served. A TempFile belongs to this object from now on.
+
+        A file of the module cache is committed before this returns, as go or the user may change it after it was
+        verified.
+        """
+        served = served_from(verified, content)
+        if isinstance(content, Path):
+            error = await trio.to_thread.run_sync(self._commit, verified, content, limiter=self._writers)
+            self._report(verified, error)
+            return served
+        if (shortage := self._check_space()) is not None:
+            if isinstance(content, TempFile):
+                content.discard()
+            self._report(verified, StoreError(shortage))
+            return served
+        while self._is_filled(1):
+            self._flush_wanted.set()
+            await self._batch_done.wait()
+        self._count(content, 1)
+        self._pending[verified.key] = served
+        self._queue.append(_Item(verified, content, served))
+        if self._is_filled(2):
+            self._flush_wanted.set()
+        if not self._is_working:
+            self._is_working = True
+            self._nursery.start_soon(self._work)
+        return served
+
+    async def wait_empty(self) -> None:
+        """Wait until every file that is queued now is committed or has failed; later ones are not waited for."""
+        self._flush_wanted.set()
+        now = set(self._pending)
+        while not now.isdisjoint(self._pending):
+            await self._batch_done.wait()
+
+    def record_unstored(self, key: FileKey, reason: str) -> None:
+        """Count and log a file that was served but could not be written to the disk."""
+        self.unstored += 1
+        self._failure_log.failed(reason, file=str(key))
+
+    def _check_space(self) -> str | None:
+        """Return the store's shortage of space, if any, and call `on_shortage` if it is new."""
+        shortage = self._store.shortage()
+        if shortage is not None and not self._had_shortage:
+            self._on_shortage()
+        self._had_shortage = shortage is not None
+        return shortage
+
+    def _is_filled(self, parts: int) -> bool:
+        """Whether the queue has reached 1/`parts` of one of its bounds."""
+        fillings = (
+            (self._files, self._limits.files),
+            (self._bytes, self._limits.in_memory),
+            (self._open, self._limits.temporary),
+        )
+        return any(there * parts >= most for there, most in fillings)
+
+    def _count(self, content: TempFile | bytes, sign: int) -> None:
+        self._files += sign
+        if isinstance(content, bytes):
+            self._bytes += sign * len(content)
+        else:
+            self._open += sign
+
+    async def _work(self) -> None:
+        """Commit until the queue is empty. The files of one module path share a thread, one after the other."""
+        try:
+            while self._queue:
+                await self._wait_for_calm()
+                batch: dict[str, list[_Item]] = {}
+                for item in self._queue:
+                    batch.setdefault(item.verified.key.module.path, []).append(item)
+                self._queue = []
+                self._flush_wanted = trio.Event()
+                async with trio.open_nursery() as nursery:
+                    for items in batch.values():
+                        nursery.start_soon(self._commit_items, items)
+        finally:
+            self._is_working = False
+
+    async def _wait_for_calm(self) -> None:
+        while not self._flush_wanted.is_set() and (pause := self._burst.wait(now=trio.current_time())):
+            with trio.move_on_after(pause):
+                await self._flush_wanted.wait()
+
+    async def _commit_items(self, items: list[_Item]) -> None:
+        def commit_each() -> list[Exception | None]:
+            return [self._commit(item.verified, item.content) for item in items]
+
+        errors: list[Exception | None] = []
+        with border("a cache write") as run:
+            errors = await trio.to_thread.run_sync(commit_each, limiter=self._writers)
+        if run.fault is not None:  # no thread could be had: nothing of this is kept, and nobody may wait for it
+            errors = [StoreError(words(run.fault))] * len(items)
+        for item, error in zip(items, errors, strict=True):
+            self._count(item.content, -1)
+            self._report(item.verified, error)
+        self._dequeue(items)
+
+    def _commit(self, verified: VerifiedFile, content: Content) -> Exception | None:
+        """Commit and return the error, if any. Blocks. A TempFile is used up."""
+        pin = self._pins.pop(verified.key, None)
+        try:
+            self._store.commit(verified if pin is None else pinned(verified, pin), content)
+        except StoreError as error:
+            return StoreError(str(error))  # The original's traceback would keep the served file open.
+        except Exception as error:  # the border between one commit and the node
+            return error
+        finally:
+            if isinstance(content, TempFile):
+                content.discard()
+        return None
+
+    def _report(self, verified: VerifiedFile, error: Exception | None) -> None:
+        if error is None:
+            if verified.source.kind is not SourceKind.MODULE_CACHE:  # A hard link succeeds even without free space.
+                self._failure_log.succeeded()
+            try:
+                self._on_committed(verified)
+            except Exception as fault:  # the border between one commit and the node
+                error = fault
+        if isinstance(error, StoreError):
+            self.record_unstored(verified.key, str(error))
+        elif isinstance(error, (HashMismatch, Poisoned, Tombstoned)):
+            log.warning("served a file but the cache rejected it", file=str(verified.key), error=str(error))
+        elif error is not None:
+            log_fault("a cache write", error, file=str(verified.key))
+
+    def _dequeue(self, items: Iterable[_Item]) -> None:
+        actions: list[Callable[[], object]] = []
+        for item in items:
+            key = item.verified.key
+            if (
+                self._pending.get(key) is item.served
+            ):  # else the file arrived twice, and the later one is still queued
+                del self._pending[key]
+                actions += self._actions.pop(key, [])
+                if (pin := self._pins.pop(key, None)) is not None:  # it came while the file was being written
+                    actions.append(partial(self._store.add_evidence, key, pin))
+        self._batch_done.set()
+        self._batch_done = trio.Event()
+        for action in actions:
+            with border("a callback after a cache write"):
+                action()
+
+
+def served_from(verified: VerifiedFile, content: Content) -> Served:
+    """An answer made from the received bytes, independent of their commit."""
+    checked, source = verified.file, verified.source.kind
+    body, opener = None, None
+    match content:
+        case bytes():
+            body = content
+        case TempFile():
+            opener = SharedDescriptor(content.open()).again
+        case Path():
+            opener = partial(open_file, content, os.O_RDONLY)
+    giver = verified.source.id if source is SourceKind.PEER else ""
+    size, sha256, h1 = checked.size, checked.sha256, checked.h1
+    return Served(checked.key, source, size, sha256, h1, verified.proven, True, body, opener, giver)

@@ -1,0 +1,159 @@
+"""Advertises every proven file of the store and the module cache to the homes of its key."""
+
+from __future__ import annotations
+
+import gc
+import time
+from typing import TYPE_CHECKING, Final
+
+import structlog
+import trio
+
+from p2pmods.concurrency.supervision import border, call_soon
+from p2pmods.errors import StoreError
+from p2pmods.gomod.module import FileKey, FileKind
+from p2pmods.mesh.directory.keys import key_of_file
+from p2pmods.protocol.directory.limits import SeedLimits
+from p2pmods.protocol.directory.messages import Holding
+from p2pmods.trust.evidence import SourceKind
+from p2pmods.util.bounded_dict import BoundedDict
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from p2pmods.mesh.sharing_policy import SharingPolicy
+    from p2pmods.protocol.directory.adverts import Advertiser
+    from p2pmods.protocol.identity.swarm import Swarm
+    from p2pmods.store.store import Store
+    from p2pmods.store.types import StoredFile
+
+BATCH_TIME: Final = 0.05  # seconds to collect changes
+_UPSTREAM_KINDS: Final = (SourceKind.UPSTREAM, SourceKind.VCS)
+KEYS_PER_TURN: Final = 16  # keys handled between two checkpoints
+MOST_COMING: Final = 4096  # files expected in the store
+
+log = structlog.get_logger()
+
+
+class StoreAdvertiser:
+    """Keeps the `advertiser` machine in step with the store. `nudge` is called when it has something to send."""
+
+    def __init__(
+        self,
+        store: Store,
+        policy: SharingPolicy,
+        advertiser: Advertiser,
+        swarm: Swarm,
+        nudge: Callable[[], None],
+        limits: SeedLimits | None = None,
+    ) -> None:
+        self._store = store
+        self._policy = policy
+        self._advertiser = advertiser
+        self._swarm = swarm
+        self._nudge = nudge
+        self._offered: dict[FileKey, Holding] = {}
+        self._dirty: dict[FileKey, object] = {}
+        self._woken = trio.Event()
+        self._is_all_due = True
+        self._recent = time.time() - (limits or SeedLimits()).recent
+        # Called for files that lately came from an upstream or version control.
+        self.on_fetched: Callable[[FileKey], None] = lambda _key: None
+        self._fetched_for_us: BoundedDict[FileKey, None] = BoundedDict(MOST_COMING)
+
+    def offered(self) -> dict[FileKey, Holding]:
+        """The files that peers can get from this node."""
+        return dict(self._offered)
+
+    def __len__(self) -> int:
+        """The number of these files."""
+        return len(self._offered)
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        token = trio.lowlevel.current_trio_token()
+
+        def changed(keys: Iterable[FileKey]) -> None:
+            call_soon(token, self._mark, tuple(keys))
+
+        self._store.watch(changed)
+        try:
+            task_status.started()
+            while True:
+                if self._is_all_due:
+                    self._is_all_due = False
+                    await self._offer_all()
+                await self._woken.wait()
+                self._woken = trio.Event()
+                await trio.sleep(BATCH_TIME)
+                await self._offer_changed()
+        finally:
+            self._store.watch(None)
+            self._is_all_due = True  # if it runs again: nobody tells what changes until then
+
+    def fetched_for_us(self, key: FileKey) -> None:
+        """A home fetched this file for this node and does not keep it: treat it as fetched here."""
+        self._fetched_for_us[key] = None
+
+    def reconsider(self) -> None:
+        """The sharing policy changed: check every file again."""
+        self._is_all_due = True
+        self._dirty.update(self._offered)  # from a dict, which reuses the keys' hashes
+        self._woken.set()
+
+    def _mark(self, keys: Iterable[FileKey]) -> None:
+        self._dirty.update(dict.fromkeys(key for key in keys if key.kind is not FileKind.INFO))
+        self._woken.set()
+
+    async def _offer_all(self) -> None:
+        for in_module_cache in (False, True):
+            after: FileKey | None = None
+            while True:
+                try:
+                    page, after = await trio.to_thread.run_sync(self._page, after, in_module_cache)
+                except StoreError as error:
+                    log.warning("failed to advertise cached modules", error=str(error))
+                    return
+                for count, stored in enumerate(page, 1):
+                    with border("file advertisement", file=str(stored.key)):
+                        self._offer(stored)
+                    if count % KEYS_PER_TURN == 0:
+                        await trio.lowlevel.checkpoint()
+                gc.freeze()  # many long-lived objects: scanning them in each collection would stall the node
+                self._nudge()
+                if after is None:
+                    break
+
+    def _page(self, after: FileKey | None, in_module_cache: bool) -> tuple[list[StoredFile], FileKey | None]:
+        return self._store.proven_page(after, in_module_cache=in_module_cache)
+
+    async def _offer_changed(self) -> None:
+        while self._dirty:
+            for _ in range(min(KEYS_PER_TURN, len(self._dirty))):
+                key = self._dirty.popitem()[0]
+                with border("file advertisement", file=str(key)):
+                    self._reconsider_one(key)
+            self._nudge()
+            await trio.lowlevel.checkpoint()
+
+    def _reconsider_one(self, key: FileKey) -> None:
+        try:
+            files = self._store.held(key) if self._policy.gives else []
+        except StoreError:
+            return
+        held = next(filter(self._policy.may_give, files), None)
+        if held is not None:
+            self._offer(held)
+        elif self._offered.pop(key, None) is not None:
+            self._advertiser.withdraw(key_of_file(self._swarm, key))
+
+    def _offer(self, stored: StoredFile) -> None:
+        if not self._policy.may_give(stored) or not stored.sha256:
+            return
+        holding = Holding(key_of_file(self._swarm, stored.key), bytes.fromhex(stored.sha256), stored.size)
+        if self._offered.get(stored.key) != holding:
+            self._offered[stored.key] = holding
+            self._advertiser.hold(holding)
+            is_new = stored.key in self._fetched_for_us or stored.source.kind in _UPSTREAM_KINDS
+            self._fetched_for_us.pop(stored.key, None)
+            if is_new and stored.source.at >= self._recent:
+                self.on_fetched(stored.key)

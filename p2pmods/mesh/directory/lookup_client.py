@@ -1,0 +1,313 @@
+"""Gets small files from their homes, and looks up the providers of files."""
+
+from __future__ import annotations
+
+import itertools
+import time
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from p2pmods.concurrency.lag_timeout import waiting
+from p2pmods.concurrency.race import ROUND_TRIP
+from p2pmods.concurrency.supervision import open_tasks
+from p2pmods.concurrency.timers import seconds_until
+from p2pmods.errors import MalformedData, PeerError, PeerRefused
+from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.mesh.directory.keys import key_of_file, name_of
+from p2pmods.mesh.transfer.byte_counts import ByteCounts
+from p2pmods.mesh.transfer.receiver import read_small
+from p2pmods.protocol.directory.lookup import LookupRound
+from p2pmods.protocol.directory.messages import Found, Holder, Location
+from p2pmods.protocol.transfer.messages import (
+    FETCHING,
+    KINDS,
+    YOURSELF,
+    GetSmall,
+    SmallFilesBody,
+    SmallHead,
+    unpack_small,
+)
+from p2pmods.util.bounded_dict import BoundedDict
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Sequence
+
+    from p2pmods.mesh.directory.service import DirectoryClient
+    from p2pmods.mesh.links.pool import Links
+    from p2pmods.mesh.links.response import PeerResponse
+    from p2pmods.protocol.directory.actions import Ask
+    from p2pmods.protocol.directory.home_query import ClaimContext
+    from p2pmods.protocol.identity.swarm import Swarm
+    from p2pmods.protocol.transfer.limits import ReceivingLimits
+
+
+MAX_FILES: Final = 8192  # the latest are kept
+
+
+@dataclass(frozen=True, slots=True)
+class Sighting:
+    """The directory named `node` as a provider at this Unix time."""
+
+    node: str
+    at: float
+
+
+class LastSeen:
+    """The last known provider by file, for errors when there is none any more. `clock` returns Unix time."""
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self._clock = clock
+        self._last: BoundedDict[FileKey, Sighting] = BoundedDict(MAX_FILES)
+
+    def note(self, file: FileKey, holders: Iterable[Holder]) -> None:
+        """Record the first of these providers of `file`, if there are any."""
+        for holder in holders:
+            self._last[file] = Sighting(holder.node, self._clock())
+            return
+
+    def last(self, file: FileKey) -> Sighting | None:
+        return self._last.get(file)
+
+
+NEAR: Final = 0.02  # seconds for a round trip to a node that is asked before the upstream
+FILES_PER_ROUND: Final = 512  # files looked up in one round: about 10 ms of work
+SLOW_HOME_FACTOR: Final = 4  # a home may take so many times as long as a concurrent request that succeeded
+_REMEMBERED: Final = 256
+
+
+class LookupClient:
+    """`tree` returns the size of the checksum database's tree that this node has proven, and how many levels of tiles
+    it may lack for a record."""
+
+    def __init__(
+        self,
+        swarm: Swarm,
+        links: Links,
+        directory: DirectoryClient,
+        claim_context: ClaimContext,
+        tree: Callable[[], tuple[int, int]],
+        limits: ReceivingLimits,
+    ) -> None:
+        self._limits = limits
+        self._swarm = swarm
+        self._links = links
+        self._directory = directory
+        self._context = claim_context
+        self._tree = tree
+        self._turns = itertools.count()
+        self._timeouts: dict[trio.CancelScope, float] = {}  # of metadata requests, with their start times
+        self._extra: BoundedDict[ModuleVersion, tuple[str, SmallFilesBody]] = BoundedDict(_REMEMBERED)
+        self.small_by_peer = ByteCounts()
+        self.last_seen = LastSeen(time.time)
+        # Called for a `.mod` that a home fetched for this node and does not keep.
+        self.on_fetched: Callable[[FileKey], None] = lambda _key: None
+
+    @property
+    def is_alone(self) -> bool:
+        """Whether there is nobody to ask. The only director of a swarm can still ask its leaves."""
+        return not self.known and not self._links.linked()
+
+    @property
+    def known(self) -> frozenset[str]:
+        """The known directors except this node."""
+        return frozenset(self._context.rendezvous.directors - {self._context.node})
+
+    def record_home(self, module: ModuleVersion) -> str | None:
+        """Another node, linked and near, that all ask first for the database's record of `module`."""
+        struck = self._context.strikes.struck(now=trio.current_time())
+        for home in self._context.rendezvous.homes(self._mod_key(module), struck)[:1]:
+            if home in self._links.linked() and self._links.round_trip(home) < NEAR:
+                return home
+        return None
+
+    # Small files
+
+    async def small(self, key: FileKey, patience: float) -> tuple[str, SmallFilesBody] | None:
+        """The small files of a version from their home, and its node id; None if this node should fetch them itself.
+
+        Uses first what an earlier answer for the same version included. `patience`: seconds for the home's first
+        response.
+        """
+        if (extra := self._take_extra(key)) is not None:
+            return extra
+        struck = self._context.strikes.struck(now=trio.current_time())
+        homes = self._context.rendezvous.homes(self._mod_key(key.module), struck)
+        if not homes:
+            return None
+        if homes[0] == self._context.node:
+            return await self.small_of_own_key(key)
+        try:
+            small = await self._ask_small(homes[0], key, held_only=False, patience=patience)
+        except PeerError:
+            return None
+        return self._note(key, homes[0], small)
+
+    async def small_of_own_key(self, key: FileKey) -> tuple[str, SmallFilesBody] | None:
+        """The same when this node is their home: from one provider that it knows; None if that fails at once."""
+        holders = [
+            one.node
+            for one in self._directory.server.holders(self._mod_key(key.module))
+            if one.node != self._context.node
+        ]
+        return await self.first_small(key, holders[:1], held_only=True, patience=ROUND_TRIP)
+
+    async def small_from_anyone(self, key: FileKey) -> tuple[str, SmallFilesBody] | None:
+        """The same when the own upstream fails: from providers of the `.mod`, or from a home whose upstream works."""
+        holders = [one.node for one in await self.locate(FileKey(key.module, FileKind.MOD))]
+        found = await self.first_small(key, holders[: self._limits.holders], held_only=True)
+        if found is None:
+            useless = self._context.strikes.struck(now=trio.current_time()) | {self._context.node}
+            homes = self._context.rendezvous.homes(self._mod_key(key.module), useless)
+            with trio.move_on_after(self._limits.small_of_homes):
+                found = await self.first_small(key, homes, held_only=False)
+        return found
+
+    async def first_small(
+        self, key: FileKey, nodes: Sequence[str], *, held_only: bool, patience: float | None = None
+    ) -> tuple[str, SmallFilesBody] | None:
+        """From the first of these nodes that has them, or (unless `held_only`) fetches them for us."""
+        patience = patience or self._limits.small_held
+        for node in nodes:
+            try:
+                small = await self._ask_small(node, key, held_only=held_only, patience=patience)
+            except PeerError:
+                continue
+            if small is not None:
+                return self._note(key, node, small)
+        return None
+
+    async def _ask_small(self, node: str, key: FileKey, *, held_only: bool, patience: float) -> SmallFilesBody | None:
+        """Ask one node. Raises PeerError, and counts a strike unless the node just refused.
+
+        The timeout grows when other requests are slow too. The homes are then queueing on a busy uplink, and avoiding
+        one would only send the same files over that uplink again.
+        """
+        started, timeout = trio.current_time(), trio.move_on_after(self._limits.small)
+        self._timeouts[timeout] = started
+        try:
+            with timeout:
+                small = await self._request_small(node, key, held_only=held_only, patience=patience)
+                if small is not None:
+                    self._extend_timeouts(SLOW_HOME_FACTOR * (trio.current_time() - started))
+                return small
+            raise PeerError(node, "timed out")
+        except PeerRefused:
+            raise
+        except PeerError:
+            self._context.strikes.strike(node, now=trio.current_time(), is_silence=True)
+            raise
+        finally:
+            del self._timeouts[timeout]
+
+    def _extend_timeouts(self, seconds: float) -> None:
+        """Extend the timeout of each metadata request in progress to at least `seconds` from its start."""
+        if seconds > self._limits.small:
+            for timeout, started in self._timeouts.items():
+                timeout.deadline = max(timeout.deadline, started + seconds)
+
+    async def _request_small(
+        self, node: str, key: FileKey, *, held_only: bool, patience: float
+    ) -> SmallFilesBody | None:
+        tree, levels = self._tree()
+        module = key.module
+        question = GetSmall(module.path, module.version, KINDS.index(key.kind), held_only, tree, levels)
+        deadline = trio.current_time() + self._limits.small_at_most
+        with waiting(patience) as scope, self._directory.through.way(node, question, next(self._turns)) as way:
+            answer = await self._links.request(*way, deadline=deadline)
+        if scope.cancelled_caught:
+            return None
+        small = await self._read(answer)
+        if small is not None and small.files.mod is not None and answer.message.state == FETCHING:
+            self.on_fetched(FileKey(module, FileKind.MOD))
+        return small
+
+    async def _read(self, answer: PeerResponse) -> SmallFilesBody | None:
+        head = answer.message
+        if not isinstance(head, SmallHead):
+            await answer.discard()
+            raise PeerError(answer.node_id, f"unexpected {type(head).__name__} response to a metadata request")
+        if head.state == YOURSELF:
+            await answer.discard()
+            return None
+        try:
+            small = unpack_small(await read_small(answer))
+        except MalformedData as error:
+            raise PeerError(answer.node_id, str(error)) from error
+        for data in (small.files.info, small.files.mod):
+            if data is not None:
+                self.small_by_peer.add(answer.node_id, len(data), files=1)
+        return small
+
+    def _note(self, key: FileKey, node: str, small: SmallFilesBody | None) -> tuple[str, SmallFilesBody] | None:
+        if small is None:
+            return None
+        self._extra[key.module] = (node, small)
+        return node, small
+
+    def _take_extra(self, key: FileKey) -> tuple[str, SmallFilesBody] | None:
+        found = self._extra.get(key.module)
+        if found is None:
+            return None
+        files = found[1].files
+        return found if (files.info if key.kind is FileKind.INFO else files.mod) is not None else None
+
+    def forget_brought(self, module: ModuleVersion) -> None:
+        """Drop the files that came with an earlier answer: they were used, or wrong."""
+        self._extra.pop(module, None)
+
+    # Providers
+
+    async def locate(self, file: FileKey) -> tuple[Holder, ...]:
+        """The providers of a zip or `.mod`, from its first home that answers."""
+        return (await self.locate_all([file])).get(file, ())
+
+    async def locate_all(self, files: Sequence[FileKey]) -> dict[FileKey, tuple[Holder, ...]]:
+        """The same for many files at once. Files without a known provider are left out."""
+        found: dict[FileKey, tuple[Holder, ...]] = {}
+        for start in range(0, len(files), FILES_PER_ROUND):
+            keys = {key_of_file(self._swarm, file): file for file in files[start : start + FILES_PER_ROUND]}
+            locations = await self._look_up({key: name_of(file) for key, file in keys.items()})
+            for key, location in locations.items():
+                if location.holders:
+                    found[keys[key]] = location.holders
+                    self.last_seen.note(keys[key], location.holders)
+        return found
+
+    async def _look_up(self, names: dict[bytes, str]) -> dict[bytes, Location]:
+        now = trio.current_time()
+        stretch = self._links.pace.stretch(now=now)
+        search = LookupRound(names, self._context.rendezvous, self._context.strikes, stretch, now=now)
+        async with open_tasks() as nursery:
+
+            async def ask(one: Ask) -> None:
+                answer = await self._directory.ask(one)
+                now = trio.current_time()
+                if isinstance(answer, Found):
+                    begin(search.answered(one.ask, answer, now=now))
+                else:
+                    begin(search.unanswered(one.ask, now=now))
+                changed.unpark_all()
+
+            def begin(asks: list[Ask]) -> None:
+                for one in asks:
+                    nursery.start_soon(ask, one)
+
+            changed = trio.lowlevel.ParkingLot()
+            begin(search.start())
+            while not search.is_done:
+                with trio.move_on_after(seconds_until(search.next_timer())):
+                    await changed.park()
+                begin(search.handle_timer(now=trio.current_time()))
+            nursery.cancel_scope.cancel()
+        return search.found
+
+    async def likely(self, module: ModuleVersion) -> list[str]:
+        """Nodes that probably know a module version: its providers and the homes of its small files."""
+        holders = await self.locate(FileKey(module, FileKind.MOD)) if not self.is_alone else ()
+        homes = self._context.rendezvous.homes(self._mod_key(module))
+        return list(dict.fromkeys([*(holder.node for holder in holders), *homes]))
+
+    def _mod_key(self, module: ModuleVersion) -> bytes:
+        return key_of_file(self._swarm, FileKey(module, FileKind.MOD))

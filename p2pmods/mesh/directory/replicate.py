@@ -1,0 +1,170 @@
+"""Asks seeds to copy the files that this node fetched, so that they stay available when it is switched off.
+
+Each file is named once, to two seeds at most, chosen by rendezvous hashing. Files from more than a day before the
+start are not named, so that no inventory goes over the network. On the public swarm anybody can claim to be a seed,
+so only seeds in a private network are asked.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from p2pmods.concurrency.backoff import Backoff, FailureLog
+from p2pmods.concurrency.supervision import open_tasks
+from p2pmods.errors import PeerError
+from p2pmods.mesh.directory.keys import key_of_file, name_of
+from p2pmods.protocol.directory.limits import SeedLimits
+from p2pmods.protocol.directory.messages import MAX_ENTRUSTED, MAX_NAME, Entrust, Entrusted
+from p2pmods.protocol.directory.rendezvous import Rendezvous, homes
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from p2pmods.gomod.module import FileKey
+    from p2pmods.mesh.links.pool import Links
+    from p2pmods.mesh.membership.own_record import OwnRecord
+    from p2pmods.mesh.sharing_policy import SharingPolicy
+    from p2pmods.protocol.identity.swarm import Swarm
+
+SEEDS: Final = 2  # for each file
+EVERY: Final = 5.0  # seconds between two checks for new seeds
+BATCH_TIME: Final = 0.1  # seconds to collect files
+AGAIN: Final = 30.0  # seconds until the first retry of a seed that did not answer or was full
+ASK_TIME: Final = 5.0  # seconds for an answer
+
+
+class Replication:
+    """`rendezvous` has the known directors. `is_within(host)` says whether an address is in a private network."""
+
+    def __init__(
+        self,
+        swarm: Swarm,
+        links: Links,
+        own_record: OwnRecord,
+        rendezvous: Rendezvous,
+        is_within: Callable[[str], bool],
+        policy: SharingPolicy,
+        limits: SeedLimits | None = None,
+    ) -> None:
+        self._limits = limits or SeedLimits()
+        self._swarm = swarm
+        self._links = links
+        self._own_record = own_record
+        self._rendezvous = rendezvous
+        self._is_within = is_within
+        self._policy = policy
+        self._files: deque[FileKey] = deque()
+        self._known: set[FileKey] = set()
+        self._count = 0  # of all files ever added
+        self._told: dict[str, int] = {}  # how many of these each seed has been offered
+        self._failures: dict[str, int] = {}  # consecutive failures by seed
+        self._failure_log = FailureLog("failed to offer new files to a seed; will retry")
+        self._not_before: dict[str, float] = {}
+        self._private_seeds: set[str] = set()  # seeds whose links show that they are in a private network
+        self._being_served: set[str] = set()  # seeds with a running `_serve_seed`
+        self._woken = trio.Event()
+
+    def fetched(self, key: FileKey) -> None:
+        """This node fetched a file and shares it."""
+        if key in self._known or len(name_of(key)) > MAX_NAME:
+            return
+        if len(self._files) >= self._limits.named:
+            self._known.discard(self._files.popleft())
+        self._files.append(key)
+        self._known.add(key)
+        self._count += 1
+        self._woken.set()
+
+    def seeds(self) -> list[str]:
+        """The known seeds that are directors, except this node."""
+        own = self._links.node_id
+        return sorted(node for node in self._own_record.seeds & self._rendezvous.directors if node != own)
+
+    async def run(self) -> None:
+        async with open_tasks() as nursery:
+            while True:
+                self._woken = trio.Event()
+                self._told = {node: told for node, told in self._told.items() if node in self._own_record.seeds}
+                self._private_seeds &= self._own_record.seeds
+                self._failures = {node: n for node, n in self._failures.items() if node in self._own_record.seeds}
+                for node in self.seeds():
+                    is_due = self._not_before.get(node, -math.inf) <= trio.current_time()
+                    if is_due and node not in self._being_served:
+                        self._being_served.add(node)
+                        nursery.start_soon(self._serve_seed, node)
+                with trio.move_on_after(EVERY):
+                    await self._woken.wait()
+                await trio.sleep(BATCH_TIME)
+
+    async def _serve_seed(self, node: str) -> None:
+        """Offer a seed all new files. Each seed has its own task, so a slow one delays no other."""
+        self._not_before.pop(node, None)
+        try:
+            if not self._policy.is_public or await self._was_private(node):
+                while self._told.get(node, 0) < self._count:
+                    await self._tell_some(node)
+        except PeerError as error:
+            self._failures[node] = self._failures.get(node, 0) + 1
+            delay = Backoff(AGAIN).delay(self._failures[node])
+            self._not_before[node] = trio.current_time() + delay
+            if node in self._ranked():  # It is normal that a seed outside the LAN is not used.
+                self._failure_log.failed(error.reason, seed=node, retry_in_s=delay)
+        else:
+            self._failures.pop(node, None)
+        finally:
+            self._being_served.discard(node)
+
+    async def _was_private(self, node: str) -> bool:
+        """False if this was found out just now, which changes the ranking. Raises PeerError for a stranger's."""
+        await self._check_private(node)
+        if node in self._private_seeds:
+            return True
+        self._private_seeds.add(node)
+        self._woken.set()
+        return False
+
+    def _ranked(self) -> list[str]:
+        """The seeds among which files are distributed; on the public swarm only those in private networks."""
+        return [node for node in self.seeds() if not self._policy.is_public or node in self._private_seeds]
+
+    async def _tell_some(self, node: str) -> None:
+        seeds = self._ranked()
+        told = max(self._told.get(node, 0), self._count - len(self._files))
+        names: list[str] = []
+        ends: list[int] = []  # the position in all files after each name
+        end = told
+        for key in list(self._files)[told - self._count + len(self._files) :]:
+            end += 1
+            if node in homes(key_of_file(self._swarm, key), seeds, SEEDS):
+                names.append(name_of(key))
+                ends.append(end)
+            if len(names) == MAX_ENTRUSTED:
+                break
+        taken = await self._ask(node, names) if names else 0
+        if taken == len(names):
+            self._told[node] = end
+            return
+        self._told[node] = ends[taken - 1] if taken else told
+        raise PeerError(node, "the seed's copy queue is full")
+
+    async def _ask(self, node: str, names: list[str]) -> int:
+        """How many of the names the seed accepted. Raises PeerError."""
+        deadline = trio.current_time() + ASK_TIME
+        question = Entrust(tuple(names))
+        answer = await self._links.request(node, question, deadline=deadline, not_at=self._policy.tunnels)
+        await answer.discard()
+        if not isinstance(answer.message, Entrusted) or answer.message.taken > len(names):
+            raise PeerError(node, "unexpected response")
+        return answer.message.taken
+
+    async def _check_private(self, node: str) -> None:
+        """Raises PeerError unless the link shows that the seed is at a private address."""
+        if self._links.host(node) is None:
+            await self._ask(node, [])  # makes a link without naming a file
+        if not self._is_within(self._links.host(node) or ""):
+            self._private_seeds.discard(node)
+            raise PeerError(node, "the seed is not on a private network")

@@ -1,0 +1,178 @@
+"""Introductions: a director asks a node that cannot be dialled to dial the node that wants it.
+
+A node that others cannot dial keeps links to directors, chosen by its id (see protocol/roles), and these forward the
+request. A node can be made to dial only the requester itself.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from p2pmods.concurrency.race import ROUND_TRIP, Attempt, race
+from p2pmods.errors import MalformedData, PeerError, PeerNotReached
+from p2pmods.mesh.limits import MemberLimits
+from p2pmods.mesh.messages import LINKED, NOT_HERE, UNREACHED, DialFor, Introduce, Introduced
+from p2pmods.protocol.directory.rendezvous import homes
+from p2pmods.protocol.identity.records import Endpoint, open_record
+from p2pmods.protocol.wire.events import FIRST_OWN_CODE
+from p2pmods.util.token_bucket import PeerLimits
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from p2pmods.mesh.links.pool import Links
+    from p2pmods.mesh.links.request import PeerRequest
+    from p2pmods.mesh.membership.bans import Penalties
+    from p2pmods.protocol.identity.records import NodeRecord
+
+
+REFUSED: Final = FIRST_OWN_CODE  # not allowed, or too many requests
+DIAL_TIME: Final = 2.0  # seconds that a node dials on request
+PASS_ON_TIME: Final = 2.5  # seconds that a director waits for that
+ASK_TIME: Final = 3.0  # seconds that the requester waits for the director
+MOST_TRIED: Final = 6  # directors that are asked, of which three keep a link to the node if it reaches them
+MOST_DIALLED: Final = 4  # addresses
+
+
+def dialable(record: NodeRecord, host: str) -> tuple[Endpoint, ...]:
+    """The endpoints of `record` that others may dial, when its node is seen at `host`.
+
+    These are private addresses and `host` itself. Loopback is allowed only for a node that is seen there.
+    """
+    allowed = []
+    for endpoint in record.endpoints:
+        address = ipaddress.ip_address(endpoint.host)
+        if endpoint.host == host or (not address.is_global and not address.is_loopback):
+            allowed.append(endpoint)
+    return tuple(allowed[:MOST_DIALLED])
+
+
+class IntroductionLimits(PeerLimits):
+    """Rate limits on introductions."""
+
+    def __init__(self, limits: MemberLimits) -> None:
+        of_peer = limits.dials_per_second_of_peer, limits.dials_burst_of_peer
+        super().__init__(of_peer, (limits.dials_per_second, limits.dials_burst))
+
+
+class Introductions:
+    """Requests introductions, forwards them as a director, and dials on request. `record` is this node's record."""
+
+    def __init__(
+        self,
+        links: Links,
+        blame: Penalties,
+        *,
+        directors: Callable[[], frozenset[str]],
+        record: Callable[[], bytes],
+        limits: MemberLimits | None = None,
+    ) -> None:
+        self._links = links
+        self._directors = directors
+        self._record = record
+        self._blame = blame
+        self.unreachable = blame.out_of_reach
+        self._limits = IntroductionLimits(limits or MemberLimits())
+        links.on(Introduce, self._introduce)
+        links.on(DialFor, self._dial_for)
+
+    def directors_near(self, node: str) -> tuple[str, ...]:
+        """The directors that probably have a link to `node`, the likeliest first."""
+        return homes(node.encode(), self._directors() - {self._links.node_id, node}, MOST_TRIED)
+
+    async def ask(self, node: str) -> None:
+        """Make `node` dial this one. Raises PeerError when that fails, PeerNotReached when it tried and failed."""
+        if any(strikes.has(node, now=trio.current_time()) for strikes in (self._blame.apart, self._blame.unknown)):
+            raise PeerError(node, "unreachable on a recent attempt")
+        for director in self.directors_near(node):
+            outcome = await self._ask(director, node)
+            if outcome == LINKED or node in self._links.linked():
+                return
+            if outcome == UNREACHED:
+                self._blame.apart.strike(node, now=trio.current_time())
+                raise PeerNotReached(node, "unreachable in both directions")
+        self._blame.unknown.strike(node, now=trio.current_time())
+        raise PeerError(node, "unreachable, and no peer can broker a connection")
+
+    async def _ask(self, director: str, node: str) -> int:
+        """Ask one director. NOT_HERE also when it cannot be asked."""
+        deadline = trio.current_time() + ASK_TIME
+        try:
+            # Dial its addresses, not its id: that could start another introduction.
+            if director not in self._links.linked():
+                await self._dial(director, self._links.addresses(director), deadline)
+            answer = await self._links.request(director, Introduce(node, self._record()), deadline=deadline)
+        except PeerError:
+            return NOT_HERE
+        await answer.discard()
+        return answer.message.outcome if isinstance(answer.message, Introduced) else NOT_HERE
+
+    async def _dial(self, node: str, endpoints: tuple[Endpoint, ...] | list[Endpoint], deadline: float) -> None:
+        if not endpoints:
+            raise PeerError(node, "no known address")
+        attempts = [
+            Attempt(partial(self._links.dial_named, endpoint, expect=node, deadline=deadline), ROUND_TRIP)
+            for endpoint in endpoints[:MOST_DIALLED]
+        ]
+        await race(attempts, losing=PeerError)  # LinkTable drops duplicate links
+
+    # For other nodes
+
+    async def _introduce(self, call: PeerRequest) -> None:
+        """As a director: forward the request, over an existing link only."""
+        asked: Introduce = call.message
+        try:
+            record = open_record(asked.record).record
+        except MalformedData as error:
+            await call.refuse(REFUSED, str(error))
+            return
+        endpoints = dialable(record, call.host)
+        if record.node_id != call.peer:
+            await call.refuse(REFUSED, "node record does not belong to the requester")
+        elif not self._limits.admits(call.peer, now=trio.current_time()):
+            await call.refuse(REFUSED, "rate limited")
+        elif asked.node == call.peer or asked.node not in self._links.linked():
+            await call.reply(Introduced(NOT_HERE))
+        elif not endpoints:
+            await call.reply(Introduced(UNREACHED))
+        else:
+            await call.reply(Introduced(await self._pass_on(asked, endpoints)))
+
+    async def _pass_on(self, asked: Introduce, endpoints: tuple[Endpoint, ...]) -> int:
+        deadline = trio.current_time() + PASS_ON_TIME
+        try:
+            answer = await self._links.request(asked.node, DialFor(asked.record, endpoints), deadline=deadline)
+        except PeerError:
+            return NOT_HERE
+        await answer.discard()
+        return answer.message.outcome if isinstance(answer.message, Introduced) else NOT_HERE
+
+    async def _dial_for(self, call: PeerRequest) -> None:
+        """A director asks this node to dial another."""
+        asked: DialFor = call.message
+        try:
+            record = open_record(asked.record).record
+        except MalformedData as error:
+            await call.refuse(REFUSED, str(error))
+            return
+        allowed = [endpoint for endpoint in asked.endpoints if self._may_dial(endpoint, record, call.host)]
+        if call.peer not in self._directors() or not allowed:
+            await call.refuse(REFUSED, "dial-back request is not from a director, or has no allowed address")
+        elif not self._limits.admits(call.peer, now=trio.current_time()):
+            await call.refuse(REFUSED, "rate limited")
+        else:
+            try:
+                await self._dial(record.node_id, allowed, trio.current_time() + DIAL_TIME)
+            except PeerError:
+                await call.reply(Introduced(UNREACHED))
+            else:
+                await call.reply(Introduced(LINKED))
+
+    def _may_dial(self, endpoint: Endpoint, record: NodeRecord, host: str) -> bool:
+        """Only endpoints in the node's record; loopback only if the director is on this machine too."""
+        is_local = ipaddress.ip_address(endpoint.host).is_loopback
+        return endpoint in record.endpoints and (not is_local or ipaddress.ip_address(host).is_loopback)

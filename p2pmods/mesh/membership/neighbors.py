@@ -1,0 +1,22 @@
+"""Choose the peers to query directly when the directory has no answer."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from p2pmods.protocol.directory.rendezvous import homes
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from p2pmods.mesh.links.pool import Links
+
+MOST_ASKED: Final = 16  # nodes; more would not know of much more
+
+
+def neighbours(links: Links, directors: Iterable[str]) -> list[str]:
+    """The nodes to ask for what the directory does not know: those with a link, then other directors,
+    of whom each node prefers others."""
+    linked = links.linked()
+    others = homes(links.node_id.encode(), set(directors) - linked, MOST_ASKED + 1)
+    return [node for node in (*sorted(linked), *others) if node != links.node_id][:MOST_ASKED]

@@ -1,0 +1,87 @@
+"""Drives the machine of this node's role over the links, and dials others back."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import trio
+
+from p2pmods.concurrency.supervision import border, open_tasks
+from p2pmods.concurrency.timers import seconds_until
+from p2pmods.errors import MalformedData, PeerError, PeerRefused
+from p2pmods.protocol.identity.records import Endpoint
+from p2pmods.protocol.roles.machine import ASK_TIME
+from p2pmods.protocol.roles.messages import DialBack, DialledBack, ListDirectors, WhoDirects
+from p2pmods.protocol.wire.events import FIRST_OWN_CODE, Code
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from p2pmods.mesh.links.pool import Links
+    from p2pmods.mesh.links.request import PeerRequest
+    from p2pmods.protocol.directory.actions import Ask
+    from p2pmods.protocol.roles.machine import Roles
+
+
+class RoleDriver:
+    """After a call of `machine`, call `settle`. That calls `on_change`, whether or not anything has changed."""
+
+    def __init__(self, machine: Roles, links: Links, on_change: Callable[[], None]) -> None:
+        self.machine = machine
+        self._links = links
+        self._on_change = on_change
+        self._changed = trio.Event()
+        links.on(DialBack, self._dial_back)
+        for question in (ListDirectors, WhoDirects):
+            links.on(question, self._list_directors)
+
+    def settle(self) -> None:
+        self._changed.set()
+        self._on_change()
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        async with open_tasks() as tasks:
+            while True:
+                if self.machine.next_timer() <= trio.current_time():
+                    self.machine.handle_timer(now=trio.current_time())
+                    self.settle()
+                self._changed = trio.Event()
+                for ask in self.machine.asks():
+                    tasks.start_soon(self._ask, ask)
+                with trio.move_on_after(seconds_until(self.machine.next_timer())):
+                    await self._changed.wait()
+
+    async def _ask(self, ask: Ask) -> None:
+        message, is_understood = None, True
+        try:
+            with border("director lookup", peer=ask.node):
+                try:
+                    message = await self._links.ask(ask.node, ask.message, ask.timeout)
+                except PeerError as error:
+                    is_understood = not (isinstance(error, PeerRefused) and error.code == Code.UNKNOWN)
+        finally:  # or the machine would wait for ever
+            if is_understood:
+                self.machine.answered(ask.ask, message, now=trio.current_time())
+            else:
+                self.machine.not_understood(ask.ask, now=trio.current_time())
+        self.settle()
+
+    async def _dial_back(self, call: PeerRequest) -> None:
+        """Dial only the address that the request came from, so that nobody can send this node elsewhere."""
+        try:
+            endpoint = Endpoint(call.host, call.message.port)
+            await self._links.dial(endpoint, expect=call.peer, deadline=trio.current_time() + ASK_TIME / 2)
+        except (PeerError, ValueError):
+            await call.reply(DialledBack(None))
+            return
+        await call.reply(DialledBack(endpoint))
+
+    async def _list_directors(self, call: PeerRequest) -> None:
+        try:
+            answer = self.machine.answer(call.peer, call.message, now=trio.current_time())
+        except MalformedData as error:
+            await call.refuse(FIRST_OWN_CODE, str(error))
+            return
+        self.settle()
+        await call.reply(answer)

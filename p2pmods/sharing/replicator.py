@@ -1,0 +1,270 @@
+"""On a seed: copies what other nodes fetched, so that it stays available when those nodes leave.
+
+Copies come from peers and never from an upstream, and are verified like all files from peers. Two module versions are
+copied at once. Copying waits while this node serves many peers, and stops while it may not upload.
+"""
+
+from __future__ import annotations
+
+import shutil
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+import structlog
+import trio
+
+from p2pmods.concurrency.backoff import Backoff, FailureLog, Retry
+from p2pmods.concurrency.supervision import border
+from p2pmods.concurrency.timers import seconds_until
+from p2pmods.errors import InvalidPath, InvalidVersion, PeerError, SourceError, StoreError, SumdbError, words
+from p2pmods.gomod.module import FileKey, FileKind
+from p2pmods.ingest.ingester import take_peer_small, take_peer_zip
+from p2pmods.ingest.spool import Spool
+from p2pmods.mesh.directory.keys import file_of_name
+from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
+from p2pmods.protocol.directory.copy_queue import CopyQueue
+from p2pmods.protocol.directory.messages import Entrust, Entrusted
+from p2pmods.protocol.wire.events import FIRST_OWN_CODE
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from p2pmods.gomod.module import ModuleVersion
+    from p2pmods.ingest.ingester import Intake
+    from p2pmods.ingest.peer_prover import ChecksumsForPeers
+    from p2pmods.ingest.stream_prover import GateProofs
+    from p2pmods.maintenance.disk_limit import DiskLimiter
+    from p2pmods.mesh.links.request import PeerRequest
+    from p2pmods.mesh.mesh import Mesh
+    from p2pmods.protocol.directory.copy_queue import Copy
+    from p2pmods.protocol.directory.limits import SeedLimits
+    from p2pmods.protocol.directory.messages import Holder
+    from p2pmods.store.datadir.seed_file import SeedFile
+    from p2pmods.store.store import Store
+    from p2pmods.sumdb_client.interface import Checksums
+
+NOT_OURS: Final = FIRST_OWN_CODE  # the error code for a request from outside this network
+
+log = structlog.get_logger()
+
+
+@dataclass(frozen=True, slots=True)
+class ReplicatorStatistics:
+    """`copied`: zips, over all runs. `waiting`: module versions queued. `problem`: why none is copied now."""
+
+    copied: int
+    waiting: int
+    problem: str | None
+
+
+class Replicator:
+    """Copies are evicted like all other files when the store is too large, see `disk_limiter`."""
+
+    def __init__(
+        self,
+        store: Store,
+        intake: Intake,
+        checksums: Checksums,
+        gate_proofs: GateProofs,
+        file: SeedFile,
+        *,
+        disk_limiter: DiskLimiter,
+        checksums_for_peers: ChecksumsForPeers | None,
+        clock: Callable[[], float],
+        limits: SeedLimits,
+    ) -> None:
+        """`checksums_for_peers` is set in the public swarm, where anybody may request copies."""
+        self._store = store
+        self._intake = intake
+        self._checksums = checksums
+        self._gate_proofs = gate_proofs
+        self._file = file
+        self._disk_limiter = disk_limiter
+        self._checksums_for_peers = checksums_for_peers
+        self._clock = clock
+        self._limits = limits
+        self._queue = CopyQueue(limits)
+        self._copied = 0
+        self._problem: str | None = None
+        self._copy_log = FailureLog("failed to copy a module to this seed; will retry")
+        self._is_saved = True
+        self._save_retry = Retry("save the seed's copy queue", Backoff(self._limits.save))
+        self._changed = trio.lowlevel.ParkingLot()
+        self._mesh: Mesh
+
+    def serve(self, mesh: Mesh) -> None:
+        """Take requests for copies from this mesh, and get the copies there."""
+        self._mesh = mesh
+        mesh.links.on(Entrust, self._entrusted)
+
+    def statistics(self) -> ReplicatorStatistics:
+        return ReplicatorStatistics(self._copied, len(self._queue), self._problem)
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Until cancelled."""
+        self._copied, waiting = await trio.to_thread.run_sync(self._file.read)
+        self._queue.restore(waiting, now=trio.current_time())
+        task_status.started()
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._save_now_and_then)
+                for _ in range(self._limits.copies):
+                    nursery.start_soon(self._work)
+        finally:
+            self._save()
+
+    async def _entrusted(self, call: PeerRequest) -> None:
+        if self._mesh.policy.is_public and not self._mesh.presence.is_within(call.host):
+            await call.refuse(NOT_OURS, "this seed copies modules only for its own network")
+            return
+        now, at, taken = trio.current_time(), self._clock(), 0
+        for name in call.message.files:
+            with suppress(InvalidPath, InvalidVersion):  # counts as taken: no such file exists
+                if not self._queue.put(file_of_name(name), call.peer, now=now, at=at):
+                    break
+            taken += 1
+        self._turn()
+        await call.reply(Entrusted(taken))
+
+    def _turn(self) -> None:
+        """The queue changed: save it soon, and wake the workers."""
+        self._is_saved = False
+        self._changed.unpark_all()
+
+    async def _work(self) -> None:
+        while True:
+            copy = self._queue.next(now=trio.current_time())
+            if copy is None:
+                with trio.move_on_after(seconds_until(self._queue.next_timer())):
+                    await self._changed.park()
+                continue
+            await self._wait_turn()
+            is_done = await self._try(copy)
+            now = trio.current_time()
+            if is_done:
+                self._queue.done(copy, now=now)
+            else:
+                self._queue.failed(copy, now=now, at=self._clock())
+            self._turn()
+
+    async def _wait_turn(self) -> None:
+        """Wait until this node may copy and is not busy with uploads."""
+        while (problem := self._why_not()) is not None:
+            if problem != self._problem:
+                log.warning("seed replication suspended", reason=problem)
+            self._problem = problem
+            await trio.sleep(self._limits.look)
+        self._problem = None
+        with trio.move_on_after(self._limits.busy_for):
+            while self._mesh.sender.statistics().now >= self._limits.busy:  # noqa: ASYNC110 - no event tells of fewer
+                await trio.sleep(self._limits.busy_for / 40)
+
+    def _why_not(self) -> str | None:
+        policy = self._mesh.policy
+        if not policy.gives:
+            return f"uploads are off ({policy.reluctance or 'paused'})"
+        if policy.is_metered:  # `upload_limit` may let it give all the same
+            return "the connection is metered"
+        if (problem := self._disk_limiter.why_full()) is not None:
+            return problem
+        with suppress(OSError):
+            disk = shutil.disk_usage(self._file.path.parent)
+            if disk.free < min(disk.total // 10, self._limits.free):
+                return "the disk is nearly full"
+        return None
+
+    async def _try(self, copy: Copy) -> bool:
+        """Whether the copy is done, or not wanted after all."""
+        with border("seed replication", module=str(copy.module)):
+            try:
+                with trio.fail_after(self._limits.copy):
+                    await self._copy(copy)
+            except (PeerError, SourceError, SumdbError, StoreError, trio.TooSlowError) as error:
+                self._copy_log.failed(words(error), module=str(copy.module))
+            else:
+                return True
+        return False
+
+    async def _copy(self, copy: Copy) -> None:
+        """Raises PeerError, SourceError, SumdbError, StoreError."""
+        if not self._mesh.policy.may_look_up(copy.module.path) or self._store.marks(copy.module):
+            return
+        missing = [key for key in copy.names if not self._is_held(key)]
+        if not missing:
+            return
+        found = await self._mesh.peers.locate_all(copy.names)
+        holders = {key: [one for one in ones if self._may_give(one)] for key, ones in found.items()}
+        await self._copy_small(copy, [one.node for ones in holders.values() for one in ones])
+        for key in missing:
+            if key.kind is FileKind.ZIP:
+                await self._copy_zip(key, holders.get(key, []))
+                self._copied += 1
+
+    def _is_held(self, key: FileKey) -> bool:
+        return any(map(self._mesh.policy.may_give, self._store.held(key)))
+
+    def _may_give(self, holder: Holder) -> bool:
+        return holder.node != self._mesh.node_id and not self._mesh.blame.is_struck(holder.node)
+
+    async def _copy_small(self, copy: Copy, nodes: Sequence[str]) -> None:
+        """Copy the `.mod`, the `.info` and the record that proves all files of the version."""
+        mod, info = FileKey(copy.module, FileKind.MOD), FileKey(copy.module, FileKind.INFO)
+        if self._is_held(mod) and self._checksums.held_proof(copy.module) is not None:
+            return
+        found = await self._mesh.peers.first_small(
+            mod, list(dict.fromkeys(nodes))[: self._mesh.context.limits.receiving.holders], held_only=True
+        )
+        if found is None:
+            if copy.with_zip:  # the zip's holders may lack the `.mod`
+                return
+            raise PeerError("", "no peer has its go.mod file")
+        if found[1].record is None:
+            await self._look_up(copy.module)
+        for key in (mod, info):
+            if not self._store.held(key):
+                node, small = found
+                blame, at = self._mesh.blame, self._clock()
+                await take_peer_small(self._intake, self._checksums, blame, key, node, small, at=at)
+
+    async def _look_up(self, module: ModuleVersion) -> None:
+        """Look up the record anonymously first, so that the intake does not ask this user's own upstreams."""
+        if self._checksums_for_peers is not None and self._checksums.held_proof(module) is None:
+            await self._checksums_for_peers.start(module).wait()
+
+    async def _copy_zip(self, key: FileKey, holders: list[Holder]) -> None:
+        if (problem := self._disk_limiter.why_full(max((one.size for one in holders), default=0))) is not None:
+            raise StoreError(problem)
+        await self._look_up(key.module)
+        with self._gate_proofs.from_peers(self._mesh, key) as gate:
+            buffer = PieceBuffer(Spool(self._store.temp), gate)
+            try:
+                givers = await self._mesh.receiving.from_holders(key, holders, buffer, None)
+                content, at = buffer.storage.content(), self._clock()
+                await take_peer_zip(
+                    self._intake, self._mesh.blame, key, content, giver=givers[-1], culprit=givers[0], at=at
+                )
+            except BaseException:
+                buffer.discard()
+                raise
+
+    async def _save_now_and_then(self) -> None:
+        while True:
+            await trio.sleep(self._limits.save)
+            if not self._is_saved and self._save_retry.is_due:
+                self._is_saved = True
+                problem = await trio.to_thread.run_sync(self._write, self._copied, self._queue.entries())
+                self._is_saved &= problem is None
+                self._save_retry.record(problem)
+
+    def _save(self) -> None:
+        if (problem := self._write(self._copied, self._queue.entries())) is not None:
+            log.warning("failed to save the seed's copy queue", reason=problem)
+
+    def _write(self, copied: int, entries: list[tuple[FileKey, float]]) -> str | None:
+        """Save the queue. Return the error message if that fails."""
+        try:
+            self._file.write(copied, entries)
+        except StoreError as error:
+            return str(error)
+        return None

@@ -1,0 +1,70 @@
+"""Tells peers that the upstream has withdrawn a version, and handles their reports.
+
+A report proves nothing, so it only makes the receiver ask its own upstream, and only about a zip that it has.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+import trio
+
+from p2pmods.errors import InvalidPath, InvalidVersion
+from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.mesh.messages import WithdrawalReport
+from p2pmods.util.token_bucket import PeerLimits
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from p2pmods.concurrency.supervision import Tasks
+    from p2pmods.fetch.limits import PolicyLimits
+    from p2pmods.fetch.policy_check import PolicyCheck
+    from p2pmods.mesh.links.request import PeerRequest
+    from p2pmods.mesh.mesh import Mesh
+
+
+class WithdrawalReports:
+    """Sends and receives reports in all `meshes`. `has_file` says whether this node has a file."""
+
+    def __init__(
+        self,
+        policy_check: PolicyCheck,
+        meshes: Callable[[], Sequence[Mesh]],
+        has_file: Callable[[FileKey], bool],
+        nursery: Tasks,
+        limits: PolicyLimits,
+    ) -> None:
+        self._policy_check = policy_check
+        self._meshes = meshes
+        self._has_file = has_file
+        self._nursery = nursery
+        self._rate = PeerLimits(limits.reports_of_peer, limits.reports)
+
+    def serve(self, mesh: Mesh) -> None:
+        mesh.links.on(WithdrawalReport, self._receive)
+
+    def send(self, module: ModuleVersion, senders: set[str]) -> None:
+        """Report `module` to the peers that sent it, and to those that the directory lists as having its zip."""
+        for index, mesh in enumerate(self._meshes()):
+            if mesh.policy.may_ask(module.path) and not mesh.peers.is_alone:
+                self._notify(mesh, module, senders)
+                if index == 0 and mesh.policy.may_look_up(module.path):  # only the first mesh has a directory
+                    self._nursery.start_soon(self._notify_holders, mesh, module, senders)
+
+    async def _notify_holders(self, mesh: Mesh, module: ModuleVersion, notified: set[str]) -> None:
+        holders = await mesh.peers.locate(FileKey(module, FileKind.ZIP))
+        self._notify(mesh, module, {holder.node for holder in holders} - notified)
+
+    def _notify(self, mesh: Mesh, module: ModuleVersion, nodes: set[str]) -> None:
+        for node in nodes:
+            self._nursery.start_soon(mesh.links.notify, node, WithdrawalReport(module.path, module.version))
+
+    async def _receive(self, call: PeerRequest) -> None:
+        report: WithdrawalReport = call.message
+        with suppress(InvalidPath, InvalidVersion):
+            key = FileKey(ModuleVersion(report.path, report.version), FileKind.ZIP)
+            if self._has_file(key) and self._rate.admits(call.peer, now=trio.current_time()):
+                self._policy_check.recheck(key.module)
+        await trio.lowlevel.checkpoint()

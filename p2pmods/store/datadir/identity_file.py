@@ -1,0 +1,64 @@
+"""DATA/identity.key: the node's private key, readable by its owner alone.
+
+Created once, and replaced only when another node uses the same key.
+"""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING, Final
+
+from p2pmods.errors import MalformedData, StoreError
+from p2pmods.protocol.identity.key import format_key, parse_key
+from p2pmods.store.datadir import fs
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
+FILE_NAME: Final = "identity.key"
+_MAX_SIZE: Final = 1024
+
+
+def load_or_create(data: Path, seed: bytes) -> Ed25519PrivateKey:
+    """Read the node's key, or create it from `seed` (32 random bytes). Raises StoreError.
+
+    On a disk that takes no writes the new key is used but not saved.
+    """
+    path = data / FILE_NAME
+    try:
+        return _read(path)
+    except FileNotFoundError:
+        pass
+    except OSError as error:
+        raise fs.store_error("read", path, error) from error
+    try:
+        return replace(data, seed)
+    except StoreError as error:
+        if isinstance(error.__cause__, OSError) and fs.takes_no_writes(error.__cause__):
+            return parse_key(format_key(seed))
+        raise
+
+
+def replace(data: Path, seed: bytes) -> Ed25519PrivateKey:
+    """Replace the key file by a new key from `seed` (32 random bytes). Raises StoreError."""
+    path = data / FILE_NAME
+    try:
+        fs.write_whole(path, format_key(seed))
+        return _read(path)
+    except OSError as error:
+        raise fs.store_error("write", path, error) from error
+
+
+def _read(path: Path) -> Ed25519PrivateKey:
+    with fs.stream_regular(path) as file:
+        data = file.read(_MAX_SIZE)
+    if os.name != "nt" and path.stat().st_mode & 0o077:
+        path.chmod(0o600)
+    try:
+        return parse_key(data)
+    except MalformedData as error:
+        raise StoreError(
+            f"{path} is corrupt\nhint: restore it from a backup, or delete it to get a new node ID"
+        ) from error

@@ -1,0 +1,79 @@
+"""Who uses the node of a data directory: each command holds a lease, a locked file of its own in DATA/leases.
+
+The system releases the lock however the command ends.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import secrets
+import time
+from typing import TYPE_CHECKING, Final
+
+from p2pmods.config.secret_files import make_data_directory
+from p2pmods.errors import UserError
+from p2pmods.store.datadir.fs import elsewhere, is_ours, takes_no_writes
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+LEASES: Final = "leases"
+LEFT_BEHIND: Final = 60.0  # seconds; a younger unlocked lease may be about to be locked
+
+
+class NodeLease:
+    """A locked file that shows that this process uses the node of `data`. UserError when it cannot be created."""
+
+    def __init__(self, data: Path) -> None:
+        try:
+            make_data_directory(data)
+            self._take(data / LEASES)
+        except OSError as error:
+            try:
+                if not takes_no_writes(error):
+                    raise
+                elsewhere(data).mkdir(mode=0o700, exist_ok=True)
+                if not is_ours(elsewhere(data)):
+                    raise
+                self._take(elsewhere(data) / LEASES)
+            except OSError:
+                raise UserError(
+                    f"cannot use the data directory {data}: {error.strerror or error}"
+                    "\nhint: choose another directory with `--data`"
+                ) from error
+
+    def _take(self, directory: Path) -> None:
+        """Raises OSError."""
+        import filelock
+
+        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        self.path = directory / f"{os.getpid()}-{secrets.token_hex(4)}"
+        self._lock = filelock.FileLock(self.path, thread_local=False)
+        self._lock.acquire()
+
+    def release(self) -> None:
+        self._lock.release(force=True)
+        with contextlib.suppress(OSError):
+            self.path.unlink()
+
+
+def is_leased(data: Path, process: int | None = None) -> bool:
+    """Whether any process, or the one of this id, uses the node of `data`. Removes old leases of dead processes."""
+    import filelock
+
+    other = elsewhere(data)  # used while the disk takes no writes
+    names = "*" if process is None else f"{process}-*"
+    found = [*(data / LEASES).glob(names), *((other / LEASES).glob(names) if is_ours(other) else ())]
+    for path in found:
+        try:
+            with filelock.FileLock(path, timeout=0):
+                age = time.time() - path.stat().st_mtime
+        except filelock.Timeout:
+            return True
+        except OSError:
+            continue
+        if age > LEFT_BEHIND:
+            with contextlib.suppress(OSError):
+                path.unlink()
+    return False

@@ -1,0 +1,271 @@
+"""Create, check and lock the data directory before anything else uses it. Every error says what to do.
+
+An existing directory on a read-only or full disk is accepted and locked: its files can still be served.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import stat
+import sys
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, Protocol
+
+import filelock
+
+from p2pmods.config.secret_files import MAX_NODE_FILE, NODE_FILE, ensure_directory, hide_from_git
+from p2pmods.errors import StoreError, StoreInUse, printable
+from p2pmods.hints import command_line
+from p2pmods.store.datadir import fs
+from p2pmods.store.datadir.layout import Layout
+from p2pmods.system.files import reading
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+
+FILE_NAME: Final = "lock"
+
+
+class LockTaken(Exception):
+    """Another process holds the lock."""
+
+
+class Lock(Protocol):
+    """A lock that is held; the part of `filelock`'s interface that we use."""
+
+    @property
+    def is_locked(self) -> bool: ...
+
+    def release(self) -> None: ...
+
+
+def take(data: Path) -> Lock:
+    """Lock `data` until released, or until this process ends. Raises LockTaken, OSError and NotImplementedError.
+
+    The lock is on the file `lock`. If that cannot be created or written, it is locked read-only, or if it does not
+    exist, the directory itself is locked. So every process also checks that the directory is not locked.
+    """
+    held = filelock.FileLock(data / FILE_NAME, timeout=0, mode=0o600, thread_local=False)
+    try:
+        held.acquire()
+    except filelock.Timeout:
+        raise LockTaken from None
+    except OSError as error:
+        if sys.platform == "win32" or not fs.takes_no_writes(error):
+            raise
+        return _lock_without_writing(data)
+    try:
+        with suppress(OSError):  # some file systems cannot lock directories
+            _DescriptorLock(data.resolve()).release()
+    except LockTaken:
+        held.release()
+        raise
+    return held
+
+
+def is_locked(data: Path) -> bool:
+    """Whether a process has the store of `data` open. Creates no file. An attempt to open it meanwhile fails."""
+    if not data.is_dir():
+        return False
+    try:
+        if sys.platform != "win32":
+            _lock_without_writing(data).release()
+        elif (data / FILE_NAME).exists():
+            take(data).release()
+    except (LockTaken, OSError, NotImplementedError):
+        return True
+    return False
+
+
+def _lock_without_writing(data: Path) -> Lock:
+    try:
+        return _DescriptorLock(data / FILE_NAME)
+    except FileNotFoundError:
+        return _DescriptorLock(data.resolve())
+
+
+class _DescriptorLock:
+    """Locks an existing file or directory through a read-only descriptor, with flock as `filelock` does."""
+
+    def __init__(self, path: Path) -> None:
+        """Raises LockTaken and OSError."""
+        self._descriptor = os.open(path, os.O_RDONLY | getattr(os, "O_NOFOLLOW", 0) | getattr(os, "O_NONBLOCK", 0))
+        if sys.platform != "win32":
+            import fcntl
+
+            try:
+                fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                os.close(self._descriptor)
+                raise LockTaken from None
+            except OSError:
+                os.close(self._descriptor)
+                raise
+
+    @property
+    def is_locked(self) -> bool:
+        return self._descriptor >= 0
+
+    def release(self) -> None:
+        if self._descriptor >= 0:
+            os.close(self._descriptor)
+            self._descriptor = -1
+
+
+_OWNER: Final = "lock.pid"  # beside the lock: Windows lets nobody read a locked file
+_OURS: Final = re.compile(  # docs/reference/files.md says what each is
+    "modules|pinned|sumdb|evidence|quarantine|leases|members|swarms|tmp|lock"
+    r"|index\..*|audit(\.old)?\.jsonl|config\.toml|\.?identity\.key(\.[0-9a-f]{16})?|lock\.pid|service\.log"
+    r"|\.?(build-cache|go-private|names|node|private|projects|publish|seed|service|setup|swarms)\.json(\.[0-9a-f]{16})?"
+    r"|node\.([0-9]+|leaving)|compiled\.sqlite(-journal)?|home|\.gitignore|peer\.port|\.?listen\.port(\.[0-9a-f]{16})?"
+)
+_NO_CHANCE: Final = re.compile(  # what no other program's directory has beside nothing but names of _OURS
+    r"leases|identity\.key|index\.sqlite|audit\.jsonl|(peer|listen)\.port|(build-cache|go-private|setup|swarms)\.json"
+)
+
+
+def prepare(layout: Layout) -> None:
+    """Create and check the directories. Raises StoreError."""
+    try:
+        ensure_directory(layout.data)
+        _check_directory(layout.data.resolve())
+        # Other users may need access to foreign files here; then only our own subdirectories are made private.
+        if all(map(_OURS.fullmatch, os.listdir(layout.data))):  # noqa: PTH208
+            _make_private(layout.data)
+            hide_from_git(layout.data)
+        kept = (layout.modules, layout.pinned, layout.quarantine, layout.evidence, layout.sumdb)
+        for directory in (*kept, layout.tmp):
+            if _make(directory):
+                _check_directory(directory)
+        for path in (layout.sumdb, layout.index):  # made by an older p2pmods, they may be open to others
+            with suppress(FileNotFoundError):
+                _make_private(path)
+        if len({path.stat().st_dev for path in (layout.tmp, layout.modules) if path.exists()}) > 1:
+            raise StoreError(f"{layout.tmp} and {layout.modules} must be on the same file system")
+    except OSError as error:
+        cure = "\nhint: fix the problem, or choose another directory with `--data`"
+        raise StoreError(f"{fs.store_error('use the data directory', layout.data, error)}{cure}") from error
+
+
+def _make(directory: Path) -> bool:
+    """Create `directory`; False when it does not exist and the disk takes no writes. Raises OSError."""
+    try:
+        directory.mkdir(mode=0o700)
+    except FileExistsError:
+        return True
+    except OSError as error:
+        if not fs.takes_no_writes(error):
+            raise
+        return os.path.lexists(directory)
+    return True
+
+
+def _check_directory(path: Path) -> None:
+    status = os.lstat(path)
+    if stat.S_ISLNK(status.st_mode):
+        raise StoreError(
+            f"{path} is a symbolic link, which is not allowed inside the data directory"
+            f"\nhint: remove the link; to use another disk, make {path.parent} itself a link"
+        )
+    if not stat.S_ISDIR(status.st_mode):
+        raise StoreError(f"{path} is not a directory\nhint: remove it, or choose another directory with `--data`")
+    if hasattr(os, "geteuid") and status.st_uid != os.geteuid():
+        raise StoreError(
+            f"{path} is owned by user {status.st_uid}, not by you (user {os.geteuid()})"
+            "\nhint: run as that user, or choose another directory with `--data`"
+        )
+
+
+def _make_private(path: Path) -> None:
+    """Raises OSError."""
+    mode = stat.S_IMODE(path.stat().st_mode)
+    if os.name != "nt" and mode & 0o077:
+        try:
+            path.chmod(mode & 0o700)
+        except OSError as error:
+            if not fs.takes_no_writes(error):
+                raise
+
+
+def lock(layout: Layout) -> Lock:
+    """Lock the store against a second node. Raises StoreError, naming the process that holds the lock.
+
+    The system releases the lock however its process ends, so a stale lock file does no harm.
+    """
+    try:
+        held = take(layout.data)
+    except LockTaken:
+        owner = _owner(layout)
+        raise StoreInUse(
+            f"{layout.data} is in use by {owner}\nhint: stop that process, or choose another directory with `--data`"
+        ) from None
+    except OSError as error:
+        raise fs.store_error("lock", layout.data, error) from error
+    except NotImplementedError as error:
+        raise StoreError(
+            f"cannot lock {layout.data}: {error}\nhint: choose a directory on a local disk with `--data`"
+        ) from error
+    try:
+        fs.write_whole(layout.data / _OWNER, f"{os.getpid()}\n".encode(), scratch=layout.tmp, is_synced=False)
+    except OSError:
+        fs.remove(layout.data / _OWNER)  # no owner is better than the PID of a process that has ended
+    return held
+
+
+def _owner(layout: Layout) -> str:
+    for read in (_pid_of_lock, _pid_of_node):
+        with suppress(OSError, ValueError, TypeError, KeyError, OverflowError, RecursionError):
+            return f"p2pmods process {read(layout)}"
+    return "another p2pmods process"
+
+
+def _pid_of_lock(layout: Layout) -> int:
+    return int((layout.data / _OWNER).read_bytes()[:20])
+
+
+def _pid_of_node(layout: Layout) -> int:
+    with reading(layout.data / NODE_FILE) as stream:
+        return int(json.loads(stream.read(MAX_NODE_FILE))["pid"])
+
+
+def why_not_own(data: Path) -> str | None:
+    """Why `data` may not be deleted: it is no directory that p2pmods made for itself alone. None when it is."""
+    if data.is_symlink():
+        command = command_line("p2pmods", "uninstall", "--data", os.path.realpath(data))
+        return f"because it is a symbolic link\nhint: to delete its target, run `{command}`"
+    names = sorted(os.listdir(data))  # noqa: PTH208
+    is_used = any(map(_NO_CHANCE.fullmatch, names))
+    if foreign := [name for name in names if not _OURS.fullmatch(name)]:
+        more = f" and {len(foreign) - 3} more" if len(foreign) > 3 else ""
+        ours = f"; p2pmods created only {', '.join(filter(_OURS.fullmatch, names))}" if is_used else ""
+        return f"because it contains unrelated files: {', '.join(map(printable, foreign[:3]))}{more}{ours}"
+    return None if is_used else "because no node has ever used it"
+
+
+def delete(data: Path, *, keep: str | None = None) -> None:
+    """Delete a data directory, except its file `keep`. Raises StoreInUse, and OSError for the first thing that cannot
+    be deleted, once all the rest is."""
+    if is_locked(data):
+        raise StoreInUse(f"{data} is in use by {_owner(Layout(data))}")
+    for path in data.iterdir():
+        if path.name != keep and not fs.remove(path):
+            fs.remove_tree(path)
+    other = fs.elsewhere(data)
+    if fs.is_ours(other):
+        fs.remove_tree(other)
+    for path in data.iterdir():
+        if path.name != keep:
+            shutil.rmtree(path) if path.is_dir() else path.unlink()
+    with suppress(OSError):  # what is kept, or a mount point
+        data.rmdir()
+
+
+def sweep(layout: Layout) -> None:
+    """Remove what a crash left in tmp/. The caller holds the lock."""
+    for path in list(layout.tmp.iterdir()) if layout.tmp.is_dir() else ():
+        if not fs.remove(path):
+            shutil.rmtree(path, ignore_errors=True)

@@ -1,0 +1,312 @@
+"""The `files` table of the index: one row for each file, and the queue of files without a proof."""
+
+from __future__ import annotations
+
+import itertools
+from typing import TYPE_CHECKING, Any, Final
+
+from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.store.index.database import Damaged, Database, Row, decoding, seal_of
+from p2pmods.store.types import FILE_COLUMNS, Amount, HeldZip, StoredFile
+from p2pmods.trust.evidence import SourceKind
+
+if TYPE_CHECKING:
+    import sqlite3
+    from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+
+    from p2pmods.store.datadir.layout import Layout
+
+LONGEST_WAIT: Final = 48 * 3600.0  # seconds; a proof is never postponed for longer
+MAX_RECENT: Final = 5_000  # rows cached in memory; any write empties the cache
+_NAMES: Final = (*FILE_COLUMNS, "seal")
+_SELECT: Final = f"SELECT {', '.join(_NAMES)} FROM files"  # noqa: S608 (constants only)
+_CHANGED: Final = ", ".join(f"{name} = excluded.{name}" for name in _NAMES[4:])
+_UPSERT: Final = (
+    f"INSERT INTO files ({', '.join(_NAMES)}, last_read)"  # noqa: S608 (constants only)
+    f" VALUES ({', '.join('?' * len(_NAMES))}, ?{_NAMES.index('source_at') + 1})"  # it was read when it came
+    f" ON CONFLICT DO UPDATE SET {_CHANGED}, proof_next = 0"
+)
+# What was published here may exist nowhere else, so it is no candidate for eviction.
+_ZIPS: Final = (
+    "SELECT path, version, size, sha256, MAX(last_requested, source_at), EXISTS (SELECT 1 FROM files AS c"
+    " WHERE c.path = z.path AND c.version = z.version AND c.kind = 'zip' AND c.place = 1 AND c.h1 = z.h1),"
+    " source_kind FROM files AS z WHERE kind = 'zip' AND place = 0 AND sha256 != ''"
+    """ AND instr(evidence, '"published"') = 0"""
+)
+_PUBLISHED: Final = "SELECT DISTINCT path FROM files WHERE source_kind = 'published' AND place = 0"
+# Files that only the module cache has. A refused file there has a fingerprint and no hash.
+_IN_MODULE_CACHE: Final = (
+    "SELECT COALESCE(SUM(alone), 0), COALESCE(SUM(files), 0), COALESCE(SUM(bytes), 0) FROM ("
+    "SELECT COUNT(*) AS files, SUM(size) AS bytes, NOT EXISTS (SELECT 1 FROM files AS s"
+    " WHERE s.path = c.path AND s.version = c.version AND s.place = 0 AND s.synthesised = 0) AS alone"
+    " FROM files AS c WHERE place = 1 AND (sha256 != '' OR fingerprint = '') AND NOT EXISTS (SELECT 1 FROM files AS s"
+    " WHERE s.path = c.path AND s.version = c.version AND s.kind = c.kind AND s.place = 0 AND s.synthesised = 0)"
+    " GROUP BY path, version)"
+)
+_SEARCH: Final = (
+    "SELECT path, version, MAX(size), COALESCE(MAX(CASE kind WHEN 'zip' THEN proven END), MAX(proven)),"
+    " MAX(kind = 'zip'), COUNT(*) OVER () FROM files"
+    " WHERE (sha256 != '' OR fingerprint = '') AND instr(lower(path || '@' || version), ?1)"
+    " GROUP BY path, version ORDER BY CASE ?1 WHEN '' THEN -MAX(source_at) END, path, MAX(source_at) DESC LIMIT ?2"
+)
+_WHERE_KEY: Final = " WHERE path = ? AND version = ? AND kind = ?"
+
+
+def put_row(connection: sqlite3.Connection, stored: StoredFile) -> None:
+    """Write the row of `stored`, inside a transaction of `Database.write`."""
+    connection.execute(_UPSERT, _row_of(stored))
+
+
+def _row_of(stored: StoredFile) -> Row:
+    values = [value(stored) for _, value in FILE_COLUMNS.values()]
+    return (*values, seal_of(*values))
+
+
+class FileRows:
+    """Typed access to `files`. Every method raises StoreError when the index cannot be used."""
+
+    def __init__(self, database: Database, layout: Layout) -> None:
+        self._database = database
+        self._layout = layout
+        self._recent: dict[FileKey, StoredFile | None] = {}
+        self._recent_as_of = -1
+        self.on_change: Callable[[Iterable[FileKey]], None] | None = None  # called after a write, in its thread
+
+    def get(self, key: FileKey, *, in_module_cache: bool = False) -> StoredFile | None:
+        if in_module_cache:
+            return self._read(key, in_module_cache)
+        as_of = self._database.writes
+        if as_of != self._recent_as_of or len(self._recent) >= MAX_RECENT:
+            self._recent, self._recent_as_of = {}, as_of
+        recent = self._recent
+        if key in recent:
+            return recent[key]
+        row = self._read(key, in_module_cache)
+        if self._database.writes == as_of:
+            recent[key] = row
+        return row
+
+    def _read(self, key: FileKey, in_module_cache: bool) -> StoredFile | None:
+        values = (key.module.path, key.module.version, key.kind.value, int(in_module_cache))
+
+        def look(connection: sqlite3.Connection) -> StoredFile | None:
+            row = connection.execute(f"{_SELECT}{_WHERE_KEY} AND place = ?", values).fetchone()
+            return None if row is None else self._stored(row, key)
+
+        return self._database.query(look)
+
+    def which_held(self, keys: Sequence[FileKey]) -> set[FileKey]:
+        """Those in the store, synthesised files excluded."""
+        sql = f"SELECT 1 FROM files{_WHERE_KEY} AND place = 0 AND synthesised = 0"  # noqa: S608 (constants only)
+        names = ((key.module.path, key.module.version, key.kind.value) for key in keys)
+        return {key for key, rows in zip(keys, self._database.read_many(sql, names), strict=True) if rows}
+
+    def which_unproven(self, modules: Sequence[ModuleVersion]) -> set[FileKey]:
+        """The `.mod`s and zips of these that are in the store or the module cache, and have a proof in neither."""
+        sql = (
+            "SELECT kind = 'zip' FROM files WHERE path = ? AND version = ? AND kind IN ('mod', 'zip')"
+            " GROUP BY kind HAVING MAX(proven) = 0"
+        )
+        found = self._database.read_many(sql, ((module.path, module.version) for module in modules))
+        return {
+            FileKey(module, FileKind.ZIP if is_zip else FileKind.MOD)
+            for module, rows in zip(modules, found, strict=True)
+            for (is_zip,) in rows
+        }
+
+    def page(self, after: FileKey | None, limit: int, *, in_module_cache: bool = False) -> list[StoredFile]:
+        """The next rows of one place, ordered by key. Pages let quick lookups run in between."""
+        last = (after.module.path, after.module.version, after.kind.value) if after else ("", "", "")
+        return self.select(
+            f"place = {int(in_module_cache)} AND (path, version, kind) > (?, ?, ?)"
+            " ORDER BY path, version, kind LIMIT ?",
+            (*last, limit),
+        )
+
+    def select(self, where: str, values: tuple[object, ...] = ()) -> list[StoredFile]:
+        """The rows that match `where`, a constant SQL condition."""
+        return self._database.read_as(self._stored, f"{_SELECT} WHERE {where}", values)
+
+    def put(self, stored: StoredFile) -> None:
+        self._database.write(lambda connection: put_row(connection, stored))
+        self._tell([stored.key])
+
+    def put_many(self, stored: Iterable[StoredFile], *, changed: Collection[FileKey] = ()) -> None:
+        """Only `changed` are told to `on_change`: a new row that waits for its verification interests nobody."""
+        rows = [_row_of(item) for item in stored]
+        self._database.write(lambda connection: connection.executemany(_UPSERT, rows))
+        self._tell(changed)
+
+    def _tell(self, keys: Iterable[FileKey]) -> None:
+        if self.on_change is not None:
+            self.on_change(keys)
+
+    def update(
+        self, key: FileKey, change: Callable[[StoredFile], StoredFile], *, in_module_cache: bool = False
+    ) -> StoredFile | None:
+        """Replace the row of `key` by `change(row)` atomically; None when there is no such row."""
+        values = (key.module.path, key.module.version, key.kind.value, int(in_module_cache))
+
+        def work(connection: sqlite3.Connection) -> StoredFile | None:
+            row = connection.execute(f"{_SELECT}{_WHERE_KEY} AND place = ?", values).fetchone()
+            if row is None:
+                return None
+            before = self._stored(row, key)
+            after = change(before)
+            if after != before:
+                put_row(connection, after)
+            return after
+
+        after = self._database.write(work)
+        if after is not None:
+            self._tell([key])
+        return after
+
+    def replace(self, changes: Iterable[tuple[StoredFile, StoredFile]]) -> None:
+        """For each pair (before, after): update size and fingerprint if the row is still `before`; one transaction.
+
+        For files in the store whose status changed and whose bytes did not.
+        """
+        values = []
+        for before, after in changes:
+            *old, old_seal = _row_of(before)
+            values.append((after.size, after.fingerprint, _row_of(after)[-1], *old[:3], old_seal))
+        sql = (
+            "UPDATE files SET size = ?, fingerprint = ?, seal = ?"  # noqa: S608 (constants only)
+            f"{_WHERE_KEY} AND place = 0 AND seal = ?"
+        )
+        self._database.write(lambda connection: connection.executemany(sql, values))
+
+    def delete(self, stored: Iterable[StoredFile]) -> None:
+        stored = list(stored)
+        keys = [(s.key.module.path, s.key.module.version, s.key.kind.value, int(s.in_module_cache)) for s in stored]
+        sql = f"DELETE FROM files{_WHERE_KEY} AND place = ?"  # noqa: S608 (constants only)
+        self._database.write(lambda connection: connection.executemany(sql, keys))
+        self._tell([item.key for item in stored])
+
+    def forget_module_cache(self, batch: int) -> None:
+        """Delete the rows of the module cache, `batch` in one transaction."""
+        while page := self.page(None, batch, in_module_cache=True):
+            self.delete(page)
+
+    def of_path(self, path: str) -> list[tuple[str, FileKind, bool]]:
+        """(version, kind, synthesised) of each file of a module path in the store."""
+
+        def summary(row: Row) -> tuple[str, FileKind, bool]:
+            named = _checked_columns(row)
+            return named["version"], FileKind(named["kind"]), bool(named["synthesised"])
+
+        return self._database.read_as(summary, f"{_SELECT} WHERE path = ? AND place = 0", (path,))
+
+    def totals(self) -> tuple[int, int, int]:
+        """(module versions, files, bytes) in the store, synthesised files excluded."""
+        modules, files, size = self._read_separately(
+            "SELECT COUNT(*), COALESCE(SUM(files), 0), COALESCE(SUM(size), 0) FROM (SELECT COUNT(*) AS files,"
+            " SUM(size) AS size FROM files WHERE place = 0 AND synthesised = 0 GROUP BY path, version)"
+        )[0]
+        return modules, files, size
+
+    def _read_separately(self, sql: str) -> list[Row]:
+        return self._database.query_separately(lambda connection: connection.execute(sql).fetchall())
+
+    def search(self, text: str, limit: int) -> tuple[int, list[Row]]:
+        """How many module versions, in either place, have `text` in PATH@VERSION in any case; and the first `limit`:
+        path, version, size of the largest file, whether it is proven, whether its zip is there. Without a `text` the
+        newest come first."""
+        rows = self._database.query_separately(lambda held: held.execute(_SEARCH, (text.lower(), limit)).fetchall())
+        return rows[0][-1] if rows else 0, [row[:-1] for row in rows]
+
+    def published(self) -> list[str]:
+        """The module paths of which a version was published here."""
+        return [path for (path,) in self._read_separately(_PUBLISHED)]
+
+    def in_module_cache(self) -> Amount:
+        """What the module cache has and the store lacks. Slow: reads every row of the module cache."""
+        return Amount(*self._read_separately(_IN_MODULE_CACHE)[0])
+
+    def unproven_due(self, limit: int, now: float, wanted: Callable[[str], bool]) -> list[ModuleVersion]:
+        """Module versions with a verified `.mod` or zip, in either place, that has no proof and may be tried now."""
+        sql = "SELECT path, version FROM files WHERE proven = 0 AND kind != 'info' AND sha256 != '' AND proof_next"
+
+        def look(connection: sqlite3.Connection) -> list[ModuleVersion]:
+            due: dict[ModuleVersion, None] = {}
+            # Two queries, so that none reads the postponed rows between them.
+            until_now = connection.execute(f"{sql} <= ? ORDER BY proof_next", (now,))
+            too_far = connection.execute(f"{sql} > ?", (now + LONGEST_WAIT,))  # the clock was set back
+            for path, version in itertools.chain(until_now, too_far):
+                with decoding():
+                    module = ModuleVersion(path, version)
+                if wanted(path):
+                    due[module] = None
+                    if len(due) >= limit:
+                        break
+            return list(due)
+
+        return self._database.query_separately(look)
+
+    def postpone(self, until: Mapping[ModuleVersion, float]) -> None:
+        """Leave these modules out of `unproven_due` before these Unix times."""
+        sql = "UPDATE files SET proof_next = ? WHERE path = ? AND version = ? AND proven = 0"
+        values = [(at, module.path, module.version) for module, at in until.items()]
+        self._database.write(lambda connection: connection.executemany(sql, values))
+
+    def unproven_by_path(self) -> dict[str, int]:
+        """For each module path: how many of its `.mod`s and zips, in either place, have no proof in any place."""
+        rows = self._read_separately(
+            "SELECT path, COUNT(DISTINCT version || kind) FROM files AS f WHERE proven = 0 AND kind != 'info'"
+            " AND NOT EXISTS (SELECT 1 FROM files AS o WHERE o.path = f.path AND o.version = f.version"
+            " AND o.kind = f.kind AND o.proven = 1) GROUP BY path"
+        )
+        return dict(rows)
+
+    def read_long_ago(self, limit: int, before: float, after: float) -> list[StoredFile]:
+        """Files in the store last read whole before Unix time `before`; if none, after `after` (clock set back)."""
+        long_ago = self.select("place = 0 AND last_read < ? ORDER BY last_read LIMIT ?", (before, limit))
+        return long_ago or self.select("place = 0 AND last_read > ? ORDER BY last_read LIMIT ?", (after, limit))
+
+    def was_read(self, key: FileKey, at: float) -> None:
+        """Record that the file in the store was read whole at Unix time `at`."""
+        values = (at, key.module.path, key.module.version, key.kind.value)
+        sql = f"UPDATE files SET last_read = ?{_WHERE_KEY} AND place = 0"  # noqa: S608 (constants only)
+        self._database.write(lambda connection: connection.execute(sql, values))
+
+    def paths(self) -> list[str]:
+        """The module paths with files in the store."""
+        return [path for (path,) in self._read_separately("SELECT DISTINCT path FROM files WHERE place = 0")]
+
+    def touch(self, requested: dict[FileKey, float]) -> None:
+        """Record when files were last requested."""
+        values = [(at, key.module.path, key.module.version, key.kind.value) for key, at in requested.items()]
+        sql = f"UPDATE files SET last_requested = ?{_WHERE_KEY} AND place = 0"  # noqa: S608 (constants only)
+        self._database.write(lambda connection: connection.executemany(sql, values))
+
+    def zips(self, after: FileKey | None, limit: int) -> list[HeldZip]:
+        """The next verified zips in the store that may be evicted, ordered by key."""
+        last = (after.module.path, after.module.version) if after else ("", "")
+        sql = f"{_ZIPS} AND (path, version) > (?, ?) ORDER BY path, version LIMIT ?"
+        return self._database.read_as(_held_zip, sql, (*last, limit))
+
+    def zip(self, key: FileKey) -> HeldZip | None:
+        """The same for one zip, or None."""
+        sql = f"{_ZIPS} AND path = ? AND version = ?"
+        return next(iter(self._database.read_as(_held_zip, sql, (key.module.path, key.module.version))), None)
+
+    def _stored(self, row: Row, key: FileKey | None = None) -> StoredFile:
+        named = _checked_columns(row)
+        with decoding():
+            key = key or FileKey(ModuleVersion(named["path"], named["version"]), FileKind(named["kind"]))
+            return StoredFile.from_row(key, named, self._layout)
+
+
+def _checked_columns(row: Row) -> dict[str, Any]:
+    """Return the values of a whole row by column name. Raises Damaged if its checksum does not match."""
+    *values, seal = row
+    if seal_of(*values) != seal:
+        raise Damaged("corrupt row in table files")
+    return dict(zip(FILE_COLUMNS, values, strict=True))
+
+
+def _held_zip(row: Row) -> HeldZip:
+    path, version, size, sha256, used, is_cached, kind = row
+    key = FileKey(ModuleVersion(path, version), FileKind.ZIP)
+    return HeldZip(key, size, sha256, used, bool(is_cached), kind == SourceKind.VCS)

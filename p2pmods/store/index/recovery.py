@@ -1,0 +1,137 @@
+"""Rebuild the index: modules/ says which files exist, audit.jsonl what was known about each.
+
+No rebuilt row counts as verified: its fingerprint is empty, so the first read hashes the file and compares it with
+the hash in the log before its evidence counts. A file missing in the log gets a row without a hash; its first read
+runs the full checks, and it is unproven until its proof is found again. Traffic counters and remembered upstream
+answers are lost.
+"""
+
+from __future__ import annotations
+
+import os
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, Final
+
+from p2pmods.errors import P2pmodsError
+from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.store.datadir.layout import VERSIONS, Layout, parse_names
+from p2pmods.store.index.audit import read_audit
+from p2pmods.store.index.files_table import put_row
+from p2pmods.store.index.side_tables import Mark, WithdrawnState, put_alarm, put_mark, put_refusal
+from p2pmods.store.types import Alarm, RefusedBytes, StoredFile
+from p2pmods.trust.evidence import Source, SourceKind, evidence_from_json, source_from_json
+
+if TYPE_CHECKING:
+    import sqlite3
+    from collections.abc import Iterator
+    from pathlib import Path
+
+    from p2pmods.store.limits import StoreLimits
+
+# The audit log records a new mark under the name of its state, and its removal under one of these.
+LIFT_EVENTS: Final = {
+    WithdrawnState.REMOVED: "allowed",
+    WithdrawnState.POISONED: "absolved",
+    WithdrawnState.MALWARE: "reinstated",
+    WithdrawnState.BLOCKED: "unblocked",
+}
+_STATES: Final = {event: state for state, lifted in LIFT_EVENTS.items() for event in (state.value, lifted)}
+
+
+def rebuild(connection: sqlite3.Connection, layout: Layout, now: float, limits: StoreLimits) -> None:
+    """Fill empty tables. Raises sqlite3.Error, and OSError when the log cannot be read."""
+    replay = _replayed(layout)
+    for key, _ in walk(layout.modules):
+        stored = replay.files.get(key) or unknown_file(layout, key, now)
+        put_row(connection, stored)
+    for mark in replay.marks.values():
+        put_mark(connection, mark)
+    for alarm in replay.alarms.values():
+        put_alarm(connection, alarm)
+    for refusal in dict.fromkeys(replay.refusals):  # a rotated log may contain one twice
+        put_refusal(connection, refusal, limits.refusals)
+
+
+def marks_in_log(layout: Layout) -> list[Mark]:
+    """The marks in force at the end of the audit log. Raises OSError."""
+    return list(_replayed(layout).marks.values())
+
+
+def _replayed(layout: Layout) -> Replay:
+    replay = Replay(layout)
+    for entry in read_audit(layout.audit):
+        try:
+            replay.take(entry)
+        except (KeyError, TypeError, ValueError, AttributeError, P2pmodsError):
+            continue  # malformed
+    return replay
+
+
+def unknown_file(layout: Layout, key: FileKey, now: float) -> StoredFile:
+    """The row of a file that was not verified yet."""
+    source = Source(SourceKind.MODULE_CACHE, str(layout.modules), now)
+    return StoredFile(key, layout.file(key), 0, "", None, source, (), "")
+
+
+def walk(modules: Path) -> Iterator[tuple[FileKey, str]]:
+    """The module files below a directory in cache/download layout, and their paths. No directory link is followed."""
+    root = str(modules)
+    for directory, below, names in os.walk(root):
+        below[:] = [name for name in below if name != "sumdb" or directory != root]
+        above, _, last = directory.rpartition(os.sep)
+        if last != VERSIONS:
+            continue
+        below.clear()
+        for key, name in parse_names(above[len(root) + 1 :].replace(os.sep, "/"), names):
+            yield key, f"{directory}{os.sep}{name}"
+
+
+class Replay:
+    """Replays the audit log: files, marks, alarms and refusals as they are at its end."""
+
+    def __init__(self, layout: Layout) -> None:
+        self._layout = layout
+        self.files: dict[FileKey, StoredFile] = {}
+        self.marks: dict[tuple[ModuleVersion, WithdrawnState], Mark] = {}
+        self.alarms: dict[str, Alarm] = {}
+        self.refusals: list[RefusedBytes] = []
+
+    def take(self, entry: dict[str, Any]) -> None:
+        """Apply one line. A malformed one raises KeyError, TypeError, ValueError, AttributeError or P2pmodsError."""
+        event, at = entry["event"], float(entry["at"])
+        if event in ("alarm", "acknowledged"):
+            self._take_alarm(entry, at)
+            return
+        module = ModuleVersion(entry["path"], entry["version"])
+        if event in _STATES:
+            self._take_mark(event, Mark(module, _STATES[event], str(entry["kind"]), str(entry["reason"]), at))
+            return
+        key = FileKey(module, FileKind(entry["kind"]))
+        match event:
+            case "entered":
+                self.files[key] = StoredFile.from_facts(key, entry, self._layout)
+            case "evidence" if key in self.files and self.files[key].sha256 == entry["sha256"]:
+                self.files[key] = replace(self.files[key], evidence=tuple(map(evidence_from_json, entry["evidence"])))
+            case "quarantined" | "evicted":
+                self.files.pop(key, None)
+            case "refused":
+                self.refusals.append(RefusedBytes(key, source_from_json(entry["source"]), str(entry["reason"])))
+
+    def _take_alarm(self, entry: dict[str, Any], at: float) -> None:
+        alarm_id = str(entry["id"])
+        if entry["event"] == "acknowledged":
+            self.alarms[alarm_id] = replace(self.alarms[alarm_id], acknowledged=True)
+            return
+        before = self.alarms.get(alarm_id)
+        since = at if before is None or before.acknowledged else before.since
+        evidence = entry["evidence"]
+        name = str(evidence) if evidence is not None else before.evidence if before is not None else None
+        self.alarms[alarm_id] = Alarm(alarm_id, since, str(entry["text"]), name, acknowledged=False)
+
+    def _take_mark(self, event: str, mark: Mark) -> None:
+        if event == LIFT_EVENTS[mark.state]:
+            self.marks.pop((mark.module, mark.state), None)
+            return
+        self.marks[mark.module, mark.state] = mark
+        for kind in mark.state.kinds:
+            self.files.pop(FileKey(mark.module, kind), None)

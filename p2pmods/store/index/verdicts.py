@@ -1,0 +1,68 @@
+"""Remembers when the upstream last raised no objection to a zip. Refusals are kept as marks, in `notes.py`."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from p2pmods.errors import StoreError
+from p2pmods.store.index.database import VERDICTS
+
+if TYPE_CHECKING:
+    import sqlite3
+    from collections.abc import Callable
+
+    from p2pmods.gomod.module import ModuleVersion
+    from p2pmods.store.index.database import Database
+    from p2pmods.store.limits import StoreLimits
+
+
+class Verdicts:
+    """The recent positive verdicts. They are written in batches, and one that is lost costs only another probe.
+
+    `upstream` identifies the upstream list, because the verdict of one proxy says nothing about another.
+    """
+
+    def __init__(self, database: Database, clock: Callable[[], float], limits: StoreLimits) -> None:
+        self._database = database
+        self._clock = clock
+        self._limits = limits
+        self._unsaved: dict[ModuleVersion, tuple[str, float]] = {}
+        self._has_table = False
+
+    def is_fresh(self, module: ModuleVersion, upstream: str) -> bool:
+        """Whether there is a recent verdict. One from the future does not count: the clock has been set back."""
+        found = self._unsaved.get(module) or self._saved(module)
+        return found is not None and found[0] == upstream and 0 <= self._clock() - found[1] < self._limits.verdict_age
+
+    def record(self, module: ModuleVersion, upstream: str) -> None:
+        if len(self._unsaved) < self._limits.verdicts:
+            self._unsaved[module] = upstream, self._clock()
+
+    def expire(self, module: ModuleVersion) -> None:
+        self._unsaved[module] = "", 0.0
+
+    def flush(self) -> None:
+        """Blocks a little: write the new verdicts, and delete those that have expired. Raises StoreError."""
+        if not (unsaved := self._unsaved.copy()):
+            return
+
+        def write(connection: sqlite3.Connection) -> None:
+            connection.execute(VERDICTS)
+            rows = [(module.path, module.version, *verdict) for module, verdict in unsaved.items()]
+            connection.executemany("INSERT OR REPLACE INTO verdicts VALUES (?, ?, ?, ?)", rows)
+            connection.execute("DELETE FROM verdicts WHERE at < ?", (self._clock() - self._limits.verdict_age,))
+
+        self._database.write(write)
+        for module, verdict in unsaved.items():
+            if self._unsaved.get(module) is verdict:
+                self._unsaved.pop(module, None)
+
+    def _saved(self, module: ModuleVersion) -> tuple[str, float] | None:
+        with suppress(StoreError):
+            if not self._has_table:
+                self._has_table = bool(self._database.read("SELECT 1 FROM sqlite_master WHERE name = 'verdicts'"))
+            if self._has_table:
+                sql = "SELECT upstream, CAST(at AS REAL) FROM verdicts WHERE path = ? AND version = ?"
+                return next(iter(self._database.read(sql, (module.path, module.version))), None)
+        return None

@@ -1,0 +1,233 @@
+"""The value types of the store's interface, and the forms in which a file's facts are kept."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from dataclasses import dataclass
+from functools import lru_cache
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.store.datadir import fs
+from p2pmods.trust.evidence import (
+    STRONGEST_FIRST,
+    Evidence,
+    Signed,
+    Source,
+    SourceKind,
+    evidence_from_json,
+    evidence_to_json,
+    is_proven,
+    source_from_json,
+    source_to_json,
+)
+from p2pmods.trust.manifest import EVERYBODY, Signers
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Mapping
+
+    from p2pmods.store.datadir.layout import Layout
+
+
+@dataclass(frozen=True, slots=True)
+class StoredFile:
+    """A file on disk, in the store or (`in_module_cache`) in the user's module cache, as it was when last verified.
+
+    `sha256` is the hex hash of the bytes, "" for a file not verified yet; `h1` is None for an `.info`. `fingerprint`
+    is `fs.fingerprint` of the verified file; "" never matches. `synthesised` marks an `.info` that we wrote for
+    file:// readers; `Store.get` never returns it.
+    """
+
+    key: FileKey
+    path: Path
+    size: int
+    sha256: str
+    h1: str | None
+    source: Source
+    evidence: tuple[Evidence, ...]
+    fingerprint: str
+    in_module_cache: bool = False
+    synthesised: bool = False
+
+    @property
+    def proven(self) -> bool:
+        """Whether it may leave this machine."""
+        return is_proven(self.evidence)
+
+    def facts(self) -> dict[str, Any]:
+        """What the audit log keeps of it, and `why --json` tells."""
+        return {
+            "size": self.size,
+            "sha256": self.sha256,
+            "h1": self.h1,
+            "source": source_to_json(self.source),
+            "evidence": [evidence_to_json(item) for item in self.evidence],
+        }
+
+    @classmethod
+    def from_facts(cls, key: FileKey, facts: Mapping[str, Any], layout: Layout) -> StoredFile:
+        """A file of the store, still to be verified. Raises KeyError, TypeError, ValueError, MalformedData."""
+        return cls(
+            key=key,
+            path=layout.file(key),
+            size=int(facts["size"]),
+            sha256=str(facts["sha256"]),
+            h1=None if facts["h1"] is None else str(facts["h1"]),
+            source=source_from_json(facts["source"]),
+            evidence=tuple(map(evidence_from_json, facts["evidence"])),
+            fingerprint="",
+        )
+
+    @classmethod
+    def from_row(cls, key: FileKey, row: Mapping[str, Any], layout: Layout) -> StoredFile:
+        """`row` has the FILE_COLUMNS. Raises TypeError, ValueError, MalformedData."""
+        return cls(
+            key=key,
+            path=Path(row["file"]) if row["place"] else layout.file(key),
+            size=row["size"],
+            sha256=row["sha256"],
+            h1=row["h1"],
+            source=Source(SourceKind(row["source_kind"]), row["source_id"], row["source_at"]),
+            evidence=tuple(map(evidence_from_json, json.loads(row["evidence"]))),
+            fingerprint=fs.kept_fingerprint(row["fingerprint"]),
+            in_module_cache=bool(row["place"]),
+            synthesised=bool(row["synthesised"]),
+        )
+
+
+_compact: Final = json.JSONEncoder(separators=(",", ":")).encode
+
+# A file's row in the index: the name of each column, its type, and its value. The first four are the key. An index
+# that lacks a column counts as damaged, and is rebuilt from the `facts` in the audit log.
+FILE_COLUMNS: Final[dict[str, tuple[str, Callable[[StoredFile], object]]]] = {
+    "path": ("TEXT NOT NULL", lambda file: file.key.module.path),
+    "version": ("TEXT NOT NULL", lambda file: file.key.module.version),
+    "kind": ("TEXT NOT NULL", lambda file: file.key.kind.value),
+    "place": ("INTEGER NOT NULL", lambda file: int(file.in_module_cache)),
+    "file": ("TEXT NOT NULL", lambda file: str(file.path) if file.in_module_cache else ""),
+    "size": ("INTEGER NOT NULL", lambda file: file.size),
+    "sha256": ("TEXT NOT NULL", lambda file: file.sha256),
+    "h1": ("TEXT", lambda file: file.h1),
+    "source_kind": ("TEXT NOT NULL", lambda file: file.source.kind.value),
+    "source_id": ("TEXT NOT NULL", lambda file: file.source.id),
+    "source_at": ("REAL NOT NULL", lambda file: float(file.source.at)),
+    "evidence": ("TEXT NOT NULL", lambda file: _compact([evidence_to_json(item) for item in file.evidence])),
+    "proven": ("INTEGER NOT NULL", lambda file: int(file.proven)),
+    "synthesised": ("INTEGER NOT NULL", lambda file: int(file.synthesised)),
+    "fingerprint": ("TEXT NOT NULL", lambda file: file.fingerprint),
+}
+
+
+def rank(evidence: tuple[Evidence, ...], signers: Signers = EVERYBODY) -> int:
+    """How strong `evidence` is when two files claim one name; 0 when nothing of it counts, as `signers` say."""
+    counted = [item for item in evidence if not isinstance(item, Signed) or signers.suffice(item.signers)]
+    return max((len(STRONGEST_FIRST) - STRONGEST_FIRST.index(type(item)) for item in counted), default=0)
+
+
+@dataclass(frozen=True, slots=True)
+class HeldZip:
+    """A zip in the store. `used` is the Unix time of its last request from this machine, or else of its arrival.
+
+    `is_cached`: the user's module cache has a zip with the same h1. `is_from_vcs`: it came from version control,
+    where a tag or a repository may disappear.
+    """
+
+    key: FileKey
+    size: int
+    sha256: str
+    used: float
+    is_cached: bool
+    is_from_vcs: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class RememberedAnswer:
+    """An upstream's remembered answer to `list`, `@latest` or a query; `source.at` is when it was fetched."""
+
+    body: bytes
+    source: Source
+
+
+@dataclass(frozen=True, slots=True)
+class RefusedBytes:
+    """A file offered as `key` that was refused."""
+
+    key: FileKey
+    source: Source
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
+class Alarm:
+    """Something a person must look at. `acknowledged`: somebody has.
+
+    `id` is KIND:NAME, see `alarms/kinds.py`. `evidence` names a directory below DATA/evidence, or files there,
+    separated by ", ".
+    """
+
+    id: str
+    since: float
+    text: str
+    evidence: str | None
+    acknowledged: bool
+
+    @property
+    def short(self) -> str:
+        """Eight hex digits that stand for `id` where a person types it."""
+        return _short(self.id)
+
+    @property
+    def poisoned(self) -> ModuleVersion | None:
+        """The module version that is not served while this alarm stands."""
+        kind, _, name = self.id.partition(":")
+        return ModuleVersion(*name.rsplit("@", 1)) if kind == "poisoned" else None
+
+
+@lru_cache(1 << 14)
+def _short(alarm_id: str) -> str:
+    return hashlib.sha256(alarm_id.encode()).hexdigest()[:8]
+
+
+@dataclass(frozen=True, slots=True)
+class FileTraffic:
+    """A number of files and their bytes."""
+
+    files: int = 0
+    bytes: int = 0
+
+    def __add__(self, other: FileTraffic) -> FileTraffic:
+        return FileTraffic(self.files + other.files, self.bytes + other.bytes)
+
+
+@dataclass(frozen=True, slots=True)
+class Amount:
+    """Numbers of module versions, files and bytes."""
+
+    modules: int = 0
+    files: int = 0
+    bytes: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class RemoveReport:
+    """What `Store.remove` removed; `module` is not fetched again until `Store.allow`."""
+
+    module: ModuleVersion
+    files: int
+    bytes: int
+
+
+@dataclass(frozen=True, slots=True)
+class HeldVersion:
+    """One version, and which of its files are held (synthesised ones excluded)."""
+
+    version: str
+    info: bool
+    mod: bool
+    zip: bool
+
+    @classmethod
+    def of(cls, version: str, kinds: Collection[FileKind]) -> HeldVersion:
+        return cls(version, FileKind.INFO in kinds, FileKind.MOD in kinds, FileKind.ZIP in kinds)

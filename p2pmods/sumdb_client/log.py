@@ -1,0 +1,307 @@
+"""The held part of a checksum database's log: a signed tree head S, and tiles that are proven against it.
+
+A full tile is proven by its hash in the tile above, and the partial tiles together by S's root hash. Tiles from disk
+are verified in the same way each time they are loaded, and damaged ones are fetched again.
+
+The invariant: let chain(x, N) be the tiles on the path from record x to the root of the tree of size N, and H the
+tree heads that the go commands of this machine may hold. For every x among S, H and the ids of the held records, all
+of chain(x, S) is held. S advances to T only when chain(S, T) and chain(T, T) are verified and S's root was recomputed
+from them.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, TypeVar
+
+import trio
+
+from p2pmods.concurrency.singleflight import Singleflight, gather
+from p2pmods.errors import (
+    MalformedData,
+    PeerError,
+    SourceError,
+    StoreError,
+    SumdbError,
+    SumdbSecurityError,
+    Unavailable,
+)
+from p2pmods.sumdb.database import Advance, ProvenHead, check_contains, check_full_tile, edge_position
+from p2pmods.sumdb.note import has_all_signatures
+from p2pmods.sumdb.tiles import FULL, Position, Tile, chain, parent, right_edge, width_in
+from p2pmods.util.bounded_dict import BoundedDict
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping, Sequence
+
+    from p2pmods.concurrency.supervision import Tasks
+    from p2pmods.store.files.sumdb import ChecksumFiles, DatabaseAlarm, SumdbDirectory
+    from p2pmods.sumdb.note import Verifier
+    from p2pmods.sumdb.tlog import Tree, TreeHead
+    from p2pmods.sumdb_client.limits import ChecksumLimits
+    from p2pmods.sumdb_client.upstream_source import LogSource
+
+
+T = TypeVar("T")
+
+
+class CheckedLog:
+    """Reads, fetches and verifies tiles, and advances S, never back. `clients` is go's own cache, if known.
+
+    Missing tiles come from the `source` argument of each call, and are not stored or used before they are proven.
+    Errors: Unavailable or PeerError when the source does not deliver, SumdbError when its tiles are wrong,
+    SumdbSecurityError when the database signed two different logs. The log is then frozen: what is held is still
+    served, and nothing new is accepted.
+    """
+
+    def __init__(
+        self,
+        verifier: Verifier,
+        files: ChecksumFiles,
+        clients: SumdbDirectory | None,
+        *,
+        nursery: Tasks,
+        on_alarm: Callable[[DatabaseAlarm], None],
+        limits: ChecksumLimits,
+    ) -> None:
+        self.limits = limits
+        self.verifier = verifier
+        self.name = verifier.name
+        self.alarm = files.load_alarm()
+        self._files = files
+        self._clients = clients
+        self._on_alarm = on_alarm
+        self._heads = {head.size: head for head in files.load_heads(verifier)}
+        self._edge: ProvenHead | None = None
+        self._contained: BoundedDict[Tree, None] = BoundedDict(limits.trees)
+        self._tiles: BoundedDict[Position, bytes] = BoundedDict(limits.tiles)
+        self._singleflight: Singleflight[bytes] = Singleflight(nursery, (SourceError, SumdbError, PeerError))
+        self._moving = trio.Lock()
+
+    @property
+    def head(self) -> TreeHead | None:
+        """S."""
+        return self._heads[max(self._heads)] if self._heads else None
+
+    @property
+    def heads(self) -> list[TreeHead]:
+        """H, the smallest first; S is the last."""
+        return [self._heads[size] for size in sorted(self._heads)]
+
+    def oldest_with(self, record: int) -> TreeHead | None:
+        """The smallest head in H whose tree has `record`, and that has all signatures; S when no other is left."""
+        for head in self.heads:
+            if record < head.size and has_all_signatures(head.note, self.verifier):
+                return head
+        return self.head
+
+    def held_tile(self, position: Position) -> bytes | None:
+        """The proven tile at its width in S, from memory or this node's files; None when it must be fetched."""
+        head = self.head
+        if head is None or not width_in(position, head.size):
+            return None
+        if edge_position(position, head.size):
+            edge = self._held_edge(head)
+            return None if edge is None else edge.edge[position]
+        if position in self._tiles:
+            self._tiles.move_to_end(position)
+            return self._tiles[position]
+        above = self.held_tile(parent(position))
+        return None if above is None else self._proven_in(self._files, position, above)
+
+    async def tile(self, position: Position, source: LogSource) -> bytes:
+        """The proven tile at its width in S. It and all tiles above it are held from now on."""
+        held = self.held_tile(position)
+        if held is not None:
+            return held
+        # The source is part of the key, so that none is blamed for the error of another.
+        return await self._singleflight.get((position, source), lambda: self._fetch_tile(position, source))
+
+    async def merge(self, head: TreeHead, source: LogSource) -> None:
+        """Add `head` to H, and advance S to it if it is newer."""
+        async with self._moving:
+            self.refuse_when_frozen()
+            current = self.head
+            if current is not None and head.size <= current.size:
+                await self._add(head, current, source)
+                return
+            proven = await self._prove(Advance(self.name, current, head), source)
+            self._files.date_head(head.size)
+            await self._write(lambda: self._commit(proven.tiles, [*self.heads, head]))
+            self._heads[head.size] = head
+            self._edge = proven
+
+    def compare(self, head: TreeHead) -> bool:
+        """Whether S is known to contain `head`. False when the held tiles cannot tell; `join` or `merge` then can.
+
+        Freezes the log, and raises SumdbSecurityError, when the two contradict each other.
+        """
+        ours = self._heads.get(head.size)
+        if ours is not None and ours.tree != head.tree:
+            reason = f"two signed tree heads of size {head.size} have different root hashes"
+            raise self._freeze(SumdbSecurityError(self.name, ours.note, head.note, reason), {})
+        if ours is not None or not head.size or head.tree in self._contained:
+            return True
+        current = self.head
+        if current is None or head.size > current.size:
+            return False
+        tiles = {tile: self.held_tile(tile.position) for tile in chain(head.size, current.size)}
+        held = {tile: data for tile, data in tiles.items() if data is not None}
+        if len(held) < len(tiles):
+            return False
+        self._check_contains(current, head, held)
+        return True
+
+    def joins(self, head: TreeHead) -> bool:
+        """Whether all of `chain(head.size, S)` is held, so that S can be proven to a node with this head."""
+        current = self.head
+        return current is not None and all(
+            self.held_tile(tile.position) is not None for tile in chain(head.size, current.size)
+        )
+
+    async def join(self, head: TreeHead, source: LogSource) -> dict[Position, bytes]:
+        """Fetch all of `chain(head.size, S)` for a head that is not newer than S, and verify that S contains it."""
+        current = self.head
+        assert current is not None
+        wanted = chain(head.size, current.size)
+        tiles = {tile: await self.tile(tile.position, source) for tile in reversed(wanted)}
+        if head.size:
+            self._check_contains(current, head, tiles)
+        return {tile.position: data for tile, data in tiles.items()}
+
+    def refuse_when_frozen(self) -> None:
+        if self.alarm is not None:
+            evidence = ", ".join(self.alarm.evidence)
+            reason = f"frozen, so no new records are accepted: {self.alarm.reason} (saved in evidence/: {evidence})"
+            raise SumdbSecurityError(self.name, b"", b"", reason)
+
+    async def _fetch_tile(self, position: Position, source: LogSource) -> bytes:
+        head = self.head
+        assert head is not None
+        if edge_position(position, head.size):
+            proven = await self._prove(Advance(self.name, None, head), source)
+            await self._write(lambda: self._files.save_tiles(proven.tiles))
+            self._edge = proven
+            return proven.edge[position]
+        tile = Tile(*position, FULL)
+        data = await self._from_clients(tile, source) or await self._from_source(tile, source)
+        self._remember(position, data)
+        await self._write(lambda: self._files.save_tiles({tile: data}))
+        return data
+
+    async def _from_clients(self, tile: Tile, source: LogSource) -> bytes | None:
+        if self._clients is None or not any(self._clients.tiles(tile)):
+            return None
+        return self._proven_in(self._clients, tile.position, await self.tile(parent(tile.position), source))
+
+    async def _from_source(self, tile: Tile, source: LogSource) -> bytes:
+        """Fetch the tile and the one above, which proves it, together. After a wrong answer, try once more."""
+        got = await gather(
+            {
+                "tile": lambda: self._ask(source, tile),
+                "above": lambda: self.tile(parent(tile.position), source),
+            }
+        )
+        try:
+            check_full_tile(tile.position, got["tile"], got["above"])
+            return got["tile"]
+        except MalformedData:
+            again = await self._ask(source, tile)
+        try:
+            check_full_tile(tile.position, again, got["above"])
+        except MalformedData as error:
+            raise SumdbError(f"{self.name}: {error}") from error
+        return again
+
+    async def _ask(self, source: LogSource, tile: Tile) -> bytes:
+        try:
+            return await source.tile(tile)
+        except MalformedData as error:
+            raise SumdbError(f"{self.name}: {error}") from error
+
+    async def _prove(self, step: Advance, source: LogSource) -> ProvenHead:
+        """Verify `step` with local tiles where possible; if that fails, once more with all tiles from `source`."""
+        local = {tile: data for tile in step.tiles if (data := self._local(tile))}
+        try:
+            return self._check(step, local | await self._ask_all(source, set(step.tiles) - set(local)))
+        except MalformedData:
+            fetched = await self._ask_all(source, set(step.tiles))
+        try:
+            return self._check(step, fetched)
+        except MalformedData as error:
+            raise SumdbError(f"{self.name}: {error}") from error
+
+    def _check(self, step: Advance, answers: Mapping[Tile, bytes]) -> ProvenHead:
+        try:
+            return step.check(answers)
+        except SumdbSecurityError as error:
+            raise self._freeze(error, answers) from None
+
+    async def _ask_all(self, source: LogSource, tiles: set[Tile]) -> dict[Tile, bytes]:
+        return await gather({tile: partial(self._ask, source, tile) for tile in tiles})
+
+    def _local(self, tile: Tile) -> bytes | None:
+        directories = [self._files] if self._clients is None else [self._files, self._clients]
+        return next((data for directory in directories for data in directory.tiles(tile)), None)
+
+    async def _add(self, head: TreeHead, current: TreeHead, source: LogSource) -> None:
+        self.compare(head)
+        if head.size in self._heads or not head.size:
+            return
+        held = await self.join(head, source)
+        edge = {tile: held[tile.position][: tile.size] for tile in right_edge(head.size)}
+        heads = sorted([*self._heads.values(), head], key=lambda head: head.size)
+        await self._write(lambda: self._commit(edge, heads))
+        self._heads[head.size] = head
+
+    def _check_contains(self, newer: TreeHead, older: TreeHead, tiles: Mapping[Tile, bytes]) -> None:
+        """`tiles` are `chain(older.size, newer.size)`, or wider versions of them."""
+        try:
+            check_contains(self.name, newer, older, {tile.position: data for tile, data in tiles.items()})
+        except SumdbSecurityError as error:
+            edge = self._held_edge(newer)  # proves the other tiles to a reader of the evidence
+            shown = {tile: data[: tile.size] for tile, data in tiles.items()}
+            raise self._freeze(error, shown | dict(edge.tiles if edge else {})) from None
+        self._contained[older.tree] = None
+
+    def _commit(self, tiles: Mapping[Tile, bytes], heads: Sequence[TreeHead]) -> None:
+        """Tiles first, then the heads, whose file is the commit point."""
+        self._files.save_tiles(tiles)
+        self._files.save_heads(heads)
+
+    def _freeze(self, error: SumdbSecurityError, tiles: Mapping[Tile, bytes]) -> SumdbSecurityError:
+        alarm = self._files.freeze(error, tiles)
+        if self.alarm is None:
+            self.alarm = alarm
+            self._on_alarm(alarm)
+        return error
+
+    def _held_edge(self, head: TreeHead) -> ProvenHead | None:
+        if self._edge is not None and self._edge.head == head:
+            return self._edge
+        step = Advance(self.name, None, head)
+        try:
+            self._edge = step.check({tile: next(self._files.tiles(tile), b"") for tile in step.tiles})
+        except MalformedData:
+            return None
+        return self._edge
+
+    def _proven_in(self, directory: SumdbDirectory, position: Position, above: bytes) -> bytes | None:
+        for data in directory.tiles(Tile(*position, FULL)):
+            try:
+                check_full_tile(position, data, above)
+            except MalformedData:
+                continue
+            if directory is self._files:
+                self._remember(position, data)
+            return data
+        return None
+
+    def _remember(self, position: Position, data: bytes) -> None:
+        self._tiles[position] = data
+
+    async def _write(self, write: Callable[[], T]) -> T:
+        try:
+            return await trio.to_thread.run_sync(write)
+        except StoreError as error:
+            raise Unavailable("local disk", str(error)) from error

@@ -1,0 +1,168 @@
+"""Records of the checksum database: verified each time they are loaded, and fetched when missing."""
+
+from __future__ import annotations
+
+import contextlib
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from p2pmods.concurrency.singleflight import Singleflight
+from p2pmods.errors import MalformedData, PeerError, SourceError, StoreError, SumdbError, SumdbSecurityError
+from p2pmods.sumdb.database import check_record
+from p2pmods.sumdb.records import Record, RecordHashes, format_lookup, parse_lookup, record_hashes
+from p2pmods.sumdb.tlog import open_head
+from p2pmods.util.bounded_dict import BoundedDict
+
+if TYPE_CHECKING:
+    from p2pmods.concurrency.supervision import Tasks
+    from p2pmods.gomod.module import ModuleVersion
+    from p2pmods.protocol.wire.sumdb_messages import RecordBundle
+    from p2pmods.store.files.sumdb import ChecksumFiles, SumdbDirectory
+    from p2pmods.sumdb.note import Verifier
+    from p2pmods.sumdb_client.log import CheckedLog
+    from p2pmods.sumdb_client.peer_heads import SeenHeads
+    from p2pmods.sumdb_client.sources import LogSources
+    from p2pmods.sumdb_client.tree_heads import TreeHeads
+    from p2pmods.sumdb_client.upstream_source import LogSource
+
+ATTEMPTS: Final = 2  # when an answer proves nothing; the source itself retries failed requests
+
+
+@dataclass(frozen=True, slots=True)
+class ProvenRecord:
+    """A record whose inclusion in S is proven, and the hashes that it states for the module version."""
+
+    record: Record
+    hashes: RecordHashes
+
+
+class ChecksumRecords:
+    """The records of one database, each proven against the S of `log`."""
+
+    def __init__(
+        self,
+        verifier: Verifier,
+        files: ChecksumFiles,
+        sources: LogSources,
+        clients: SumdbDirectory | None,
+        log: CheckedLog,
+        seen: SeenHeads,
+        heads: TreeHeads,
+        *,
+        nursery: Tasks,
+    ) -> None:
+        self._verifier = verifier
+        self._files = files
+        self._sources = sources
+        self._clients = clients
+        self._log = log
+        self._seen = seen
+        self._heads = heads
+        self._singleflight: Singleflight[ProvenRecord] = Singleflight(nursery, (SourceError, SumdbError))
+        self._proven: BoundedDict[ModuleVersion, ProvenRecord] = BoundedDict(log.limits.records)
+        self.count = 0
+
+    def held(self, module: ModuleVersion) -> ProvenRecord | None:
+        """The record, if it and the tiles that prove it are held and undamaged."""
+        if module in self._proven:
+            self._proven.move_to_end(module)
+            return self._proven[module]
+        answer = self._files.lookup(module)
+        if answer is None:
+            return None
+        try:
+            record, _ = parse_lookup(answer)
+            hashes = record_hashes(record, module)
+            tile = self._log.held_tile((0, record.id >> 8))
+            if tile is None:
+                return None
+            check_record(record, tile)
+        except MalformedData:
+            return None  # damaged: fetched again
+        return self._remember(module, ProvenRecord(record, hashes))
+
+    async def get(self, module: ModuleVersion) -> ProvenRecord:
+        """The record, fetched when it is not held. Errors as of Checksums.lookup."""
+        held = self.held(module)
+        if held is not None:
+            return held
+        return await self._singleflight.get(module, lambda: self._fetch(module))
+
+    async def get_from(self, module: ModuleVersion, source: LogSource) -> ProvenRecord:
+        """The record, from `source` when it is not held."""
+        held = self.held(module)
+        if held is not None:
+            return held
+        self._log.refuse_when_frozen()
+        return await self._from_source(module, source)
+
+    async def count_held(self) -> None:
+        """Count the lookup answers on disk, once, at start."""
+        self.count = await trio.to_thread.run_sync(self._files.count_lookups)
+
+    async def receive(self, module: ModuleVersion, bundle: RecordBundle | None, node_id: str) -> ProvenRecord:
+        """The record, from a peer's bundle when it is not held. Errors as of Checksums.receive."""
+        held = self.held(module)
+        if held is not None:
+            return held
+        self._log.refuse_when_frozen()
+        return await self._sources.with_peer(node_id, partial(self._from_source, module), bundle)
+
+    async def _fetch(self, module: ModuleVersion) -> ProvenRecord:
+        self._log.refuse_when_frozen()
+        return await self._sources.use(partial(self._fetch_with, module), module)
+
+    async def _fetch_with(self, module: ModuleVersion, source: LogSource) -> ProvenRecord:
+        return await self._from_clients(module, source) or await self._from_source(module, source)
+
+    async def _from_clients(self, module: ModuleVersion, source: LogSource) -> ProvenRecord | None:
+        answer = self._clients.lookup(module) if self._clients else None
+        if answer is None:
+            return None
+        try:
+            return await self._accept(module, answer, source, local_only=True)
+        except SumdbSecurityError:
+            raise
+        except (MalformedData, PeerError, SourceError, SumdbError):
+            return None  # stale or damaged: ask the source itself
+
+    async def _from_source(self, module: ModuleVersion, source: LogSource) -> ProvenRecord:
+        for attempt in range(1, ATTEMPTS + 1):
+            try:
+                return await self._accept(module, await source.lookup(module), source, local_only=False)
+            except MalformedData as error:
+                if attempt == ATTEMPTS:
+                    raise SumdbError(f"{self._log.name}: {module}: {error}") from error
+        raise AssertionError("the last attempt returns or raises")
+
+    async def _accept(
+        self, module: ModuleVersion, answer: bytes, source: LogSource, *, local_only: bool
+    ) -> ProvenRecord:
+        """Verify a lookup answer and store its record. MalformedData when it proves nothing."""
+        record, note = parse_lookup(answer)
+        hashes = record_hashes(record, module)
+        head = open_head(note, self._verifier)
+        await self._heads.cover(record.id, head, source, local_only=local_only)
+        node_id = None if local_only else source.node_id
+        self._seen.begin(head, node_id)
+        check_record(record, await self._log.tile((0, record.id >> 8), source))
+        await self._seen.check(head, node_id)
+        if node_id is None:  # a peer could choose the heads that it sends
+            await self._heads.keep(head, record.id)
+        await self._keep(module, record)
+        return self._remember(module, ProvenRecord(record, hashes))
+
+    async def _keep(self, module: ModuleVersion, record: Record) -> None:
+        """Store the record with the note of S, which is in H. If the disk is full, the record is still used."""
+        head = self._log.head
+        assert head is not None
+        self.count += self._files.lookup(module) is None
+        with contextlib.suppress(StoreError):
+            await trio.to_thread.run_sync(self._files.save_lookup, module, format_lookup(record, head.note))
+
+    def _remember(self, module: ModuleVersion, proven: ProvenRecord) -> ProvenRecord:
+        self._proven[module] = proven
+        return proven

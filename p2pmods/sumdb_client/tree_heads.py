@@ -1,0 +1,163 @@
+"""Decides when a node advances to a newer signed tree head: rarely, and only with the tiles that prove it."""
+
+from __future__ import annotations
+
+import math
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from p2pmods.concurrency.singleflight import Singleflight
+from p2pmods.errors import MalformedData, NotFound, SourceError, SumdbError, Unavailable
+from p2pmods.sumdb.note import has_all_signatures
+from p2pmods.sumdb.tiles import right_edge, width_in
+from p2pmods.sumdb_client.upstream_source import NoSource
+
+if TYPE_CHECKING:
+    from p2pmods.concurrency.supervision import Tasks
+    from p2pmods.sumdb.tiles import Tile
+    from p2pmods.sumdb.tlog import TreeHead
+    from p2pmods.sumdb_client.local_go_state import LocalClients
+    from p2pmods.sumdb_client.log import CheckedLog
+    from p2pmods.sumdb_client.peer_heads import SeenHeads
+    from p2pmods.sumdb_client.sources import LogSources
+    from p2pmods.sumdb_client.upstream_source import LogSource
+
+_FAILURES: Final = (SourceError, SumdbError)
+
+
+class TreeHeads:
+    """Finds the first head, follows the heads of local go commands, and advances when a record needs a newer one."""
+
+    def __init__(
+        self,
+        log: CheckedLog,
+        seen: SeenHeads,
+        sources: LogSources,
+        clients: LocalClients,
+        *,
+        nursery: Tasks,
+    ) -> None:
+        self._log = log
+        self._seen = seen
+        self._sources = sources
+        self._no_source = NoSource(log.name)
+        self._clients = clients
+        self._singleflight: Singleflight[None] = Singleflight(nursery, _FAILURES)
+        self._covering = trio.Lock()
+        self._tried: tuple[bytes, float] = (b"", -math.inf)
+        self.problem: str | None = None
+
+    async def need(self) -> TreeHead:
+        """S, with its right edge held. If there is no S yet, take a local client's head, or the database's newest."""
+        if self._log.head is None:
+            await self._singleflight.get("first", self._find_first)
+        await self._renew()
+        head = self._log.head
+        assert head is not None
+        for tile in right_edge(head.size)[:1]:  # the edge is proven as one
+            await self._sources.use(partial(self._log.tile, tile.position))
+        return head
+
+    async def find_first(self, sources: LogSources) -> None:
+        """Take the newest head of their upstream as S: once for all peers that are met meanwhile."""
+        await self._singleflight.get(sources, partial(sources.with_upstream, self._seen.refresh))
+
+    async def _renew(self) -> None:
+        """Replace an S that lacks a signature, as one from an earlier version does: newer go commands want all."""
+        head = self._log.head
+        if head is None or has_all_signatures(head.note, self._log.verifier):
+            return
+        if trio.current_time() - self._seen.refreshed >= self._log.limits.again:
+            with suppress(*_FAILURES):
+                await self._singleflight.get("refresh", lambda: self._sources.use(self._seen.refresh))
+
+    async def cover(self, record: int, head: TreeHead, source: LogSource, *, local_only: bool) -> None:
+        """Advance S until it contains `record`, which came with `head`; from local tiles if possible.
+
+        MalformedData when no signed tree has that record.
+        """
+        if self._covers(record):
+            return
+        async with self._covering:
+            if self._covers(record) or (local_only and await self._merged_from_local_tiles(head)):
+                return
+            await self._seen.go_past(head, source)
+            if not self._covers(record):
+                await self._seen.check(head, source.node_id)
+                raise MalformedData("lookup response", f"record {record} is outside its tree of size {head.size}")
+
+    async def keep(self, head: TreeHead, record: int) -> None:
+        """Add `head`, which came with `record`, to H if no older one there has it. Fetches nothing.
+
+        `p2pmods share` needs old heads: see `Share._checksum`.
+        """
+        oldest = self._log.oldest_with(record)
+        if oldest is not None and head.size < oldest.size and len(self._log.heads) < self._log.limits.kept:
+            await self._merged_from_local_tiles(head)
+
+    async def reach(self, tile: Tile) -> None:
+        """Advance S until it contains `tile`, for a client with a newer head. NotFound when no tree has it."""
+        await self.need()
+        if self._has(tile):
+            return
+        await self.follow_clients()
+        if not self._has(tile) and trio.current_time() - self._seen.refreshed >= self._log.limits.fresh:
+            await self._singleflight.get("refresh", lambda: self._sources.use(self._seen.refresh))
+        if not self._has(tile):
+            theirs = self._clients.latest()
+            if theirs is not None and self.problem and width_in(tile.position, theirs.size) >= tile.width:
+                raise Unavailable(self._log.name, self.problem)
+            size = self._log.head.size if self._log.head else 0
+            raise NotFound(self._log.name, f"tile/{tile.path} is not in the latest known tree (size {size})")
+
+    async def follow_clients(self, *, local_only: bool = False) -> None:
+        """Add the head that a local go command holds to H, or advance S to it, perhaps from local tiles only."""
+        head = self._clients.latest()
+        if head is None or self._is_known(head):
+            self.problem = None
+        elif not self._just_tried(head, local_only=local_only):
+            await self._follow(head, local_only=local_only)
+        if self._log.head is None:
+            head = await trio.to_thread.run_sync(self._clients.newest_in_cache)
+            if head is not None:
+                await self._follow(head, local_only=True)
+
+    async def _find_first(self) -> None:
+        await self.follow_clients(local_only=True)
+        if self._log.head is None:
+            await self._sources.use(self._seen.refresh)
+
+    async def _follow(self, head: TreeHead, *, local_only: bool) -> None:
+        try:
+            if not await self._merged_from_local_tiles(head) and not local_only:
+                await self._sources.use(partial(self._seen.connect, head))
+            self.problem = None
+        except _FAILURES as error:
+            self.problem = f"cannot check the `go` command's tree head (size {head.size}) for consistency: {error}"
+
+    async def _merged_from_local_tiles(self, head: TreeHead) -> bool:
+        try:
+            await self._log.merge(head, self._no_source)
+        except Unavailable:
+            return False
+        return True
+
+    def _covers(self, record: int) -> bool:
+        return self._log.head is not None and record < self._log.head.size
+
+    def _has(self, tile: Tile) -> bool:
+        return self._log.head is not None and width_in(tile.position, self._log.head.size) >= tile.width
+
+    def _is_known(self, head: TreeHead) -> bool:
+        return any(head.tree == known.tree for known in self._log.heads)
+
+    def _just_tried(self, head: TreeHead, *, local_only: bool) -> bool:
+        note, at = self._tried
+        if note == head.note and trio.current_time() - at < self._log.limits.fresh:
+            return True
+        if not local_only:
+            self._tried = (head.note, trio.current_time())
+        return False

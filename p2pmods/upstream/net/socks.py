@@ -1,0 +1,85 @@
+"""A SOCKS5 client (RFC 1928, RFC 1929): the proxy resolves the host name and connects to it."""
+
+from __future__ import annotations
+
+import ipaddress
+import struct
+from typing import TYPE_CHECKING, Final
+
+from p2pmods.upstream.net.sockets import ConnectFailed
+
+if TYPE_CHECKING:
+    from p2pmods.upstream.net.sockets import Stream
+
+_VERSION: Final = 5
+_NO_LOGIN, _PASSWORD = 0, 2
+_IPV4, _NAME, _IPV6 = 1, 3, 4
+_REFUSALS: Final = {
+    1: "general failure",
+    2: "connection not allowed by ruleset",
+    3: "network unreachable",
+    4: "host unreachable",
+    5: "connection refused",
+    6: "timed out (TTL expired)",
+    7: "command not supported",
+    8: "address type not supported",
+}
+
+
+async def connect_through(stream: Stream, host: str, port: int, login: tuple[str, str] | None) -> None:
+    """Make the SOCKS proxy at the other end of `stream` connect it to `host`. Raises ConnectFailed, OSError.
+
+    `login` is (name, password), sent only if the proxy demands it.
+    """
+    answers = _Answers(stream)
+    methods = bytes([_NO_LOGIN] if login is None else [_NO_LOGIN, _PASSWORD])
+    await stream.send(bytes([_VERSION, len(methods)]) + methods)
+    version, method = await answers.read(2)
+    if version != _VERSION:
+        raise ConnectFailed("the SOCKS proxy does not support SOCKS5")
+    if method == _PASSWORD and login is not None:
+        await stream.send(b"\x01" + b"".join(map(_short, login)))
+        if (await answers.read(2))[1] != 0:
+            raise ConnectFailed("the SOCKS proxy rejected the username or password")
+    elif method != _NO_LOGIN:
+        raise ConnectFailed("the SOCKS proxy requires authentication")
+    await stream.send(bytes([_VERSION, 1, 0]) + _address(host) + struct.pack(">H", port))
+    _, refusal, _, kind = await answers.read(4)
+    if refusal:
+        raise ConnectFailed(f"the SOCKS proxy cannot connect: {_REFUSALS.get(refusal, f'error {refusal}')}")
+    length = {_IPV4: 4, _IPV6: 16}.get(kind) or (await answers.read(1))[0]
+    await answers.read(length + 2)
+    if answers.rest:
+        raise ConnectFailed("the SOCKS proxy sent an invalid reply")
+
+
+class _Answers:
+    """Reads exact numbers of bytes; `rest` has arrived and is not read yet."""
+
+    def __init__(self, stream: Stream) -> None:
+        self._stream = stream
+        self.rest = b""
+
+    async def read(self, size: int) -> bytes:
+        while len(self.rest) < size:
+            data = await self._stream.receive()
+            if not data:
+                raise ConnectFailed("the SOCKS proxy closed the connection")
+            self.rest += data
+        found, self.rest = self.rest[:size], self.rest[size:]
+        return found
+
+
+def _address(host: str) -> bytes:
+    try:
+        address = ipaddress.ip_address(host)
+    except ValueError:
+        return bytes([_NAME]) + _short(host)
+    return bytes([_IPV4 if address.version == 4 else _IPV6]) + address.packed
+
+
+def _short(text: str) -> bytes:
+    data = text.encode()
+    if not 0 < len(data) < 256:
+        raise ConnectFailed("SOCKS host names, usernames and passwords must be 1 to 255 bytes long")
+    return bytes([len(data)]) + data

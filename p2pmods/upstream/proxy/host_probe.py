@@ -1,0 +1,40 @@
+"""Probe unreachable upstreams in the background, and log requests that keep clients waiting."""
+
+from __future__ import annotations
+
+import random
+from typing import TYPE_CHECKING
+
+import trio
+
+from p2pmods.concurrency.supervision import open_tasks
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from p2pmods.upstream.proxy.client import ProxyClient
+
+
+class HostProbe:
+    """Probes one host in each round, and only hosts with recent requests."""
+
+    def __init__(self, client: ProxyClient, random_fraction: Callable[[], float] = random.random) -> None:
+        self._client = client
+        self._random = random_fraction
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Probe until cancelled."""
+        async with open_tasks() as nursery:
+            task_status.started()
+            while True:
+                await trio.sleep(self._client.limits.probe_every * (1 + self._random() / 4))
+                self._client.log_long_waits()
+                now = trio.current_time()
+                host = self._client.offline.next_to_probe(self._client.authorities, now=now)
+                if host is not None:
+                    # Do not wait for the answer: packets of this probe may have been lost with the network.
+                    nursery.start_soon(self._probe, host)
+
+    async def _probe(self, host: str) -> None:
+        with trio.move_on_after(self._client.limits.probe):
+            await self._client.probe(host)

@@ -1,0 +1,204 @@
+"""An HTTP/1.1 client connection: one request at a time, the answer's body in pieces.
+
+httptools parses, as leniently as net/http does with servers that break the rules. This module adds bounds, and bodies
+that end with the connection.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from typing import TYPE_CHECKING, Any, Final
+
+import httptools
+
+from p2pmods.upstream.net.sockets import BrokeOff
+from p2pmods.upstream.proxy.response import TOO_MANY, ResponseHead
+
+if TYPE_CHECKING:
+    from p2pmods.upstream.net.sockets import Stream
+
+MAX_HEAD: Final = 1 << 20  # bytes of status line and headers, interim (1xx) answers included; also of trailers
+
+_END_OF_HEAD: Final = re.compile(rb"\r?\n\r?\n")
+_SPACE_BEFORE_COLON: Final = re.compile(rb"^([^\s:]+)[ \t]+:", re.MULTILINE)
+
+
+class _Parser:
+    """Parses one answer. `feed` raises BrokeOff for bytes that are not HTTP."""
+
+    def __init__(self, *, is_head: bool) -> None:
+        self._is_head = is_head  # the response to a HEAD request has no body, whatever its headers say
+        self.head: ResponseHead | None = None
+        self.is_complete = False
+        self.has_extra_bytes = False  # after the answer's end
+        self.keeps_alive = False
+        self.pieces: list[bytes] = []
+        self._headers: list[tuple[bytes, bytes]] = []
+        self._fed = 0  # bytes since the last piece of the body: headers, trailers, chunk extensions
+        self._size = 0  # of the headers
+        self._parser: Any = None
+        self._begin()
+
+    def _begin(self) -> None:
+        self._parser = httptools.HttpResponseParser(self)
+        self._parser.set_dangerous_leniencies(
+            lenient_headers=True,  # folded over several lines
+            lenient_chunked_length=True,  # Content-Length beside Transfer-Encoding, which is then ignored
+            lenient_optional_cr_before_lf=True,
+            lenient_spaces_after_chunk_size=True,
+        )
+
+    def feed(self, data: memoryview) -> None:
+        is_first = not self._fed
+        self._fed += len(data)
+        try:
+            try:
+                self._parser.feed_data(data)
+            except httptools.HttpParserError:
+                if not is_first or self.head is not None or (mended := mend_head(bytes(data))) == data:
+                    raise
+                self._headers.clear()
+                self._size = 0
+                self._begin()
+                self._parser.feed_data(mended)
+        except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
+            if not self.is_complete:
+                raise BrokeOff(f"invalid HTTP response: {error}") from error
+            self.has_extra_bytes = True
+        if self._size > MAX_HEAD or (not self.is_complete and self._fed > MAX_HEAD):
+            raise BrokeOff(f"response headers exceed {MAX_HEAD} bytes")
+
+    def end(self) -> None:
+        """The connection was closed. Raises BrokeOff when the answer is incomplete."""
+        framed = self.head is None or not {"content-length", "transfer-encoding"}.isdisjoint(self.head.headers)
+        if not self.is_complete and framed:
+            raise BrokeOff("unexpected EOF")
+        self.is_complete = True
+        self.keeps_alive = False
+
+    def close(self) -> None:
+        """Break the reference cycle with httptools' parser."""
+        self._parser = None
+
+    # Callbacks of httptools
+
+    def on_message_begin(self) -> None:
+        self.has_extra_bytes = self.is_complete
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        if self.head is None:
+            self._headers.append((name, value))
+            self._size += len(name) + len(value)
+
+    def on_headers_complete(self) -> None:
+        status = self._parser.get_status_code()
+        if self.is_complete or status < 200:
+            self._headers.clear()  # an interim answer: the final one follows
+            return
+        self._fed = 0
+        self.head = ResponseHead.parse(status, self._headers)
+        # With both headers it is unclear where the server ends the answer, so do not reuse the connection.
+        is_clear = not {"content-length", "transfer-encoding"} <= self.head.headers.keys()
+        # One that refuses connections may go on to refuse all that comes on this one.
+        self.keeps_alive = is_clear and status not in TOO_MANY and self._parser.should_keep_alive()
+        self.is_complete = self._is_head
+
+    def on_body(self, piece: bytes) -> None:
+        self._fed = 0
+        if self.is_complete:
+            self.has_extra_bytes = True
+        else:
+            self.pieces.append(piece)
+
+    def on_message_complete(self) -> None:
+        self.is_complete = self.head is not None
+
+
+def mend_head(data: bytes) -> bytes:
+    """`data` with spaces before header colons and duplicate lines (such as Content-Length) removed from its head."""
+    found = _END_OF_HEAD.search(data)
+    if found is None:
+        return data
+    lines = _SPACE_BEFORE_COLON.sub(rb"\1:", data[: found.start()]).split(b"\n")
+    once = dict.fromkeys(line.removesuffix(b"\r") for line in lines)
+    return b"\r\n".join(once) + b"\r\n\r\n" + data[found.end() :]
+
+
+class UpstreamConnection:
+    """A connection to an upstream: call `ask`, then `read` until it returns nothing, then perhaps `ask` again.
+
+    Both raise BrokeOff. After that, or after a cancellation, `is_reusable` is False.
+    """
+
+    def __init__(self, stream: Stream) -> None:
+        self._stream = stream
+        self._parser: _Parser | None = None
+        self.idle_since = -math.inf
+
+    @property
+    def server(self) -> str:
+        """The IP address of the other end, empty when the system does not know it any more."""
+        return self._stream.server
+
+    @property
+    def is_reusable(self) -> bool:
+        """Whether the last answer was read completely and another request may follow."""
+        parser = self._parser
+        return parser is None or (parser.is_complete and parser.keeps_alive and not parser.has_extra_bytes)
+
+    @property
+    def is_new(self) -> bool:
+        """Whether it was never idle."""
+        return self.idle_since == -math.inf
+
+    def is_quiet(self) -> bool:
+        """Whether an idle connection is still open and has received nothing."""
+        return self._stream.is_quiet()
+
+    async def ask(self, request: bytes) -> ResponseHead:
+        """Send a complete request without a body, and return the head of the answer."""
+        self.close_parser()
+        parser = self._parser = _Parser(is_head=request.startswith(b"HEAD "))
+        try:
+            await self._stream.send(request)
+        except OSError as error:  # ssl.SSLError is one
+            raise BrokeOff from error
+        while parser.head is None:
+            await self._feed(parser)
+        return parser.head
+
+    async def read(self) -> bytes:
+        """The part of the body that arrived since the last call; waits for some. Empty at the end."""
+        parser = self._parser
+        assert parser is not None
+        while not parser.pieces and not parser.is_complete:
+            await self._feed(parser)
+        pieces, parser.pieces = parser.pieces, []
+        return pieces[0] if len(pieces) == 1 else b"".join(pieces)
+
+    async def read_start(self, most: int) -> bytes:
+        """At most the first `most` bytes of the body. After a longer body the connection cannot be reused."""
+        start = bytearray()
+        while len(start) < most and (piece := await self.read()):
+            start += piece
+        return bytes(start[:most])
+
+    async def _feed(self, parser: _Parser) -> None:
+        try:
+            data = await self._stream.receive()
+        except OSError as error:
+            raise BrokeOff from error
+        if data:
+            parser.feed(data)
+        else:
+            parser.end()
+
+    def close_parser(self) -> None:
+        if self._parser is not None:
+            self._parser.close()
+
+    def close(self) -> None:
+        """Close at once. May be called again."""
+        self.close_parser()
+        self._stream.close()

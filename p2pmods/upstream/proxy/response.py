@@ -1,0 +1,153 @@
+"""Classify an upstream's HTTP answer: found, not found, refused, worth a retry, or nonsense."""
+
+from __future__ import annotations
+
+import http
+from contextlib import suppress
+from dataclasses import dataclass
+from email.utils import parsedate_to_datetime
+from typing import TYPE_CHECKING, Final
+from urllib.parse import unquote
+
+from p2pmods.errors import printable
+from p2pmods.upstream.errors import (
+    CaptivePortal,
+    MalwareNotice,
+    RedirectRefused,
+    UpstreamFailed,
+    UpstreamNotFound,
+    UpstreamRefused,
+    UpstreamUnavailable,
+)
+from p2pmods.upstream.limits import Want
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+
+MAX_ERROR_BODY: Final = 4 << 10  # bytes read of an error's body
+MAX_DETAIL: Final = 648  # characters shown of it, as many as the go command shows
+REDIRECTS: Final = frozenset({301, 302, 303, 307, 308})
+_TRANSIENT: Final = frozenset({408, 425, 429, 500, 502, 503, 504})
+TOO_MANY: Final = frozenset({429, 503})  # what a server answers that takes no more requests or connections
+_REFUSALS: Final = frozenset({401, 403, 451})
+_MALWARE_NOTICE: Final = b"considers this module to be malicious"  # the wording of the public mirror
+_WEB_PAGE: Final = "returned an HTML page instead of the file (captive portal or login page?)"
+
+
+class TryAgain(Exception):
+    """Tells the retry loop that a failure may be temporary.
+
+    `attempts`: most attempts worth making for this kind of failure; `delay`: the seconds of Retry-After.
+    """
+
+    def __init__(self, error: UpstreamFailed, *, attempts: int = 1 << 30, delay: float = 0.0) -> None:
+        super().__init__(str(error))
+        self.error = error
+        self.attempts = attempts
+        self.delay = delay
+
+
+@dataclass(frozen=True, slots=True)
+class ResponseHead:
+    """Status and headers of an answer. Names are in lower case; of repeated headers the last one counts."""
+
+    status: int
+    headers: Mapping[str, str]
+
+    @classmethod
+    def parse(cls, status: int, headers: Iterable[tuple[bytes, bytes]]) -> ResponseHead:
+        pairs = [(name.decode("latin-1").lower(), value.decode("latin-1")) for name, value in headers]
+        table = dict(pairs)
+        if "www-authenticate" in table:  # there may be one for each authentication scheme
+            table["www-authenticate"] = ", ".join(value for name, value in pairs if name == "www-authenticate")
+        return cls(status, table)
+
+    @property
+    def phrase(self) -> str:
+        try:
+            return http.HTTPStatus(self.status).phrase
+        except ValueError:
+            return "unknown status"
+
+    @property
+    def length(self) -> int | None:
+        """Content-Length, ignored beside Transfer-Encoding. httptools has refused anything but a number."""
+        value = "" if "transfer-encoding" in self.headers else self.headers.get("content-length", "")
+        return int(value) if value.isascii() and value.isdigit() else None
+
+    @property
+    def has_ranges(self) -> bool:
+        """Whether the response shows that the server supports range requests."""
+        return self.status == 206 or self.headers.get("accept-ranges", "").strip().lower() == "bytes"
+
+
+def refusal_type(head: ResponseHead, body: bytes, path: str, redirect_target: str | None) -> type[UpstreamRefused]:
+    """The error class for a refused request for `path`. `redirect_target` is None if the proxy itself answered.
+
+    The target of a redirect is usually a storage service, whose refusals say nothing about the module. Its malware
+    notice counts only if it is another module proxy, as when Athens redirects to the public mirror.
+    """
+    is_from_proxy = redirect_target is None or unquote(redirect_target).endswith(f"/{path}")
+    if head.status == 403 and is_from_proxy and _MALWARE_NOTICE in b" ".join(body.lower().split()):
+        return MalwareNotice
+    return UpstreamRefused if redirect_target is None else RedirectRefused
+
+
+def raise_for_status(
+    source: str, head: ResponseHead, body: bytes, *, had_credentials: bool, refusal: type[UpstreamRefused]
+) -> None:
+    """Raise the error for any status but 200 and 206. `body` is the beginning of the answer's body."""
+    status = head.status
+    if status in (200, 206):
+        return
+    reason = f"{status} {head.phrase}"
+    if detail := error_detail(head.headers.get("content-type", ""), body):
+        reason = f"{reason}: {detail}"
+    if status in (404, 410):
+        raise UpstreamNotFound(source, reason, status=status)
+    if status == 401:
+        wanted = "credentials are required (netrc or GOAUTH)"
+        whose = "the credentials were rejected" if had_credentials else wanted
+        raise UpstreamRefused(source, f"{reason}; {whose}", status=status)
+    if status == http.HTTPStatus.NETWORK_AUTHENTICATION_REQUIRED:
+        raise CaptivePortal(source, reason, status=status)
+    if status in _REFUSALS:
+        raise refusal(source, reason, status=status)
+    error = UpstreamUnavailable(source, reason, status=status)
+    if status in _TRANSIENT:
+        raise TryAgain(error, delay=_retry_after(head))
+    raise error
+
+
+def _retry_after(head: ResponseHead) -> float:
+    """Retry-After in seconds; 0 when it is missing or makes no sense. A date is compared with that of the answer."""
+    value = head.headers.get("retry-after", "").strip()
+    if value.isascii() and value.isdigit() and len(value) < 10:
+        return float(value)
+    with suppress(ValueError, TypeError, OverflowError):
+        until = parsedate_to_datetime(value) - parsedate_to_datetime(head.headers.get("date", ""))
+        return max(until.total_seconds(), 0.0)
+    return 0.0
+
+
+def error_detail(content_type: str, body: bytes) -> str:
+    """The text of a `text/plain` error body up to its first blank line, as go shows it, on one line."""
+    media_type, _, parameters = content_type.lower().partition(";")
+    charset = parameters.partition("charset=")[2].strip(' "')
+    if media_type.strip() != "text/plain" or charset not in ("", "utf-8", "us-ascii"):
+        return ""
+    text = body.decode("utf-8", "replace").replace("\r\n", "\n").partition("\n\n")[0]
+    lines = [line.strip() for line in text.split("\n")[:8]]
+    return printable("; ".join(line for line in lines if line), MAX_DETAIL)
+
+
+def check_start(source: str, want: Want, start: bytes) -> None:
+    """Raise when the body of a 200, which begins with `start`, cannot be what was requested."""
+    text = start.removeprefix(b"\xef\xbb\xbf").lstrip()
+    # No text of the module proxy protocol and no zip begins with "<", but the hashes of a tile may.
+    if text[:9].lower().startswith((b"<!doctype", b"<html")) or (text.startswith(b"<") and want is not Want.SUMDB):
+        raise CaptivePortal(source, _WEB_PAGE, status=200)
+    if want is Want.ZIP and not b"PK".startswith(start[:2]):
+        raise UpstreamUnavailable(source, "invalid response: not a zip file", status=200)
+    if want is Want.INFO and text and not text.startswith(b"{"):
+        raise UpstreamUnavailable(source, "invalid response: not JSON", status=200)

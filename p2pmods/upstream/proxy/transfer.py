@@ -1,0 +1,189 @@
+"""Receive one file from an upstream into a sink, resuming over as many connections as it takes."""
+
+from __future__ import annotations
+
+import re
+import zlib
+from typing import TYPE_CHECKING, Final
+
+from p2pmods.errors import MalformedData
+from p2pmods.gomod.info import parse_info
+from p2pmods.upstream.errors import UpstreamFailed, UpstreamRefused, UpstreamUnavailable
+from p2pmods.upstream.limits import Want
+from p2pmods.upstream.proxy.response import ResponseHead, TryAgain, check_start
+from p2pmods.upstream.sink import SILENT
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from p2pmods.upstream.sink import Sink, TransferListener
+
+_CONTENT_RANGE: Final = re.compile(r"bytes ([0-9]{1,15})-([0-9]{1,15})/([0-9]{1,15})")
+# Encodings that change the bytes. Others do not, such as the `aws-chunked` that storage keeps from an upload.
+_PACKED: Final = frozenset({"gzip", "x-gzip", "deflate", "compress", "x-compress", "br", "zstd"})
+_START: Final = 64  # bytes checked to see what a body is
+PIECE: Final = 256 << 10  # bytes unpacked at once
+_GZIP: Final = 16 + zlib.MAX_WBITS
+
+
+class Transfer:
+    """Checks size, exact length and resumption of one file. Does no I/O and knows no time.
+
+    For every answer call `begin`, `receive` for each piece, and `finish`; they raise TryAgain or an UpstreamFailed.
+    `source` is named in errors.
+    """
+
+    method = b"GET"
+
+    def __init__(self, source: str, want: Want, sink: Sink, listener: TransferListener = SILENT) -> None:
+        self.source = source
+        self._want = want
+        self._sink = sink
+        self._listener = listener
+        self._start = bytearray()
+        self._total: int | None = None
+        self._validator: str | None = None
+        self._gunzip: Gunzip | None = None
+        self._has_ranges = False
+
+    @property
+    def is_soon_resumed(self) -> bool:
+        """Whether a new connection loses little: the file is small, or the server supports ranges."""
+        return self._want is not Want.ZIP or (self._has_ranges and self._total is not None)
+
+    def comes_from(self, servers: Sequence[str] | None) -> None:
+        """See `TransferListener.comes_from`."""
+        self._listener.comes_from(servers)
+
+    def limited(self) -> None:
+        """See `TransferListener.limited`."""
+        self._listener.limited()
+
+    def request_headers(self) -> list[tuple[bytes, bytes]]:
+        """Range headers for the rest of a zip, if a part has arrived and the total length is known."""
+        if self._want is not Want.ZIP or not self._sink.size or self._total is None:
+            return []
+        headers = [(b"Range", b"bytes=%d-" % self._sink.size)]
+        if self._validator is not None:
+            headers.append((b"If-Range", self._validator.encode("latin-1")))
+        return headers
+
+    def begin(self, head: ResponseHead) -> None:
+        """Process the head of a 200 or 206."""
+        encoding = head.headers.get("content-encoding", "").strip().lower()
+        is_packed = encoding in ("gzip", "x-gzip")
+        if not is_packed and not _PACKED.isdisjoint(re.split("[ ,]+", encoding)):
+            raise UpstreamUnavailable(self.source, "invalid response: unsupported Content-Encoding", status=200)
+        self._gunzip = None
+        if is_packed and head.length != 0:  # some storage sends gzip unasked, and go accepts it
+            self._restart()
+            self._gunzip = Gunzip()
+        elif head.status == 206:
+            self._resume(head)
+        else:
+            self._restart()
+            self._total = head.length
+            self._validator = _validator(head)
+        self._has_ranges = head.has_ranges
+        if (self._total or 0) > self._want.cap:
+            raise self._too_large(self._total)
+        self._listener.expects(self._total)
+
+    def _resume(self, head: ResponseHead) -> None:
+        found = _CONTENT_RANGE.fullmatch(head.headers.get("content-range", ""))
+        first, _, total = map(int, found.groups()) if found else (-1, -1, -1)
+        if not self._sink.size or first != self._sink.size or total != self._total:
+            self._restart()
+            raise TryAgain(
+                UpstreamUnavailable(self.source, "cannot resume download: wrong Content-Range", status=206)
+            )
+
+    def _restart(self) -> None:
+        self._total = None
+        self._start.clear()
+        self._sink.restart()
+
+    def refuse_range(self) -> None:
+        """The server cannot send the rest (416): start over."""
+        self._restart()
+        raise TryAgain(UpstreamUnavailable(self.source, "cannot resume download: range not satisfiable", status=416))
+
+    def receive(self, data: bytes) -> None:
+        """Process one piece of the body."""
+        if self._gunzip is None:
+            self._take(data)
+        else:
+            try:
+                for piece in self._gunzip.unpack(data):
+                    self._take(piece)
+            except zlib.error as error:
+                raise UpstreamUnavailable(self.source, "invalid response: malformed gzip data", status=200) from error
+
+    def _take(self, data: bytes) -> None:
+        if len(self._start) < _START or self._want is Want.INFO:
+            self._start += data if self._want is Want.INFO else data[:_START]
+            check_start(self.source, self._want, bytes(self._start[:_START]))
+        size = self._sink.size + len(data)
+        if size > self._want.cap:
+            raise self._too_large(None)
+        if self._total is not None and size > self._total:
+            raise self._wrong_length(size)
+        self._sink.write(data)
+
+    def finish(self) -> None:
+        """The body has ended: check that the file is complete."""
+        if self._gunzip is not None and not self._gunzip.is_complete:
+            raise TryAgain(UpstreamUnavailable(self.source, "invalid response: truncated gzip data"))
+        if self._total is not None and self._sink.size != self._total:
+            raise self._wrong_length(self._sink.size)
+        if self._want is Want.ZIP and self._sink.size < 4:
+            raise UpstreamUnavailable(self.source, "invalid response: not a zip file", status=200)
+        if self._want is Want.INFO:
+            try:
+                parse_info(bytes(self._start))
+            except MalformedData as error:
+                raise UpstreamUnavailable(self.source, f"invalid response: {error}", status=200) from error
+
+    def _wrong_length(self, size: int) -> TryAgain:
+        return TryAgain(UpstreamUnavailable(self.source, f"wrong length: got {size} bytes, expected {self._total}"))
+
+    def _too_large(self, size: int | None) -> UpstreamFailed:
+        """Refused for good beyond one of Go's own limits, as no go command would accept such a file."""
+        actual = "" if size is None else f" of {size} bytes"
+        reason = f"{self._want.value[0]} file{actual} exceeds the limit of {self._want.cap} bytes"
+        kind = UpstreamRefused if self._want in (Want.ZIP, Want.MOD) else UpstreamUnavailable
+        return kind(self.source, reason, status=200)
+
+
+def _validator(head: ResponseHead) -> str | None:
+    """The value for If-Range: a strong ETag or a date (RFC 9110, 13.1.5)."""
+    etag = head.headers.get("etag", "")
+    if etag.startswith('"'):
+        return etag
+    return head.headers.get("last-modified")
+
+
+class Gunzip:
+    """Unpacks a gzip stream as it arrives, in pieces of at most PIECE bytes.
+
+    Accepts several members in a row, as Go's compress/gzip does.
+    """
+
+    def __init__(self) -> None:
+        self._member = zlib.decompressobj(_GZIP)
+        self.is_complete = False  # whether the last member is complete
+
+    def unpack(self, data: bytes) -> Iterator[bytes]:
+        """The unpacked bytes of `data`, piece by piece. Raises zlib.error."""
+        while data:
+            if self._member.eof:
+                self._member = zlib.decompressobj(_GZIP)
+            piece = self._member.decompress(data, PIECE)
+            data = self._member.unused_data or self._member.unconsumed_tail
+            if piece:
+                yield piece
+            while len(piece) == PIECE and not data and not self._member.eof:  # zlib may hold more than it took in
+                piece = self._member.decompress(b"", PIECE)
+                if piece:
+                    yield piece
+        self.is_complete = self._member.eof

@@ -1,0 +1,149 @@
+"""Temporary directories for the go command; requests for the same module path share one for a short time."""
+
+from __future__ import annotations
+
+import tempfile
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from p2pmods.store.datadir.fs import remove_tree
+from p2pmods.upstream.errors import UpstreamUnavailable
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
+_PREFIX: Final = "vcs-"
+
+
+@dataclass(slots=True, eq=False)
+class Checkout:
+    """The directory of one module path. `spoilt`: must not be used again, because a run was killed in it or fetched
+    content that must not be delivered. `owner`: see Checkouts.use."""
+
+    path: str
+    directory: Path
+    owner: int = 0
+    users: int = 0
+    idle_since: float = 0.0
+    spoilt: bool = False
+    turn: trio.Lock = field(default_factory=trio.Lock)
+
+    @property
+    def empty(self) -> Path:
+        """The working directory of the go command, where no go.mod of a project is found."""
+        return self.directory / "empty"
+
+    @property
+    def downloads(self) -> Path:
+        return self.directory / "mod" / "cache" / "download"
+
+
+class Checkouts:
+    """Keeps at most `most` idle checkouts for `keep` seconds, as `.mod` and zip are often requested after `.info`."""
+
+    def __init__(self, parent: Path, *, keep: float, most: int) -> None:
+        """`parent` must not be shared: the first use removes what an earlier process left there."""
+        self._parent = parent
+        self._keep = keep
+        self._most = most
+        self._held: dict[tuple[str, int], Checkout] = {}  # by path and owner
+        self._spoilt: list[Checkout] = []
+        self._sweeping = trio.Lock()
+        self._swept = False
+
+    @asynccontextmanager
+    async def use(self, path: str, owner: int = 0) -> AsyncIterator[Checkout]:
+        """The checkout of module `path`, exclusive to this task until the block ends. Raises UpstreamUnavailable.
+
+        `owner` is the number of the CommandShell in which its programs run, or 0: with other credentials the same
+        path may be another repository.
+        """
+        await self._sweep()
+        checkout = await self._take_turn(path, owner)
+        try:
+            yield checkout
+        finally:
+            checkout.turn.release()
+            self._leave(checkout)
+            with trio.CancelScope(shield=True):
+                await self.expire()
+
+    async def _take_turn(self, path: str, owner: int) -> Checkout:
+        while True:
+            checkout = self._held.get((path, owner))
+            if checkout is None or checkout.spoilt:
+                checkout = self._held[path, owner] = Checkout(path, self._make_directory(), owner)
+            checkout.users += 1
+            try:
+                await checkout.turn.acquire()
+            except BaseException:
+                self._leave(checkout)
+                raise
+            if not checkout.spoilt:
+                return checkout
+            checkout.turn.release()
+            self._leave(checkout)
+
+    def _leave(self, checkout: Checkout) -> None:
+        checkout.users -= 1
+        checkout.idle_since = trio.current_time()
+        if checkout.spoilt and not checkout.users:
+            self._spoilt.append(checkout)
+
+    def _make_directory(self) -> Path:
+        try:
+            return make_directory(self._parent)
+        except OSError as error:
+            raise UpstreamUnavailable(
+                str(self._parent), f"cannot create a checkout directory: {error.strerror}"
+            ) from error
+
+    async def _sweep(self) -> None:
+        async with self._sweeping:
+            if not self._swept:
+                await trio.to_thread.run_sync(sweep, self._parent)
+                self._swept = True
+
+    async def expire(self) -> None:
+        """Remove checkouts that are spoilt, idle for too long, or beyond `most`."""
+        now = trio.current_time()
+        idle = sorted((c for c in self._held.values() if not c.users), key=lambda c: c.idle_since)
+        spare = max(len(idle) - self._most, 0)
+        spoilt, self._spoilt = self._spoilt, []
+        await self._remove(spoilt + idle[:spare] + [c for c in idle[spare:] if now - c.idle_since >= self._keep])
+
+    def next_expiry(self) -> float:
+        """The trio time of the next expiry; infinity when no checkout is idle."""
+        return min((c.idle_since + self._keep for c in self._held.values() if not c.users), default=float("inf"))
+
+    async def aclose(self) -> None:
+        """Remove all checkouts, even those in use."""
+        await self._remove(list(self._held.values()))
+
+    async def _remove(self, checkouts: list[Checkout]) -> None:
+        for checkout in checkouts:
+            key = checkout.path, checkout.owner
+            if self._held.get(key) is checkout:
+                del self._held[key]
+        with trio.CancelScope(shield=True):
+            for checkout in checkouts:
+                await trio.to_thread.run_sync(remove_tree, checkout.directory)
+
+
+def make_directory(parent: Path) -> Path:
+    """A new directory below `parent` with the subdirectories that `go_environment` names. Raises OSError."""
+    parent.mkdir(parents=True, exist_ok=True)
+    directory = Path(tempfile.mkdtemp(prefix=_PREFIX, dir=parent))
+    for name in ("empty", "tmp", "mod", "gp", "c"):
+        (directory / name).mkdir()
+    return directory
+
+
+def sweep(parent: Path) -> None:
+    """Remove checkouts that a killed process left behind."""
+    for directory in parent.glob(f"{_PREFIX}*"):
+        remove_tree(directory)

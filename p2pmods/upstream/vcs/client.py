@@ -1,0 +1,348 @@
+"""Fetch modules from version control by running the go command, which defines how their files are built."""
+
+from __future__ import annotations
+
+import json
+import math
+import os
+import re
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+import structlog
+import trio
+
+from p2pmods.concurrency.subprocesses import Completed, Overrun, run_bounded
+from p2pmods.errors import MalformedData, UserError
+from p2pmods.gocmd.env import program_in
+from p2pmods.gomod.info import Info, format_info
+from p2pmods.gomod.listing import format_list
+from p2pmods.gomod.module import FileKey, FileKind
+from p2pmods.gomod.paths import check_path
+from p2pmods.gomod.patterns import Patterns
+from p2pmods.system.files import reading
+from p2pmods.upstream.errors import Silent, Unreachable, UpstreamFailed, UpstreamRefused, UpstreamUnavailable
+from p2pmods.upstream.limits import Want
+from p2pmods.upstream.proxy.client_env import MAX_DOWNLOADS, CommandShell, shell_for
+from p2pmods.upstream.vcs.checkouts import Checkout, Checkouts
+from p2pmods.upstream.vcs.env import (
+    go_environment,
+    read_git_http_config,
+    read_go_settings,
+    shell_environment,
+    toolchain_environment,
+)
+from p2pmods.upstream.vcs.errors import SOURCE, HostRule, NeedsNewerGo, explain
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+
+    from p2pmods.upstream.net.reachability import OfflineState
+    from p2pmods.upstream.proxy.host_check import Reach
+    from p2pmods.upstream.sink import Sink
+
+_MAX_OUTPUT: Final = 8 << 20  # bytes; more than the version list of the largest repository
+_READ_SIZE: Final = 1 << 20
+_NO_GO: Final = "the `go` command is required but was not found"
+LONG: Final = 30.0  # seconds after which a run is logged
+
+T = TypeVar("T")
+
+log = structlog.get_logger()
+
+
+@dataclass(frozen=True, slots=True)
+class VcsLimits:
+    """Seconds and counts."""
+
+    deadline: float = 600.0  # one run of the go command that no client waits for, a clone included
+    at_once: int = MAX_DOWNLOADS  # runs in the node's own environment; each shell may have as many
+    keep: float = 60.0  # for which an idle checkout is kept
+    most: int = 6  # idle checkouts
+
+
+@dataclass(frozen=True, slots=True)
+class _Go:
+    """A go command, and the changes to its usual environment."""
+
+    command: Path
+    environ: Mapping[str, str]
+
+
+class VersionControl:
+    """Runs `go` (its path) in temporary directories below `temp_dir`, which must not be shared.
+
+    For a `.mod` or `.info` no zip is built, and consecutive requests for one module path share a checkout. What is
+    private to the command that asks is fetched in that command's shell, by the go command there. Methods raise
+    UpstreamFailed.
+    """
+
+    def __init__(
+        self,
+        go: Path | None,
+        temp_dir: Path,
+        *,
+        offline: OfflineState,
+        limits: VcsLimits | None = None,
+        hosts: HostRule | None = None,
+        vcs_credentials: bool = False,
+        environ: Mapping[str, str] | None = None,
+        extra_env: Mapping[str, str] | None = None,
+        settings: Callable[[Mapping[str, str]], Mapping[str, str]] = read_go_settings,
+        node: Callable[[], str] = str,
+        reach: Reach | None = None,
+    ) -> None:
+        """`settings` is called in a thread, once for each shell. `node` returns the URL of a module proxy that has
+        toolchains. `reach` tells of a silent host, for which git would wait long.
+        """
+        self._go = go
+        self._offline = offline
+        self._limits = limits or VcsLimits()
+        self._environ = os.environ if environ is None else environ
+        self._hosts = hosts or HostRule(environ=self._environ)
+        self._credentials = vcs_credentials
+        self._extra_env = extra_env
+        self._ask_settings = settings
+        self._node = node
+        self._reach = reach
+        self._settings: Mapping[str, str] | None = None
+        self._git_http: tuple[tuple[str, str], ...] = ()
+        self._places = trio.CapacityLimiter(self._limits.at_once)
+        self._checkouts = Checkouts(temp_dir, keep=self._limits.keep, most=self._limits.most)
+        self.runs = 0  # of the go command, since the start
+        self._began: dict[Checkout, float] = {}  # start times of the runs under way
+
+    async def fetch_file(self, key: FileKey, sink: Sink) -> None:
+        """Fetch one file of a version into an empty sink."""
+        module = str(key.module)
+        async with self._checkout(key.module.path) as (checkout, shell):
+            file = checkout.downloads / key.url_path
+            if not file.is_file():
+                wanted = ["mod", "download", "-json"] if key.kind is FileKind.ZIP else ["list", "-m", "-json"]
+                try:
+                    await self._run(checkout, shell, [*wanted, module])
+                except NeedsNewerGo as error:
+                    newer = self._newer_go(error.needed, key.module.path, await self._read_settings(shell))
+                    if newer is None:
+                        raise
+                    await self._run(checkout, shell, [*wanted, module], newer)
+            await self._deliver(file, Want[key.kind.name], sink)
+
+    async def versions(self, path: str) -> bytes:
+        """The body of `@v/list`, including retracted versions."""
+        answer = await self._ask(path, "latest", "-versions", "-retracted")
+        versions = answer.get("Versions") or []
+        if not isinstance(versions, list) or not all(isinstance(version, str) for version in versions):
+            raise UpstreamUnavailable(SOURCE, "unexpected output from `go`: invalid Versions field")
+        return format_list(versions)
+
+    async def query(self, path: str, query: str) -> bytes:
+        """The `.info` for `latest`, a branch, a tag or a commit hash."""
+        answer = await self._ask(path, query)
+        version, time, origin = answer.get("Version"), answer.get("Time"), answer.get("Origin")
+        try:
+            return format_info(Info(str(version or ""), time, origin))
+        except (MalformedData, TypeError) as error:
+            raise UpstreamUnavailable(SOURCE, f"unexpected output from `go`: {error}") from error
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Remove expired checkouts until cancelled, then all of them."""
+        task_status.started()
+        try:
+            while True:
+                await trio.sleep_until(min(self._checkouts.next_expiry(), trio.current_time() + self._limits.keep))
+                await self._checkouts.expire()
+                self._log_long_runs()
+        finally:
+            await self.aclose()
+
+    def _log_long_runs(self) -> None:
+        """Log long runs once each, as clients may be waiting: a host may need minutes to pack a repository."""
+        for checkout, began in self._began.items():
+            if trio.current_time() - began >= LONG:
+                self._began[checkout] = math.inf
+                log.info("version control download is slow", module=checkout.path)
+
+    async def aclose(self) -> None:
+        """Remove all checkouts. Needed only without `run`."""
+        await self._checkouts.aclose()
+
+    @asynccontextmanager
+    async def _checkout(self, path: str) -> AsyncIterator[tuple[Checkout, CommandShell | None]]:
+        check_path(path)
+        shell = shell_for(path)
+        if shell is None:
+            if self._go is None:
+                raise UpstreamUnavailable(SOURCE, _NO_GO)
+            self._check_reach(self._offline, path)
+            await self._visit(path, partial(self._hosts.check, path))
+        async with self._checkouts.use(path, shell.number if shell is not None else 0) as checkout:
+            yield checkout, shell
+
+    async def _ask(self, path: str, query: str, *flags: str) -> dict[str, Any]:
+        async with self._checkout(path) as (checkout, shell):
+            result = await self._run(checkout, shell, ["list", "-m", "-json", *flags, f"{path}@{query}"])
+        return _parse(result.stdout)
+
+    async def _run(
+        self, checkout: Checkout, shell: CommandShell | None, arguments: list[str], go: _Go | None = None
+    ) -> Completed:
+        host, offline = _host_of(checkout.path), self._offline if shell is None else shell.offline
+        async with self._places if shell is None else shell.places:
+            started = trio.current_time()
+            self._check_reach(offline, checkout.path)
+            self.runs += 1
+            self._began[checkout] = started
+            try:
+                start = partial(self._start, checkout, shell, arguments, go)
+                result = await (self._visit(checkout.path, start) if shell is None else start())
+                await self._check_result(result, checkout, shell)
+            except UpstreamFailed as failure:
+                if isinstance(failure, Silent):
+                    pass  # counted where it was noticed
+                elif isinstance(failure, Unreachable):
+                    offline.failed(host, started=started, now=trio.current_time())
+                elif not isinstance(failure, UpstreamUnavailable):  # the host answered, with a refusal
+                    offline.succeeded(host, now=trio.current_time())
+                raise
+            finally:
+                self._began.pop(checkout, None)
+            offline.succeeded(host, now=trio.current_time())
+        return result
+
+    def _check_reach(self, offline: OfflineState, path: str) -> None:
+        """Raises Silent if the host of module `path` did not answer a moment ago."""
+        if wait := offline.wait(_host_of(path), now=trio.current_time()):
+            raise Silent(SOURCE, f"{path.partition('/')[0]} is unreachable (next attempt in {wait:.0f} s)")
+
+    async def _visit(self, path: str, work: Callable[[], Awaitable[T]]) -> T:
+        """The result of `work` at the host of module `path`. Raises Silent if nobody answers there.
+
+        The user's git configuration may lead elsewhere, so with that nobody looks.
+        """
+        has_own_way = self._credentials or any(key.lower().endswith("proxy") for key, _ in self._git_http)
+        if self._reach is None or has_own_way:
+            return await work()
+        return await self._reach.visit(path.partition("/")[0], work)
+
+    async def _start(
+        self, checkout: Checkout, shell: CommandShell | None, arguments: list[str], go: _Go | None
+    ) -> Completed:
+        settings = await self._read_settings(shell)
+        go = go or self._usual_go(settings)
+        if go is None:
+            raise UpstreamUnavailable(SOURCE, _NO_GO)
+        if shell is not None:
+            env = shell_environment(checkout.directory, shell.environ)
+        else:
+            env = go_environment(
+                checkout.directory,
+                self._environ,
+                settings=settings,
+                git_http=self._git_http,
+                is_insecure=Patterns(settings.get("GOINSECURE", "")).matches(checkout.path),
+                credentials=self._credentials,
+                extra=self._extra_env,
+            )
+        deadline = self._limits.deadline
+        try:
+            return await run_bounded(
+                [go.command, *arguments],
+                cwd=checkout.empty,
+                env={**env, **go.environ},
+                deadline=deadline,
+                max_output=_MAX_OUTPUT,
+                may_leave_some=shell is not None,  # such as git-credential-cache--daemon
+            )
+        except Overrun as error:
+            checkout.spoilt = True  # git's lock files are left there
+            raise Unreachable(SOURCE, f"the `go` command was killed: {error}") from error
+        except OSError as error:
+            raise UpstreamUnavailable(SOURCE, f"cannot start {go.command}: {error.strerror}") from error
+        except BaseException:
+            checkout.spoilt = True
+            raise
+
+    def _usual_go(self, settings: Mapping[str, str]) -> _Go | None:
+        """The go command in GOROOT, as `go` on PATH may be a version manager's script that fails in a checkout."""
+        command = program_in(settings.get("GOROOT", "")) or self._go
+        return None if command is None else _Go(command, {})
+
+    def _newer_go(self, needed: str, path: str, settings: Mapping[str, str]) -> _Go | None:
+        """A go command for a module that requires Go `needed`: a toolchain that the user's go has downloaded, or the
+        usual one, set to download a toolchain from the node. The latter only if GOTOOLCHAIN allows switching."""
+        toolchains = Path(settings.get("GOMODCACHE") or "/nowhere", "golang.org").glob("toolchain@v0.0.1-go*")
+        version, goroot = max(((_numbers(found.name), str(found)) for found in toolchains), default=((), ""))
+        command = program_in(goroot)
+        if version >= _numbers(f"-go{needed}") and command is not None:
+            return _Go(command, {})
+        usual = self._usual_go(settings)
+        if settings.get("GOTOOLCHAIN") == "local" or usual is None or not self._node():
+            return None
+        return _Go(usual.command, toolchain_environment(self._node(), path, settings))
+
+    async def _read_settings(self, shell: CommandShell | None) -> Mapping[str, str]:
+        """Those of the go command in `shell`, or else of the node's own."""
+        known = self._settings if shell is None else shell.go_settings
+        if known is not None:
+            return known
+        try:
+            if shell is not None:
+                shell.go_settings = await trio.to_thread.run_sync(self._ask_settings, shell.environ)
+                return shell.go_settings
+            settings = await trio.to_thread.run_sync(self._ask_settings, self._environ)
+            self._git_http = await trio.to_thread.run_sync(read_git_http_config, self._environ)
+        except UserError as error:
+            raise UpstreamUnavailable(SOURCE, str(error)) from error
+        self._settings = settings
+        return settings
+
+    async def _check_result(self, result: Completed, checkout: Checkout, shell: CommandShell | None) -> None:
+        directory = str(checkout.directory)
+        if result.status != 0:
+            answer = _parse(result.stdout) if result.stdout.strip() else {}
+            error = answer.get("Error")
+            text = error if isinstance(error, str) else result.stderr.decode("utf-8", "replace")
+            has_login = shell is not None or self._credentials
+            private = (self._settings or {}).get("GOPRIVATE", "")
+            raise explain(text, directory, "" if has_login else self._hosts.cure_for_login(checkout.path, private))
+        origin = _parse(result.stdout).get("Origin")
+        if shell is None and isinstance(origin, dict) and isinstance(origin.get("URL"), str):
+            try:
+                await self._hosts.check_url(origin["URL"], checkout.path)
+            except UpstreamFailed:
+                checkout.spoilt = True  # the next request would find the refused content there
+                raise
+
+    async def _deliver(self, file: Path, want: Want, sink: Sink) -> None:
+        if not file.is_file():
+            raise UpstreamUnavailable(SOURCE, f"the `go` command produced no {file.suffix} file")
+        if file.stat().st_size > want.cap:
+            raise UpstreamRefused(SOURCE, f"the {file.suffix} file produced by `go` is too large")
+        with reading(file) as opened:
+            while data := await trio.to_thread.run_sync(opened.read, _READ_SIZE):
+                sink.write(data)
+
+
+def _host_of(path: str) -> str:
+    """The `host:port` where go looks for module `path`."""
+    return f"{path.partition('/')[0]}:443"
+
+
+def _numbers(toolchain: str) -> tuple[int, ...]:
+    """(1, 27, 1) for `…-go1.27.1.linux-amd64`."""
+    version = re.match(r"[0-9.]*", toolchain.partition("-go")[2])
+    return tuple(int(number) for number in version[0].split(".") if number) if version else ()
+
+
+def _parse(output: bytes) -> dict[str, Any]:
+    try:
+        answer = json.loads(output)
+    except (ValueError, RecursionError) as error:
+        raise UpstreamUnavailable(SOURCE, "unexpected output from `go`: not JSON") from error
+    if not isinstance(answer, dict):
+        raise UpstreamUnavailable(SOURCE, "unexpected output from `go`: not a JSON object")
+    return answer

@@ -1,0 +1,149 @@
+"""What a node costs that holds many module versions: 1,000, 10,000 and 100,000 of them, a few bytes each."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import tempfile
+import time
+from base64 import b64encode
+from contextlib import ExitStack
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from p2pmods.cli.client.control_api import read_node_file
+from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.store.datadir import fs
+from p2pmods.store.datadir import prepare as preparing
+from p2pmods.store.datadir.layout import Layout
+from p2pmods.store.index.database import Database
+from p2pmods.store.index.files_table import FileRows
+from p2pmods.store.types import StoredFile
+from p2pmods.testing.sumdb import ForkableLog
+from p2pmods.trust.evidence import Source, SourceKind, SumdbProof
+from simulations.bench.children import BenchFailed, Child
+from simulations.bench.event_loop_pauses import longest_pause
+from simulations.bench.nodes import running_node
+from simulations.bench.table import Reach, Row
+from simulations.bench.workspace import ROOT, Proxy, python
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from simulations.bench.nodes import BenchNode
+    from simulations.bench.workspace import Workshop
+
+LOG: Final = ForkableLog("sum.example.org", "bench")
+NOBODY: Final = Proxy("off", f"{LOG.verifier_key} http://127.0.0.1:9")  # all is proven: nobody has to be asked
+AGE: Final = 2 * 86400.0  # seconds since all of it came: nothing is news, or has to be read again for long
+OF_ONE: Final = 3_000  # versions of one module at most; every other module has one
+AT_ONCE: Final = 10_000  # files in one `check`, as the command asks
+DEADLINE: Final = 3600.0  # seconds
+QUIET: Final = 0.05  # of a processor: a node that takes less has nothing to do
+PAUSE: Final = 0.05  # seconds that nobody should have to wait for his turn
+
+
+def holding_rows(workshop: Workshop) -> list[Row]:
+    return [row for count in workshop.plan.held for row in _rows(workshop, count)]
+
+
+def _rows(workshop: Workshop, count: int) -> list[Row]:
+    with tempfile.TemporaryDirectory(prefix="held-", dir=workshop.memory) as directory, ExitStack() as nodes:
+        data, pauses, go_sum = (Path(directory) / name for name in ("data", "pauses", "go.sum"))
+        files = make_store(data, count, go_sum)
+        program = ("-m", "simulations.bench.event_loop_pauses", str(pauses))
+        others = nodes.enter_context(ExitStack())
+        node = nodes.enter_context(running_node(workshop, data, NOBODY, peers=(), program=program))
+        api = read_node_file(data)
+        assert api is not None
+
+        def measured(what: str, work: Callable[[], str | None]) -> Row:
+            """The longest pause until the node has worked that off, and what it spent."""
+            longest_pause(pauses)
+            before = _spent(node)
+            told = work()
+            _wait_quiet(node)
+            note = f"{_spent(node) - before:.2f} s of node CPU{told or ''}"
+            return Row(f"{count:,} cached: {what}", "ms", (longest_pause(pauses),), (), Reach("≤", PAUSE), (note,))
+
+        def check(some: list[list[str]]) -> None:
+            for start in range(0, len(some), AT_ONCE):
+                api.post("check", {"keys": some[start : start + AT_ONCE], "toolchain": None}, deadline=DEADLINE)
+
+        def verify() -> None:
+            api.post("verify", {"all": True}, deadline=DEADLINE)
+
+        def join() -> None:
+            others.enter_context(running_node(workshop, data.with_name("peer"), NOBODY, peers=(node.peer_address(),)))
+
+        def get() -> str:
+            before = os.times()
+            arguments = python("-m", "p2pmods", "get", str(go_sum), "--data", str(data))
+            with Child(arguments, directory=ROOT, environ=workshop.environ(), deadline=DEADLINE) as child:
+                child.finish()
+            after = os.times()
+            spent = after.children_user + after.children_system - before.children_user - before.children_system
+            return f", {spent:.2f} s of CLI CPU"
+
+        rows = [
+            measured("stall while advertising", lambda: None),
+            measured("stall when a peer joins", join),
+            measured("stall when a peer leaves", others.close),
+            measured("stall in `check` of 100", lambda: check(files[-200:])),  # a go.mod and a zip each
+            measured("stall in `check` of all", lambda: check(files)),
+            measured("stall in `verify --all`", verify),
+            measured("stall in `get` of all", get),
+        ]
+        usage = node.usage()
+        if usage is not None:
+            rows.append(Row(f"{count:,} cached: memory", "MB", (usage.resident,)))
+        return [Row(f"{count:,} cached: startup time", "ms", (node.ready_after,)), *rows]
+
+
+def _spent(node: BenchNode) -> float:
+    """Processor seconds."""
+    usage = node.usage()
+    if usage is None:
+        raise BenchFailed("measuring a process's CPU time needs Linux")
+    return usage.cpu
+
+
+def _wait_quiet(node: BenchNode) -> None:
+    """Until the node has worked off what was begun."""
+    before = -1.0
+    while (now := _spent(node)) - before > QUIET:
+        before = now
+        time.sleep(1)
+
+
+def make_store(data: Path, count: int, go_sum: Path) -> list[list[str]]:
+    """A store with `count` module versions, all proven, and their go.sum; its files as `check` names them."""
+    layout = Layout(data)
+    preparing.prepare(layout)
+    database = Database(layout.index, lambda _: None)
+    rows = FileRows(database, layout)
+    names: list[list[str]] = []
+    with go_sum.open("w", encoding="utf-8") as sums:
+        for start in range(0, count, 1000):
+            batch = []
+            for number in range(start, min(start + 1000, count)):
+                is_of_one = number < min(OF_ONE, count // 3)
+                path, version = ("one", f"v1.{number}.0") if is_of_one else (f"p{number}", "v1.0.0")
+                module = ModuleVersion(f"example.com/{path}", version)
+                batch += [_put(layout, FileKey(module, kind), number) for kind in FileKind]
+                sums.write(f"{module.path} {version} {batch[-1].h1}\n{module.path} {version}/go.mod {batch[-2].h1}\n")
+                names += [[module.path, version, kind.value] for kind in (FileKind.MOD, FileKind.ZIP)]
+            rows.put_many(batch)
+    database.close()
+    return names
+
+
+def _put(layout: Layout, key: FileKey, number: int) -> StoredFile:
+    path, content = layout.file(key), f"{key}\n".encode()
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_bytes(content)
+    digest = hashlib.sha256(content)
+    h1 = None if key.kind is FileKind.INFO else f"h1:{b64encode(digest.digest()).decode()}"
+    proof = () if h1 is None else (SumdbProof(LOG.name, number, number + 1),)
+    source = Source(SourceKind.UPSTREAM, "bench", time.time() - AGE)
+    return StoredFile(key, path, len(content), digest.hexdigest(), h1, source, proof, fs.fingerprint(path.lstat()))

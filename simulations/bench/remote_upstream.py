@@ -1,0 +1,96 @@
+"""A module proxy far away: what a graph needs, on local disk, behind a wire with a delay and a rate.
+
+    go and node, 192.31.196.10 ── gonetem ── gomodserver, 192.31.196.9
+
+Each end is a network namespace with the system's own TCP, so handshakes, slow start and HTTP/2 cost what they cost
+over a real distance.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import tempfile
+from contextlib import ExitStack, contextmanager
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import trustme
+
+from simulations.bench.children import Child
+from simulations.bench.workspace import ROOT
+from simulations.lab.netns import UPSTREAM, Host, inside, network_namespaces
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from simulations.bench.graphs import Graph
+    from simulations.bench.plan import Distance
+    from simulations.bench.workspace import Proxy, Workshop
+
+URL: Final = f"https://{UPSTREAM}"
+TOOLS: Final = ("gonetem", "gomodserver")
+LIFE: Final = 3600.0  # seconds that a distance may be open
+_CLIENT: Final = "192.31.196.10"
+
+
+def copy_upstream(workshop: Workshop, graph: Graph, proxy: Proxy, *, has_all_zips: bool) -> Path:
+    """All that the graph's go.sum names, and the checksum database's records and tiles for it, from `proxy`.
+
+    `has_all_zips`: also of versions of which it names the go.mod only, as some proxies fetch all files of a version.
+
+    go itself fetches them, and its module cache has the layout of a proxy. It asks the database only for what no
+    go.sum lists, so it is not shown the graph's.
+    """
+    modules = Path(tempfile.mkdtemp(prefix="upstream-", dir=workshop.disk)) / "modules"
+    lines = [line.split() for line in (graph.directory / "go.sum").read_text().splitlines()]
+    names = {version: version.removesuffix("/go.mod") for _, version, _ in lines}
+    zips = {f"{path}@{names[version]}" for path, version, _ in lines if has_all_zips or version == names[version]}
+    with workshop.module_cache() as cache, tempfile.TemporaryDirectory(dir=workshop.memory) as work:
+        shutil.copyfile(graph.directory / "go.mod", Path(work) / "go.mod")
+        environ = workshop.environ(proxy, GOMODCACHE=str(cache))
+        for wanted in ([], sorted(zips)):
+            arguments = [str(workshop.go), "mod", "download", *wanted]
+            deadline = workshop.plan.download_deadline
+            with Child(arguments, directory=Path(work), environ=environ, deadline=deadline) as child:
+                child.finish()
+        shutil.move(cache / "cache" / "download", modules)
+    for database in (modules / "sumdb").iterdir():
+        (database / "supported").touch()
+        shutil.copyfile(workshop.disk / "gopath/pkg/sumdb" / database.name / "latest", database / "latest")
+    return modules
+
+
+@contextmanager
+def far_upstream(workshop: Workshop, modules: Path, distance: Distance) -> Iterator[Workshop]:
+    """Within the block this thread and its children reach URL, which serves `modules`, and nothing else.
+
+    Yields the workshop whose children trust its certificate.
+    """
+    near, far = (f"p2pbench-{os.getpid()}-{end}" for end in ("near", "far"))
+    client, server = Host(near, _CLIENT), Host(far, UPSTREAM)
+    authority, certificate = workshop.disk / "authority.pem", workshop.disk / "upstream.pem"
+    issuer = trustme.CA()
+    issuer.cert_pem.write_to_path(str(authority))
+    issuer.issue_cert(UPSTREAM).private_key_and_cert_chain_pem.write_to_path(str(certificate))
+    with ExitStack() as stack:
+        stack.enter_context(network_namespaces((near, far)))
+        delay = ("-delay", f"{distance.round_trip / 2}ms", "-mbit", str(distance.mbit))
+        stack.enter_context(running_tool(workshop, client, "gonetem", *delay, "near", "far"))
+        client.run("ip", "link", "set", "far", "netns", far)
+        for host, device in ((client, "near"), (server, "far")):
+            host.run("ip", "addr", "add", f"{host.address}/24", "dev", device)
+            host.run("ip", "link", "set", device, "up")
+        serving = ("-dir", str(modules), "-tls", str(certificate), "-listen", f"{UPSTREAM}:443")
+        stack.enter_context(running_tool(workshop, server, "gomodserver", *serving))
+        stack.enter_context(inside(near))
+        yield replace(workshop, authority=authority)
+
+
+@contextmanager
+def running_tool(workshop: Workshop, host: Host, tool: str, *arguments: str) -> Iterator[None]:
+    command = host.command(workshop.tool(tool), *arguments)
+    with Child(command, directory=ROOT, environ=workshop.environ(), deadline=LIFE) as child:
+        child.read_line("ready")
+        yield

@@ -1,0 +1,166 @@
+"""The first `go build` of a project on a machine whose colleague has compiled it already."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+import threading
+import time
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import partial
+from statistics import median
+from typing import TYPE_CHECKING, Final
+
+import psutil
+
+from p2pmods.config.build_cache import switch_on
+from simulations.bench.children import BenchFailed
+from simulations.bench.plan import FULL
+from simulations.bench.remote_upstream import running_tool
+from simulations.bench.workspace import build_tool, open_workshop
+from simulations.lab.flash_crowd import LOCAL_URL, SETTLE, common
+from simulations.lab.machines import LIFE, SECRET, UPSTREAM_URL, control, wait_until
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Sequence
+    from pathlib import Path
+
+    from simulations.lab.machines import Machine, Project
+    from simulations.lab.netns import Lab
+
+ROUNDS: Final = 3  # of the build after a colleague
+WARM_ROUNDS: Final = 5
+FAILS_AFTER: Final = 2.0  # seconds of the build
+
+
+@dataclass(frozen=True, slots=True)
+class Timed:
+    """`against` is the same build by plain go. `compiled` counts the packages that go compiled in the last round.
+
+    `of_node`: the seconds of processor time that the machine's node and its go commands took in a round.
+    """
+
+    way: str
+    seconds: list[float]
+    against: list[float]
+    compiled: int
+    of_node: float | None
+
+
+class Builder:
+    """A machine with the project's source, and all its modules."""
+
+    def __init__(self, machine: Machine, project: Project, package: str) -> None:
+        self._machine = machine
+        self._package = package
+        self._work = machine.directory / "work"
+        self.cache = machine.directory / "gocache"
+        self._work.mkdir()
+        self._sumdb = project.sumdb
+        source = json.loads(self._go(UPSTREAM_URL, "mod", "download", "-json", project.name).stdout)["Dir"]
+        shutil.copytree(source, self._work, dirs_exist_ok=True, copy_function=shutil.copyfile)
+        self._go(UPSTREAM_URL, "mod", "download")
+        self.compiled = 0
+        switch_on(machine.data, trimpath=False)
+
+    def build(self, goproxy: str, *, is_cold: bool = True, fault: Callable[[], None] = lambda: None) -> float:
+        """Seconds. A node follows only the builds whose `goproxy` it is."""
+        time.sleep(SETTLE)
+        if is_cold:
+            self._go("off", "clean", "-cache")
+        threading.Timer(FAILS_AFTER, fault).start()
+        began = time.monotonic()
+        done = self._go(goproxy, "build", "-v", "-trimpath", "-o", os.devnull, self._package)
+        self.compiled = len(done.stderr.split())
+        print(f"lab: {self.compiled} packages in {time.monotonic() - began:.1f} s", file=sys.stderr, flush=True)
+        return time.monotonic() - began
+
+    def _go(self, goproxy: str, *arguments: str) -> subprocess.CompletedProcess[str]:
+        machine = self._machine
+        own = {"GOPROXY": goproxy, "GOSUMDB": self._sumdb, "GOCACHE": str(self.cache)}
+        done = subprocess.run(
+            machine.go(*arguments),
+            cwd=self._work,
+            env=machine.settings() | own,
+            capture_output=True,
+            text=True,
+            timeout=LIFE,
+            check=False,
+        )
+        if done.returncode:
+            raise BenchFailed(f"go {' '.join(arguments)}: {done.stderr.strip()[-600:]}")
+        return done
+
+
+@contextmanager
+def apart(lab: Lab, round_trip: float) -> Iterator[None]:
+    """The two machines are so many milliseconds apart."""
+    with open_workshop(FULL) as workshop:
+        build_tool(workshop, "gonetem")
+        wire = "-delay", f"{round_trip / 2}ms", "-mbit", str(lab.lan_mbit), "near", "far"
+        with running_tool(workshop, lab.router, "gonetem", *wire):
+            lab.lead_through(("near", "far"))
+            yield
+
+
+def build_each_way(machines: Sequence[Machine], project: Project, package: str) -> list[Timed]:
+    """Both machines have the modules, and an empty GOCACHE."""
+    giver, taker = (Builder(machine, project, package) for machine in machines)
+    alone, rows = [taker.build("off")], []
+    settings = [*common(project), "--swarm", f"lab:{SECRET}", "--module-cache", "off"]
+    with machines[0].node(*settings) as first, machines[1].node(*settings) as second:
+        colleague = psutil.Process(first.pid)
+
+        def time_it(way: str, builder: Builder, rounds: int = 1, fault: Callable[[], None] = lambda: None) -> None:
+            node = colleague if builder is giver else psutil.Process(second.pid)
+            before = sum(node.cpu_times()[:4])
+            seconds = [builder.build(LOCAL_URL, fault=fault) for _ in range(rounds)]
+            rows.append(Timed(way, seconds, alone, builder.compiled, (sum(node.cpu_times()[:4]) - before) / rounds))
+
+        wait_until(lambda: bool(control(machines[0], "status")["peers"]), 30)
+        time_it("first build in the team", giver)
+        wait_until(lambda: control(machines[0], "status")["build_cache"]["own"]["packages"] > 0, 60, look=1)
+        time_it("after a teammate", taker, ROUNDS)
+        warm = [[taker.build(proxy, is_cold=False) for proxy in (LOCAL_URL, "off")] for _ in range(WARM_ROUNDS)]
+        rows.append(
+            Timed("warm build cache", [one for one, _ in warm], [plain for _, plain in warm], taker.compiled, None)
+        )
+        try:
+            time_it("teammate stalls", taker, fault=colleague.suspend)
+        finally:
+            colleague.resume()
+        alone.append(taker.build("off"))
+        time_it("teammate sends bad data", taker, fault=partial(_flip_contents, giver.cache))
+        _flip_contents(giver.cache)
+        time_it("teammate is killed", taker, fault=colleague.kill)
+    return rows
+
+
+def _flip_contents(cache: Path) -> None:
+    """Change the last byte of each, or change it back."""
+    for path in cache.glob("*/*-d"):
+        if path.is_file() and (last := path.stat().st_size - 1) >= 0:
+            with path.open("r+b") as file:
+                os.pwrite(file.fileno(), bytes([os.pread(file.fileno(), 1, last)[0] ^ 1]), last)
+
+
+def table(rows: Sequence[Timed]) -> list[tuple[str, ...]]:
+    return [
+        ("go build", "median", "range", "go alone", "ratio", "packages compiled", "node CPU time"),
+        *(
+            (
+                row.way,
+                f"{median(row.seconds):.1f} s",
+                f"{min(row.seconds):.1f}-{max(row.seconds):.1f}",
+                f"{median(row.against):.1f} s",
+                f"{median(row.seconds) / median(row.against):.2f}",
+                str(row.compiled),
+                "" if row.of_node is None else f"{row.of_node:.1f} s",
+            )
+            for row in rows
+        ),
+    ]

@@ -1,0 +1,255 @@
+"""Machines share private modules in a swarm of their own: what of a name gets out of that swarm, in any form.
+
+All are in the lab's public swarm too, where a stranger is; a proxy and a checksum database note what they are asked.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from base64 import b64decode
+from contextlib import suppress
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
+
+from p2pmods.config.joined_swarms import read_own_swarms
+from p2pmods.gomod.module import ModuleVersion, escape_path
+from p2pmods.protocol.identity.swarm import PUBLIC, Swarm
+from simulations.bench.children import BenchFailed
+from simulations.lab import sumdb
+from simulations.lab.external_services import CODE_HOST, names_outside, running_outside
+from simulations.lab.flash_crowd import LOCAL_URL
+from simulations.lab.machines import UPSTREAM_URL, Machine, capturing, control, running_upstream, wait_until
+from simulations.lab.netns import UPSTREAM
+from simulations.lab.origin_failures import write_project
+from simulations.lab.privacy_canary import (
+    CONTROL,
+    GOS_OWN_FILE,
+    MET,
+    Shell,
+    ask_in_every_way,
+    frames,
+    go_env_w,
+    knows,
+    needles_of,
+    running_node,
+    search,
+    wait_proven,
+)
+from simulations.lab.public_sumdb_node import PUBLIC_VARIABLE
+from simulations.virtual.git_repos import git
+
+if TYPE_CHECKING:
+    import subprocess
+    from collections.abc import Mapping, Sequence
+    from contextlib import AbstractContextManager
+    from pathlib import Path
+
+    from simulations.lab.external_services import Outside
+    from simulations.lab.netns import Lab
+    from simulations.lab.privacy_canary import Sighted
+
+MACHINES: Final = 5
+ALL_IS_WELL: Final = "the private modules appeared only in the team's traffic, and the control module everywhere else"
+TEAM: Final = "team"
+PATTERN: Final = f"{CODE_HOST}/Drosselbart5e21"
+BUILT: Final = ModuleVersion(f"{PATTERN}/Zeisig8d42", "v1.4.0")
+PUBLISHED: Final = ModuleVersion(f"{PATTERN}/Kleiber6a17", "v1.4.0")
+MOVED: Final = ModuleVersion(f"{PATTERN}/Gimpel3f90", "v1.4.0")
+PLAIN: Final = ModuleVersion(f"{PATTERN}/Stieglitz2c84", "v1.4.0")
+CANARIES: Final = {
+    "the pattern": ModuleVersion(PATTERN, "v1.4.0"),
+    "built from its repository": BUILT,
+    "published": PUBLISHED,
+    "with a moved tag": MOVED,
+    "built by plain go": PLAIN,
+}
+_PROXY: Final = f"{UPSTREAM_URL},direct"
+_DATABASE: Final = f"{sumdb.verifier_key()} http://{UPSTREAM}:{sumdb.PORT}"
+
+
+def look_outside_the_team(lab: Lab, base: Path, go: Path, environ: Mapping[str, str]) -> list[Sighted]:
+    """The private names may be in the team's own frames alone. Raises BenchFailed when a build fails that may not."""
+    machines = [Machine(host, base / f"h{i}", go, environ) for i, host in enumerate(lab.hosts, start=1)]
+    packets, asked, nothing = base / "packets", base / "asked", base / "nothing"
+    nothing.mkdir(parents=True)
+    first, second, third, guest, stranger = machines
+    with (
+        names_outside(lab),
+        running_outside(
+            lab, base / "outside", machines[0], environ, recorded=[CONTROL], unrecorded=[BUILT, MOVED, PLAIN]
+        ) as outside,
+        running_upstream(lab, nothing, environ) as proxy,
+        capturing(lab.router, packets, environ),
+        _node(first, outside),
+        _node(stranger, outside),
+    ):
+        with _node(second, outside), _node(third, outside), _node(guest, outside):
+            wait_until(lambda: all(knows(machine, 4) for machine in machines), MET)
+            secrets = _work_together([_shell(machine, outside) for machine in machines], outside)
+            for machine in (second, guest):
+                _must(_shell(machine, outside).p2pmods("swarm", "leave", TEAM))
+        # They still have the files, and no pattern says any more that these are private.
+        with _node(second, outside), _node(guest, outside):
+            for machine in (second, guest):
+                with suppress(BenchFailed):  # a node that takes them for public waits for their proofs in vain
+                    wait_proven(machine)
+        asked.write_text("\n".join(proxy.tally()))
+    swarms = [PUBLIC, *(Swarm(TEAM, secret) for secret in secrets)]
+    forms = {name: needles_of(module, swarms, _digests(machines, module)) for name, module in CANARIES.items()}
+    places = {
+        "packets": packets,
+        "proxy requests": asked,
+        "checksum database requests": base / "outside" / "asked",
+        **{
+            f"{file.name} frames of {machine.directory.name}": file
+            for machine in machines
+            for file in sorted(frames(machine).iterdir())
+        },
+    }
+    return [search(place, file, forms, needles_of(CONTROL, swarms)) for place, file in places.items()]
+
+
+def _node(machine: Machine, outside: Outside) -> AbstractContextManager[None]:
+    return running_node(machine, outside, "--upstream", _PROXY, "--swarm", PUBLIC.name, **{PUBLIC_VARIABLE: "1"})
+
+
+def _shell(machine: Machine, outside: Outside) -> Shell:
+    """Of a user who has typed `p2pmods setup`, and keeps what is private in go's own settings."""
+    asks = {"GOPROXY": f"{LOCAL_URL}|{_PROXY}", "GOSUMDB": sumdb.verifier_key()}
+    return Shell(machine, {**outside.environ, **GOS_OWN_FILE, **asks}, ".")
+
+
+def _work_together(shells: Sequence[Shell], outside: Outside) -> list[bytes]:
+    """All that colleagues do; returns the secrets that their swarm had."""
+    first, second, third, guest, stranger = shells
+    public = {**outside.modules}
+    _must(_project(stranger, "public", public).p2pmods("run", "--", "go", "build", "./..."))
+    go_env_w(first.machine, PATTERN)
+    line = _must(first.p2pmods("swarm", "create", TEAM)).splitlines()[-1].split()[-1]
+    for shell in (second, third, guest):
+        _must(shell.p2pmods("swarm", "join", line))
+    team = [shell.machine for shell in (first, second, third, guest)]
+    wait_until(lambda: all(_members(machine) == 3 for machine in team), MET)
+    secrets = [_secret(first.machine)]
+
+    from_origin = _project(first, "origin", {**public, BUILT.path: BUILT.version, MOVED.path: MOVED.version})
+    _must(from_origin.p2pmods("run", "--", "go", "build", "./..."))
+    _must(_library(first, PUBLISHED).p2pmods("publish", PUBLISHED.version))
+
+    wanted = {**public, BUILT.path: BUILT.version, PUBLISHED.path: PUBLISHED.version}
+    by_manifest = _project(second, "manifest", wanted)
+    _must(by_manifest.p2pmods("run", "--", "go", "build", "./..."))
+    by_sum = _project(third, "sum", wanted)
+    for name in ("go.mod", "go.sum"):
+        (_directory(by_sum) / name).write_bytes((_directory(by_manifest) / name).read_bytes())
+    _must(by_sum.p2pmods("run", "--", "go", "build", "./..."))
+    for shell in (by_manifest, by_sum):
+        shell.p2pmods("run", "--", "go", "list", "-m", "-versions", BUILT.path, PUBLISHED.path)
+        _must(shell.p2pmods("run", "--", "go", "get", f"{BUILT.path}@latest"))
+        ask_in_every_way(shell, BUILT)
+        ask_in_every_way(shell, PUBLISHED)
+
+    _build_by_plain_go(guest, public)
+    _sign_two_contents(second, third, outside)
+    outside.host.stop()
+    for module in (BUILT, PUBLISHED, PLAIN, MOVED):
+        ask_in_every_way(by_manifest, module)
+    _must(by_sum.p2pmods("run", "--fresh", "--", "go", "build", "./..."))
+
+    _must(first.p2pmods("swarm", "rotate", TEAM))
+    secrets.append(_secret(first.machine))
+    wait_until(lambda: all(_secret(machine) == secrets[-1] and _members(machine) == 3 for machine in team), MET)
+    _must(by_manifest.p2pmods("run", "--fresh", "--", "go", "build", "./..."))
+    out = json.loads((third.machine.data / "node.json").read_text())["node_id"]
+    _must(first.p2pmods("swarm", "rotate", TEAM, "--without", out))
+    secrets.append(_secret(first.machine))
+    for shell in (by_manifest, by_sum):
+        ask_in_every_way(shell, BUILT)
+    return secrets
+
+
+def _build_by_plain_go(shell: Shell, public: Mapping[str, str]) -> None:
+    """With the node in go's list of proxies, and then past it, with an empty module cache."""
+    project = _project(shell, "plain", {**public, PLAIN.path: PLAIN.version})
+    _must(project.go("build", "./..."))
+    past_the_node = {"GOPROXY": _PROXY, "GOSUMDB": _DATABASE, "GOMODCACHE": str(shell.machine.directory / "past")}
+    (_directory(project) / "go.sum").unlink()
+    _must(replace(project, variables={**project.variables, **past_the_node}).go("build", "./..."))
+
+
+def _sign_two_contents(second: Shell, third: Shell, outside: Outside) -> None:
+    """The first machine has what the tag was; go itself gets on the third what it is now. The second asks both."""
+    repository = outside.repositories / MOVED.path
+    (repository / "library.go").write_text("package library\n\nconst Moved = true\n")
+    git(repository, "commit", "-q", "-a", "-m", "change")
+    git(repository, "tag", "-f", MOVED.version)
+    _must(third.go("mod", "download", str(MOVED)))
+    refused = second.p2pmods("run", "--", "go", "mod", "download", str(MOVED))
+    machines = [shell.machine for shell in (second, third)]
+    with suppress(BenchFailed):
+        wait_until(lambda: all(control(machine, "alarms")["alarms"] for machine in machines), MET)
+        return
+    raise BenchFailed(f"conflicting manifests raised no alarm: {refused.stderr.strip()[-300:]}")
+
+
+def _project(shell: Shell, name: str, modules: Mapping[str, str]) -> Shell:
+    """The shell in a program of its own that imports all of these."""
+    write_project(shell.machine.directory / name, modules)
+    return replace(shell, place=name)
+
+
+def _library(shell: Shell, module: ModuleVersion) -> Shell:
+    """The shell where the module is written."""
+    directory = shell.machine.directory / "library"
+    directory.mkdir()
+    (directory / "go.mod").write_text(f"module {module.path}\n\ngo 1.21\n")
+    (directory / "library.go").write_text("package library\n")
+    return replace(shell, place="library")
+
+
+def _directory(shell: Shell) -> Path:
+    return shell.machine.directory / shell.place
+
+
+def _must(done: subprocess.CompletedProcess[str]) -> str:
+    """Its output. Raises BenchFailed when it failed."""
+    if done.returncode:
+        raise BenchFailed(f"{' '.join(done.args[4:])[:200]}: {done.stderr.strip()[-600:]}")
+    return done.stdout
+
+
+def _members(machine: Machine) -> int:
+    return sum(one["members"] for one in control(machine, "swarms")["swarms"] if one["name"] == TEAM)
+
+
+def _secret(machine: Machine) -> bytes:
+    return read_own_swarms(machine.data)[TEAM].secret
+
+
+def _digests(machines: Sequence[Machine], module: ModuleVersion) -> list[bytes]:
+    """The hashes of the module's files: those of every go.sum, and the SHA-256 of every zip."""
+    found = set()
+    for machine in machines:
+        for sums in machine.directory.glob("*/go.sum"):
+            lines = [line.split() for line in sums.read_text().splitlines()]
+            found |= {b64decode(h1.removeprefix("h1:")) for path, _, h1 in lines if path == module.path}
+        for place in ("modcache/cache/download", "node/modules"):
+            zips = (machine.directory / place / escape_path(module.path) / "@v").glob("*.zip")
+            found |= {hashlib.sha256(file.read_bytes()).digest() for file in zips}
+    return sorted(found)
+
+
+def problem(rows: Sequence[Sighted]) -> str:
+    """What was found outside the team, or not found where it must be; empty when all is well."""
+    within = [row for row in rows if row.place.startswith(f"{TEAM} ")]
+    for row in rows:
+        if not row.control["raw"] and not row.control["escaped"] and row not in within:
+            return f"the search is broken: it missed the public control module in {row.place}"
+        leaks = {name: dict(counts) for name, counts in row.private.items() if any(counts.values())}
+        if leaks and row not in within:
+            return f"leak in {row.place}: {leaks}"
+    for name in CANARIES:
+        if not any(row.private[name]["raw"] for row in within):
+            return f"the search is broken: it missed {name!r} in the team's own traffic"
+    return ""

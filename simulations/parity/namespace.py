@@ -1,0 +1,85 @@
+"""A network namespace in which all of it happens: loopback, two names, and no way to anywhere else.
+
+The checksum database answers at its own name, as go asks it where no proxy does; a code host has git repositories.
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import trio
+import trustme
+
+from p2pmods.testing.upstream import FakeUpstream
+from p2pmods.testing.upstream_faults import FakeResponse
+from simulations.bench.children import BenchFailed, Child
+from simulations.bench.workspace import ROOT, python
+from simulations.lab import code_host
+from simulations.parity.world import DATABASE, ParityWorld, server_context
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
+    from p2pmods.testing.upstream_faults import FakeRequest
+
+CODE: Final = "code.example.org"
+# Reserved (RFC 7535) and yet of global reach: a node asks no code host that is inside its own network.
+_CODE_ADDRESS: Final = "192.31.196.1"
+_ENTERED: Final = "P2PMODS_PARITY"
+_LIFE: Final = 7200.0  # seconds
+
+
+def is_sealed() -> bool:
+    """Whether nothing can leave: there is no route to anywhere."""
+    routes = Path("/proc/net/route")
+    return routes.exists() and len(routes.read_text().splitlines()) <= 1
+
+
+def run_sealed(arguments: list[str]) -> int:
+    """Run this program again in a network namespace of its own, and return its exit status."""
+    rights = [] if os.geteuid() == 0 else ["--map-root-user"]
+    command = ["unshare", "--net", "--mount", *rights, *python("-m", "simulations.parity", *arguments)]
+    if _ENTERED in os.environ:
+        raise BenchFailed("this network namespace is not isolated")
+    try:
+        return subprocess.run(command, env={**os.environ, _ENTERED: "1"}, check=False).returncode
+    except OSError as error:
+        raise BenchFailed(f"network namespaces need Linux and unshare: {error}") from error
+
+
+class _Database(FakeUpstream):
+    """The database itself, not a proxy of it."""
+
+    def __init__(self, world: ParityWorld) -> None:
+        super().__init__(tls=server_context(world.authority, DATABASE))
+        self.port = 443
+        self._log = world.log
+
+    def answer(self, asked: FakeRequest) -> FakeResponse:
+        return FakeResponse(*self._log.answer(asked.path))
+
+
+@asynccontextmanager
+async def open_outside(base: Path) -> AsyncIterator[trustme.CA]:
+    """Both hosts, below `base`, for as long as the block lasts; what signed their certificates."""
+    world = ParityWorld(base / "database", authority := trustme.CA())
+    (base / "hosts").write_text(f"127.0.0.1 localhost {DATABASE}\n{_CODE_ADDRESS} {CODE}\n")
+    (base / "resolv.conf").write_text("nameserver 127.0.0.1\n")
+    for command in (
+        ["ip", "link", "set", "lo", "up"],
+        ["ip", "address", "add", f"{_CODE_ADDRESS}/32", "dev", "lo"],
+        *(["mount", "--bind", str(base / name), f"/etc/{name}"] for name in ("hosts", "resolv.conf")),
+    ):
+        await trio.run_process(command)
+    code_host.fill(base / "repositories", CODE)
+    authority.issue_cert(CODE).private_key_and_cert_chain_pem.write_to_path(str(base / "code.pem"))
+    arguments = [str(base / "repositories"), str(base / "code.pem"), _CODE_ADDRESS]
+    command = python("-m", "simulations.lab.code_host", *arguments)
+    async with _Database(world).running():
+        with Child(command, directory=ROOT, environ=os.environ, deadline=_LIFE) as host:
+            host.read_line("ready")
+            yield authority

@@ -1,0 +1,55 @@
+"""What a scenario does to the nodes on purpose."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
+from p2pmods.protocol.directory.messages import MAX_DELTAS, AdvertThrough, Claim
+from p2pmods.protocol.identity.key import public_bytes
+from p2pmods.protocol.identity.records import DIRECTOR, SERVES_LEAVES, Endpoint, NodeRecord, sign_record
+from p2pmods.protocol.membership.messages import Gossip, News
+from p2pmods.protocol.wire.codec import encode
+from p2pmods.protocol.wire.seal import NONCE_SIZE, seal
+from simulations.virtual.mesh_node import DATAGRAM_KEY, MeshNode
+
+if TYPE_CHECKING:
+    from simulations.virtual.mesh_cluster import Crowd
+
+MADE_UP: Final = 1000  # directors, with the merits of a machine on a cable
+ADVERTS: Final = 100  # full ones, more than a leaf may have
+EVERY: Final = 0.05  # seconds
+
+
+class ForgetfulNode(MeshNode):
+    """As a home it forgets each lease as soon as it has granted it."""
+
+    def _handle_request(self, peer: str, message: object, call: int, now: float) -> None:
+        super()._handle_request(peer, message, call, now)
+        if isinstance(message, Claim) and (lease := self.home.lease_of(self._room.key_of(message.module))):
+            lease.heard = now - 60
+
+
+def flood(crowd: Crowd, liar: str) -> None:
+    """From now on the liar tells directors of others that do not exist, and of files that it does not hold."""
+    network, node = crowd.network, crowd.node(liar)
+    directors = sorted(node.roles.view.directors - {liar})
+    for number in range(MADE_UP):
+        key = Ed25519PrivateKey.from_private_bytes(network.rng.randbytes(32))
+        endpoint = Endpoint(f"172.16.{number >> 8}.{number & 255}", 7000)
+        record = NodeRecord(public_bytes(key), bytes(8), 1, (endpoint,), DIRECTOR | SERVES_LEAVES | node.member.flags)
+        data = seal(DATAGRAM_KEY, encode(Gossip(News((sign_record(record, key).raw,)))), bytes(NONCE_SIZE))
+        to = network.nodes[network.rng.choice(directors)].address
+        network.at(
+            network.now + number * EVERY, partial(network.inject, data, to, sender=network.nodes[liar].address)
+        )
+    for number in range(ADVERTS):
+        added = tuple([crowd.zips.holding(network.rng.randbytes(16)) for _ in range(MAX_DELTAS)])
+        advert = AdvertThrough(b"flooding", number, not number, node.member.record, added, ())
+        network.at(network.now + number * EVERY, partial(_tell, crowd, liar, directors[0], advert))
+
+
+def _tell(crowd: Crowd, liar: str, director: str, advert: AdvertThrough) -> None:
+    crowd.network.touch(liar, lambda _, now: crowd.node(liar).send(director, advert, now=now))

@@ -1,0 +1,126 @@
+"""The links of a `RoomNode`: numbers its requests, and delivers messages to itself directly."""
+
+from __future__ import annotations
+
+import itertools
+import math
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final
+
+from p2pmods.mesh.links.adaptive_timeout import LATE, Pace
+from p2pmods.protocol.wire.codec import decode, encode
+from simulations.virtual.program import LinkAnswer, LinkRequest, Notice
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from p2pmods.protocol.directory.actions import Ask
+    from simulations.virtual.program import Action
+
+    OnAnswer = Callable[[Any, float], None]  # gets the answer or None, and the time
+
+PULL: Final = b"\xc1"  # a byte that begins no msgpack value
+STALLED: Final = 600.0  # seconds; an idle link is not broken
+
+
+@dataclass(slots=True)
+class _Awaited:
+    asked: float
+    seconds: float
+    on_answer: OnAnswer
+    until: float
+
+
+class RoomLinks:
+    """`on_request(peer, message, call, now)` and `on_notice(peer, message, now)` get what `own` sends to itself."""
+
+    def __init__(
+        self, own: str, on_request: Callable[[str, Any, int, float], None], on_notice: Callable[..., None]
+    ) -> None:
+        self._own = own
+        self._on_request = on_request
+        self._on_notice = on_notice
+        self._numbers = itertools.count(1)
+        self._calls: dict[int, OnAnswer] = {}
+        self._local: dict[int, OnAnswer] = {}
+        self._pulling: dict[int, str] = {}  # from whom
+        self._out: list[Action] = []
+        self._awaited: dict[int, _Awaited] = {}
+        self.pace = Pace()
+
+    def ask(self, ask: Ask, on_answer: OnAnswer, now: float) -> None:
+        """Send a request, as `Links.ask` does; `on_answer` gets the answer, or None."""
+        if ask.node == self._own:
+            call = -next(self._numbers)
+            self._local[call] = on_answer
+            self._on_request(self._own, ask.message, call, now)
+            return
+
+        def answered(data: bytes | None, then: float) -> None:
+            if data:
+                self.pace.answered(asked=now, now=then)
+            if self._awaited.pop(call, None) is not None:
+                on_answer(decode(data) if data else None, then)
+
+        call = self.request(ask.node, encode(ask.message), answered, ask.timeout + LATE)
+        self._awaited[call] = _Awaited(now, ask.timeout, on_answer, now + ask.timeout)
+
+    def next_timer(self) -> float:
+        return min((one.until for one in self._awaited.values()), default=math.inf)
+
+    def handle_timer(self, now: float) -> None:
+        """Give up the questions whose time is over."""
+        for call, one in list(self._awaited.items()):
+            if one.until <= now:
+                one.until = one.asked + one.seconds * self.pace.stretch(now=now)
+            if one.until <= now and self._awaited.pop(call, None) is not None:
+                one.on_answer(None, now)
+
+    def pull(self, peer: str, key: bytes, on_answer: OnAnswer, patience: float) -> None:
+        """Ask `peer` how many bytes of `key` it can send."""
+        self._pulling[self.request(peer, PULL + key, on_answer, patience)] = peer
+
+    def request(self, peer: str, data: bytes, on_answer: OnAnswer, timeout: float) -> int:
+        """As `ask`, with bytes both ways. Returns its number."""
+        call = next(self._numbers)
+        self._calls[call] = on_answer
+        self._out.append(LinkRequest(peer, data, call, timeout))
+        return call
+
+    def notice(self, peer: str, data: bytes) -> None:
+        """As `tell`, with bytes."""
+        self._out.append(Notice(peer, data))
+
+    def tell(self, node: str, message: object, now: float) -> None:
+        """Send a message without an answer."""
+        if node == self._own:
+            self._on_notice(node, message, now)
+        else:
+            self.notice(node, encode(message))
+
+    def reply(self, call: int, message: object, now: float) -> None:
+        """Answer a request; None refuses it."""
+        if call < 0:
+            self._local.pop(call)(message, now)
+        else:
+            self._out.append(LinkAnswer(call, None if message is None else encode(message)))
+
+    def give(self, call: int, data: bytes | None) -> None:
+        """As `reply`, with bytes."""
+        self._out.append(LinkAnswer(call, data))
+
+    def arrived(self, call: int, data: bytes | None, now: float) -> None:
+        """The result of a request."""
+        self._pulling.pop(call, None)
+        if (on_answer := self._calls.pop(call, None)) is not None:
+            on_answer(data, now)
+
+    def broke(self, peer: str, now: float) -> None:
+        """The link to `peer` broke: its pulls fail."""
+        for call in [call for call, other in self._pulling.items() if other == peer]:
+            self.arrived(call, None, now)
+
+    def outbox(self) -> list[Action]:
+        """The actions to carry out."""
+        out, self._out = self._out, []
+        return out

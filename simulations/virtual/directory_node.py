@@ -1,0 +1,431 @@
+"""A node with the directory's machines on the virtual network, and a minimal model of downloads.
+
+A download from upstream grows as fast as the upstream and the lines allow. Who receives from a peer asks it at each
+tick how much there is, and gets what the lines carry of that. A `Lie` makes a node misbehave.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, field
+from enum import Enum, auto
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, Protocol
+
+from p2pmods.protocol.directory.actions import Ask, Refuse, Reply, Tell
+from p2pmods.protocol.directory.adverts import Advertiser
+from p2pmods.protocol.directory.bans import EXCLUDED_FOR, Strikes
+from p2pmods.protocol.directory.claim_states import ClaimState
+from p2pmods.protocol.directory.claimant import Claimant, FetchFrom, GoUpstream, Relay, Settle
+from p2pmods.protocol.directory.home import LeaseHome
+from p2pmods.protocol.directory.home_query import ClaimContext, ColdStart, WantedZip
+from p2pmods.protocol.directory.lease import ADVANCING
+from p2pmods.protocol.directory.messages import (
+    LARGE,
+    Advert,
+    Advertised,
+    BeingFetched,
+    Claim,
+    Holding,
+    Release,
+    Renew,
+    Stop,
+    Wait,
+)
+from p2pmods.protocol.directory.providers import ProviderRecords
+from p2pmods.protocol.directory.rendezvous import Rendezvous, View
+from p2pmods.protocol.directory.slow_peer import PatienceLimits, ReceiveRate
+from p2pmods.protocol.transfer.messages import PIECE
+from p2pmods.protocol.wire.codec import decode
+from simulations.virtual.bandwidth import TICK, Line, UpstreamFetch, next_tick
+from simulations.virtual.directory_links import PULL, STALLED, RoomLinks
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+    from random import Random
+
+    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
+    from p2pmods.protocol.directory.claimant import ClaimAction
+    from p2pmods.protocol.directory.limits import DirectoryLimits
+    from p2pmods.protocol.directory.messages import Ability
+    from simulations.virtual.network import Network
+    from simulations.virtual.program import Action, Address
+
+_ROUNDING: Final = 1e-6  # seconds by which a timer may fire too early on a clock with an offset
+
+
+class Lie(Enum):
+    """How a node misbehaves."""
+
+    ALWAYS_WAIT = auto()  # as a home: always names a random node as the fetcher
+    DEAF = auto()  # as a home: does not answer
+    SENDS_NOTHING = auto()  # as a fetcher: renews its lease, and sends no byte
+    PROMISES = auto()  # as a fetcher: says that it makes progress, whatever it has and gives
+    FORGES = auto()  # as a giver: sends other bytes
+
+
+@dataclass(slots=True)
+class RoomMember:
+    """What a node keeps when it restarts."""
+
+    key: Ed25519PrivateKey
+    id: str
+    record: bytes
+    ability: Ability
+    lie: Lie | None = None
+    answers: Callable[[], object] | None = None  # as a home, to every claim
+    download: Line = field(default_factory=Line)  # from upstream
+    upload: Line = field(default_factory=Line)  # to peers
+
+
+class Room(Protocol):
+    """What a node needs to know of its room; see `VirtualRoom`."""
+
+    network: Network
+    limits: DirectoryLimits
+    patience: PatienceLimits
+    cold: bool
+    size: int
+    first_byte: float
+    only_whole: bool
+    upstream_takes: float
+    link_breaks_after: float
+    uplink: Line
+    lan: Line
+    silent_until: float
+    refuses_until: float
+
+    def key_of(self, module: str) -> bytes: ...
+    def seen_by(self, node: str) -> frozenset[str]: ...
+    def random_id(self) -> str: ...
+    def is_up(self, name: str) -> bool: ...
+    def member(self, name: str) -> RoomMember: ...
+
+
+@dataclass(slots=True)
+class RoomDownload:
+    """One claim of a node, and its download: `source` is a fetcher, a list of holders, or None for upstream."""
+
+    claimant: Claimant
+    began: float
+    got: int = 0  # bytes of the zip
+    carried: float = 0.0  # bytes that the present source has sent
+    seen: int = 0  # those of them that count: of a large zip whole pieces
+    received: int = 0  # bytes that all sources have sent
+    last: float = -math.inf  # when bytes last came
+    source: BeingFetched | list[str] | None = None
+    pull_at: float = math.inf
+    fetch: UpstreamFetch | None = None
+    copies: int = 0  # downloads from upstream that were begun
+    sent: float = 0.0  # what upstream sent for these until they ended, in zips
+    ended: float = math.inf
+
+
+class RoomNode:
+    """The program of one member, started at `now`."""
+
+    def __init__(self, room: Room, member: RoomMember, now: float, rng: Random) -> None:
+        self.member = member
+        self.downloads: dict[bytes, RoomDownload] = {}
+        self.rendezvous = Rendezvous(room.seen_by(member.id))
+        self.providers = ProviderRecords(rng, room.limits)
+        receive_rate = ReceiveRate(room.patience)
+        self.home = LeaseHome(
+            member.id,
+            member.key,
+            self.rendezvous,
+            self.providers,
+            rng,
+            room.key_of,
+            receive_rate.is_line_slow,
+            Strikes(seconds=EXCLUDED_FOR),
+            room.limits,
+        )
+        self.advertiser = Advertiser(rng.randbytes(8), member.record, self.rendezvous, room.limits)
+        self.strikes = Strikes(member.id)
+        self.cold_start = ColdStart(started=now, may_meet=room.cold, limits=room.limits)
+        self.context = ClaimContext(
+            member.id, self.rendezvous, self.strikes, Strikes(member.id), receive_rate, self.cold_start, lambda _: 0.0
+        )
+        self._room = room
+        self._rng = rng
+        self._links = RoomLinks(member.id, self._handle_request, self._handle_notice)
+
+    # For tests.
+
+    def want(self, module: str, *, now: float) -> None:
+        """Claim the zip of `module`."""
+        key = self._room.key_of(module)
+        wanted = WantedZip(key, module, self.member.ability, self.member.record)
+        download = self.downloads[key] = RoomDownload(Claimant(wanted, self.context, now=now), now)
+        self._pursue(key, download.claimant.handle_timer(now=now), now)
+
+    def see(self, directors: Iterable[str], *, now: float) -> None:
+        """The membership reports the directors."""
+        for _ in frozenset(directors) - self.rendezvous.directors:
+            self.cold_start.newcomer(now=now)
+        self.rendezvous.see(View(frozenset(directors)))
+        self.advertiser.directors_changed()
+        self._advertise(now)
+
+    def leave(self, *, now: float) -> None:
+        """The node shuts down."""
+        for key, download in self.downloads.items():
+            self._pursue(key, download.claimant.leave(), now)
+
+    def send(self, node: str, message: object, *, now: float) -> None:
+        """Send a claim, an advert or a notice that no machine of this node made."""
+        if isinstance(message, Claim | Advert):
+            self._links.ask(Ask(0, node, message, 1.0), lambda _answer, _now: None, now)
+        else:
+            self._links.tell(node, message, now)
+
+    def link_broke(self, peer: str, *, now: float) -> None:
+        """The link to `peer` broke: downloads from it fail."""
+        self._links.broke(peer, now)
+
+    def end_upstream(self, download: RoomDownload, now: float) -> None:
+        """End the download from upstream, if there is one, and count what was sent."""
+        download.sent += self._fetched(download.fetch, now) / self._room.size
+        download.fetch = None
+
+    # Program.
+
+    def receive_datagram(self, data: bytes, sender: Address, *, now: float) -> None:
+        raise NotImplementedError("the directory uses only links")
+
+    def receive_request(self, peer: str, data: bytes, call: int, *, now: float) -> None:
+        if data.startswith(PULL):
+            self._links.give(call, self._give(data[1:], now))
+        else:
+            self._handle_request(peer, decode(data), call, now)
+
+    def receive_answer(self, call: int, data: bytes | None, *, now: float) -> None:
+        self._links.arrived(call, data, now)
+
+    def receive_notice(self, peer: str, data: bytes, *, now: float) -> None:
+        self._handle_notice(peer, decode(data), now)
+
+    def handle_timer(self, *, now: float) -> None:
+        now += _ROUNDING
+        self._links.handle_timer(now)
+        self._manage(self.home.handle_timer(now=now), now)
+        for key, download in self.downloads.items():
+            if download.fetch is not None and now >= download.fetch.next_tick:
+                self._fetch_on(key, download.fetch, now)
+            self._pursue(key, download.claimant.handle_timer(now=now), now)
+            if now >= download.pull_at:
+                self._pull(key, download, now)
+        self._advertise(now)
+
+    def next_timer(self) -> float:
+        now = self._room.network.clock(self.member.id)
+        times = [self.home.next_timer(), self.advertiser.next_timer(), self._links.next_timer()]
+        for download in self.downloads.values():
+            times.append(min(download.pull_at, download.claimant.next_timer(now=now)))
+            times.append(download.fetch.next_tick if download.fetch else math.inf)
+        return min(times)
+
+    def outbox(self, *, now: float) -> list[Action]:
+        return self._links.outbox()
+
+    def wake(self, *, now: float) -> None:
+        self._manage(self.home.wake(), now)
+        for key, download in self.downloads.items():
+            self._pursue(key, download.claimant.wake(now=now), now)
+
+    # The home.
+
+    def _handle_request(self, peer: str, message: object, call: int, now: float) -> None:
+        if self.member.lie is Lie.DEAF:
+            return
+        match message:
+            case Claim() if self.member.lie is Lie.ALWAYS_WAIT:
+                growing = BeingFetched(self._room.random_id(), self._rng.randbytes(16), 0)
+                self._links.reply(call, Wait(growing, False, None), now)
+            case Claim() if self.member.answers is not None:
+                self._links.reply(call, self.member.answers(), now)
+            case Claim():
+                self._manage(self.home.claim(call, peer, message, now=now), now)
+            case Advert():
+                self._links.reply(call, self.providers.intake.receive(peer, message, now=now), now)
+
+    def _handle_notice(self, peer: str, message: object, now: float) -> None:
+        match message:
+            case Renew():
+                self._manage(self.home.renew(peer, message, now=now), now)
+            case Release():
+                self._manage(self.home.release(peer, message, now=now), now)
+            case Stop(key) if key in self.downloads:
+                actions = self.downloads[key].claimant.stopped(peer, message, now=now)
+                self._pursue(key, actions, now)
+
+    def _manage(self, actions: Iterable[Ask | Tell | Reply | Refuse], now: float) -> None:
+        for action in actions:
+            match action:
+                case Reply(call, message):
+                    self._links.reply(call, message, now)
+                case Refuse(call, _):
+                    self._links.reply(call, None, now)
+                case Tell(node, message):
+                    self._links.tell(node, message, now)
+                case Ask():
+                    self._ask(action, self._home_callback(action.ask), now)
+
+    def _home_callback(self, ask: int) -> Callable[[Any, float], None]:
+        return lambda answer, now: self._manage(self.home.answered(ask, answer, now=now), now)
+
+    # The claims.
+
+    def _pursue(self, key: bytes, actions: Iterable[ClaimAction], now: float) -> None:
+        download = self.downloads[key]
+        for action in actions:
+            match action:
+                case Ask():
+                    self._ask(action, self._claimant_callback(key, action.ask), now)
+                case Tell(node, message):
+                    self._tell(node, message, now)
+                case Relay(growing):
+                    self.end_upstream(download, now)
+                    download.source, download.pull_at = growing, now
+                    download.carried = download.seen = 0
+                case FetchFrom(holders):
+                    download.source, download.pull_at = self._chosen([holder.node for holder in holders], now), now
+                    download.carried = download.seen = 0
+                case Settle():
+                    download.source, download.pull_at = None, math.inf
+                case GoUpstream():
+                    self.end_upstream(download, now)
+                    download.source, download.pull_at = None, math.inf
+                    download.fetch = UpstreamFetch(self._room.size, now, now)
+                    download.copies += 1
+                    self._fetch_on(key, download.fetch, now)
+
+    def _claimant_callback(self, key: bytes, ask: int) -> Callable[[Any, float], None]:
+        def on_answer(answer: Any, now: float) -> None:
+            claimant = self.downloads[key].claimant
+            actions = claimant.answered(ask, answer, now=now) if answer else claimant.unanswered(ask, now=now)
+            self._pursue(key, actions, now)
+
+        return on_answer
+
+    def _pull(self, key: bytes, download: RoomDownload, now: float) -> None:
+        download.pull_at = math.inf
+        source = download.source
+        if source is None:
+            return
+        peer = source.fetcher if isinstance(source, BeingFetched) else source[0]
+
+        patience = STALLED if self._room.is_up(peer) else self._room.link_breaks_after
+        self._links.pull(peer, key, partial(self._pulled, key, source, peer), patience)
+
+    def _pulled(self, key: bytes, source: object, peer: str, data: bytes | None, now: float) -> None:
+        download = self.downloads[key]
+        if download.source != source or download.ended < math.inf:
+            return
+        if data is None:
+            self._source_failed(key, now)
+            return
+        has = self._carry(key, peer, int.from_bytes(data, "big"))
+        if has > download.seen:  # bytes that were here already count like new ones
+            download.received, download.last = download.received + has - download.seen, now
+            download.claimant.received(has - download.seen, now=now)
+            download.seen, download.got = has, max(download.got, has)
+        if download.got >= self._room.size:
+            self._arrived(key, download, now)
+        else:
+            download.pull_at = next_tick(now)
+
+    def _chosen(self, holders: list[str], now: float) -> list[str]:
+        """The providers that are asked."""
+        return holders
+
+    def _source_failed(self, key: bytes, now: float) -> None:
+        self._pursue(key, self.downloads[key].claimant.lost(now=now), now)
+
+    def _lines_from(self, peer: str | None) -> Iterable[Line]:
+        """What carries bytes from `peer` to this node, besides the peer's upload; None for the upstream."""
+        return (self._room.uplink, self.member.download) if peer is None else (self._room.lan,)
+
+    def _carry(self, key: bytes, peer: str, offered: int) -> int:
+        """How many of the bytes that `peer` offers are here after one more tick."""
+        room, download = self._room, self.downloads[key]
+        is_in_pieces = offered >= LARGE
+        if offered > download.carried:
+            transfer, now = (key, self.member.id), room.network.now
+            upload = room.member(peer).upload.share(key if is_in_pieces else transfer, now)  # pieces are passed on
+            rate = min(upload, *(line.share(transfer, now) for line in self._lines_from(peer)))
+            download.carried = min(download.carried + TICK * rate, offered)
+        has = int(download.carried)
+        return has - has % PIECE if is_in_pieces and has < room.size else has
+
+    def _give(self, key: bytes, now: float) -> bytes | None:
+        """How many bytes of `key` this node can send, or None."""
+        if (download := self.downloads.get(key)) is None:
+            return None
+        has = download.got if download.fetch is None else self._fetched(download.fetch, now)
+        if self.member.lie is Lie.SENDS_NOTHING or (self._room.only_whole and has < self._room.size):
+            has = 0
+        return has.to_bytes(8, "big")
+
+    def _fetch_on(self, key: bytes, fetch: UpstreamFetch, now: float) -> None:
+        """A tick of the download from upstream. The claim hears of it as from an `IncomingFile`."""
+        room, download, has = self._room, self.downloads[key], self._fetched(fetch, now)
+        if has >= room.size:
+            self._arrived(key, download, now)
+            return
+        time, transfer = room.network.now, (key, self.member.id)
+        if time < max(room.silent_until, room.refuses_until):
+            fetch.tick(0.0, now)
+        else:
+            shares = [line.share(transfer, time) for line in self._lines_from(None)]
+            fetch.tick(min(room.size / room.upstream_takes, *shares), now)
+        shown = 0 if room.only_whole else has
+        if time < room.refuses_until or self.member.lie is Lie.PROMISES:
+            download.claimant.progress(has, shown, math.inf, now=now)
+        elif has > fetch.reported:
+            download.claimant.progress(has, shown, ADVANCING * room.only_whole, now=now)
+        fetch.reported = has
+
+    def _fetched(self, fetch: UpstreamFetch | None, now: float) -> int:
+        return 0 if fetch is None or now < fetch.since + self._room.first_byte else fetch.has(now)
+
+    def _arrived(self, key: bytes, download: RoomDownload, now: float) -> None:
+        self.end_upstream(download, now)
+        download.ended, download.got, download.pull_at = now, self._room.size, math.inf
+        holding = Holding(key, key * 2, self._room.size)
+        self._pursue(key, download.claimant.finished(holding), now)
+        self.advertiser.hold(holding)
+
+    # The links.
+
+    def _ask(self, ask: Ask, on_answer: Callable[[Any, float], None], now: float) -> None:
+        self._links.ask(ask, on_answer, now)
+
+    def _tell(self, node: str, message: object, now: float) -> None:
+        self._links.tell(node, message, now)
+
+    def _advertise(self, now: float) -> None:
+        for ask in self.advertiser.due(now=now):
+            self._ask(ask, self._advertiser_callback(ask.ask), now)
+
+    def _advertiser_callback(self, ask: int) -> Callable[[Any, float], None]:
+        def on_answer(answer: Any, now: float) -> None:
+            if isinstance(answer, Advertised):
+                self.advertiser.answered(ask, answer, now=now)
+            else:
+                self.advertiser.unanswered(ask, now=now)
+
+        return on_answer
+
+    @property
+    def fetching(self) -> set[bytes]:
+        """The keys that it fetches under a lease."""
+        return {key for key, d in self.downloads.items() if d.claimant.state is ClaimState.FETCHING}
+
+    @property
+    def is_asking_again(self) -> bool:
+        """Whether it has a source and asks a home about it."""
+        claims = [download.claimant for download in self.downloads.values()]
+        return any(claim.state is ClaimState.RECEIVING and claim.is_asking for claim in claims)

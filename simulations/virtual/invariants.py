@@ -1,0 +1,91 @@
+"""What must hold in a crowd. An event changes one node, and that node is checked after it."""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING, Protocol
+
+from p2pmods.protocol.directory.claim_states import UNDECIDED
+from p2pmods.protocol.directory.lease import UNTAKEN_LIFE
+from p2pmods.protocol.membership.table import MAX_MEMBERS
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sized
+
+    from p2pmods.mesh.limits import MeshLimits
+    from p2pmods.protocol.directory.messages import Terms
+    from p2pmods.protocol.directory.providers import ProviderRecords
+    from p2pmods.protocol.roles.machine import Roles
+    from simulations.virtual.directory_node import RoomDownload, RoomMember
+    from simulations.virtual.network import Network
+    from simulations.virtual.zips import Zips
+
+
+class Broken(Exception):
+    """A promise."""
+
+
+class Checked(Protocol):
+    """A `MeshNode`."""
+
+    @property
+    def member(self) -> RoomMember: ...
+    @property
+    def links(self) -> Sized: ...
+    @property
+    def leaves(self) -> Sized: ...
+    @property
+    def roles(self) -> Roles: ...
+    @property
+    def providers(self) -> ProviderRecords: ...
+    @property
+    def downloads(self) -> Mapping[bytes, RoomDownload]: ...
+
+
+class Promises:
+    """Its methods raise Broken. `most_links` is what any node has had."""
+
+    def __init__(self, network: Network, zips: Zips, limits: MeshLimits) -> None:
+        self.most_links = 0
+        self._network = network
+        self._zips = zips
+        self._limits = limits
+        self._leases: dict[tuple[str, bytes], tuple[Terms, float]] = {}  # the last that each home granted, and when
+
+    def check(self, node: Checked, now: float) -> None:
+        """No table is beyond its cap, and no request beyond its deadline."""
+        limits = self._limits
+        self.most_links = max(self.most_links, len(node.links))
+        for table, size, cap in (
+            ("links", len(node.links), limits.links.links),
+            ("directors", len(node.roles.directors), MAX_MEMBERS + 1),
+            ("keys", len(node.providers.table), limits.directory.keys),
+            ("keys of leaves", len(node.leaves), limits.directory.keys_of_leaves),
+            ("records", len(node.providers.book), limits.directory.nodes),
+        ):
+            if size > cap:
+                self.fail(node.member.id, f"has {size} {table}, more than {cap}")
+        for download in node.downloads.values():
+            waited, patience = now - max(download.began, download.last), limits.patience
+            is_overdue = now > download.claimant.deadline + 1 or waited > patience.claim + patience.believed
+            if is_overdue and download.claimant.state in UNDECIDED:
+                self.fail(node.member.id, f"has waited {waited:.0f} s for a byte, and does not go upstream")
+
+    def served(self, node: str, key: bytes, content: bytes) -> None:
+        """Nothing unverified is served."""
+        if content != self._zips.content(key):
+            self.fail(node, "serves a forged zip")
+
+    def granted(self, key: bytes, terms: Terms) -> None:
+        """A home grants no second lease while the first has not had its time, and nobody has spoken against it."""
+        last, at = self._leases.get((terms.home, key), (terms, -math.inf))
+        if last.token != terms.token and self._network.now < at + UNTAKEN_LIFE / 2:
+            self.fail(terms.home, f"has granted one lease to both {last.fetcher[:8]} and {terms.fetcher[:8]}")
+        self._leases[terms.home, key] = terms, self._network.now
+
+    def lease_ends(self, home: str, key: bytes) -> None:
+        """The home has heard a release or a complaint."""
+        self._leases.pop((home, key), None)
+
+    def fail(self, node: str, what: str) -> None:
+        raise Broken(f"at {self._network.now:.3f} s the node {node[:8]} {what}")

@@ -1,0 +1,189 @@
+"""Any number of whole nodes on the virtual network: where they are, their multicast, and what they all see."""
+
+from __future__ import annotations
+
+import hashlib
+import math
+from collections import defaultdict
+from typing import TYPE_CHECKING, Final
+
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
+from p2pmods.mesh.limits import MeshLimits
+from p2pmods.protocol.directory.rendezvous import homes
+from p2pmods.protocol.identity.key import node_id
+from p2pmods.protocol.identity.records import MAINS, SEED, WIRED, Endpoint
+from p2pmods.protocol.roles.discovery_effort import Looking
+from simulations.virtual.bandwidth import Line
+from simulations.virtual.directory_cluster import ABLE
+from simulations.virtual.invariants import Promises
+from simulations.virtual.mesh_node import MeshNode
+from simulations.virtual.network import Network
+from simulations.virtual.topology import CABLE
+from simulations.virtual.zip_node import Machine
+from simulations.virtual.zips import Zips
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from simulations.virtual.topology import Place
+
+# Bytes on the wire. Around a message of a link: Ethernet, IP, TCP, TLS and the frame, and half of an ACK.
+AROUND_MESSAGE: Final = 66 + 22 + 9 + 33
+ETHERNET: Final = 14
+ANNOUNCEMENT: Final = 300  # also an answer or a goodbye; a new one is sent three times
+QUERY: Final = 80  # sent four times
+ANSWER_DELAY: Final = (0.02, 0.12)  # seconds, RFC 6762 section 6
+_SILENT: Final = Looking(announces=False, listens=False)
+
+
+class Crowd:
+    """`size` is that of every zip, in bytes."""
+
+    def __init__(
+        self, seed: int, *, size: int = 512 << 10, is_public: bool = False, limits: MeshLimits | None = None
+    ) -> None:
+        self.network = Network(seed)
+        self.network.between = lambda one, other: self._place(one).conditions_to(self._place(other, one))
+        self.mesh_limits = limits or MeshLimits()
+        self.limits, self.patience = self.mesh_limits.directory, self.mesh_limits.patience
+        self.is_public = is_public
+        self.machines: dict[str, Machine] = {}
+        self.at_endpoint: dict[tuple[str, int], str] = {}
+        self.zips = Zips(size)
+        self.key_of = self.zips.key_of
+        self.promises = Promises(self.network, self.zips, self.mesh_limits)
+        self.program = MeshNode
+        # See VirtualRoom.
+        self.size, self.first_byte, self.upstream_takes, self.link_breaks_after = size, 0.3, 0.4, 7.0
+        self.cold, self.only_whole = True, False
+        self.silent_until = self.refuses_until = 0.0
+        self.uplink = self.lan = Line()  # each place has its own
+        self._seed = seed
+        self._ids: list[str] = []
+
+    def add(
+        self, place: Place, *, peers: Iterable[Endpoint] = (), holds: Iterable[str] = (), is_seed: bool = False
+    ) -> Machine:
+        """A machine with these modules, switched off."""
+        number = len(self.machines) + 1
+        key = Ed25519PrivateKey.from_private_bytes(hashlib.sha256(b"%d %d" % (self._seed, number)).digest())
+        endpoint = Endpoint(f"10.{number >> 16}.{number >> 8 & 255}.{number & 255}", 7000)
+        flags = (WIRED | MAINS) * place.is_wired | SEED * is_seed
+        store = dict.fromkeys(map(self.key_of, holds), b"")
+        machine = Machine(
+            key, node_id(key), b"", ABLE, upload=Line(CABLE), endpoint=endpoint, flags=flags, place=place,
+            peers=tuple(peers), store=store,
+        )  # fmt: skip
+        self.machines[machine.id] = machine
+        self._ids.append(machine.id)
+        self.at_endpoint[endpoint.host, endpoint.port] = machine.id
+        self.network.add(
+            machine.id, lambda now, rng: self.program(self, machine, now, rng), (endpoint.host, 7000), at_once=False
+        )
+        if place.is_isolated:
+            self.network.reach.isolate(machine.id)
+        return machine
+
+    def member(self, name: str) -> Machine:
+        return self.machines[name]
+
+    def node(self, name: str) -> MeshNode:
+        program = self.network.nodes[name].program
+        assert isinstance(program, MeshNode)
+        return program
+
+    def is_up(self, name: str) -> bool:
+        """Whether it runs, and is awake."""
+        node = self.network.nodes.get(name)
+        return node is not None and node.is_up and node.frozen_until < math.inf
+
+    def up(self) -> list[str]:
+        return list(filter(self.is_up, self._ids))
+
+    def seen_by(self, node: str) -> frozenset[str]:
+        """A node starts alone."""
+        return frozenset()
+
+    def random_id(self) -> str:
+        return self.network.rng.choice(self._ids)
+
+    def groups(self) -> list[list[str]]:
+        """The running nodes, by who reaches whom."""
+        found = defaultdict(list)
+        for name in self.up():
+            found[self.network.reach.group_of(name)].append(name)
+        return list(found.values())
+
+    def sent(self, name: str) -> int:
+        """The bytes that a machine has put on the wire, but for zips."""
+        traffic = self.network.nodes[name].traffic
+        over_links = traffic.link_bytes_out + AROUND_MESSAGE * traffic.link_messages_out
+        return over_links + traffic.datagram_bytes_out + ETHERNET * traffic.datagrams_out
+
+    def is_known(self, name: str) -> bool:
+        """Whether each file of this node is named at all its homes that run and are honest."""
+        directors = self.node(name).roles.view.directors
+        if not (running := [node for node in sorted(directors) if self.is_up(node)]):
+            return False
+        directors = self.node(running[0]).roles.view.directors
+        heeding = {node for node in directors if self.is_up(node) and self.machines[node].lie is None}
+        return bool(heeding) and all(
+            any(one.node == name for one in self.node(home).providers.table.holders(key, None, now=0))
+            for key in self.machines[name].store
+            for home in homes(key, directors)
+            if home in heeding
+        )
+
+    # What happens to the nodes.
+
+    def want(self, name: str, module: str) -> None:
+        self.network.touch(name, lambda _, now: self.node(name).want(module, now=now))
+
+    def stop(self, name: str) -> None:
+        """It says goodbye."""
+        self.network.touch(name, lambda _, now: self.node(name).leave(now=now))
+        self.kill(name)
+
+    def kill(self, name: str) -> None:
+        self.multicast(self.machines[name], _SILENT, _SILENT)
+        self.network.crash(name)
+
+    def sleep(self, name: str, seconds: float) -> None:
+        self.multicast(self.machines[name], _SILENT, _SILENT)
+        self.network.sleep(name, seconds)
+
+    def multicast(self, machine: Machine, before: Looking, looking: Looking) -> None:
+        """The node's multicast DNS changes. A new announcement reaches all who listen, a query all who announce."""
+        site, own = machine.place.site, machine.id
+        for table, is_in in ((site.announcing, looking.announces), (site.listening, looking.listens)):
+            table.pop(own, None)
+            if is_in and not machine.place.is_isolated:
+                table[own] = None
+        if looking.announces != before.announces:
+            self._count(own, ANNOUNCEMENT * (3 if looking.announces else 1))
+            for listener in list(site.listening) if looking.announces else ():
+                self._hint(listener, own)
+        if looking.listens and not before.listens:
+            self._count(own, 4 * QUERY)
+            for announcer in list(site.announcing):
+                if self._hint(own, announcer):
+                    self._count(announcer, ANNOUNCEMENT)
+
+    def _hint(self, listener: str, announcer: str) -> bool:
+        network = self.network
+        if listener == announcer or not network.reach.by_datagram(announcer, listener):
+            return False
+
+        def arrive() -> None:
+            network.touch(listener, lambda _, now: self.node(listener).hint(announcer, now=now))
+
+        network.at(network.now + network.rng.uniform(*ANSWER_DELAY), arrive)
+        return True
+
+    def _count(self, name: str, size: int) -> None:
+        self.network.nodes[name].traffic.datagram_bytes_out += size
+
+    def _place(self, name: str, otherwise: str = "") -> Place:
+        """A made-up node is nowhere: what is sent to it is lost on the sender's own network."""
+        return self.machines[name if name in self.machines else otherwise].place

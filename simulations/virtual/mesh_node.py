@@ -1,0 +1,276 @@
+"""A whole node on the virtual network: it finds others, takes its role and keeps its links.
+
+The machines and their wiring are the product's. How it gets zips is in `zipnode.py`.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+from p2pmods.config.values import Address
+from p2pmods.mesh.coordinator import Wiring
+from p2pmods.mesh.discovery.candidates import AddressSource, Candidates
+from p2pmods.protocol.directory.actions import Ask
+from p2pmods.protocol.directory.home_query import LINK_UP
+from p2pmods.protocol.directory.leaves import LeafHoldings
+from p2pmods.protocol.directory.messages import (
+    AdvertThrough,
+    Claim,
+    Grant,
+    Release,
+)
+from p2pmods.protocol.membership.actions import AskByLink, MeetByLink, ProbeByLink, TellByLink
+from p2pmods.protocol.membership.machine import Membership
+from p2pmods.protocol.membership.messages import Ack, BucketContents, Missing, Ping, TableDigests
+from p2pmods.protocol.roles.discovery_effort import Looking
+from p2pmods.protocol.roles.machine import Roles
+from p2pmods.protocol.roles.messages import DialBack, DialledBack, ListDirectors
+from p2pmods.protocol.wire.codec import decode
+from simulations.virtual.directory_links import PULL
+from simulations.virtual.program import SendDatagram
+from simulations.virtual.zip_node import Machine, World, ZipNode
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from random import Random
+
+    from p2pmods.mesh.discovery.candidates import DialAttempt
+    from p2pmods.protocol.membership import actions
+    from simulations.virtual import program
+
+DATAGRAM_KEY: Final = bytes(32)
+SWIM_TIME: Final = 1.0  # seconds, as the product's driver gives a request of the membership
+
+
+class MeshNode(ZipNode):
+    """The program of one machine, started at `now`."""
+
+    def __init__(self, world: World, machine: Machine, now: float, rng: Random) -> None:
+        super().__init__(world, machine, now, rng)
+        limits = world.mesh_limits
+        self.membership = Membership(
+            machine.key, DATAGRAM_KEY, rng, now=now, hearsay_only=world.is_public, seats=limits.seats
+        )
+        book = self.providers.book
+        self.roles = Roles(machine.id, machine.endpoint.port, self.membership, rng, self.links.linked, book.hear)
+        self.leaves = LeafHoldings(self.advertiser, book, rng, limits.directory)
+        self._wiring = Wiring(
+            self.roles, self.links, self.context, self.home, self.providers, self.advertiser, self.leaves
+        )
+        self.candidates = Candidates(machine.id, is_member=self._wiring.needs_no_dial, entropy=rng)
+        self._attempts: dict[str, list[DialAttempt]] = {}
+        self._dial_at = now
+        self._dial_backs: dict[str, int] = {}  # their calls
+        self._is_stirred = True  # the role or the links may have changed
+        for key in machine.store:
+            self.advertiser.hold(world.zips.holding(key))
+        self._move(now)
+
+    def hint(self, node: str, *, now: float) -> None:
+        """Multicast DNS names it."""
+        endpoint = self._world.member(node).endpoint
+        self.candidates.add(Address(endpoint.host, endpoint.port), AddressSource.MDNS, node, now=now)
+        self._wiring.hinted(node)
+        self._dial_at, self._is_stirred = now, True
+
+    def leave(self, *, now: float) -> None:
+        super().leave(now=now)
+        self.membership.leave(now=now)
+        for link in self.links:
+            link.end("this node stops")
+
+    # Program.
+
+    def receive_datagram(self, data: bytes, sender: program.Address, *, now: float) -> None:
+        self.membership.receive_datagram(data, sender, now=now)
+
+    def receive_request(self, peer: str, data: bytes, call: int, *, now: float) -> None:
+        if not self.connections.is_request(peer, data, call, now):
+            return
+        if self.pieces.streams.take_request(peer, data, call, now):
+            return
+        if data.startswith(PULL):
+            self._links.give(call, self._give_to(peer, data[1:], now))
+        else:
+            self._handle_request(peer, decode(data), call, now)
+
+    def receive_answer(self, call: int, data: bytes | None, *, now: float) -> None:
+        if self.connections.is_answer(call, data, now):
+            super().receive_answer(call, data, now=now)
+
+    def receive_notice(self, peer: str, data: bytes, *, now: float) -> None:
+        if self.connections.is_notice(peer, data, now) and not self.pieces.streams.take_notice(peer, data, now):
+            super().receive_notice(peer, data, now=now)
+
+    def handle_timer(self, *, now: float) -> None:
+        super().handle_timer(now=now)
+        self.membership.handle_timer(now=now)
+        self.providers.table.handle_timer(now=now)
+        if now >= self.roles.next_timer():
+            self.roles.handle_timer(now=now)
+            self._is_stirred = True
+        if now >= self.connections.next_tick:
+            self.connections.tick(now)
+        if now >= self._dial_at:
+            self._dial(now)
+
+    def next_timer(self) -> float:
+        machines = self.membership, self.roles, self.providers.table, self.pieces
+        return min(
+            super().next_timer(), self.connections.next_tick, self._dial_at, *(m.next_timer() for m in machines)
+        )
+
+    def outbox(self, *, now: float) -> list[program.Action]:
+        while self._settle(now):
+            pass
+        self._world.promises.check(self, now)
+        datagrams = self.membership.datagrams_to_send(now=now)
+        return [*self.connections.outbox(), *(SendDatagram(one.data, one.to) for one in datagrams)]
+
+    def wake(self, *, now: float) -> None:
+        """Its claims ask nobody before they have begun anew: the product's driver sends a question only later."""
+        self._manage(self.home.wake(), now)
+        self.membership.wake(now=now)
+        self.cold_start.moved(now=now, was_alone=False)
+        for key, download in self.downloads.items():
+            actions = [*download.claimant.wake(now=now), *download.claimant.moved(now=now)]
+            self._pursue(key, [action for action in actions if not isinstance(action, Ask)], now)
+        for link in self.links:
+            link.end("the network changed")
+        for strikes in (self.strikes, self.context.givers):
+            strikes.pardon_all(now=now)
+        self._move(now)
+
+    # As the product's drivers.
+
+    def _move(self, now: float) -> None:
+        machine = self.member
+        self._wiring.moved((machine.endpoint,), machine.flags, now=now)
+        self.candidates.move(frozenset(), lambda _host: True, now=now)
+        for peer in machine.peers:
+            self.candidates.add(Address(peer.host, peer.port), AddressSource.CONFIGURED, None, now=now)
+        self.looking, self._is_stirred = Looking(announces=False, listens=False), True
+
+    def _settle(self, now: float) -> bool:
+        """Let each machine hear what the others did. Whether there may be more."""
+        connections, has_pieces = self.connections, self.pieces.settle(now)
+        connections.send(self._links.outbox(), now)
+        changes, failed = connections.changes, connections.failed
+        connections.changes, connections.failed = [], []
+        for peer, is_linked in changes:
+            (self._linked if is_linked else self._unlinked)(peer, now)
+        for call in failed:
+            self._links.arrived(call, None, now)
+        if events := self.membership.events():
+            self._wiring.heard(events, now=now)
+        for action in (actions := self.membership.actions()):
+            self._act(action, now)
+        if is_stirred := bool(self._is_stirred or changes or events):
+            self._follow_role(now)
+        return bool(is_stirred or failed or actions or has_pieces)
+
+    def _follow_role(self, now: float) -> None:
+        self._wiring.settle(now=now)
+        roles, looking, self._is_stirred = self.roles, self._wiring.looking, False
+        self.member.record = roles.record.raw
+        if looking != self.looking:
+            self._world.multicast(self.member, self.looking, looking)
+            self.looking, self.candidates.looking, self._dial_at = looking, looking, now
+        for ask in roles.asks():
+            self._links.ask(ask, self._role_callback(ask.ask), now)
+
+    def _role_callback(self, ask: int) -> Callable[[Any, float], None]:
+        def on_answer(answer: Any, now: float) -> None:
+            self.roles.answered(ask, answer, now=now)
+            self._is_stirred = True
+
+        return on_answer
+
+    def _act(self, action: actions.Action, now: float) -> None:
+        def on_answer(answer: Any, now: float) -> None:
+            match action, answer:
+                case ProbeByLink(node), Ack():
+                    self.membership.link_probe_succeeded(node, answer, now=now)
+                case AskByLink(node), BucketContents():
+                    self.membership.link_answered(node, answer, now=now)
+                case AskByLink(node), _:
+                    self.membership.link_failed(node, now=now)
+
+        match action:
+            case ProbeByLink(node, message) | AskByLink(node, message):
+                self._links.ask(Ask(0, node, message, SWIM_TIME), on_answer, now)
+            case TellByLink(node, missing):
+                self._links.tell(node, missing, now)
+            case MeetByLink(endpoint) if (endpoint.host, endpoint.port) in self._world.at_endpoint:
+                self.connections.dial(self._world.at_endpoint[endpoint.host, endpoint.port])
+
+    def _knows_address(self, node: str) -> bool:
+        return node in self.roles.directors or super()._knows_address(node)
+
+    def _dial(self, now: float) -> None:
+        while (attempt := self.candidates.next_attempt(now=now)) is not None:
+            node = self._world.at_endpoint[attempt.address.host, attempt.address.port]
+            self._attempts.setdefault(node, []).append(attempt)
+            self.connections.dial(node)
+        self._dial_at = self.candidates.next_time()
+
+    def _linked(self, peer: str, now: float) -> None:
+        for attempt in self._attempts.pop(peer, ()):
+            self.candidates.succeeded(attempt, peer, now=now)
+            self.roles.met(peer, now=now, was_sought=True)
+            self._dial_at = now
+        if peer in self._dial_backs:
+            self._links.reply(self._dial_backs.pop(peer), DialledBack(self._world.member(peer).endpoint), now)
+        for strikes in (self.strikes, self.context.givers):
+            strikes.pardon(peer, now=now)
+        self._wiring.linked(peer, now=now)
+
+    def _unlinked(self, peer: str, now: float) -> None:
+        for attempt in self._attempts.pop(peer, ()):
+            self.candidates.failed(attempt, now=now)
+            self._dial_at = now
+        if peer in self._dial_backs:
+            self._links.reply(self._dial_backs.pop(peer), DialledBack(None), now)
+        self.pieces.streams.unlinked(peer, now)
+        self._wiring.unlinked(peer, now=now)
+
+    def _handle_request(self, peer: str, message: object, call: int, now: float) -> None:
+        match message:
+            case Ping() | TableDigests():
+                self._links.reply(call, self.membership.receive_request(peer, message, now=now), now)
+            case ListDirectors():
+                self._links.reply(call, self.roles.answer(peer, message, now=now), now)
+                self._is_stirred |= message.record is not None
+            case DialBack():
+                self._dial_backs[peer] = call
+                self.connections.dial(peer)
+            case AdvertThrough():
+                answer = self.leaves.receive(peer, message, now=now) if self.roles.is_director else None
+                self._links.reply(call, answer, now)
+            case _:
+                if isinstance(message, Claim) and message.stalled is not None:
+                    self._world.promises.lease_ends(self.member.id, self._room.key_of(message.module))
+                super()._handle_request(peer, message, call, now)
+
+    def _handle_notice(self, peer: str, message: object, now: float) -> None:
+        if isinstance(message, Release):
+            self._world.promises.lease_ends(self.member.id, message.key)
+        if isinstance(message, Missing):
+            self.membership.receive_notice(peer, message, now=now)
+        else:
+            super()._handle_notice(peer, message, now)
+
+    def _tell(self, node: str, message: object, now: float) -> None:
+        self._is_stirred |= self._wiring.tells(message, now=now)
+        super()._tell(node, message, now)
+
+    def _ask(self, ask: Ask, on_answer: Callable[[Any, float], None], now: float) -> None:
+        """As `mesh/directory/forwarding.py`."""
+        via = self.rendezvous.via(ask.node, ask.ask) if isinstance(ask.message, Claim) else ask.node
+
+        def answered(answer: Any, now: float) -> None:
+            if isinstance(answer, Grant) and ask.message.claimant is None and self.member.lie is None:
+                self._world.promises.granted(self._room.key_of(ask.message.module), answer.terms)
+            on_answer(answer, now)
+
+        super()._ask(Ask(ask.ask, via, ask.message, ask.timeout + LINK_UP), answered, now)

@@ -1,0 +1,218 @@
+"""How a node of a crowd gets and gives zips: over the lines of its place, checked, and large ones in pieces."""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Protocol
+
+from p2pmods.errors import HashMismatch
+from p2pmods.protocol.directory.claimant import ClaimAction, FetchFrom, GoUpstream, Relay, Settle
+from p2pmods.protocol.directory.messages import (
+    LARGE,
+    BeingFetched,
+)
+from p2pmods.protocol.identity.records import open_record
+from p2pmods.protocol.transfer.messages import PIECE, ObjectName
+from simulations.virtual.connections import Connections
+from simulations.virtual.directory_node import Lie, Room, RoomDownload, RoomMember, RoomNode
+from simulations.virtual.pieces import Buffer, Pieces, Transfer
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+    from random import Random
+
+    from p2pmods.mesh.limits import MeshLimits
+    from p2pmods.protocol.identity.records import Endpoint, SignedRecord
+    from p2pmods.protocol.roles.discovery_effort import Looking
+    from simulations.virtual.bandwidth import Line, UpstreamFetch
+    from simulations.virtual.invariants import Promises
+    from simulations.virtual.topology import Place
+    from simulations.virtual.zips import Zips
+
+
+@dataclass(slots=True, kw_only=True)
+class Machine(RoomMember):
+    """`peers` is its setting. `store` has the zips that it keeps, by their keys."""
+
+    endpoint: Endpoint
+    flags: int
+    place: Place
+    peers: tuple[Endpoint, ...]
+    store: dict[bytes, bytes]
+
+
+class World(Room, Protocol):
+    """What a node needs to know of all; see `Crowd`."""
+
+    mesh_limits: MeshLimits
+    is_public: bool
+    zips: Zips
+    promises: Promises
+    at_endpoint: dict[tuple[str, int], str]
+
+    def member(self, name: str) -> Machine: ...
+    def multicast(self, machine: Machine, before: Looking, looking: Looking) -> None: ...
+    def node(self, name: str) -> ZipNode: ...
+
+
+class ZipNode(RoomNode):
+    """Small zips move as in `roomnode.py`, large ones as in `pieces.py`."""
+
+    member: Machine
+
+    def __init__(self, world: World, machine: Machine, now: float, rng: Random) -> None:
+        super().__init__(world, machine, now, rng)
+        self._world = world
+        self._limits = limits = world.mesh_limits
+        self.connections = Connections(machine.id, world.network, limits.links, self._knows_address)
+        self.links = self.connections.table
+        self.pieces = Pieces(self, self._links, world.size, limits.giving, limits.receiving)
+        self._transfers: dict[bytes, Transfer] = {}
+        self._buffers = defaultdict[bytes, Buffer](Buffer)
+
+    def _knows_address(self, node: str) -> bool:
+        return self.providers.book.record_of(node) is not None
+
+    # For its pieces.
+
+    def has_of(self, name: ObjectName, now: float) -> int | None:
+        key = self._room.key_of(str(name.module))
+        if key in self.member.store:
+            return self._room.size
+        download = self.downloads.get(key)
+        lease = None if download is None or download.fetch is None else download.claimant.held_lease
+        if download is None or lease is None or lease.terms.token != name.token:
+            return None
+        return min(self._fetched(download.fetch, now), self._room.size - 1)
+
+    def carry(self, peer: str, size: int, then: Callable[[float], None]) -> None:
+        network, own = self._world.network, self.member
+        lines = [own.upload, *self._world.member(peer).place.lines_from(own.place)]
+        passed = max(line.queue((own.id, peer), size, network.now) for line in lines)
+        network.at(passed, lambda: network.touch(own.id, lambda node, now: then(now) if node is self else None))
+
+    def know(self, record: SignedRecord) -> None:
+        self.providers.book.hear(record)
+
+    def strike(self, node: str, now: float) -> None:
+        for strikes in (self.strikes, self.context.givers):
+            strikes.strike(node, now=now, is_a_lie=True)
+
+    # Zips.
+
+    def _lines_from(self, peer: str | None) -> Iterable[Line]:
+        return self.member.place.lines_from(None if peer is None else self._world.member(peer).place)
+
+    def _pursue(self, key: bytes, actions: Iterable[ClaimAction], now: float) -> None:
+        for action in actions:
+            if isinstance(action, Relay | FetchFrom | Settle | GoUpstream) and key in self._transfers:
+                self._transfers.pop(key).give_up(now)
+            if isinstance(action, FetchFrom | Relay):
+                for raw in filter(None, action.records if isinstance(action, FetchFrom) else [action.record]):
+                    self.know(open_record(raw))
+            super()._pursue(key, [action], now)
+
+    def end_upstream(self, download: RoomDownload, now: float) -> None:
+        super().end_upstream(download, now)
+        self.pieces.fetched(now)
+
+    def _fetch_on(self, key: bytes, fetch: UpstreamFetch, now: float) -> None:
+        super()._fetch_on(key, fetch, now)
+        self.pieces.fetched(now)
+
+    def _gather(self, key: bytes, source: BeingFetched | list[str], now: float) -> None:
+        download, buffer, module = self.downloads[key], self._buffers[key], self._world.zips.module(key)
+        if isinstance(source, list):
+            name, givers = ObjectName(module.path, module.version, key * 2, None), source
+        else:
+            name, givers = ObjectName(module.path, module.version, None, source.token), [source.fetcher]
+
+        def received(count: int) -> None:
+            download.last = self._world.network.clock(self.member.id)
+            download.claimant.received(max(count, PIECE), now=download.last)
+
+        def on_end(responsible: str | None, now: float) -> None:
+            if responsible is None:
+                self._pursue(key, download.claimant.lost(now=now), now)
+            else:
+                self._check(key, responsible, now, is_forged=buffer.is_forged)
+
+        download.pull_at = math.inf
+        self._transfers[key] = Transfer(self.pieces, name, givers, buffer, received, on_end, self._rng, now)
+
+    def _pull(self, key: bytes, download: RoomDownload, now: float) -> None:
+        """Once bytes flow no message asks for more, as on a real link."""
+        source = download.source
+        if source is not None and self._room.size >= LARGE:
+            self._gather(key, source, now)
+            return
+        peer = "" if source is None else source[0] if isinstance(source, list) else source.fetcher
+        link = self.links.find(peer)
+        if link is None or not download.carried or not self.connections.reaches(peer):
+            super()._pull(key, download, now)
+            return
+        giver, there = self._world.node(peer), self._world.network.clock(peer)
+        link.used = link.heard = now
+        if (other := giver.links.find(self.member.id)) is not None:
+            other.used = other.heard = there
+        download.pull_at = math.inf
+        self._pulled(key, source, peer, giver._give_to(self.member.id, key, there), now)
+
+    def _carry(self, key: bytes, peer: str, offered: int) -> int:
+        """Zips go whole. Between two stations of one access point each byte is in its air twice."""
+        download, now = self.downloads[key], self._world.network.now
+        if offered > download.carried:
+            lines = [self._world.member(peer).upload, *self._lines_from(peer)]
+            users = [(key, self.member.id, number) for number in range(len(lines))]
+            size = min(
+                offered - download.carried, *(line.left(user, now) for line, user in zip(lines, users, strict=True))
+            )
+            for line in lines:
+                line.spend(size)
+            download.carried += size
+        return round(download.carried)
+
+    def _give_to(self, peer: str, key: bytes, now: float) -> bytes | None:
+        """Nothing while it gives enough already, which a node answers by BUSY."""
+        upload, store = self.member.upload, self.member.store
+        if upload.users(self._world.network.now) >= self._limits.giving.files and not upload.is_used_by(
+            (key, peer, 0)
+        ):
+            return bytes(8)
+        if key in store and self.member.lie is not Lie.SENDS_NOTHING:
+            return self._room.size.to_bytes(8, "big")
+        return self._give(key, now)
+
+    def _source_failed(self, key: bytes, now: float) -> None:
+        """The next of the first few providers, as `mesh/transfer/receiver.py` asks them."""
+        download = self.downloads[key]
+        if isinstance(download.source, list) and len(download.source) > 1:
+            download.source, download.pull_at = download.source[1:], now
+        else:
+            super()._source_failed(key, now)
+
+    def _chosen(self, holders: list[str], now: float) -> list[str]:
+        trusted = [node for node in holders if not self.context.givers.has(node, now=now)]
+        trusted.sort(key=lambda node: self._world.member(node).place.site is not self.member.place.site)
+        return trusted if self._room.size >= LARGE else (trusted or holders)[: self._limits.receiving.holders]
+
+    def _arrived(self, key: bytes, download: RoomDownload, now: float) -> None:
+        source = download.source
+        giver = None if source is None else source[0] if isinstance(source, list) else source.fetcher
+        self._check(key, giver, now, is_forged=giver is not None and self._world.member(giver).lie is Lie.FORGES)
+
+    def _check(self, key: bytes, giver: str | None, now: float, *, is_forged: bool) -> None:
+        """A small zip stands for the bytes, and is checked as the product checks them."""
+        zips, download = self._world.zips, self.downloads[key]
+        try:
+            self.member.store[key] = zips.admitted(key, zips.content(key, is_forged=is_forged), giver)
+        except HashMismatch:
+            assert giver is not None
+            self.strike(giver, now)
+            download.got = 0
+            self._pursue(key, download.claimant.lost(now=now), now)
+        else:
+            self._world.promises.served(self.member.id, key, self.member.store[key])
+            super()._arrived(key, download, now)

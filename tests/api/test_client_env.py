@@ -1,0 +1,122 @@
+"""A command's environment over the control API: for its own private modules, and seen by nobody."""
+
+from __future__ import annotations
+
+import gc
+import json
+import os
+import subprocess
+import sys
+from typing import TYPE_CHECKING, Any
+
+import pytest
+import trio
+
+from p2pmods.api.limits import ApiLimits
+from p2pmods.api.sessions import Tokens
+from p2pmods.gomod.module import ModuleVersion
+from p2pmods.upstream.proxy.client_env import CommandShell
+from simulations.virtual.git_repos import GitHost
+from tests.scripts import need_git
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from tests.world import Client, World
+
+SECRET = ModuleVersion("github.com/corp/secret", "v1.0.0")
+LISTS = {"private": "github.com/corp", "no_proxy": "github.com/corp", "no_sumdb": "github.com/corp"}
+
+
+async def open_session(node: Client, environ: Any) -> str:
+    session = await node.control("POST", "sessions", {"private": [LISTS], "environ": environ})
+    assert session["patterns"] == ""
+    return str(session["token"])
+
+
+@pytest.mark.go
+async def test_a_command_with_access_does_not_get_the_refusal_of_another(world: World, tmp_path: Path) -> None:
+    need_git()
+    host = GitHost(tmp_path / "host")
+    host.commit(SECRET.path, {"go.mod": f"module {SECRET.path}\n"}, SECRET.version)
+    shell = {"PATH": os.environ["PATH"], "HOME": str(tmp_path), "TOKEN": "t0ken", **host.extra_env}
+    answers: dict[str, int] = {}
+
+    async def ask(node: Client, token: str, what: str) -> None:
+        answer = await node.get(f"/{token}/{SECRET.path}/@v/{what}")
+        answers[f"{token} {what}"] = answer.status_code
+
+    async with world.node() as node:
+        denied = await open_session(node, {**shell, "GIT_CONFIG_KEY_0": "url.file:///nowhere/.insteadOf"})
+        allowed = await open_session(node, shell)
+        async with trio.open_nursery() as nursery:
+            for token in (denied, allowed):
+                for what in ("list", "v1.0.0.mod"):
+                    nursery.start_soon(ask, node, token, what)
+        assert {answers[f"{allowed} {what}"] for what in ("list", "v1.0.0.mod")} == {200}
+        await ask(node, denied, "v1.0.0.mod")
+        assert answers[f"{denied} v1.0.0.mod"] == 200  # it is held now
+        told = [await node.status(), await node.control("GET", f"sessions/{allowed}"), await node.why(SECRET)]
+        assert "t0ken" not in json.dumps(told)
+    assert world.asked("secret") == 0
+
+
+@pytest.mark.parametrize("environ", [{"A": "x" * (10 << 20)}, {"A": "x\0"}, {"A=": "x"}, ["x"], "x"])
+async def test_an_environment_that_is_none_is_refused_in_one_line(world: World, environ: Any) -> None:
+    async with world.node() as node:
+        headers = {"Authorization": f"Bearer {node.secret}"}
+        answer = await node.http.post("/-/api/v1/sessions", json={"environ": environ}, headers=headers)
+        assert answer.status_code == 400
+        assert answer.text.startswith("environ ")
+        assert len(answer.text.splitlines()) == 1
+        await open_session(node, None)  # as a command of an earlier version
+
+
+@pytest.mark.limits(api=ApiLimits(look=0.02))
+async def test_the_environment_of_a_killed_command_is_forgotten(world: World) -> None:
+    body = {"private": [LISTS], "environ": {"TOKEN": "k1lled"}}
+    async with world.node() as node:
+        command = await trio.lowlevel.open_process(
+            [sys.executable, "-c", COMMAND, node.node.config.data], stdin=subprocess.PIPE, stdout=subprocess.PIPE
+        )
+        assert command.stdout is not None
+        await command.stdout.receive_some()
+        await node.control("POST", "sessions", {**body, "process": command.pid})
+        for _ in range(10):
+            await trio.sleep(0.02)
+            assert kept() == 1, "the command runs"
+        command.kill()
+        await command.wait()
+        with trio.fail_after(20):
+            while kept():  # noqa: ASYNC110 - no event tells it
+                await trio.sleep(0.02)
+
+
+COMMAND = """
+import pathlib, sys
+from p2pmods.store.datadir.node_leases import NodeLease
+lease = NodeLease(pathlib.Path(sys.argv[1]))
+print(flush=True)
+sys.stdin.read()
+"""
+
+
+def kept(token: str = "k1lled") -> int:
+    """How many shells with this TOKEN this process has in memory."""
+    gc.collect()
+    return sum(isinstance(one, CommandShell) and one.environ.get("TOKEN") == token for one in gc.get_objects())
+
+
+def test_of_a_command_without_a_lease_it_is_forgotten_after_an_hour_of_silence() -> None:
+    now = 0.0
+    tokens = Tokens(setup=lambda: None, api=None, monotonic=lambda: now, limits=ApiLimits())
+    session = tokens.open(None, "", shell=CommandShell({"TOKEN": "t0ken"}, lambda _: True))
+    now = ApiLimits().abandoned - 1
+    tokens.find(session.token)
+    now += ApiLimits().abandoned - 1
+    tokens.open(None, "")
+    assert session.shell is not None
+    now += 2
+    tokens.open(None, "")
+    assert session.shell is None
+    assert tokens.find(session.token), "what it started may go on"

@@ -1,0 +1,271 @@
+"""The node's page as the network sees it: its files are for everybody, what it shows only for a tab with a key."""
+
+from __future__ import annotations
+
+import json
+import os
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import pytest
+import trio
+
+from p2pmods.api.dashboard import FILES, PageKeys
+from p2pmods.api.limits import ApiLimits
+from p2pmods.control.reports import MAX_LISTED
+from p2pmods.control.running_node import ControlCommands
+from p2pmods.fetch import projects
+from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.store.limits import StoreLimits
+from p2pmods.trust.evidence import Source, SourceKind
+from p2pmods.upstream.limits import UpstreamLimits
+from tests.world import WIDGET
+
+if TYPE_CHECKING:
+    from tests.world import Client, World
+
+OTHER = ModuleVersion("example.org/other", "v1.0.0")
+THIRD = ModuleVersion("example.org/third", "v1.0.0")
+HASH = f"h1:{'A' * 43}="
+
+
+async def key_of(node: Client) -> str:
+    """The key that a tab gets for a new link."""
+    link = (await node.control("POST", "links", {}))["url"].partition("#")[2]
+    answer = await node.http.post("/-/api/v1/keys", json={"link": link})
+    assert answer.status_code == 200
+    return str(answer.json()["key"])
+
+
+async def read(node: Client, key: str, name: str, method: str = "GET") -> int:
+    answer = await node.http.request(method, f"/-/api/v1/{name}", headers={"Authorization": f"Bearer {key}"})
+    return answer.status_code
+
+
+async def test_who_types_the_address_is_told_how_to_open_the_page(world: World) -> None:
+    for settings in ({}, {"api_token": "long-enough-token"}):
+        async with world.node(**settings) as node:
+            answer = await node.get("/")
+            assert answer.status_code == 200
+            assert "p2pmods open" in answer.text
+            assert node.secret not in answer.text
+
+
+async def test_no_site_can_frame_the_page_or_run_code_in_it(world: World) -> None:
+    async with world.node() as node:
+        for path in FILES:
+            headers = (await node.get(path)).headers
+            policy = headers["content-security-policy"]
+            assert "default-src 'none'" in policy
+            assert "frame-ancestors 'none'" in policy
+            assert "unsafe" not in policy
+            assert headers["referrer-policy"] == "no-referrer"
+            assert headers["x-content-type-options"] == "nosniff"
+            assert headers["cross-origin-resource-policy"] == "same-origin"
+
+
+async def test_after_dns_rebinding_there_is_no_page(world: World) -> None:
+    async with world.node() as node:
+        for path in FILES:
+            assert (await node.get(path, Host="evil.example")).status_code == 421
+
+
+async def test_a_key_reads_what_the_page_shows_and_changes_nothing(world: World) -> None:
+    async with world.node() as node:
+        key = await key_of(node)
+        for name in ("live", "status", "projects", "held", "refused", "alarms", "config"):
+            assert await read(node, key, name) == 200
+            assert await read(node, "wrong", name) == 401
+        for method, name in (
+            ("POST", "status"),
+            ("POST", "stop"),
+            ("POST", "rm"),
+            ("POST", "links"),
+            ("GET", "sessions/x"),
+            ("GET", "swarms"),
+        ):
+            assert await read(node, key, name, method) == 401
+
+
+@pytest.mark.parametrize("headers", [{"Origin": "http://evil.example"}, {"Sec-Fetch-Site": "same-site"}])
+async def test_a_page_of_another_origin_gets_no_key(world: World, headers: dict[str, str]) -> None:
+    async with world.node() as node:
+        link = (await node.control("POST", "links", {}))["url"].partition("#")[2]
+        stolen = await node.http.post("/-/api/v1/keys", json={"link": link}, headers=headers)
+        assert stolen.status_code == 403
+        assert (await node.http.post("/-/api/v1/keys", json={"link": link})).status_code == 200
+
+
+@pytest.mark.skipif(not Path("/proc/net/tcp").exists(), reason="this system does not tell whose a connection is")
+@pytest.mark.posix("user ids")
+async def test_another_user_who_sees_the_link_gets_no_key(world: World) -> None:
+    async with world.node() as node:
+        for user, status in ((os.getuid() + 1, 401), (os.getuid(), 200)):
+            link = (await node.control("POST", "links", {"user": user}))["url"].partition("#")[2]
+            assert (await node.http.post("/-/api/v1/keys", json={"link": link})).status_code == status
+
+
+@pytest.mark.parametrize("body", [b"", b"[]", b'{"link": null}', b'{"link": "guessed"}'])
+async def test_nobody_gets_a_key_without_a_link(world: World, body: bytes) -> None:
+    async with world.node() as node:
+        assert (await node.http.post("/-/api/v1/keys", content=body)).status_code in (400, 401)
+
+
+def test_a_link_is_good_once_and_for_a_while() -> None:
+    now = 0.0
+    keys = PageKeys(lambda: now, ApiLimits())
+    first, second = keys.new_link(), keys.new_link()
+    key = keys.redeem(first)
+    assert key is not None
+    assert keys.is_valid(key)
+    assert not keys.is_valid("")
+    now = ApiLimits().link + 1
+    assert keys.redeem(second) is None
+    assert keys.redeem(first) is None
+    assert keys.is_valid(key), "an old link, found in a browser's history, does no harm"
+
+
+def test_whoever_was_quicker_with_a_link_loses_the_key() -> None:
+    keys = PageKeys(lambda: 0.0, ApiLimits())
+    link = keys.new_link()
+    stolen = keys.redeem(link)
+    assert stolen is not None
+    assert keys.redeem(link) is None
+    assert not keys.is_valid(stolen)
+    assert keys.redeem(link) is None
+
+
+def test_keys_do_not_pile_up() -> None:
+    keys = PageKeys(lambda: 0.0, ApiLimits())
+    given = [keys.redeem(keys.new_link()) or "" for _ in range(ApiLimits().page_keys + 1)]
+    assert [keys.is_valid(key) for key in given] == [False] + [True] * ApiLimits().page_keys
+
+
+@pytest.mark.parametrize(("just_now", "shown"), [(60, [f"{WIDGET}.zip"]), (0, [])])
+async def test_the_room_and_outside_are_told_apart(
+    world: World, only_asked: None, just_now: float, shown: list[str]
+) -> None:
+    world.publish()
+    world.limits = replace(world.limits, upstream=UpstreamLimits(just_now=just_now))
+    async with world.node() as node:
+        await node.file(WIDGET, "zip")
+        live = await node.control("GET", "live")
+    assert live["traffic"]["upstream"] == {"files": 1, "bytes": len(world.zips[WIDGET])}
+    assert live["traffic"]["peer"] == {"files": 0, "bytes": 0}
+    assert live["upstream"]["received"] >= len(world.zips[WIDGET])
+    assert live["upstream"]["fetching"] == shown
+
+
+async def test_what_moves_is_told_while_files_are_being_written(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def wait_written(_self: ControlCommands, _within: float) -> None:
+        await trio.sleep_forever()
+
+    monkeypatch.setattr(ControlCommands, "wait_written", wait_written)
+    async with world.node() as node:
+        with trio.fail_after(10):
+            await node.control("GET", "live")
+
+
+async def test_what_is_held_is_found_by_a_part_of_its_name(world: World) -> None:
+    for module in (WIDGET, OTHER):
+        world.publish(module)
+    async with world.node() as node:
+        for module in (WIDGET, OTHER):
+            await node.file(module, "mod")
+        await node.file(WIDGET, "zip")
+        await node.wait_proven()
+        everything = await node.control("GET", "held")
+        assert [one["module"] for one in everything["modules"]] == [WIDGET.path, OTHER.path]
+        found = await node.control("GET", "held?text=ACME/widget@v1")
+        size = len(world.zips[WIDGET])
+        expected = {"module": WIDGET.path, "version": WIDGET.version, "bytes": size, "proven": 1, "zip": 1}
+        assert found == {"count": 1, "modules": [expected]}
+        assert (await node.control("GET", "held?text=%25"))["count"] == 0
+        rows = node.node.store._core.rows
+        refused = ModuleVersion("example.org/refused", "v1.0.0")  # in go's module cache: it has no hash
+        (file,) = node.node.store.held(FileKey(WIDGET, FileKind.ZIP))
+        rows.put(replace(file, key=FileKey(refused, FileKind.ZIP), sha256="", in_module_cache=True))
+        assert (await node.control("GET", "held?text=refused"))["count"] == 0
+
+
+async def test_what_was_refused_or_removed_is_listed(world: World) -> None:
+    for module in (WIDGET, OTHER, THIRD):
+        world.publish(module)
+    async with world.node() as node:
+        for number in range(MAX_LISTED):
+            node.node.store.remove(ModuleVersion("example.org/old", f"v1.0.{number}"))
+        for module in (WIDGET, OTHER, THIRD):
+            await node.file(module, "zip")
+            await node.control("POST", "rm", {"modules": [str(module)]})
+        source = Source(SourceKind.UPSTREAM, "https://mirror.example", 1.0)
+        for reason in map(str, range(MAX_LISTED + 1)):
+            node.node.store.refuse(FileKey(OTHER, FileKind.ZIP), source, reason)
+        found = await node.control("GET", "refused")
+    assert [one["module"] for one in found["withdrawn"][:3]] == [THIRD.path, OTHER.path, WIDGET.path]
+    assert len(found["withdrawn"]) == MAX_LISTED
+    assert {one["state"] for one in found["withdrawn"]} == {"removed"}
+    assert [one["reason"] for one in found["refused"]] == list(map(str, range(MAX_LISTED, 0, -1)))
+
+
+async def test_the_settings_are_shown_without_their_secrets(world: World) -> None:
+    secret = "5a" * 32
+    settings = {"api_token": "long-enough-token", "swarm": f"office:{secret}"}
+    async with world.node(**settings) as node:
+        config = await node.control("GET", "config")
+    assert config["swarm"] == {"value": "office:(secret)", "origin": "flag --swarm"}
+    assert config["api_token"]["value"] == "(secret)"
+    assert secret not in json.dumps(config)
+
+
+def session(directory: Path, *modules: ModuleVersion) -> dict[str, Any]:
+    """What a `run` in this directory sends."""
+    sums = "".join(f"{m.path} {m.version} {HASH}\n{m.path} {m.version}/go.mod {HASH}\n" for m in modules)
+    return {"go_sum": sums, "project": str(directory), "selected": list(map(str, modules))}
+
+
+async def test_a_project_builds_offline_once_all_that_it_needs_is_here(world: World, tmp_path: Path) -> None:
+    world.publish()
+    shop = tmp_path / "shop"
+    shop.mkdir()
+    async with world.node() as node:
+        unlisted = {"selected": [str(WIDGET), str(OTHER)]}  # no package of OTHER is used, so go.sum has no hash of it
+        await node.control("POST", "sessions", session(shop, WIDGET) | unlisted)
+        (shown,) = (await node.control("GET", "projects"))["projects"]
+        assert (shown["directory"], shown["modules"], shown["missing"]) == (str(shop), 1, 2)
+        assert shown["names"] == [f"{WIDGET}.mod", f"{WIDGET}.zip"]
+        for kind in ("mod", "zip"):
+            await node.file(WIDGET, kind)
+        assert (await node.control("GET", "projects"))["projects"][0]["missing"] == 0
+    async with world.node() as node:
+        assert (await node.control("GET", "projects"))["projects"][0]["missing"] == 0
+        await node.control("POST", "sessions", session(Path("x" * 5000), WIDGET))
+        shop.rmdir()
+        assert (await node.control("GET", "projects"))["projects"] == []
+
+
+@pytest.mark.limits(store=StoreLimits(project_files=3))
+async def test_a_project_of_too_many_files_is_not_remembered(world: World, tmp_path: Path) -> None:
+    async with world.node() as node:
+        await node.control("POST", "sessions", session(tmp_path, WIDGET, OTHER))
+        assert (await node.control("GET", "projects"))["projects"] == []
+
+
+async def test_only_the_newest_projects_are_remembered(world: World, tmp_path: Path) -> None:
+    names = [f"p{i}" for i in range(StoreLimits().projects + 1)]
+    async with world.node() as node:
+        for name in names:
+            (tmp_path / name).mkdir()
+            await node.control("POST", "sessions", session(tmp_path / name, WIDGET))
+        shown = (await node.control("GET", "projects"))["projects"]
+    assert [one["directory"] for one in shown] == [str(tmp_path / name) for name in reversed(names[1:])]
+
+
+@pytest.mark.parametrize("kept", [b"", b"{}", b"[{}]", b'[{"directory": 1, "at": 0, "needs": [["x"]]}]'])
+async def test_a_damaged_list_of_projects_is_begun_anew(world: World, tmp_path: Path, kept: bytes) -> None:
+    (tmp_path / "node").mkdir()
+    (tmp_path / "node" / projects.FILE_NAME).write_bytes(kept)
+    async with world.node() as node:
+        assert (await node.control("GET", "projects"))["projects"] == []

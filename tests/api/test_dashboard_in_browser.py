@@ -1,0 +1,376 @@
+"""The node's page in a real browser, as a person sees it: Debian's chromium, or whatever Chromium is on PATH."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import time
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import pytest
+import trio
+from selenium import webdriver
+from selenium.webdriver.chrome.service import Service
+from selenium.webdriver.common.keys import Keys
+from selenium.webdriver.support.wait import WebDriverWait
+
+from p2pmods.control.mesh_commands import MeshCommands
+from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.trust.evidence import Source, SourceKind
+from tests.api import test_go_sessions as plain
+from tests.world import WIDGET, open_room, wait_met, wait_offered
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+    from pathlib import Path
+
+    from tests.world import Client, World
+
+CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
+DRIVER = shutil.which("chromedriver")
+FLAGS = (
+    "--headless=new --disable-gpu --disable-quic --no-first-run --disable-background-networking"
+    " --disable-component-update --disable-sync --window-size=1200,1000"
+)
+PATIENCE = 15.0  # seconds
+HASTE = "const later = setTimeout; window.setTimeout = (work, time) => later(work, time / 10)"
+HOSTILE = "<img src=x onerror=document.title='pwned'>\x1b[31m\u202egnp.exe"  # markup, a colour, the other direction
+SHOWN = "<img src=x onerror=document.title='pwned'>\\u{1b}[31m\\u{202e}gnp.exe"
+
+pytestmark = pytest.mark.skipif(not (CHROMIUM and DRIVER), reason="no chromium and chromedriver on PATH")
+
+
+class Page:
+    """One browser. Its methods block."""
+
+    def __init__(self, profile: Path) -> None:
+        options = webdriver.ChromeOptions()
+        options.binary_location = CHROMIUM or ""
+        as_root = ["--no-sandbox"] if hasattr(os, "getuid") and os.getuid() == 0 else []
+        for flag in (*FLAGS.split(), *as_root, f"--user-data-dir={profile}"):
+            options.add_argument(flag)
+        options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
+        self.driver = webdriver.Chrome(options=options, service=Service(DRIVER))
+
+    def run(self, script: str, *arguments: object) -> Any:
+        return self.driver.execute_script(script, *arguments)
+
+    def text(self, selector: str = "body") -> str:
+        return str(self.run("return document.querySelector(arguments[0]).innerText", selector))
+
+    def wait(self, condition: Callable[[], object]) -> None:
+        WebDriverWait(self.driver, PATIENCE, 0.05).until(lambda _: condition())
+
+    def wait_text(self, text: str, selector: str = "body") -> None:
+        self.wait(lambda: text in self.text(selector))
+
+    def problems(self) -> list[str]:
+        """What the browser complained about: blocked by the policy, an exception, a file that is not there."""
+        return [
+            entry["message"] for entry in self.driver.get_log("browser") if entry["level"] in ("WARNING", "SEVERE")
+        ]
+
+
+@pytest.fixture(scope="module")
+def browser(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Page]:
+    page = Page(tmp_path_factory.mktemp("profile"))
+    yield page
+    page.driver.quit()
+
+
+@pytest.fixture
+def page(browser: Page) -> Iterator[Page]:
+    """A tab of its own, without a key."""
+    first = browser.driver.current_window_handle
+    browser.driver.switch_to.new_window("tab")
+    browser.driver.execute_cdp_cmd("Page.addScriptToEvaluateOnNewDocument", {"source": HASTE})
+    yield browser
+    browser.driver.close()
+    browser.driver.switch_to.window(first)
+    browser.problems()
+
+
+async def do(work: Callable[..., object], *arguments: object) -> None:
+    await trio.to_thread.run_sync(partial(work, *arguments))
+
+
+async def open_page(page: Page, node: Client) -> str:
+    """Open it as `p2pmods open` does; returns the link."""
+    link = str((await node.control("POST", "links", {}))["url"])
+    await do(page.driver.get, link)
+    await do(page.wait, lambda: page.run("return !document.getElementById('node').hidden"))
+    return link
+
+
+async def test_a_link_opens_one_tab_and_no_other(world: World, page: Page) -> None:
+    async with world.node() as node:
+        await do(page.driver.get, f"{node.node.url}/")
+        assert "p2pmods open" in page.text("#door")
+        link = await open_page(page, node)
+        assert "#" not in page.driver.current_url
+        await do(page.driver.refresh)
+        await do(page.wait_text, "Ready for the first build")
+        assert page.problems() == []
+
+        def steal() -> None:
+            page.driver.switch_to.new_window("tab")
+            page.driver.get(link)
+            page.wait_text("already used", "#door")
+            assert not page.run("return sessionStorage.length")
+            page.driver.close()
+            page.driver.switch_to.window(page.driver.window_handles[-1])
+
+        await do(steal)
+
+
+async def test_it_shows_who_gives_what_to_whom(world: World, page: Page) -> None:
+    world.publish(text=b"package widget\n" * 100_000)
+    async with open_room(world) as room:
+        cedar = await room.start("cedar", name="cedar")
+        await cedar.file(WIDGET, "zip")
+        await cedar.file(WIDGET, "mod")
+        ann = await room.start("ann", cedar, name="ann")
+        await wait_met(cedar, ann)
+        await wait_offered(ann)
+        await open_page(page, ann)
+        await do(page.wait_text, "cedar", "#machines")
+        await ann.file(WIDGET, "zip")
+        await do(page.wait_text, "from cedar", "#transfers")
+        assert str(WIDGET) in page.text("#transfers")
+        await do(page.wait_text, "from peers, nothing from upstream", "#headline")
+        await open_page(page, cedar)
+        await do(page.wait_text, "Uploaded ", "#headline")
+        assert page.text("#headline").endswith(" to 1 peer.")
+        await do(page.wait_text, "to ann", "#transfers")
+        assert page.problems() == []
+
+
+EMPTY = """  // pixels below the last text of each card
+const bottom = (one) => one.getBoundingClientRect().bottom;
+const texts = (card) => [...card.querySelectorAll("*")].filter((one) => !one.children.length && one.innerText);
+const cards = [...document.querySelectorAll("section")].filter((one) => one.checkVisibility());
+return cards.map((card) => bottom(card) - Math.max(...texts(card).map(bottom)));
+"""
+
+
+async def test_on_a_phone_no_card_has_an_empty_half(world: World, page: Page) -> None:
+    async with world.node() as node:
+        await open_page(page, node)
+        phone = {"width": 390, "height": 800, "deviceScaleFactor": 1, "mobile": True}
+        page.driver.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", phone)
+        try:
+            assert max(page.run(EMPTY)) < 60
+        finally:
+            page.driver.execute_cdp_cmd("Emulation.clearDeviceMetricsOverride", {})
+
+
+def quiet_peer(node: str, name: str) -> dict[str, Any]:
+    """As `peers` lists a machine with which nothing was exchanged."""
+    nothing = {"files": 0, "bytes": 0}
+    about = {"node_id": node, "name": name, "version": None, "address": None, "state": "alive", "swarm": "tests"}
+    link = {"rtt_ms": 1.0, "linked": True, "given": nothing, "received": nothing, "giving": None, "receiving": None}
+    return about | link
+
+
+async def test_names_and_errors_from_outside_are_only_text(
+    world: World, page: Page, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    real = MeshCommands.peers
+    peer = {**quiet_peer("a" * 52, HOSTILE), "address": HOSTILE, "receiving": HOSTILE}
+    monkeypatch.setattr(MeshCommands, "peers", lambda self: {**real(self), "peers": [peer]})
+    project = tmp_path / HOSTILE.replace("/", "")
+    project.mkdir()
+    async with world.node() as node:
+        source = Source(SourceKind.UPSTREAM, HOSTILE, 1.0)
+        node.node.store.refuse(FileKey(WIDGET, FileKind.ZIP), source, HOSTILE)
+        node.node.store.raise_alarm(f"other:{HOSTILE}", HOSTILE)
+        hashes = f"{WIDGET.path} {WIDGET.version}/go.mod h1:{'A' * 43}=\n"
+        await node.control("POST", "sessions", {"go_sum": hashes, "project": str(project), "selected": [str(WIDGET)]})
+        await open_page(page, node)
+        page.run("for (const one of document.querySelectorAll('main > details')) one.open = true")
+        for place in ("#machines", "#projects", "#peers", "#refused"):
+            await do(page.wait_text, SHOWN, place)
+        await do(page.wait_text, "gnp.exe", "#alarms")
+        assert page.run("return document.querySelectorAll('main img').length") == 0
+        assert "pwned" not in page.driver.title
+        assert not {"\x1b", "\u202e"} & set(page.run("return document.documentElement.outerHTML"))
+        assert "p2pmods get" not in page.text("#projects"), "nobody should paste that name"
+        assert page.problems() == []
+
+
+async def test_ten_thousand_modules_and_three_hundred_machines_stay_quick(
+    world: World, page: Page, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    real = MeshCommands.peers
+    peers = [quiet_peer(f"{i:052}", f"desk-{i}") for i in range(300)]
+    monkeypatch.setattr(MeshCommands, "peers", lambda self: {**real(self), "peers": peers})
+    world.publish()
+    async with world.node() as node:
+        await node.file(WIDGET, "zip")
+        await node.wait_proven()
+        store = node.node.store
+        held = store.held(FileKey(WIDGET, FileKind.ZIP))[0]
+        await do(hold_many, store, held, 10_000)
+        await open_page(page, node)
+        await do(page.wait_text, "10,001 versions", "#found")
+        await do(page.wait_text, "300 peers", "#lead")
+        page.driver.find_element("id", "search").send_keys("acme/lib77")
+        began = time.monotonic()
+        await do(page.wait_text, "100 of 111 matches", "#found")
+        assert time.monotonic() - began < 5
+        assert page.run("return document.querySelectorAll('*').length") < 2000
+
+
+CROSSED = """  // names of others that a line runs through
+const others = [...document.querySelectorAll("#machines li:not(.me)")];
+const labels = others.map((one) => [one.title, one.lastChild.getBoundingClientRect()]);
+const inside = ({ x, y }, box) => x > box.left && x < box.right && y > box.top && y < box.bottom;
+const found = new Set();
+for (const path of document.querySelectorAll("#flows path"))
+  for (let i = 0; i <= 100; i++) {
+    const at = path.getPointAtLength((path.getTotalLength() * i) / 100).matrixTransform(path.getScreenCTM());
+    for (const [name, box] of labels) if (inside(at, box)) found.add(name);
+  }
+return [...found];
+"""
+FAINT = """  // texts with less contrast to what is behind them than WCAG AA asks for
+const canvas = new OffscreenCanvas(1, 1).getContext("2d", { willReadFrequently: true });
+const light = (colour) => {
+  canvas.fillStyle = colour;
+  canvas.fillRect(0, 0, 1, 1);
+  const [r, g, b] = [...canvas.getImageData(0, 0, 1, 1).data].map((c) => c / 255)
+    .map((c) => (c <= 0.04045 ? c / 12.92 : ((c + 0.055) / 1.055) ** 2.4));
+  return 0.2126 * r + 0.7152 * g + 0.0722 * b;
+};
+const behind = (one) => {
+  const colour = getComputedStyle(one).backgroundColor;
+  return colour === "rgba(0, 0, 0, 0)" ? behind(one.parentElement) : colour;
+};
+const faint = [];
+for (const one of document.querySelectorAll("body *")) {
+  const isText = [...one.childNodes].some((child) => child.nodeType === 3 && child.data.trim());
+  if (!one.checkVisibility() || !(isText || one.placeholder)) continue;
+  const colour = getComputedStyle(one, one.placeholder ? "::placeholder" : null).color;
+  const [a, b] = [light(colour), light(behind(one))].sort((a, b) => b - a);
+  if ((a + 0.05) / (b + 0.05) < 4.5) faint.push(one.outerHTML);
+}
+return faint;
+"""
+
+
+async def test_every_name_in_the_room_can_be_read(world: World, page: Page, monkeypatch: pytest.MonkeyPatch) -> None:
+    real = MeshCommands.peers
+    names = ["ann", "cedar", "a-build-server-of-the-platform-team-in-the-cellar", "mac-mini", "zoe", "eve", "desk-7"]
+    peers: list[dict[str, Any]] = []
+    monkeypatch.setattr(MeshCommands, "peers", lambda self: {**real(self), "peers": peers})
+    async with world.node() as node:
+        await open_page(page, node)
+        for name in names:
+            peers.append(quiet_peer(f"{len(peers):052}", name))
+            await do(page.wait_text, name[:5], "#machines")
+            assert page.run(CROSSED) == []
+        for scheme in ("light", "dark"):
+            features = [{"name": "prefers-color-scheme", "value": scheme}]
+            page.driver.execute_cdp_cmd("Emulation.setEmulatedMedia", {"features": features})
+            assert page.run(FAINT) == []
+
+
+async def test_what_comes_moves_nothing_that_is_read(
+    world: World, page: Page, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    real = MeshCommands.peers
+    peers = [quiet_peer(f"{i:052}", f"desk-{i}") for i in range(8)]
+    monkeypatch.setattr(MeshCommands, "peers", lambda self: {**real(self), "peers": peers})
+    place = "return document.getElementById('search').getBoundingClientRect().top"
+    world.publish()
+    async with world.node() as node:
+        await node.file(WIDGET, "zip")
+        await open_page(page, node)
+        await do(page.wait_text, "desk-7", "#machines")
+        await do(page.wait_text, str(WIDGET), "#modules")
+        page.run("document.querySelector('#modules summary').focus()")
+        before = page.run(place)
+        for peer in peers:
+            peer["received"] = {"files": 1, "bytes": 10_000_000}
+        await do(page.wait_text, "from desk-7", "#transfers")
+        assert page.run(place) == before
+        await node.file(world.publish(ModuleVersion("example.org/acme/later", "v1.0.0")), "zip")
+        await do(page.wait_text, "2 modules", "#here")
+        await do(page.driver.execute_async_script, "setTimeout(arguments[0], 3000)")
+        assert page.run("return document.activeElement.innerText").startswith(str(WIDGET))
+
+
+def hold_many(store: Any, held: Any, count: int) -> None:
+    """Rows as of so many other modules."""
+    from dataclasses import replace
+
+    keys = [FileKey(ModuleVersion(f"example.org/acme/lib{i}", "v1.0.0"), FileKind.ZIP) for i in range(count)]
+    store._core.rows.put_many(replace(held, key=key, path=store._core.layout.file(key)) for key in keys)
+
+
+async def test_what_to_type_where_there_is_only_go_is_on_the_page(world: World, page: Page) -> None:
+    async with world.node() as node:
+        shared = await node.control("POST", "share", {"open": True, "address": "127.0.0.1"})
+        await open_page(page, node)
+        await do(page.wait_text, shared["line"], "#guests")
+        await do(page.wait_text, "No downloads", "#guests")
+        assert page.problems() == []
+
+
+async def test_the_keyboard_is_enough(world: World, page: Page) -> None:
+    world.publish()
+    async with world.node() as node:
+        await node.file(WIDGET, "zip")
+        await open_page(page, node)
+
+        def type_in() -> None:
+            page.run("document.activeElement.blur()")
+            keys = webdriver.ActionChains(page.driver)
+            keys.send_keys(Keys.TAB, Keys.ENTER).perform()  # the first stop leads to the search
+            page.driver.execute_cdp_cmd("Input.insertText", {"text": "widget"})  # at once, so that one search follows
+            page.wait_text("1 match.", "#found")
+            keys.send_keys(Keys.TAB, Keys.ENTER).perform()
+            page.wait_text("verified by sum.example.org", "#modules")
+
+        await do(type_in)
+        nameless = (
+            "return [...document.querySelectorAll('button, input, section')].filter((one) => !(one.innerText ||"
+        )
+        nameless += " one.labels?.length || one.getAttribute('aria-labelledby'))).length"
+        assert page.run(nameless) == 0
+
+
+async def test_a_hidden_tab_asks_for_nothing(world: World, page: Page) -> None:
+    asked = "return performance.getEntriesByType('resource').filter((one) => one.name.endsWith('/live')).length"
+    hide = "Object.defineProperty(document, 'hidden', { value: arguments[0], configurable: true });"
+    async with world.node() as node:
+        await open_page(page, node)
+        await do(page.wait, lambda: page.run(asked) >= 2)
+        page.run(hide, True)
+        most = page.run(asked) + 1  # one may be on its way
+        await do(page.driver.execute_async_script, "setTimeout(arguments[0], 10_000)")  # five times its pause
+        assert page.run(asked) <= most
+        page.run(hide + "document.dispatchEvent(new Event('visibilitychange'))", False)
+        await do(page.wait, lambda: page.run(asked) > most)
+
+
+async def test_it_says_when_the_node_is_gone_or_another(world: World, page: Page) -> None:
+    async with world.node() as node:
+        await open_page(page, node)
+        port = node.node.url.rpartition(":")[2]
+    await do(page.wait_text, "not responding", "#notice")
+    async with world.node(listen=f"127.0.0.1:{port}"):
+        await do(page.wait_text, "restarted", "#door")
+
+
+@pytest.mark.go
+async def test_go_commands_are_listed_with_what_they_got_and_missed(world: World, page: Page) -> None:
+    directory = plain.project(world, [world.publish()], "<img src=x>")
+    async with world.node() as node:
+        await open_page(page, node)
+        await plain.go(node, directory, "mod download")
+        await plain.go(node, directory, f"mod download {WIDGET.path}@v1.9.9", check=False)
+        for text in ("1 module from upstream", "<img src=x>", f"failed to get {WIDGET.path}@v1.9.9"):
+            await do(page.wait_text, text, "#commands")
+        assert page.problems() == []

@@ -1,0 +1,126 @@
+"""What the report of a `run` names as missing: what go needed, and not the prefixes among which it looked for it."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from p2pmods.api import session_stats
+from p2pmods.api.session_stats import Tally
+from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.ingest.outcome import FailureVerdict, FetchFailed, Served
+from p2pmods.trust.evidence import SourceKind
+
+SUB = ModuleVersion("go.example/x/text/sub", "v1.0.0")
+
+
+def served(module: ModuleVersion, kind: FileKind) -> Served:
+    return Served(FileKey(module, kind), SourceKind.STORE, 1, "00", None, True, True, b"x", None)
+
+
+def session(
+    missing: list[str],
+    *,
+    listings: tuple[str, ...] = (),
+    files: tuple[FileKind, ...] = (),
+    verdict: FailureVerdict = FailureVerdict.NOT_FOUND,
+) -> Tally:
+    one = Tally()
+    for name in missing:
+        one.record_failure(FetchFailed(name, verdict, []))
+    for kind in files:
+        one.record(served(SUB, kind), pinned=False)
+    for name in listings:
+        one.record_listing(name)
+    return one
+
+
+def missing(one: Tally) -> list[str]:
+    return [item["name"] for item in one.report()["missing"]]
+
+
+@pytest.mark.parametrize("ending", ["@v1.0.0.info", "/@v/list", "@latest", "@main"])
+def test_of_the_prefixes_that_go_tries_only_the_longest_is_missing(ending: str) -> None:
+    names = [f"{path}{ending}" for path in ("go.example", "go.example/x/text", "go.example/x")]
+    assert missing(session(names)) == [f"go.example/x/text{ending}"]
+    assert set(missing(session([*names, "go.example/x@v2.0.0.info"]))) == {names[1], "go.example/x@v2.0.0.info"}
+
+
+def test_prefixes_of_what_was_found_are_not_missing() -> None:
+    infos = ["go.example@v1.0.0.info", "go.example/x@v1.0.0.info"]
+    assert missing(session(infos, files=(FileKind.INFO,))) == []
+    assert missing(session(infos, files=(FileKind.MOD,))) == infos[1:]
+    lists = ["go.example/@v/list", "go.example/x/@v/list"]
+    assert missing(session(lists, listings=("go.example/x/text/@v/list",))) == []
+    assert missing(session(lists, listings=("go.example/x/text@latest", "go.example/xy/@v/list"))) == lists[1:]
+
+
+def test_the_packages_of_a_module_that_was_found_are_not_missing_modules() -> None:
+    names = ["go.example/x/text/sub/package@v1.0.0.info", "go.example/x/text/subway@v1.0.0.info"]
+    assert missing(session(names, files=(FileKind.INFO,))) == names[1:]
+    assert missing(session(["go.example/x/text/@v/list"], listings=("go.example/x/@v/list",))) == []
+
+
+def test_a_module_above_another_of_the_same_version_is_missed_by_its_files() -> None:
+    above = ModuleVersion("go.example/x/text", "v1.0.0")
+    names = [f"{above}.{kind}" for kind in ("mod", "zip")]
+    assert missing(session(names, files=tuple(FileKind))) == names
+
+
+def test_what_could_not_be_looked_for_stays() -> None:
+    lists = [f"cloud.example/go/{name}@v/list" for name in ("", "storage/")]
+    found = ("cloud.example/go/@v/list",)
+    assert missing(session(lists[1:], listings=found)) == []
+    assert missing(session(lists[1:], listings=found, verdict=FailureVerdict.UNAVAILABLE)) == lists[1:]
+
+
+def test_what_is_above_the_module_that_was_found_or_is_known_is_a_guess_though_nobody_could_be_asked() -> None:
+    lists = ["go.example/@v/list", "go.example/x/@v/list"]
+    found = ("go.example/x/text/@v/list",)
+    assert missing(session(lists, listings=found, verdict=FailureVerdict.UNAVAILABLE)) == []
+    one = session(lists, verdict=FailureVerdict.UNAVAILABLE)
+    assert missing(one) == lists[1:]
+    hint = "the latest version, v1.1.0, is not cached"
+    one.record_failure(FetchFailed(found[0], FailureVerdict.UNAVAILABLE, [], hint))
+    assert missing(one) == [found[0]]
+
+
+def test_a_record_is_never_a_guess() -> None:
+    names = [f"sumdb lookup/go.example/{path}@v1.0.0" for path in ("x", "x/text")]
+    assert missing(session(names)) == names
+
+
+def test_a_list_that_was_answered_later_is_not_missing() -> None:
+    assert missing(session(["go.example/x/@v/list"], listings=("go.example/x/@v/list",))) == []
+
+
+def test_the_lists_that_a_session_remembers_are_bounded() -> None:
+    lists = (*(f"other.example/a{n}/@v/list" for n in range(session_stats.MAX_LISTINGS)), "go.example/x/text/@v/list")
+    assert missing(session(["go.example/x/@v/list"], listings=lists)) == ["go.example/x/@v/list"]
+
+
+@pytest.mark.parametrize("verdict", [FailureVerdict.NOT_FOUND, FailureVerdict.UNAVAILABLE])
+def test_prefixes_of_a_target_that_go_already_has_are_not_missing(verdict: FailureVerdict) -> None:
+    run = Tally()
+    command = Tally(above=run)
+    command.record_failure(FetchFailed("go.example/x@v1.0.0.info", verdict, []))
+    assert missing(run) == ["go.example/x@v1.0.0.info"]
+    command.record_targets(["go.example/x/text/...@v1.0.0"])
+    assert missing(command) == missing(run) == []
+
+
+def test_only_requested_zips_count_as_downloads() -> None:
+    bare, prefetched, probed = (ModuleVersion(f"go.example/{name}", "v1.0.0") for name in "abc")
+    one = Tally()
+    for kind in FileKind:
+        one.record(replace(served(SUB, kind), source=SourceKind.PEER, giver=f"sender of {kind}"), pinned=False)
+    one.record(served(bare, FileKind.MOD), pinned=False)
+    one.record(served(probed, FileKind.INFO), pinned=False)
+    one.record_ahead(served(prefetched, FileKind.ZIP))
+    report = one.report()
+    assert report["modules"] == 3
+    assert report["zips"] == {"count": 1, "sources": {"peer": 1}, "peers": 1, "private": 0, "unproven": 0}
+    assert report["go_mods"] == {"count": 1, "sources": {"store": 1}, "peers": 0, "private": 0, "unproven": 0}
+    assert one.brief()["zips"] == {"count": 1, "sources": {"peer": 1}, "peers": 1}
+    assert one.progress()["zip_count"] == 1

@@ -1,0 +1,210 @@
+"""Machines with a node, a real go and caches of their own, which build one small library."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import os
+import re
+import sqlite3
+import time
+from contextlib import closing
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any
+
+import trio
+
+from p2pmods.buildcache.gocache import GoCache
+from p2pmods.buildcache.index import FILE_NAME, CompiledIndex
+from p2pmods.config.build_cache import switch_on
+from p2pmods.gocmd.env import find_go_itself
+from p2pmods.gomod.h1 import hash_go_mod
+from p2pmods.gomod.module import ModuleVersion
+from tests.world import Client, Room, wait_met, zip_h1
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+    from pathlib import Path
+
+    from p2pmods.protocol.buildcache import Compiled
+
+GO = find_go_itself(os.environ)
+LOW, HIGH = (ModuleVersion(f"example.org/{name}", "v1.0.0") for name in ("low", "high"))
+SHARED = {"unicode/utf8", LOW.path, HIGH.path}  # nothing of these needs the runtime, which takes long to compile
+SOURCES = {
+    LOW: 'package low\nimport "unicode/utf8"\nfunc Text() string { _ = utf8.UTFMax; return "honest low" }\n',
+    HIGH: f'package high\nimport "{LOW.path}"\nfunc Text() string {{ return "honest high" + low.Text() }}\n',
+}
+OWN = f'package app\nimport "{HIGH.path}"\nfunc Text() string {{ return "own secret" + high.Text() }}\n'
+
+
+async def until(condition: Any) -> None:
+    with trio.fail_after(60):
+        while not await condition():  # noqa: ASYNC110 - other processes bring no event
+            await trio.sleep(0.02)
+
+
+@dataclass
+class NodeActivity:
+    """What the nodes of a test have done so far. The `office` fixture fills it in."""
+
+    scans: int = 0
+    followed: set[GoCache] = field(default_factory=set)
+
+
+@dataclass
+class Machine:
+    client: Client
+    home: Path
+    env: dict[str, str]
+    activity: NodeActivity
+    first_scan: int | None = None
+
+    @property
+    def id(self) -> str:
+        return self.client.node_id
+
+    @property
+    def project(self) -> Path:
+        return self.home / "project"
+
+    @property
+    def cache(self) -> GoCache:
+        return GoCache(self.home / "cache")
+
+    @property
+    def index(self) -> CompiledIndex:
+        return CompiledIndex(self.client.node.config.data)
+
+    async def go(self, *arguments: str, **env: str) -> str:
+        done = await trio.run_process(
+            [GO, *arguments], cwd=self.project, env=self.env | env, capture_stderr=True, check=False
+        )
+        assert done.returncode == 0, done.stderr.decode()
+        return done.stderr.decode()
+
+    async def build(self, *flags: str, **env: str) -> set[str]:
+        """The packages that go had to compile. The node does not see this command."""
+        await self.go("list", "-deps", "-f", "{{print}}", *flags, "./...", **env)
+        return set((await self.go("build", "-v", *flags, "./...", GOPROXY="off", **env)).split()) - {
+            "example.org/app"
+        }
+
+    def hold_downloads(self) -> trio.Event:
+        """Make `go` wait for its modules until the returned event is set."""
+        go_on, fetcher = trio.Event(), self.client.node.swarms._parts.fetcher
+        get = fetcher.get
+
+        async def late(*arguments: Any, **more: Any) -> Any:
+            await go_on.wait()
+            return await get(*arguments, **more)
+
+        fetcher.get = late
+        return go_on
+
+    async def build_seen(self, condition: Any, *, is_killed: bool = False) -> set[str]:
+        """Run a build that waits for its modules until `condition` holds. Return the packages that it compiled."""
+        await self.go("list", "errors")  # This creates the cache.
+        said, go_on = [], self.hold_downloads()
+
+        async def run() -> None:
+            said.append(await self.go("build", "-v", "./..."))
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(run)
+            await until(condition)
+            if is_killed:
+                nursery.cancel_scope.cancel()
+            go_on.set()
+        return set("".join(said).splitlines()) & SHARED
+
+    async def is_following(self) -> bool:
+        """Report whether a node has begun to follow a build of this machine."""
+        await trio.lowlevel.checkpoint()
+        return self.cache in self.activity.followed
+
+    async def has_scanned(self, times: int) -> bool:
+        """Report whether the nodes have searched for builds that often since the first call."""
+        await trio.lowlevel.checkpoint()
+        self.first_scan = self.activity.scans if self.first_scan is None else self.first_scan
+        return self.activity.scans >= self.first_scan + times
+
+    async def bring(self, **env: str) -> Any:
+        """As `p2pmods get --build`."""
+        await self.go("list", "-deps", "-f", "{{print}}", "./...", **env)
+        asked = {"go": str(GO), "directory": str(self.project), "environ": self.env | env}
+        return await self.client.control("POST", "compiled", asked)
+
+    async def compile_for_all(self, **env: str) -> None:
+        await self.build(**env)
+        await self.bring(**env)
+
+    async def by(self, package: str) -> list[list[str]]:
+        """Who compiled it, as `why` says."""
+        return [one["by"] for one in (await self.client.control("GET", f"held?text={package}")).get("compiled", [])]
+
+    async def has_all(self, packages: set[str]) -> bool:
+        return all([await self.by(package) for package in packages])
+
+    async def alarms(self) -> list[Any]:
+        return (await self.client.control("GET", "alarms"))["alarms"]
+
+    def compiled(self, package: str) -> Compiled:
+        return self.index.named(package)[0].compiled
+
+    def holds(self, text: bytes) -> bool:
+        return any(text in path.read_bytes() for path in self.cache.directory.glob("*/*-d") if path.is_file())
+
+    async def forge(self, package: str = HIGH.path, *, with_true_id: bool = True) -> None:
+        """Make this machine sign another archive for the package's action, bypassing its node's checks."""
+        honest = self.compiled(package)
+        content = forged(self.cache.read(honest), with_true_id=with_true_id)
+        output, action = hashlib.sha256(content).hexdigest(), honest.action.hex()
+        (self.cache.directory / output[:2] / f"{output}-d").write_bytes(content)
+        line = f"v1 {action} {output} {len(content):20} {time.time_ns():20}\n"
+        (self.cache.directory / action[:2] / f"{action}-a").write_bytes(line.encode())
+        with closing(sqlite3.connect(self.client.node.config.data / FILE_NAME)) as index, index:
+            index.execute("UPDATE packages SET output = ? WHERE action = ?", (bytes.fromhex(output), honest.action))
+        await self.bring()
+
+
+def forged(content: bytes, *, with_true_id: bool = True) -> bytes:
+    content, old = content.replace(b"honest", b"forged"), re.search(rb'build id "(.+)"', content)[1]
+    digest = hashlib.sha256(content.replace(old, bytes(len(old)))).digest()
+    return content.replace(old, old[:21] + base64.urlsafe_b64encode(digest[:15])) if with_true_id else content
+
+
+@dataclass
+class Office:
+    room: Room
+    machines: list[Machine] = field(default_factory=list)
+    sums: str = ""
+    unrecorded: Collection[ModuleVersion] = ()  # missing from the checksum database
+    activity: NodeActivity = field(default_factory=NodeActivity)
+
+    def __post_init__(self) -> None:
+        for module, source in SOURCES.items():
+            mod = f"module {module.path}\n\ngo 1.21\n".encode()
+            self.room.world.publish(module, source.encode(), mod=mod, recorded=module not in self.unrecorded)
+            self.sums += f"{module.path} v1.0.0 {zip_h1(module, self.room.world.zips[module])}\n"
+            self.sums += f"{module.path} v1.0.0/go.mod {hash_go_mod(mod)}\n"
+
+    async def machine(self, name: str, /, *, is_on: bool = True, **settings: Any) -> Machine:
+        client = await self.room.start(name, *(one.client for one in self.machines), **settings)
+        home = self.room.world.directory / f"home of {name}"
+        (home / "project").mkdir(parents=True)
+        requires = "".join(f"require {module.path} v1.0.0\n" for module in SOURCES)
+        for file, text in {
+            "go.mod": f"module example.org/app\ngo 1.21\n{requires}",
+            "go.sum": self.sums,
+            "app.go": OWN,
+        }.items():
+            (home / "project" / file).write_text(text)
+        env = {name: value for name, value in os.environ.items() if not name.startswith("GO")}
+        env |= {"GOENV": "off", "GOTOOLCHAIN": "local", "GOFLAGS": "-trimpath -modcacherw", "GOSUMDB": "off"}
+        env |= {"GOPROXY": client.node.url, "GOCACHE": str(home / "cache"), "GOPATH": str(home / "go")}
+        if is_on:
+            switch_on(client.node.config.data, trimpath=False)
+        self.machines.append(Machine(client, home, env, self.activity))
+        await wait_met(*(one.client for one in self.machines))
+        return self.machines[-1]

@@ -1,0 +1,82 @@
+"""Who may get a compiled package, and when a node must not download one."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from p2pmods.errors import PeerRefused
+from p2pmods.protocol.buildcache import GetCompiled, WhatCompiled, source_tag, split_words, tag_of
+from p2pmods.store.index.side_tables import WithdrawnState
+from tests.buildcache.team import HIGH, LOW, SHARED, Office
+from tests.world import open_room, zip_h1
+
+pytestmark = pytest.mark.go
+
+
+async def request(machine, server, message):
+    """Return the body of the answer, or nothing if the request is refused."""
+    try:
+        answer = await machine.client.node.mesh.links.request(server.id, message, deadline=trio.current_time() + 30)
+    except PeerRefused:
+        return b""
+    return b"".join([part async for part in answer])
+
+
+async def obtainable(machine, server, *tags):
+    """Return the packages that `server` lists for a request with these extra tags. It must serve no others."""
+    packages = [server.compiled(name) for name in SHARED]
+    modules = b"".join([*(tag_of(one.module) for one in packages), *tags])
+    words = split_words(await request(machine, server, WhatCompiled(packages[0].variant, modules)))
+    served = {one.package for one in packages if await request(machine, server, GetCompiled(one.action, one.output))}
+    assert {word.compiled.package for word in words} == served
+    return served
+
+
+def withdraw(machine, module):
+    machine.client.node.mesh._store.withdraw(module, WithdrawnState.MALWARE, "the mirror considers it malicious")
+
+
+async def test_an_unverified_module_and_its_importers_go_only_to_a_teammate_who_knows_its_hash(world):
+    async with open_room(world) as room:
+        office = Office(room, unrecorded={LOW})
+        ann, bob = await office.machine("ann"), await office.machine("bob")
+        await ann.compile_for_all()
+        h1 = {module: zip_h1(module, world.zips[module]) for module in (LOW, HIGH)}
+        high = source_tag(bob.id, str(HIGH), h1[HIGH])
+        wrong_hash, of_another_node = source_tag(bob.id, str(LOW), h1[HIGH]), source_tag(ann.id, str(LOW), h1[LOW])
+        assert await obtainable(bob, ann, high, wrong_hash, of_another_node) == {"unicode/utf8"}
+        assert await obtainable(bob, ann, high, source_tag(bob.id, str(LOW), h1[LOW])) == SHARED
+
+
+async def test_verified_modules_go_to_any_teammate_until_one_is_withdrawn(office, ann):
+    bob = await office.machine("bob")
+    for module in (LOW, HIGH):
+        await ann.client.http.get(f"/sumdb/{office.room.world.log.name}/lookup/{module}")
+    assert await obtainable(bob, ann) == SHARED
+    withdraw(ann, LOW)
+    assert await obtainable(bob, ann) == {"unicode/utf8"}
+
+
+async def test_packages_of_a_withdrawn_module_are_evicted_and_not_downloaded_again(office, ann):
+    bob = await office.machine("bob")
+    assert (await bob.bring())["taken"] == 3
+    withdraw(bob, LOW)
+    await bob.bring()
+    assert await bob.by(LOW.path) == []
+    await bob.go("clean", "-cache")
+    assert (await bob.bring())["taken"] == 1
+    assert not bob.holds(b"honest low")
+
+
+async def test_on_a_metered_connection_only_get_build_downloads_and_only_what_is_imported(office, ann):
+    bob = await office.machine("bob", metered=True)
+    (bob.project / "app.go").write_text(f'package app\nimport _ "{LOW.path}"\n')
+
+    async def has_had_time_to_download():
+        return await bob.is_following() and await bob.has_scanned(6)
+
+    assert await bob.build_seen(has_had_time_to_download) == {"unicode/utf8", LOW.path}
+    await bob.go("clean", "-cache")
+    assert (await bob.bring())["taken"] == 2
+    assert not bob.holds(b"honest high")

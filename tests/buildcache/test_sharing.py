@@ -1,0 +1,315 @@
+"""What one member compiled, another need not; and what never leaves a machine."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import zlib
+from collections import defaultdict
+from contextlib import suppress
+from functools import partial
+
+import pytest
+import trio
+
+from p2pmods.api.build_processes import caches_in_use
+from p2pmods.buildcache import gocache
+from p2pmods.buildcache.builds import Build
+from p2pmods.buildcache.client import Member
+from p2pmods.buildcache.limits import CompiledLimits
+from p2pmods.buildcache.source_checks import SourceChecker, Verdict
+from p2pmods.config.build_cache import switch_off
+from p2pmods.errors import MalformedData, PeerRefused
+from p2pmods.mesh.links.sockets import SecureSocket
+from p2pmods.protocol.buildcache import GetCompiled, split_words
+from p2pmods.protocol.wire.frames import FrameDecoder, FrameKind
+from tests.buildcache.team import GO, HIGH, LOW, SHARED, SOURCES, until
+
+pytestmark = pytest.mark.go
+
+
+async def test_go_compiles_only_its_own_package_after_a_colleague(office, ann):
+    bob = await office.machine("bob")
+    assert (await bob.bring())["taken"] == 3
+    assert await bob.build() == set()
+    assert await bob.by(HIGH.path) == [[ann.id]]
+    assert await ann.by(HIGH.path) == [[]]
+    assert [one["package"] for one in (await bob.client.why(HIGH))["compiled"]] == [HIGH.path]
+    counts = (await bob.client.status())["build_cache"]
+    assert (counts["own"]["packages"], counts["taken"]["packages"]) == (0, 3)
+
+
+async def test_plain_go_gives_and_takes_without_a_command_of_p2pmods(office):
+    ann, bob = await office.machine("ann"), await office.machine("bob")
+    assert await ann.build_seen(ann.is_following) == SHARED
+    await until(partial(ann.by, HIGH.path))
+    assert await bob.build_seen(partial(bob.has_all, SHARED)) == set()
+    assert (await ann.client.status())["build_cache"]["taken"]["packages"] == 0
+
+
+async def test_a_go_that_is_killed_leaves_a_cache_that_builds(office, ann):
+    bob = await office.machine("bob")
+    await bob.build_seen(partial(bob.by, "unicode/utf8"), is_killed=True)
+    assert "unicode/utf8" not in await bob.build()
+
+
+async def test_nobody_gives_or_takes_who_has_not_said_yes(office, ann):
+    bob = await office.machine("bob", is_on=False)
+    with pytest.raises(AssertionError, match="build-cache on"):
+        await bob.bring()
+    cid = await office.machine("cid")
+    switch_off(ann.client.node.config.data)
+    assert (await cid.bring())["taken"] == 0
+
+
+async def test_strangers_are_neither_asked_nor_answered(office, ann):
+    bob = await office.machine("bob")
+    mesh = bob.client.node.mesh
+    mesh.policy.is_public = True
+    assert (await bob.bring())["taken"] == 0
+    [serve] = [one for one in bob.client.node.swarms._parts.services if one.__qualname__ == "BuildCache.serve"]
+    serve(mesh)  # In a team, registering the handlers a second time would raise.
+
+
+async def test_what_was_taken_is_neither_signed_nor_given_on(office, ann):
+    bob = await office.machine("bob")
+    await bob.bring()
+    await bob.compile_for_all()
+    switch_off(ann.client.node.config.data)
+    cid = await office.machine("cid")
+    assert (await cid.bring())["taken"] == 0
+
+
+async def test_what_was_taken_counts_as_own_once_go_has_compiled_it(office, ann):
+    bob = await office.machine("bob")
+    await bob.bring()
+    await bob.go("clean", "-cache")
+    await bob.compile_for_all()
+    assert await bob.by(HIGH.path) == [[]]
+    assert await bob.alarms() == []
+
+
+async def test_without_trimpath_the_standard_library_alone_is_shared(office):
+    ann, bob = await office.machine("ann"), await office.machine("bob")
+    await ann.compile_for_all(GOFLAGS="-modcacherw")
+    assert (await bob.bring(GOFLAGS="-modcacherw"))["taken"] == 1
+    assert await bob.build(GOFLAGS="-modcacherw") == {LOW.path, HIGH.path}
+
+
+@pytest.mark.parametrize("other", [{"GOARCH": "386"}, {"GOFLAGS": "-trimpath -modcacherw -gcflags=all=-N"}])
+async def test_nothing_comes_for_another_system_or_other_flags(office, ann, other):
+    bob = await office.machine("bob")
+    assert (await bob.bring(**other))["taken"] == 0
+
+
+async def test_what_two_variants_have_in_common_is_offered_for_both(office):
+    ann, bob = await office.machine("ann"), await office.machine("bob")
+    for cgo in "10":
+        await ann.compile_for_all(CGO_ENABLED=cgo)
+    assert (await bob.bring(CGO_ENABLED="1"))["taken"] == 3
+    assert await ann.by(HIGH.path) == [[]]
+    assert (await ann.client.status())["build_cache"]["own"]["packages"] == 3
+
+
+@pytest.mark.parametrize("what", ["go clean", "off"])
+async def test_the_build_passes_and_nothing_stays_when_the_user_clears_up_in_the_midst(
+    office, ann, monkeypatch, what
+):
+    bob, package, done = await office.machine("bob"), Member.package, trio.Lock()
+
+    async def after_that(member, compiled):
+        async with done:
+            if what == "off":
+                switch_off(bob.client.node.config.data)
+                bob.index.tidy(0, caches_in_use)
+            elif (bob.cache.directory / "00").exists():
+                await bob.go("clean", "-cache")
+        return await package(member, compiled)
+
+    monkeypatch.setattr(Member, "package", after_that)
+    await bob.bring()
+    assert await bob.build() == SHARED
+
+
+def replace_by_directory(machine, module):
+    (machine.project / "own").mkdir()
+    (machine.project / "own" / "go.mod").write_text(f"module {module.path}\ngo 1.21\n")
+    (machine.project / "own" / "own.go").write_text(SOURCES[module].replace("honest", "own secret"))
+
+
+@pytest.mark.parametrize("way", ["replace", "workspace", "vendor"])
+async def test_the_projects_own_code_stays_whatever_its_path_says(office, way):
+    """Nor does a module leave that imports it: the compiler has inlined it there."""
+    ann, bob = await office.machine("ann"), await office.machine("bob")
+    if way == "vendor":
+        await ann.go("mod", "vendor")
+        file = ann.project / "vendor" / LOW.path / "widget.go"
+        file.write_text(file.read_text().replace("honest low", "own secret"))
+    else:
+        replace_by_directory(ann, LOW)
+        await (
+            ann.go("mod", "edit", f"-replace={LOW.path}=./own")
+            if way == "replace"
+            else ann.go("work", "init", ".", "own")
+        )
+    await ann.compile_for_all()
+    assert ann.holds(b"own secret")
+    assert (await bob.bring())["taken"] == 1
+    assert not bob.holds(b"own secret")
+
+
+async def test_all_that_leaves_a_machine_is_of_the_standard_library_and_untouched_modules(office, monkeypatch):
+    """By what goes into TLS. Low is the module, and `high` the project's own by a replace."""
+    sent, encrypt = defaultdict(bytes), SecureSocket.encrypt
+
+    def tapped(socket, text):
+        sent[socket] += text
+        encrypt(socket, text)
+
+    monkeypatch.setattr(SecureSocket, "encrypt", tapped)
+    ann, bob = await office.machine("ann"), await office.machine("bob")
+    replace_by_directory(ann, HIGH)
+    await ann.go("mod", "edit", f"-replace={HIGH.path}=./own")
+    await ann.compile_for_all()
+    await bob.bring()
+    bodies = defaultdict(bytes)
+    for socket, stream in sent.items():
+        for frame in FrameDecoder().receive(stream):
+            if frame.kind is FrameKind.DATA:
+                bodies[socket, frame.id] += frame.payload
+    named, archives = set(), []
+    for body in bodies.values():
+        with suppress(MalformedData):
+            named |= {word.compiled.package for word in split_words(body)}
+        with suppress(zlib.error):
+            archives.append(zlib.decompress(body, -zlib.MAX_WBITS))
+    assert named == {"unicode/utf8", LOW.path}
+    assert sorted(archives) == sorted(ann.cache.read(ann.compiled(name)) for name in named)
+    for text in (b"own secret", b"example.org/app", os.fsencode(ann.home.name)):
+        assert not any(text in data for data in (*sent.values(), *archives))
+    assert any(b"honest low" in archive for archive in archives)
+
+
+async def test_a_member_who_knows_the_action_of_the_projects_package_does_not_get_it(office, ann):
+    bob = await office.machine("bob")
+    entries = [ann.cache.entry(bytes.fromhex(path.name[:-2])) for path in ann.cache.directory.glob("*/*-a")]
+    given = 0
+    for entry in filter(None, entries):
+        try:
+            question = GetCompiled(entry.action, entry.output)
+            answer = await bob.client.node.mesh.links.request(ann.id, question, deadline=trio.current_time() + 30)
+        except PeerRefused:
+            continue
+        await answer.discard()
+        given += 1
+    assert given == len(SHARED) < len(entries)
+
+
+@pytest.mark.parametrize("where", ["node", "shell"])
+async def test_a_private_module_stays_with_all_that_import_it(office, where):
+    ann = await office.machine("ann")
+    await ann.compile_for_all()
+    if where == "node":
+        await office.room.stop(office.machines.pop().client)
+        ann.client = await office.room.start("ann", private=LOW.path)
+        office.machines.append(ann)
+    else:
+        await ann.bring(GOPRIVATE=LOW.path)
+    bob = await office.machine("bob")
+    await bob.bring()
+    assert await bob.build() == {LOW.path, HIGH.path}
+
+
+async def test_a_build_of_another_proxy_is_left_alone(office, ann):
+    other = await office.machine("other", is_on=False)
+    bob = await office.machine("bob")
+    other.env["GOCACHE"] = bob.env["GOCACHE"]
+    assert await other.build_seen(partial(bob.has_scanned, 10)) == SHARED
+    assert not await bob.is_following()
+
+
+def test_cgo_packages_and_programs_stay_out_and_what_imports_cgo_does_not(tmp_path, monkeypatch):
+    packages = {
+        "net": {"CgoFiles": ["cgo.go"], "Imports": ["C"]},
+        "net/http": {"Imports": ["net"]},
+        "cmd/go": {"Name": "main"},
+    }
+    text = "".join(
+        json.dumps({"ImportPath": name, "Standard": True, **fields}, indent="\t") + "\n"
+        for name, fields in packages.items()
+    )
+    monkeypatch.setattr(gocache.GoCache, "find", lambda *_: gocache.Entry(bytes(32), bytes(32), 1, written=1))
+    monkeypatch.setattr(gocache.GoCache, "read", lambda *_: b"!")
+    build = Build(tmp_path, tmp_path, (), (), {}, CompiledLimits(), tmp_path, variant=bytes(16))
+    checker, listing = SourceChecker(build, build.cache), build._read(text, dict.fromkeys(packages, ""))
+    verdicts = {one.name: checker.check(one) for one in listing.packages}
+    assert verdicts == {"net": Verdict.MACHINE_SPECIFIC, "net/http": Verdict.PORTABLE}
+
+
+async def test_what_go_has_trimmed_is_not_offered(office, ann):
+    await ann.go("clean", "-cache")
+    bob = await office.machine("bob")
+    assert (await bob.bring())["taken"] == 0
+
+
+async def test_a_second_giver_stands_in_for_one_whose_file_is_damaged(office, ann):
+    cid = await office.machine("cid")
+    await cid.compile_for_all()
+    for package in SHARED:
+        name = ann.compiled(package).output.hex()
+        path = ann.cache.directory / name[:2] / f"{name}-d"
+        path.write_bytes(path.read_bytes()[:-1] + b"\1")
+    bob = await office.machine("bob")
+    assert (await bob.bring())["taken"] == 3
+    assert await bob.build() == set()
+
+
+async def test_beyond_the_bound_the_oldest_that_was_taken_goes(office, ann):
+    bob = await office.machine("bob")
+    await bob.bring()
+    bob.index.note_taken(bob.cache, [bob.index.named(module.path)[0].words for module in (LOW, HIGH)])  # the newest
+    assert bob.index.tidy(bob.compiled(LOW.path).size + bob.compiled(HIGH.path).size, caches_in_use).evicted == 1
+    assert await bob.build() == {"unicode/utf8"}
+    assert bob.index.tidy(0, caches_in_use).evicted == 2
+    assert await bob.build() == {LOW.path, HIGH.path}
+
+
+@pytest.mark.limits(compiled=CompiledLimits(taken=1))
+async def test_one_build_takes_no_more_than_the_bound(office, ann):
+    assert (await (await office.machine("bob")).bring())["taken"] == 0
+
+
+@pytest.mark.limits(compiled=CompiledLimits(free=1 << 60))
+async def test_a_full_disk_gets_nothing(office, ann):
+    bob = await office.machine("bob")
+    assert (await bob.bring())["taken"] == 0
+    assert await bob.build() == SHARED
+
+
+@pytest.mark.parametrize("trouble", ["off", "program", "layout", "network"])
+async def test_nothing_is_written_into_a_cache_that_is_not_as_known(office, ann, trouble, monkeypatch):
+    bob = await office.machine("bob")
+    await bob.go("list", "-deps", "./...")
+    env = {"off": {"GOCACHE": "off"}, "program": {"GOCACHEPROG": "cache-program"}}.get(trouble, {})
+    if trouble == "layout":
+        for path in ann.cache.directory.glob("*/*-a"):
+            path.write_bytes(b"v2" + path.read_bytes()[2:])
+    if trouble == "network":
+        monkeypatch.setattr(gocache, "remote_kind", lambda _directory: "nfs4")
+    asked = {"go": str(GO), "directory": str(bob.project), "environ": bob.env | env}
+    if trouble == "layout":
+        assert (await bob.client.control("POST", "compiled", asked))["taken"] == 0
+    else:
+        with pytest.raises(AssertionError, match=r"no build cache directory|network file system"):
+            await bob.client.control("POST", "compiled", asked)
+    assert not bob.holds(b"honest high")
+
+
+async def test_a_damaged_index_is_made_anew(office, ann):
+    (ann.client.node.config.data / "compiled.sqlite").write_bytes(b"no database" * 1000)
+    assert "build_cache" not in await ann.client.status()
+    await ann.bring()
+    assert await ann.by(HIGH.path) == [[]]
+    shutil.rmtree(ann.cache.directory)
+    assert await ann.by(HIGH.path) == []

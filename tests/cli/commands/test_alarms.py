@@ -1,0 +1,259 @@
+"""`p2pmods alarms` as a person meets it, mostly on the store of a node that does not run."""
+
+from __future__ import annotations
+
+import itertools
+import json
+import sys
+from typing import TYPE_CHECKING, Any
+from unittest.mock import ANY
+
+import pytest
+
+from p2pmods.alarms.raising import Alarms, Contradiction, Receivers
+from p2pmods.cli.client.control_api import NodeRefused
+from p2pmods.errors import StoreError
+from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.store.store import Store
+from p2pmods.store.types import Alarm
+from p2pmods.trust.evidence import Source, SourceKind, SumdbProof
+from tests.cli.reports import is_one_error, row, squeezed
+from tests.cli.runner import Ended, p2pmods_here
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from pathlib import Path
+
+WIDGET = ModuleVersion("example.org/acme/widget", "v1.0.0")
+OTHER = ModuleVersion("example.org/acme/other", "v2.0.0+incompatible")
+STATED, FOUND = f"h1:{'A' * 43}=", f"h1:{'B' * 43}="
+HOSTILE = "\x1b[2J\u202e/go.sum"  # clears the screen, turns the direction of writing
+
+
+@pytest.fixture
+def data(home: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    monkeypatch.setenv("P2PMODS_DATA", str(home / "data"))
+    return home / "data"
+
+
+def change(data: Path, *steps: Callable[[Store], object]) -> None:
+    store = Store.open(data)
+    for step in steps:
+        step(store)
+    store.close()
+
+
+def forged(module: ModuleVersion, source: str = "https://mirror.example", *clients: str) -> Callable[[Store], None]:
+    """The zip of `module` from `source` turns out to be forged after `clients` got it."""
+
+    def step(store: Store) -> None:
+        key = FileKey(module, FileKind.ZIP)
+        receivers = Receivers(lambda: 1e9)
+        for client in clients:
+            receivers.note(key, client)
+        proof = SumdbProof("sum.example", 942, 71_999_284)
+        found = Contradiction(key, STATED, FOUND, proof, Source(SourceKind.UPSTREAM, source, 1e9))
+        Alarms(store, receivers).contradicted(found, b"evil")
+
+    return step
+
+
+def alarms(*arguments: str) -> Ended:
+    return p2pmods_here("alarms", *arguments)
+
+
+def listed() -> list[dict[str, Any]]:
+    found: list[dict[str, Any]] = json.loads(alarms("--json").out)["alarms"]
+    return found
+
+
+def test_without_alarms_one_plain_line_says_so(data: Path) -> None:
+    for _ in range(2):
+        assert alarms() == Ended(0, "No alarms.\n", "")
+        assert alarms("clear", "--all") == Ended(0, "No alarms.\n", "")
+        assert listed() == []
+        change(data)
+
+
+def test_each_alarm_has_a_row_with_a_hint_and_the_newest_is_last(data: Path) -> None:
+    change(data, forged(WIDGET), forged(OTHER, "https://mirror.example", "127.0.0.1"))
+    head, first, first_hint, second, second_hint = squeezed(alarms().out).splitlines()
+    assert head.startswith("ID ")
+    assert [alarm["short"] for alarm in listed()] == [first.split()[0], second.split()[0]]
+    assert f"checksum mismatch for {WIDGET}.zip from https://mirror.example" in first
+    assert first_hint.startswith("hint: do not use that source")
+    assert f"{OTHER}.zip" in second
+    assert "go.sum" in second_hint
+    assert "served to 127.0.0.1" in second_hint
+
+
+def test_show_tells_hashes_record_source_receivers_and_evidence(data: Path) -> None:
+    change(data, forged(WIDGET, "https://mirror.example", "127.0.0.1", "/src/go.sum"))
+    [alarm] = listed()
+    said = squeezed(alarms("show", alarm["short"][:4]).out)
+    for part in (
+        f"Expected hash {STATED}",
+        "sum.example (record 942, tree size 71,999,284)",
+        f"Actual hash {FOUND}",
+        "Source upstream https://mirror.example, 2001-",
+        "Served to 127.0.0.1, 2001-",
+        "/src/go.sum, 2001-",
+        str(data / "evidence" / alarm["evidence"]),
+        f"p2pmods alarms clear {alarm['short']}",
+    ):
+        assert part in said
+    assert json.loads(alarms("show", alarm["id"], "--json").out) == alarm
+
+
+def test_text_from_outside_stays_text(data: Path) -> None:
+    change(data, forged(WIDGET, f"https://{HOSTILE}", HOSTILE), lambda store: store.raise_alarm(HOSTILE, HOSTILE))
+    ended = [alarms(), alarms("--json"), alarms("show", HOSTILE), alarms("show", f"x{HOSTILE}"), alarms(HOSTILE)]
+    ended += [alarms("show", alarm["short"]) for alarm in listed()]
+    ended.append(alarms("clear", *(alarm["short"] for alarm in listed())))
+    for one in ended:
+        assert one.out + one.err
+        assert not {"\x1b", "\u202e"} & set(one.out + one.err)
+
+
+def test_damaged_evidence_does_not_hide_the_alarm(data: Path) -> None:
+    change(data, forged(WIDGET))
+    [alarm] = listed()
+    path = data / "evidence" / alarm["evidence"] / "evidence.json"
+    endless = path.read_text() + " " * (2 << 20)
+    for text in ("[]", '{"by": 5, "source": {}}', "[" * 100_000, endless, None):
+        path.unlink() if text is None else path.write_text(text)
+        assert listed() == [alarm | {"facts": None, "what": ANY, "advice": ANY}]
+        assert str(WIDGET) in alarms().out
+        said = alarms("show", alarm["short"]).out
+        assert STATED in said
+        assert FOUND in said
+
+
+def test_a_disk_that_takes_no_evidence_still_gets_the_alarm(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def full(*_: object) -> None:
+        raise StoreError("the disk is full")
+
+    monkeypatch.setattr(Store, "keep_contradiction", full)
+    change(data, forged(WIDGET))
+    [alarm] = listed()
+    said = alarms("show", alarm["short"]).out
+    assert row(said, "Evidence") == "could not be saved"
+    assert FOUND in said
+
+
+def test_what_was_cleared_stays_cleared_when_the_index_is_lost(data: Path) -> None:
+    change(data, forged(WIDGET), forged(OTHER), lambda store: store.poison(FileKey(WIDGET, FileKind.ZIP), "two"))
+    evidence = sorted((data / "evidence").rglob("*"))
+    one = next(alarm for alarm in listed() if str(OTHER) in alarm["id"])
+    assert alarms("clear", one["short"]).status == 0
+    assert len(listed()) == 2
+    (data / "index.sqlite").unlink()
+    assert len(listed()) == 2
+    ended = alarms("clear", "--all")
+    assert (ended.status, ended.err) == (0, "")
+    assert f"{WIDGET} can be served again" in ended.out
+    (data / "index.sqlite").unlink()
+    assert listed() == []
+    assert json.loads(p2pmods_here("status", "--json").out)["alarms"] == []
+    assert sorted((data / "evidence").rglob("*")) == evidence
+    change(data, lambda store: store.check_allowed(WIDGET))
+
+
+def alike() -> tuple[str, str, str]:
+    """Four hex digits, and two alarms whose short ids begin so."""
+    seen: dict[str, str] = {}
+    for name in map(str, itertools.count()):
+        start = Alarm(name, 0, "", None, acknowledged=False).short[:4]
+        if start in seen:
+            return start, seen[start], name
+        seen[start] = name
+    raise AssertionError("unreachable")
+
+
+def test_an_unknown_or_ambiguous_id_clears_nothing(data: Path) -> None:
+    start, one, other = alike()
+    change(data, lambda store: store.raise_alarm(one, "look"), lambda store: store.raise_alarm(other, "look"))
+    good = listed()[0]["short"]
+    for bad, said in (
+        ("01234567", "no alarm with ID"),
+        ("", "no alarm with ID"),
+        (good[:3], "no alarm with ID"),
+        (start, "matches 2 alarms"),
+    ):
+        ended = alarms("clear", good, bad)
+        assert (ended.status, ended.out, is_one_error(ended.err)) == (1, "", True)
+        assert said in ended.err
+        assert len(listed()) == 2
+    assert alarms("clear").status == alarms("clear", good, "--all").status == alarms(good).status == 2
+
+
+def test_an_alarm_may_be_cleared_twice(data: Path) -> None:
+    change(data, forged(WIDGET), lambda store: store.poison(FileKey(WIDGET, FileKind.ZIP), "two"))
+    ids = [alarm["short"] for alarm in listed()]
+    assert "Cleared 2 alarms" in alarms("clear", *ids, *ids).out
+    again = alarms("clear", *ids)
+    assert again == Ended(0, "".join(f"Alarm {one} was already cleared.\n" for one in ids), "")
+    assert row(shown := alarms("show", ids[0]).out, "Status") == "cleared"
+    assert "hint:" not in shown
+
+
+@pytest.mark.parametrize(("answer", "left"), [("y\n", 0), ("n\n", 2), ("\n", 2), ("", 2)])
+def test_on_a_terminal_all_are_cleared_only_after_a_yes(
+    data: Path, monkeypatch: pytest.MonkeyPatch, answer: str, left: int
+) -> None:
+    change(data, forged(WIDGET), lambda store: store.poison(FileKey(WIDGET, FileKind.ZIP), "two"))
+    monkeypatch.setattr(sys.stdin, "isatty", lambda: True, raising=False)
+    monkeypatch.setattr(sys.stdin, "readline", lambda: answer, raising=False)
+    ended = alarms("clear", "--all")
+    assert ended.err.startswith("Clear 2 alarms and serve 1 quarantined version again? [y/N] ")
+    assert (ended.status, len(listed())) == (1 if left else 0, left)
+
+
+def test_a_freeze_can_be_cleared_once_a_person_has_decided(data: Path) -> None:
+    frozen = data / "sumdb" / "sum.example" / "frozen.json"
+    change(data, forged(WIDGET), lambda store: store.raise_alarm("sumdb:sum.example", "a fork", "a-ours.note, b"))
+    frozen.parent.mkdir()
+    frozen.write_text("{}")
+    ended = alarms("clear", "--all")
+    assert ended.status == 1
+    assert "Cleared 1 alarm." in ended.out
+    assert f"delete {frozen} and clear" in ended.err
+    [alarm] = listed()
+    said = alarms("show", alarm["short"]).out
+    assert f"local tree, delete {frozen}" in said
+    assert f"conflicting tree, delete {frozen.parent} and {data / 'modules' / 'sumdb' / 'sum.example'}" in said
+    frozen.unlink()
+    assert alarms("clear", alarm["short"]).status == 0
+    assert listed() == []
+
+
+def test_a_thousand_alarms_are_listed_and_cleared(data: Path) -> None:
+    change(data, *(lambda store, n=n: store.raise_alarm(f"hash:{WIDGET}.zip:h1:{n}", "look") for n in range(1000)))
+    ids = [alarm["short"] for alarm in listed()]
+    assert alarms().out.count(str(WIDGET)) == 1000
+    assert "Cleared 999 alarms" in alarms("clear", *ids[1:]).out
+    assert [alarm["short"] for alarm in listed()] == ids[:1]
+
+
+def test_a_node_that_is_too_old_is_named_in_one_line(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    class Older:
+        pid = 4711
+
+        def get(self, *_: object) -> None:
+            raise NodeRefused(404, "the control API has no GET alarms")
+
+        post = get
+
+    change(data)
+    monkeypatch.setattr("p2pmods.cli.client.connect.find_node", lambda _: Older())
+    for arguments in ((), ("show", "x"), ("clear", "x"), ("clear", "--all")):
+        ended = alarms(*arguments)
+        assert (ended.status, ended.out, is_one_error(ended.err)) == (1, "", True)
+        assert "process 4711" in ended.err
+        assert "restart the node" in ended.err
+
+
+def test_flags_may_stand_before_show_and_clear(data: Path, home: Path) -> None:
+    change(home / "elsewhere", forged(WIDGET))
+    report = json.loads(alarms("--data", str(home / "elsewhere"), "--json", "clear", "--all").out)
+    assert len(report["cleared"]) == 1

@@ -1,0 +1,294 @@
+"""What `p2pmods doctor` finds wrong, and the line that it gives for it."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import socket
+import subprocess
+import sys
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any
+
+import pytest
+import trio
+
+from p2pmods import __version__
+from p2pmods.cli.commands.doctor import check_goproxy
+from p2pmods.cli.doctor import disk_checks
+from p2pmods.cli.doctor.disk_checks import check_disk
+from p2pmods.cli.doctor.node_checks import node_findings
+from p2pmods.config.load import load_config
+from p2pmods.config.setup_record import SetupRecord, write_setup_record
+from p2pmods.system.files import remote_kind
+from tests.cli.runner import p2pmods_here
+from tests.cli.world import GREET, World, read_until
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
+    from p2pmods.cli.doctor.finding import Finding
+    from p2pmods.config import Config
+
+GO_DEFAULTS = {"GOPROXY": "https://proxy.example,direct", "GOSUMDB": "sum.golang.org", "GOFLAGS": ""}
+PLACES = ("goroot", "user", "goroot user", "shell", "shell user", "shell goroot", "empty user", "goroot alone")
+MOUNTS = """\
+22 1 8:1 / / rw - ext4 /dev/sda1 rw
+23 22 0:40 / /home/my\\040files rw,relatime shared:1 - nfs4 server:/export rw
+24 23 8:2 / /home/my\\040files/local rw - xfs /dev/sdb1 rw
+"""
+
+
+@pytest.fixture
+async def world(home: Path) -> AsyncIterator[World]:
+    world = World(home)
+    async with world.upstream.running():
+        yield world
+
+
+async def crosses(world: World, **env: str) -> dict[str, str]:
+    """The cures by name."""
+    done = await world.p2pmods("doctor", "--json", **env)
+    cures = {check["name"]: check["cure"] for check in json.loads(done.out)["checks"] if not check["ok"]}
+    assert done.status == bool(cures)
+    return cures
+
+
+async def test_nothing_is_wrong_with_a_node_that_works(world: World) -> None:
+    assert await crosses(world) == {}
+    assert not world.data.exists()
+    with world.started("up") as process:
+        await trio.to_thread.run_sync(read_until, process, "ready ")
+        assert (await world.p2pmods("get", str(GREET))).status == 0
+        assert await crosses(world) == {}
+        said = (await world.p2pmods("doctor")).out
+    for label in ("Proxy port", "GOPROXY", "Disk", "Upstream", "Checksum database", "Clock", "Peers"):
+        assert f"✓ {label}  " in said
+    assert said.endswith("No problems found.\n")
+    assert "network checks were skipped" in (await world.p2pmods("doctor")).out
+
+
+@pytest.mark.parametrize("flag", ["--no-mesh", "--sumdb=off"])
+async def test_peer_sharing_that_a_flag_turned_off_is_not_a_problem(world: World, flag: str) -> None:
+    with world.started("up", flag, P2PMODS_MESH="on") as process:
+        await trio.to_thread.run_sync(read_until, process, "ready ")
+        said = (await world.p2pmods("doctor", P2PMODS_MESH="on")).out
+    assert re.search(r"^✓ Peers +peer sharing is off", said, re.MULTILINE)
+
+
+async def test_a_taken_port_is_a_cross_that_names_its_holder(world: World) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        env = {"P2PMODS_LISTEN": f"127.0.0.1:{taken.getsockname()[1]}"}
+        done = await world.p2pmods("doctor", **env)
+        assert list(await crosses(world, **env)) == ["port"]
+    line, cure, _, summary, *_ = [text for text in done.out.splitlines() if not text.startswith("✓")]
+    assert line.startswith("✗ Proxy port ")
+    assert "is in use by" in line
+    assert cure.strip().startswith("hint: stop that")
+    assert summary == "Found 1 problem."
+
+
+async def test_odd_settings_of_go_get_the_command_that_mends_them(world: World) -> None:
+    cures = await crosses(
+        world, GOFLAGS="-mod=vendor", GOPRIVATE="https://git.corp.example", SSL_CERT_FILE="/no/file"
+    )
+    assert cures == {
+        "GOFLAGS": "unset GOFLAGS",
+        "GOPRIVATE": "export GOPRIVATE=git.corp.example",
+        "SSL_CERT_FILE": "unset SSL_CERT_FILE",
+    }
+    assert "hint: run `unset GOFLAGS`\n" in (await world.p2pmods("doctor", GOFLAGS="-mod=vendor")).out
+    assert await crosses(world, GOPROXY="off", P2PMODS_UPSTREAM="", GOSUMDB="off", P2PMODS_SUMDB="") == {
+        "GOPROXY": "unset GOPROXY",
+        "checksums": "unset GOSUMDB",
+    }
+    assert await crosses(world, GONOSUMDB="*,git.corp.example") == {"GONOSUMDB": "export GONOSUMDB=git.corp.example"}
+
+
+@pytest.mark.go
+@pytest.mark.posix("a POSIX shell")
+@pytest.mark.parametrize(
+    ("name", "value", "check", "places"),
+    [
+        *(("GOSUMDB", "off", "checksums", places) for places in PLACES),
+        ("GOPROXY", "off", "GOPROXY", "goroot"),
+        ("GOFLAGS", "-mod=vendor", "GOFLAGS", "shell goroot"),
+    ],
+)
+def test_the_cure_mends_it_wherever_the_value_comes_from(
+    home: Path, go_command: Path, name: str, value: str, check: str, places: str
+) -> None:
+    """go reads the shell's variable, the user's file and GOROOT/go.env: a distribution may have changed that one."""
+    real = Path(go_command).resolve().parents[1]
+    goroot = home / "goroot"
+    goroot.mkdir()
+    for path in real.iterdir():
+        (goroot / path.name).symlink_to(path)
+    (goroot / "go.env").unlink()
+    kept = [line for line in (real / "go.env").read_text().splitlines() if not line.startswith(f"{name}=")]
+    line = f"{name}={value if 'goroot' in places else GO_DEFAULTS[name]}"
+    (goroot / "go.env").write_text("\n".join([*kept, line, ""]))
+    (home / "goenv").write_text(f"{name}={value}\n" if "user" in places else "")
+    env = {
+        "GOROOT": str(goroot),
+        "GOENV": "off" if "alone" in places else str(home / "goenv"),
+        "PATH": f"{go_command.parent}{os.pathsep}{os.environ['PATH']}",
+        "P2PMODS_LISTEN": "127.0.0.1:0",
+        **({name: value} if "shell" in places else {name: ""} if "empty" in places else {}),
+    }
+    found = {one["name"]: one for one in json.loads(p2pmods_here("doctor", "--json", env=env).out)["checks"]}
+    assert not found[check]["ok"]
+    mended = subprocess.run(
+        ["sh", "-c", f'{found[check]["cure"]}; "$0" -m p2pmods doctor --json', sys.executable],
+        env={**os.environ, **env},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert {one["name"]: one["cure"] for one in json.loads(mended.stdout)["checks"]}.get(check) is None, found[check]
+
+
+async def test_a_wrong_setting_is_told_and_ends_the_search(world: World) -> None:
+    done = await world.p2pmods("doctor", P2PMODS_DISK_LIMIT="much")
+    assert done.status == 1
+    assert "disk_limit" in done.out
+
+
+def test_go_asks_where_no_node_is(home: Path) -> None:
+    write_setup_record(
+        home, SetupRecord("http://127.0.0.1:3070", "http://127.0.0.1:3070|direct", None, "direct", None)
+    )
+    config = config_of(home)
+    there: Any = SimpleNamespace(api="http://127.0.0.1:3070")
+    elsewhere: Any = SimpleNamespace(api="http://127.0.0.1:4000")
+    ours = {"GOPROXY": "http://127.0.0.1:3070|direct"}
+    assert check_goproxy(config, ours, there).cure is None
+    assert re.search("`p2pmods up`.*`p2pmods service install`", check_goproxy(config, ours, None).cure or "")
+    assert "`p2pmods stop`" in (check_goproxy(config, ours, elsewhere).cure or "")
+    assert check_goproxy(config_of(home, listen="127.0.0.1:4000"), ours, elsewhere).cure == "p2pmods setup"
+    assert check_goproxy(config, {"GOPROXY": "direct"}, there).cure == "p2pmods setup"
+    assert check_goproxy(config_of(home, cooldown="7d"), ours, there).cure == "p2pmods setup --strict"
+
+
+def config_of(data: Path, **settings: str) -> Config:
+    return load_config({"data": str(data), **settings}, {}, lambda: None)
+
+
+def report_of(**changes: Any) -> dict[str, Any]:
+    """The status of a leaf that has run for a minute; `changes` have `__` between keys."""
+    report: dict[str, Any] = {
+        "uptime_s": 60.0,
+        "peer": "10.0.0.5:3071",
+        "held": {"unproven": 3},
+        "upstream": {"state": "online"},
+        "sumdb": {"name": "sum.golang.org", "state": "ok"},
+        "mesh": {"state": "on", "role": "director", "mdns": True, "unreached": [], "reluctance": None, "offered": 0},
+        "peers": [{"state": "alive", "node_id": "fpqapaj7xx", "name": "ada-laptop", "version": "9.9"}],
+        "health": {
+            "clock_error": 2.0,
+            "failing": [],
+            "captive": False,
+            "mdns": None,
+            "silent": 0,
+            "vpn": "beside",
+            "outdated": [],
+        },
+    }
+    for name, value in changes.items():
+        *parts, last = name.split("__")
+        place = report
+        for part in parts:
+            place = place[part]
+        place[last] = value
+    return report
+
+
+def wrong_in(report: dict[str, Any], config: Config) -> list[Finding]:
+    return [finding for finding in node_findings(report, config) if finding.cure is not None]
+
+
+INSPECTED = [{"host": "proxy.example:443", "reason": "certificate verify failed: self-signed certificate in chain"}]
+EXPIRED = [{"host": "proxy.example:443", "reason": "certificate verify failed: certificate has expired"}]
+
+
+@pytest.mark.parametrize(
+    ("changes", "name", "cure"),
+    [
+        ({"health__failing": INSPECTED}, "upstream", "SSL_CERT_FILE"),
+        ({"health__failing": EXPIRED}, "upstream", "clock"),
+        ({"health__captive": True}, "upstream", "browser"),
+        (
+            {"upstream__state": "offline", "health__failing": [{"host": "a", "reason": "b"}]},
+            "upstream",
+            "HTTPS_PROXY",
+        ),
+        ({"sumdb__state": "frozen"}, "checksums", "p2pmods alarms"),
+        ({"sumdb__state": "off"}, "checksums", "p2pmods stop"),
+        ({"sumdb__state": "unreached"}, "checksums", "mirror"),
+        ({"health__clock_error": -4000.0}, "clock", "time synchronization"),
+        ({"mesh__unreached": [{"address": "h:1", "reason": "refused"}]}, "peers", "peer address"),
+        ({"mesh__role": "leaf"}, "firewall", "TCP and UDP on port 3071"),
+        ({"health__silent": 2, "health__vpn": None}, "network", "--peer"),
+        ({"health__silent": 2}, "network", "VPN"),
+        ({"health__mdns": "Address already in use"}, "mDNS", "5353"),
+        ({"health__vpn": "alone"}, "VPN", "--peer-listen"),
+        ({"mesh__reluctance": "the connection is metered"}, "metered", "--metered no"),
+        ({"health__outdated": ["fpqapaj7xx"]}, "versions", "upgrade"),
+        ({"mesh": {"state": "off", "problem": "another database"}}, "peers", "p2pmods config"),
+        ({"health": None}, "versions", "p2pmods stop"),
+        ({"version": "9.9"}, "node", "p2pmods stop"),
+    ],
+)
+def test_what_the_node_noticed_has_a_cure(changes: dict[str, Any], name: str, cure: str, home: Path) -> None:
+    config = config_of(home)
+    assert wrong_in(report_of(), config) == []
+    [finding] = wrong_in(report_of(**changes), config)
+    assert finding.name == name
+    assert cure in (finding.cure or "")
+
+
+def test_what_was_chosen_or_may_still_come_is_no_cross(home: Path) -> None:
+    config = config_of(home)
+    assert wrong_in(report_of(mesh__role="leaf", uptime_s=5.0), config) == []
+    assert wrong_in(report_of(mesh__role="leaf", peers=[]), config) == []
+    assert wrong_in(report_of(mesh__reluctance="the battery is at 20 %"), config) == []
+    metered = replace(config, metered=True)
+    assert wrong_in(report_of(mesh__reluctance="the connection is metered"), metered) == []
+    off = report_of(mesh={"state": "off", "problem": "switched off"})
+    assert wrong_in(off, replace(config, mesh=False)) == []
+
+
+@pytest.mark.posix("a table of mounts")
+def test_a_network_file_system_is_told_from_what_lies_in_it(tmp_path: Path) -> None:
+    mounts = tmp_path / "mountinfo"
+    mounts.write_text(MOUNTS)
+    assert remote_kind(Path("/home/my files/data"), mounts) == "nfs4"
+    assert remote_kind(Path("/home/my files/local/data"), mounts) is None
+    assert remote_kind(Path("/home/mine"), mounts) is None
+
+
+def test_a_full_slow_or_closed_disk_is_a_cross(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert check_disk(tmp_path, None).cure is None
+    assert check_disk(tmp_path / "not yet" / "there", None).cure is None
+    assert "free up" in (check_disk(tmp_path, "No space left on device").cure or "")
+    monkeypatch.setattr(disk_checks, "write_time", lambda _: 3.0)
+    assert "took 3.0 s" in check_disk(tmp_path, None).text
+
+    def closed(_: Path) -> float:
+        raise PermissionError(13, os.strerror(13))
+
+    monkeypatch.setattr(disk_checks, "write_time", closed)
+    assert "cannot write" in check_disk(tmp_path, None).text
+    monkeypatch.setattr(disk_checks.shutil, "disk_usage", lambda _: SimpleNamespace(free=10_000_000))
+    assert "only 10 MB" in check_disk(tmp_path, None).text
+
+
+def test_it_names_who_runs_another_version_and_who_needs_one(home: Path) -> None:
+    def versions(report: dict[str, Any]) -> str:
+        return next(one.text for one in node_findings(report, config_of(home)) if one.name == "versions")
+
+    assert versions(report_of()) == f"{__version__}, no incompatible peers (other versions: ada-laptop 9.9)"
+    assert re.fullmatch("1 peer too old.*: ada-laptop", versions(report_of(health__outdated=["fpqapaj7xx"])))

@@ -1,0 +1,324 @@
+"""From what one machine exports, go builds on another; and a node there takes it in, believing nothing."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import sqlite3
+from contextlib import closing
+from typing import TYPE_CHECKING, Self
+
+import pytest
+import trio
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
+from p2pmods.cli.commands.import_ import FILES_PER_STEP
+from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.protocol.identity.key import node_id
+from p2pmods.store.files.manifests import manifest_name
+from p2pmods.testing.modzips import make_module_zip
+from p2pmods.trust.manifest import Manifest, sign_manifest
+from tests.cli.module_files import contents
+from tests.cli.world import COLOUR, GREET, NEWER, World
+from tests.fetch.test_policy_check import MALWARE
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+    from pathlib import Path
+
+    from tests.cli.runner import Ended
+
+# No main package: for that go would compile its whole runtime.
+APP = f'package app\n\nimport "{GREET.path}"\n\nconst Name = greet.Name\n'
+
+
+def app(world: World, module: ModuleVersion) -> Path:
+    """A package that imports greet, and has no go.sum: so go asks for the records."""
+    project = world.project(module, sums=False)
+    (project / "go.sum").unlink(missing_ok=True)
+    (project / "app.go").write_text(APP)
+    return project
+
+
+@pytest.fixture
+async def world(home: Path) -> AsyncIterator[World]:
+    world = World(home)
+    async with world.upstream.running():
+        yield world
+
+
+@pytest.fixture
+def stick(tmp_path: Path) -> Path:
+    stick = tmp_path / "my stick"
+    stick.mkdir()
+    return stick
+
+
+class Elsewhere:
+    """Another machine, with a home of its own, that reaches nothing."""
+
+    def __init__(self, world: World, home: Path) -> None:
+        self.world = world
+        self.home = home
+        self.home.mkdir()
+        self.env = {
+            "HOME": str(home),
+            "P2PMODS_DATA": str(home / "data"),
+            "P2PMODS_UPSTREAM": "http://127.0.0.1:9",
+            "GOMODCACHE": str(home / "modcache"),
+            "GOPATH": str(home / "go"),
+        }
+
+    async def p2pmods(self, *arguments: str | Path, cwd: Path | None = None, **env: str) -> Ended:
+        return await self.world.p2pmods(*arguments, cwd=cwd, **{**self.env, **env})
+
+    async def build(self, go: Path, project: Path, line: str, stick: Path) -> None:
+        """Type `line` in the directory `stick`, then build the project in the same shell."""
+        env = {**os.environ, **self.world.env, **self.env, "GOFLAGS": "-modcacherw -mod=mod"}
+        command = f'{line} && cd "{project}" && "{go}" build .'
+        done = await trio.run_process(["sh", "-ec", command], cwd=stick, env=env, capture_stderr=True, check=False)
+        assert done.returncode == 0, done.stderr.decode()
+
+
+@pytest.fixture
+def elsewhere(world: World, tmp_path: Path) -> Elsewhere:
+    return Elsewhere(world, tmp_path / "elsewhere")
+
+
+@pytest.mark.go
+@pytest.mark.posix("types the line into sh")
+async def test_go_builds_elsewhere_with_the_line_in_the_note(
+    world: World, elsewhere: Elsewhere, stick: Path, go_command: Path
+) -> None:
+    done = await world.p2pmods("export", stick, cwd=world.project(GREET, COLOUR))
+    assert done.status == 0, done.err
+    assert "Exported 2 modules" in done.out
+    line = next(line for line in (stick / "HOW-TO-BUILD.txt").read_text().splitlines() if "Linux" in line)
+    project = app(world, GREET)
+    asked = len(world.upstream.requests)
+    await elsewhere.build(go_command, project, line.partition(":  ")[2], stick)
+    assert (project / "go.sum").read_text() == world.sums[GREET]
+    assert len(world.upstream.requests) == asked
+
+
+@pytest.mark.go
+async def test_a_cached_zip_is_not_exported_after_the_upstream_has_withdrawn_it(world: World, stick: Path) -> None:
+    project = world.project(GREET, COLOUR)
+    assert (await world.p2pmods("get", cwd=project)).status == 0
+    with closing(sqlite3.connect(world.data / "index.sqlite")) as index, index:
+        assert index.execute("UPDATE verdicts SET at = at - 25 * 3600").rowcount == 2
+    world.upstream.fault(f"{GREET.path}/@v/{GREET.version}.zip", MALWARE)
+    done = await world.p2pmods("export", stick, cwd=project)
+    assert done.status == 1
+    assert f"has withdrawn {GREET} as malware" in done.err
+    assert not (stick / FileKey(GREET, FileKind.ZIP).url_path).exists()
+    assert (stick / FileKey(COLOUR, FileKind.ZIP).url_path).exists()
+
+
+@pytest.mark.go
+@pytest.mark.posix("types the line into sh")
+async def test_a_go_command_that_knows_an_older_export_accepts_the_next(
+    world: World, elsewhere: Elsewhere, stick: Path, go_command: Path
+) -> None:
+    line = 'export GOPROXY="file://$PWD"'
+    for module, records in ((GREET, 700), (NEWER, 70_000)):
+        world.log.grow(records)
+        world.add(ModuleVersion("example.com/late", f"v1.0.{records}"))
+        late = ModuleVersion("example.com/late", f"v1.0.{records}")  # its record makes the node follow the log
+        done = await world.p2pmods("export", stick, cwd=world.project(module, late))
+        assert done.status == 0, done.err
+        project = app(world, module)
+        await elsewhere.build(go_command, project, line, stick)
+        assert (project / "go.sum").read_text() == world.sums[module]
+
+
+async def test_what_is_there_and_right_is_not_written_again(world: World, stick: Path) -> None:
+    project = world.project(GREET)
+    assert "Unchanged" not in (await world.p2pmods("export", stick, cwd=project)).out
+    before = contents(stick)
+    mod_file = stick / FileKey(GREET, FileKind.MOD).url_path
+    first_written = mod_file.stat()
+    assert re.search("Unchanged.*: 1 module", (await world.p2pmods("export", stick, cwd=project)).out)
+    zip_file = stick / FileKey(GREET, FileKind.ZIP).url_path
+    forged = bytes(zip_file.stat().st_size)
+    zip_file.write_bytes(forged)
+    again = await world.p2pmods("export", stick, cwd=project)
+    assert "Unchanged" not in again.out
+    assert mod_file.stat().st_mtime_ns == first_written.st_mtime_ns
+    assert contents(stick) == before
+
+
+async def test_what_cannot_be_had_is_said_and_the_rest_is_there(world: World, stick: Path) -> None:
+    nowhere = ModuleVersion("example.com/nowhere", "v1.0.0")
+    done = await world.p2pmods("export", stick, str(GREET), str(nowhere))
+    assert done.status == 1
+    assert f"{nowhere}: not found" in done.err
+    assert "Exported 1 module (" in done.out
+    assert (stick / FileKey(GREET, FileKind.ZIP).url_path).is_file()
+
+
+async def test_a_disk_without_room_is_refused_before_anything_is_written(
+    world: World, stick: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("shutil.disk_usage", lambda _: type("Usage", (), {"free": 1000}))
+    done = await world.p2pmods("export", stick, str(GREET))
+    assert done.status == 1
+    assert re.fullmatch("p2pmods: not enough space .* 1.0 kB free\nhint: .*\n", done.err)
+    assert contents(stick) == {}
+
+
+async def test_a_node_elsewhere_takes_it_in_and_serves_it(world: World, elsewhere: Elsewhere, stick: Path) -> None:
+    await world.p2pmods("export", stick, cwd=world.project(GREET, COLOUR))
+    taken = await elsewhere.p2pmods("import", stick, "--offline")
+    assert taken.status == 0, taken.err
+    assert taken.out.startswith("Imported 2 modules (")
+    again = await elsewhere.p2pmods("import", stick, "--offline")
+    assert again.out.startswith("Imported 0 modules")
+    assert "Already cached: 2 modules" in again.out
+    why = json.loads((await elsewhere.p2pmods("why", str(GREET), "--json")).out)
+    assert {file["name"]: file["proven"] for file in why["files"]} == {"info": False, "mod": True, "zip": True}
+    assert {(file["source"]["kind"], file["source"]["id"]) for file in why["files"]} == {("import", str(stick))}
+
+
+@pytest.mark.go
+async def test_an_import_serves_a_build_offline(
+    world: World, elsewhere: Elsewhere, stick: Path, go_command: Path
+) -> None:
+    await world.p2pmods("export", stick, cwd=world.project(GREET))
+    await elsewhere.p2pmods("import", stick, "--offline")
+    project = app(world, GREET)
+    built = await elsewhere.p2pmods(
+        "run", "--offline", "--", str(go_command), "build", "-mod=mod", ".", cwd=project, GOFLAGS="-modcacherw"
+    )
+    assert built.status == 0, built.err
+    assert "1 module from the local cache (" in built.err
+
+
+async def test_a_toolchain_comes_with_its_record_and_is_refused_without(
+    world: World, elsewhere: Elsewhere, stick: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    toolchain = ModuleVersion("golang.org/toolchain", "v0.0.1-go1.99.0.plan9-arm")
+    world.add(toolchain)
+    monkeypatch.setattr(
+        "p2pmods.cli.modules.get_with_go.find_go_itself", lambda _: pytest.fail("its packages are loaded")
+    )
+    done = await world.p2pmods("export", stick, str(toolchain))
+    assert done.status == 0, done.err
+    sumdb = stick / "sumdb"
+    sumdb.rename(stick / "elsewhere")
+    refused = await elsewhere.p2pmods("import", stick, "--offline")
+    assert f"cannot import {toolchain}:" in refused.err
+    assert "cannot verify the toolchain" in refused.err
+    (stick / "elsewhere").rename(sumdb)
+    assert (await elsewhere.p2pmods("import", stick, "--offline")).out.startswith("Imported 1 module (")
+
+
+async def test_forged_bytes_are_refused_in_one_line_and_the_rest_is_taken(
+    world: World, elsewhere: Elsewhere, stick: Path
+) -> None:
+    await world.p2pmods("export", stick, cwd=world.project(GREET, COLOUR))
+    bad = make_module_zip(GREET, {"go.mod": b"module example.com/greet\n", "greet.go": b"package evil\n"})
+    (stick / FileKey(GREET, FileKind.ZIP).url_path).write_bytes(bad)
+    taken = await elsewhere.p2pmods("import", stick, "--offline")
+    assert taken.status == 1
+    assert taken.out.startswith("Imported 1 module (")
+    assert "Rejected: 1 module" in taken.out
+    assert taken.err.count("\n") == 1
+    assert taken.err.startswith(f"p2pmods: cannot import {GREET}: checksum mismatch")
+    assert world.sums[GREET].split()[2] in taken.err
+
+
+async def test_what_nothing_proves_is_for_builds_whose_go_sum_names_it(
+    world: World, elsewhere: Elsewhere, stick: Path
+) -> None:
+    secret = {"P2PMODS_PRIVATE": GREET.path, "P2PMODS_NO_PROXY": ""}
+    done = await world.p2pmods("export", stick, cwd=world.project(GREET, COLOUR), **secret)
+    assert done.status == 0, done.err
+    assert re.search(f"warning: .*private modules: {GREET}$", done.err)
+    assert "GONOPROXY=none" in (stick / "HOW-TO-BUILD.txt").read_text()
+    assert not [name for name in contents(stick) if name.startswith("sumdb/") and "greet" in name]
+    taken = await elsewhere.p2pmods("import", stick, "--offline", **secret)
+    assert re.search("without verification: 1 module.*go.sum", taken.out)
+    others = await elsewhere.p2pmods("get", str(GREET), "--offline", **secret)
+    assert others.status == 1
+    pinned = await elsewhere.p2pmods("get", world.project(GREET) / "go.sum", "--offline", "--json", **secret)
+    assert {f"{GREET}.zip", f"{GREET}.mod"}.isdisjoint(one["name"] for one in json.loads(pinned.out)["failed"])
+
+
+async def test_a_private_module_counts_if_somebody_signed_it_whom_the_settings_name(
+    world: World, elsewhere: Elsewhere, stick: Path
+) -> None:
+    private = {"P2PMODS_PRIVATE": GREET.path, "P2PMODS_NO_PROXY": ""}
+    await world.p2pmods("export", stick, cwd=world.project(GREET), **private)
+    zip_line, mod_line = world.sums[GREET].splitlines()
+    colleague, anybody = Ed25519PrivateKey.generate(), Ed25519PrivateKey.generate()
+    trusting = {**private, "P2PMODS_SIGNERS": node_id(colleague)}
+    for key, told in (
+        (anybody, "Imported 0 modules (0 B).\nImported without verification"),
+        (colleague, "Imported 1 module"),
+    ):
+        signed = sign_manifest(Manifest(GREET, mod_line.split()[2], zip_line.split()[2]), key)
+        (stick / manifest_name(GREET)).write_bytes(signed.note)
+        taken = await elsewhere.p2pmods("import", stick, "--offline", **trusting)
+        assert taken.out.startswith(told), taken
+    why = json.loads((await elsewhere.p2pmods("why", str(GREET), "--json")).out)
+    assert {"kind": "signed", "signers": [node_id(colleague)]} in why["files"][2]["evidence"]
+
+
+@pytest.mark.posix("symbolic links")
+async def test_links_on_the_disk_lead_nowhere(world: World, elsewhere: Elsewhere, stick: Path) -> None:
+    outside = world.home / "outside"
+    outside.mkdir()
+    (stick / "example.com").symlink_to(outside)
+    refused = await world.p2pmods("export", stick, str(GREET))
+    assert refused.status == 1
+    assert "symbolic link" in refused.err
+    assert not list(outside.iterdir())
+    (outside / "greet" / "@v").mkdir(parents=True)
+    (outside / "greet" / "@v" / "v1.0.0.mod").write_text("module example.com/greet\n")
+    nothing = await elsewhere.p2pmods("import", stick, "--offline")
+    assert nothing.err.startswith(f"p2pmods: no modules found in {stick}\nhint: ")
+
+
+async def test_a_disk_that_is_pulled_out_ends_the_import_and_what_came_is_kept(
+    world: World, elsewhere: Elsewhere, stick: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await world.p2pmods("export", stick, cwd=world.project(GREET, COLOUR))
+    for number in range(FILES_PER_STEP - 1):  # they come first, and all but fill the first part
+        module = ModuleVersion("a.example/early", f"v1.0.{number}")
+        info = stick / FileKey(module, FileKind.INFO).url_path
+        info.parent.mkdir(parents=True, exist_ok=True)
+        info.write_text(json.dumps({"Version": module.version}))
+    colour = stick / FileKey(COLOUR, FileKind.MOD).url_path
+    monkeypatch.setattr("p2pmods.cli.commands.import_.progress", _Pull(stick).progress)
+    assert colour.is_file()
+    gone = await elsewhere.p2pmods("import", stick, "--offline")
+    assert gone.status == 1
+    assert gone.err.startswith(f"p2pmods: cannot read {stick}: it disappeared")
+    held = json.loads((await elsewhere.p2pmods("status", "--json")).out)["held"]
+    assert held["modules"] == 1
+
+
+class _Pull:
+    """Pulls the disk out after the first part."""
+
+    def __init__(self, stick: Path) -> None:
+        self.stick = stick
+
+    def progress(self, _doing: str, _files: object) -> Self:
+        return self
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        pass
+
+    def __call__(self, _key: FileKey) -> None:
+        if self.stick.exists():
+            self.stick.rename(self.stick.with_name("pulled out"))
+
+
+def test_the_manifest_lies_beside_the_files_of_its_version() -> None:
+    assert manifest_name(COLOUR) == "example.com/!colour/v2/@v/v2.3.1.manifest"

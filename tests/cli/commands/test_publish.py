@@ -1,0 +1,296 @@
+"""`p2pmods publish`: the zip that go would make, and a colleague's build without version control's host."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import stat
+import subprocess
+from typing import TYPE_CHECKING, Any
+
+import pytest
+import trio
+
+from p2pmods.cli.modules.make_zip import module_zip
+from p2pmods.cli.modules.source_tree import open_tree
+from p2pmods.errors import UserError
+from p2pmods.gomod.h1 import hash_go_mod
+from p2pmods.gomod.zipcheck import check_module_zip
+from tests.cli.runner import p2pmods_here
+from tests.cli.world import World, read_until
+from tests.scripts import need_git
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable
+    from pathlib import Path
+
+LIB = "git.corp.example/lib.git"
+CODE = 'package lib\n\nfunc Hello() string { return "hello" }\n'
+GIT = ("git", "-c", "user.name=Ann", "-c", "user.email=ann@corp.example", "-c", "init.defaultBranch=main")
+DEEP = "/".join(["d" * 40] * 5)
+
+
+def git(directory: Path, *arguments: str) -> str:
+    need_git()
+    done = subprocess.run([*GIT, *arguments], cwd=directory, capture_output=True, check=True, text=True)
+    return done.stdout.strip()
+
+
+def write(directory: Path, files: dict[str, str]) -> None:
+    for name, text in files.items():
+        path = directory / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(text.encode())
+
+
+def commit(directory: Path) -> None:
+    git(directory, "add", "--all")
+    git(directory, "commit", "--quiet", "-m", "More")
+
+
+@pytest.fixture
+def repository(home: Path) -> Path:
+    """A small module in a git repository."""
+    directory = home / "lib"
+    write(directory, {"go.mod": f"module {LIB}\n\ngo 1.21\n", "lib.go": CODE, ".gitignore": ".env\n"})
+    git(directory, "init", "--quiet")
+    commit(directory)
+    write(directory, {".env": "PASSWORD=secret\n"})
+    return directory
+
+
+def h1_of(directory: Path, version: str) -> str:
+    with module_zip(open_tree(directory), version) as (module, file):
+        size = os.fstat(file.fileno()).st_size
+        return check_module_zip(module, size, lambda at, length: os.pread(file.fileno(), length, at)).h1
+
+
+ODD = {
+    ".gitattributes": "lib.go export-subst ident\nrun.sh export-ignore\ndos.txt text eol=crlf\n",
+    "lib.go": f"{CODE}\n// $Id$ $Format:%H$\n",
+    "run.sh": "#!/bin/sh\n",
+    "dos.txt": "one\ntwo\n",
+    "mixed.txt": "one\r\ntwo\n",
+    "empty": "",
+    f"{DEEP}/deep.txt": "deep\n",
+    "größe/naïve file.txt": "x\n",
+    "vendor/modules.txt": "# x\n",
+    "vendor/example.com/x/x.go": "package x\n",
+    "pkg/vendor/v/v.go": "package v\n",
+    "LICENSE.txt": "MIT\n",
+    "sub/go.mod": f"module {LIB}/sub\n\ngo 1.25\n",
+    "sub/sub.go": "package sub\n",
+    "sub/vendor/modules.txt": "# x\n",
+    "sub/pkg/vendor/v/v.go": "package v\n",
+    "v2/go.mod": f"module {LIB}/v2\n",
+    "v2/LICENSE": "BSD\n",
+}
+
+
+@pytest.mark.go
+@pytest.mark.posix("links, and file names that Windows lacks")
+def test_the_hash_is_that_of_go_for_the_pushed_tag(repository: Path, home: Path, go_command: Path) -> None:
+    write(repository, ODD)
+    (repository / "link.go").symlink_to("lib.go")
+    (repository / "LICENSE").symlink_to("LICENSE.txt")
+    commit(repository)
+    modules = {
+        repository: f"{LIB}@v1.2.3",
+        repository / "sub": f"{LIB}/sub@v1.2.3",
+        repository / "v2": f"{LIB}/v2@v2.0.0",
+    }
+    ours = [h1_of(directory, name.rpartition("@")[2]) for directory, name in modules.items()]
+    for tag in ("v1.2.3", "sub/v1.2.3", "v2.0.0"):
+        git(repository, "tag", tag)
+    assert ours == [one.get("Sum", one) for one in downloaded(repository, home, go_command, *modules.values())]
+
+
+def downloaded(repository: Path, home: Path, go_command: Path, *modules: str) -> list[dict[str, Any]]:
+    """What go says of these modules after it took them from the repository itself."""
+    environment = {
+        **os.environ,
+        "GIT_CONFIG_COUNT": "1",
+        "GIT_CONFIG_KEY_0": f"url.file://{repository}.insteadOf",
+        "GIT_CONFIG_VALUE_0": f"https://{LIB.removesuffix('.git')}",
+        "GIT_ALLOW_PROTOCOL": "file:https",
+        "GOPROXY": "direct",
+        "GOSUMDB": "off",
+        "GOTOOLCHAIN": "local",
+        "GOFLAGS": "-modcacherw",
+        "GOMODCACHE": str(home / "modcache"),
+    }
+    command = [str(go_command), "mod", "download", "-json", *modules]
+    done = subprocess.run(command, cwd=home, env=environment, capture_output=True, text=True, check=False)
+    return list(json.loads("[" + done.stdout.replace("}\n{", "},\n{") + "]"))
+
+
+def nothing(_repository: Path) -> None:
+    """The repository is fine as it is."""
+
+
+def without_go_mod(repository: Path) -> None:
+    (repository / "go.mod").unlink()
+    commit(repository)
+
+
+def dirty(repository: Path) -> None:
+    write(repository, {"new.go": "package lib\n", "lib.go": "package lib\n"})
+
+
+def two_cases(repository: Path) -> None:
+    write(repository, {"Read.me": "", "READ.me": ""})
+    commit(repository)
+
+
+def forbidden_name(repository: Path) -> None:
+    write(repository, {"aux.go": "package lib\n"})
+    commit(repository)
+
+
+def marked_go_mod(repository: Path) -> None:
+    write(repository, {".gitattributes": "* ident\n", "go.mod": f"module {LIB}\n\n// $Id$\n"})
+    commit(repository)
+
+
+def nameless(repository: Path) -> None:
+    write(repository, {"go.mod": "module lib\n"})
+    commit(repository)
+
+
+def tagged(repository: Path) -> None:
+    git(repository, "tag", "v1.0.0")
+
+
+REFUSED: dict[str, tuple[Callable[[Path], None], str, str]] = {
+    "no go.mod": (without_go_mod, "v1.0.0", "no go.mod file"),
+    "not committed": (dirty, "v1.0.0", "uncommitted changes in lib.go and 1 more file"),
+    "v2 without /v2": (nothing, "v2.0.0", "hint: add /v2"),
+    "no version": (nothing, "1.0.0", "such as v1.2.3"),
+    "short version": (nothing, "v1.0", "should be v1.0.0"),
+    "other commit": (nothing, "v0.0.0-20260101000000-abcdefabcdef", "does not match the last commit"),
+    "two cases": (two_cases, "v1.0.0", "ignoring case"),
+    "forbidden name": (forbidden_name, "v1.0.0", "aux.go"),
+    "changed go.mod": (marked_go_mod, "v1.0.0", "`go.mod -ident`"),
+    "no host": (nameless, "v1.0.0", "such as git.example.com/team/lib"),
+}
+
+
+@pytest.mark.parametrize("case", REFUSED)
+def test_what_go_would_not_take_is_refused_with_a_reason(repository: Path, case: str) -> None:
+    change, version, reason = REFUSED[case]
+    change(repository)
+    ended = p2pmods_here("publish", version, env={"GOPRIVATE": "git.corp.example"}, cwd=repository)
+    assert (ended.status, ended.out) == (1, "")
+    assert re.fullmatch("p2pmods: .*\n(hint: .*\n)?", ended.err)
+    assert reason in ended.err
+
+
+def test_a_pseudo_version_is_that_of_the_last_commit(repository: Path) -> None:
+    env = {"TZ": "UTC"}
+    stamp = subprocess.run(
+        ["git", "log", "-1", "--date=format-local:%Y%m%d%H%M%S", "--format=%cd-%H"],
+        cwd=repository, env={**os.environ, **env}, capture_output=True, check=True, text=True,
+    ).stdout[:27]  # fmt: skip
+    assert h1_of(repository, f"v0.0.0-{stamp}").startswith("h1:")
+    for version, reason in ((f"v1.0.0-{stamp}", f"use v0.0.0-{stamp}"), (f"v1.0.1-0.{stamp}", "no tag v1.0.0")):
+        assert reason in p2pmods_here("publish", version, cwd=repository).err
+    tagged(repository)
+    assert "is tagged v1.0.0" in p2pmods_here("publish", f"v1.0.1-0.{stamp}", cwd=repository).err
+    write(repository, {"more.go": "package lib\n"})
+    commit(repository)
+    assert "does not match the last commit" in p2pmods_here("publish", f"v1.0.1-0.{stamp}", cwd=repository).err
+
+
+def test_a_directory_in_no_repository_is_taken_as_it_is(home: Path) -> None:
+    files = {"go.mod": f"module {LIB}\n", "a.go": "package lib\n", "sub/go.mod": "", "sub/b.go": "", ".git2/c": ""}
+    write(home / "plain", files)
+    names = sorted(file.name for file in open_tree(home / "plain").files)
+    assert names == [b".git2/c", b"a.go", b"go.mod"]
+    pseudo_version = "v0.0.0-20260101000000-abcdefabcdef"
+    assert "not in a Git repository" in p2pmods_here("publish", pseudo_version, home / "plain").err
+    (home / "plain" / ".hg").mkdir()
+    assert "only Git" in p2pmods_here("publish", "v1.0.0", home / "plain").err
+
+
+def test_600_mb_are_refused_before_they_are_read(home: Path) -> None:
+    write(home / "large", {"go.mod": f"module {LIB}\n"})
+    with (home / "large" / "blob").open("wb") as file:
+        file.truncate(600 << 20)
+    assert "limit of 500 MB" in p2pmods_here("publish", "v1.0.0", home / "large").err
+
+
+def test_a_file_that_grows_meanwhile_is_noticed(home: Path) -> None:
+    write(home / "plain", {"go.mod": f"module {LIB}\n", "log": "one\n"})
+    tree = open_tree(home / "plain")
+    write(home / "plain", {"log": "one\ntwo\n"})
+    with pytest.raises(UserError, match="log changed"), module_zip(tree, "v1.0.0"):
+        pass
+
+
+def test_the_token_for_other_programs_stays(home: Path) -> None:
+    data = home / "data"
+    first = p2pmods_here("publish", "--token", "--data", data)
+    assert first.out == p2pmods_here("publish", "--token", "--data", data).out
+    assert len(first.out.strip()) > 40
+    if os.name != "nt":
+        assert stat.S_IMODE((data / "publish.json").stat().st_mode) == 0o600
+
+
+@pytest.fixture
+async def world(home: Path) -> AsyncIterator[World]:
+    world = World(home)
+    async with world.upstream.running():
+        yield world
+
+
+@pytest.mark.go
+async def test_line_ends_that_git_changes_are_published_as_go_takes_them(
+    world: World, repository: Path, go_command: Path
+) -> None:
+    write(repository, {".gitattributes": "* text=auto eol=crlf\n"})
+    commit(repository)
+    git(repository, "tag", "v1.0.0")
+    published = await world.p2pmods("publish", "v1.0.0", "--json", cwd=repository, GOPRIVATE="git.corp.example")
+    assert published.status == 0, published.err
+    [pushed] = downloaded(repository, world.home, go_command, f"{LIB}@v1.0.0")
+    assert json.loads(published.out)["h1"] == pushed["Sum"]
+    mod = world.data / "modules" / LIB / "@v" / "v1.0.0.mod"
+    assert hash_go_mod(mod.read_bytes()) == pushed["GoModSum"]
+
+
+@pytest.mark.skipif(os.name == "nt" or os.geteuid() != 0, reason="gives the repository to somebody else")
+def test_what_git_says_about_the_checkout_of_another_owner_is_passed_on(repository: Path) -> None:
+    for path in (repository, repository / ".git"):
+        os.chown(path, 12345, 12345)
+    ended = p2pmods_here("publish", "v1.0.0", cwd=repository)
+    assert (ended.status, ended.err.count("\n")) == (1, 1)
+    assert "dubious ownership" in ended.err
+    assert f"git config --global --add safe.directory {repository}" in ended.err
+
+
+@pytest.mark.go
+async def test_a_published_module_builds_with_everything_outside_gone(
+    world: World, repository: Path, go_command: Path
+) -> None:
+    private = {"GOPRIVATE": "git.corp.example"}
+    with world.started("up", "--offline", **private) as node:
+        await trio.to_thread.run_sync(read_until, node, "ready ")
+        published = await world.p2pmods("publish", "v1.0.0", cwd=repository, **private)
+        assert (published.status, published.out.splitlines()[0]) == (0, f"Published {LIB}@v1.0.0."), published.err
+        assert "p2pmods swarm create NAME" in published.err
+        again = await world.p2pmods("publish", "v1.0.0", cwd=repository, **private)
+        assert (again.status, "with the same content" in again.out) == (0, True)
+        write(repository, {"lib.go": "package lib // nothing else\n"})
+        commit(repository)
+        other = await world.p2pmods("publish", "v1.0.0", cwd=repository, **private)
+        assert (other.status, "publish a new version" in other.err) == (1, True)
+        app = world.home / "app"
+        write(app, {"go.mod": "module example.com/app\n\ngo 1.21\n"})
+        # No main package: for that go would compile its whole runtime.
+        write(app, {"app.go": f'package app\n\nimport lib "{LIB}"\n\nvar Text string = lib.Hello()\n'})
+        typed = f"p2pmods run -- go get {LIB}@v1.0.0"
+        assert published.out.splitlines()[-1].endswith(typed), "and that works, though no swarm shares the path"
+        for command in (("get", f"{LIB}@v1.0.0"), ("build", ".")):
+            ended = await world.p2pmods("run", "--", str(go_command), *command, cwd=app, **private)
+            assert ended.status == 0, ended.err

@@ -1,0 +1,351 @@
+"""The node as a service of the system, whose programs are played here; and `p2pmods stop`."""
+
+from __future__ import annotations
+
+import json
+import os
+import plistlib
+import shutil
+import stat
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+from typing import TYPE_CHECKING
+from xml.etree import ElementTree
+
+import pytest
+import trio
+
+from p2pmods.cli.commands import service
+from p2pmods.cli.commands.service import lasting_program
+from p2pmods.cli.service.managers import launchd_agent, logon_task, service_manager, systemd_unit
+from p2pmods.cli.service.settings import MAX_LOG, ServiceSettings, kept_environment, open_log, write_settings
+from p2pmods.cli.service.systemd_unit import unit_of
+from p2pmods.errors import UserError
+from tests.cli.runner import is_one_error, p2pmods_here
+from tests.cli.world import World, read_until, wait_for
+from tests.scripts import script
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
+SYSTEMCTL = """#!{python}
+import shlex, subprocess, sys
+if "restart" in sys.argv:
+    with open({unit!r}) as unit:
+        [command] = [line for line in unit if line.startswith("ExecStart=:")]
+    quiet = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.DEVNULL)
+    subprocess.Popen(shlex.split(command.removeprefix("ExecStart=:")), **quiet, start_new_session=True)
+if "show" in sys.argv:
+    print("MainPID=17\\nRestart=always")
+"""
+on_linux = pytest.mark.skipif(sys.platform != "linux", reason="systemd")
+
+
+@pytest.fixture
+async def world(home: Path) -> AsyncIterator[World]:
+    world = World(home)
+    async with world.upstream.running():
+        yield world
+
+
+@pytest.fixture
+def unit(home: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """The user's unit, and a `systemctl` that starts its command."""
+    unit = home / ".config" / "systemd" / "user" / "p2pmods.service"
+    programs = home / "bin"
+    programs.mkdir()
+    (programs / "systemctl").write_text(SYSTEMCTL.format(python=sys.executable, unit=str(unit)))
+    (programs / "systemctl").chmod(0o755)
+    monkeypatch.setenv("PATH", str(programs), prepend=os.pathsep)
+    return unit
+
+
+@on_linux
+async def test_the_service_keeps_flags_and_secrets_to_itself(world: World, unit: Path) -> None:
+    secret = f"office:{'5a' * 32}"
+    try:
+        done = await world.p2pmods("service", "install", "--disk-limit", "5GB", "--swarm", secret)
+        assert (done.status, done.err) == (0, "")
+        assert "enable-linger" in done.out
+        kept = world.home / ".config" / "p2pmods" / "service.json"
+        assert stat.S_IMODE(kept.stat().st_mode) == 0o600
+        assert json.loads(kept.read_bytes())["flags"] == {
+            "data": str(world.data),
+            "disk_limit": "5GB",
+            "swarm": secret,
+        }
+        assert secret not in unit.read_text()
+        pid = json.loads((world.data / "node.json").read_text())["pid"]
+        assert secret.encode() not in Path(f"/proc/{pid}/cmdline").read_bytes()
+        held = json.loads((await world.p2pmods("status", "--json")).out)["held"]
+        assert held["limit"] == 5_000_000_000
+        state = json.loads((await world.p2pmods("service", "status", "--json")).out)
+        assert (state["installed"], state["running"]) == (str(unit), True)
+    finally:
+        stopped = await world.p2pmods("stop")
+    assert "systemctl --user start p2pmods" in stopped.out
+    assert (await world.p2pmods("service", "status")).status == 1
+
+
+@on_linux
+async def test_removing_the_service_ends_the_node_and_leaves_data(world: World, unit: Path) -> None:
+    assert (await world.p2pmods("service", "install")).status == 0
+    removed = await world.p2pmods("service", "remove")
+    assert f"still in {world.data}" in removed.out
+    assert not unit.exists()
+    assert not (world.data / "node.json").exists()
+    assert (world.data / "identity.key").exists()
+    assert "not installed" in (await world.p2pmods("service", "remove")).out
+
+
+def configured(home: Path) -> list[str]:
+    """What is in this user's configuration directory, but for what go writes."""
+    return [path.name for path in (home / ".config").glob("*") if path.name != "go"]
+
+
+@pytest.fixture
+def no_systemd(unit: Path) -> None:
+    """A systemctl that reaches nobody, as in a container."""
+    (unit.parents[3] / "bin" / "systemctl").write_text("#!/bin/sh\necho 'Failed to connect to bus' >&2\nexit 1\n")
+
+
+@on_linux
+async def test_where_no_systemd_answers_install_leaves_nothing_and_says_what_to_do(
+    world: World, unit: Path, no_systemd: None
+) -> None:
+    with world.started("up") as process:
+        await trio.to_thread.run_sync(read_until, process, "ready ")
+        done = await world.p2pmods("service", "install")
+        assert (done.status, done.out) == (1, "")
+        assert "systemd is not running" in done.err
+        assert "p2pmods up`" in done.err.partition("\nhint: ")[2]
+        assert process.poll() is None, "the node that runs goes on"
+        assert configured(world.home) == []
+        assert "not installed" in (await world.p2pmods("service", "remove")).out
+
+
+@on_linux
+async def test_a_failed_install_leaves_nothing(world: World, unit: Path) -> None:
+    systemctl = unit.parents[3] / "bin" / "systemctl"
+    systemctl.write_text('#!/bin/sh\n[ "$2" != restart ]\n')
+    assert (await world.p2pmods("service", "install")).status == 1
+    assert configured(world.home) == []
+
+
+@on_linux
+async def test_what_an_earlier_release_left_is_removed(world: World, unit: Path, no_systemd: None) -> None:
+    wanted = unit.parent / "default.target.wants"
+    wanted.mkdir(parents=True)
+    (wanted / unit.name).symlink_to(unit)
+    unit.write_text(systemd_unit(["/gone/python", "up"]))
+    kept = world.home / ".config" / "p2pmods" / "service.json"
+    kept.parent.mkdir()
+    for text in ('{"flags": {"data": "/gone"}, "environ": {"GOPROXY": "x"}}', "{"):
+        kept.parent.mkdir(exist_ok=True)
+        kept.write_text(text)
+        assert (await world.p2pmods("service", "remove")).status == 0
+        assert configured(world.home) == []
+
+
+@on_linux
+async def test_a_unit_of_the_users_own_is_not_replaced(world: World, unit: Path) -> None:
+    unit.parent.mkdir(parents=True)
+    unit.write_text("[Service]\nExecStart=p2pmods up --seed\n")
+    done = await world.p2pmods("service", "install")
+    assert done.status == 1
+    assert f"{unit} was not created by p2pmods" in done.err
+    assert "--seed" in unit.read_text()
+
+
+async def test_stop_ends_a_node_that_a_terminal_runs(world: World) -> None:
+    with world.started("up") as process:
+        await trio.to_thread.run_sync(read_until, process, "ready ")
+        stopped = (await world.p2pmods("stop")).out
+        assert stopped.startswith("Stopped")
+        assert str(world.data) in stopped
+        assert await trio.to_thread.run_sync(process.wait, 20) == 0
+    assert "not running" in (await world.p2pmods("stop")).out
+
+
+@on_linux
+def test_a_unit_that_starts_its_node_again_is_named(unit: Path, tmp_path: Path) -> None:
+    (tmp_path / "17").mkdir()
+    (tmp_path / "17" / "cgroup").write_text("0::/system.slice/p2pmods-seed.service\n")
+    found = unit_of(17, tmp_path)
+    assert found is not None
+    assert "will restart" in found.what_follows
+    assert "`systemctl stop p2pmods-seed.service`" in found.what_follows
+    (tmp_path / "18").mkdir()  # a terminal that is itself a service
+    (tmp_path / "18" / "cgroup").write_text("0::/user.slice/user@7.service/app.slice/terminal.service\n")
+    assert unit_of(18, tmp_path) is None
+
+
+@on_linux
+def test_the_unit_of_the_one_file_has_started_the_nodes_parent(
+    unit: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "21").mkdir()
+    (tmp_path / "21" / "cgroup").write_text("0::/system.slice/p2pmods-seed.service\n")
+    (tmp_path / "21" / "stat").write_text("21 (p2p) mods) S 17 17 17 0 -1")
+    assert unit_of(21, tmp_path) is None
+    monkeypatch.setattr(sys, "frozen", True, raising=False)
+    assert unit_of(21, tmp_path) is not None
+
+
+@on_linux
+def test_the_one_file_in_a_cache_is_no_service(unit: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys, "frozen", True, raising=False)
+    monkeypatch.setattr(sys, "executable", str(tmp_path / ".cache" / "p2pmods"))
+    assert f"cache ({tmp_path / '.cache'})" in p2pmods_here("service", "install").err
+
+
+def test_a_program_in_a_cache_is_no_service() -> None:
+    with pytest.raises(UserError, match="uv tool install"):
+        lasting_program("/home/u/.cache/uv/archive-v0/x/bin/python", Path("/home/u/.cache/uv/archive-v0/x"))
+    own = "/home/u/.local/share/uv/tools/p2pmods/bin/python"
+    assert lasting_program(own, Path(own).parents[1]) == Path(own)
+
+
+def test_only_variables_that_are_settings_are_kept() -> None:
+    settings = {"P2PMODS_SWARM": "a", "GOPROXY": "b", "https_proxy": "c", "PATH": "d", "SSL_CERT_FILE": "e"}
+    others = {"GOOGLE_APPLICATION_CREDENTIALS": "f", "HOME": "g", "AWS_SECRET_ACCESS_KEY": "h", "SSH_AUTH_SOCK": "i"}
+    assert kept_environment({**settings, **others}) == settings
+
+
+ODD = 'a "b" \\c\nExecStartPre=/bin/false\r\u2028[Install]\x85 \udcff%h é'
+
+
+@pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="no systemd-analyze")
+def test_systemd_takes_the_unit_with_any_path(tmp_path: Path) -> None:
+    odd = tmp_path / "my 100% $HOME"
+    odd.mkdir()
+    program = odd / "python"
+    program.symlink_to(sys.executable)
+    file = tmp_path / "p2pmods.service"
+    file.write_text(systemd_unit([str(program), 'a "b" \\c', ODD]), "utf-8")
+    done = subprocess.run(
+        ["systemd-analyze", "--user", "verify", str(file)],
+        env={**os.environ, "XDG_RUNTIME_DIR": str(tmp_path)},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert (done.returncode, done.stderr) == (0, "")
+
+
+def test_a_path_becomes_no_line_of_the_unit() -> None:
+    plain = systemd_unit(["/usr/bin/python", "up"]).splitlines()
+    odd = systemd_unit(["/usr/bin/python", ODD]).splitlines()
+    assert [line for line, old in zip(odd, plain, strict=True) if line != old] == [odd[5]]
+    assert odd[5].startswith('ExecStart=:"/usr/bin/python" "a ')
+
+
+@on_linux
+@pytest.mark.parametrize("name", ["a\nb", 'a"b', "a'b", "a\\b"])
+def test_a_program_that_systemd_would_not_start_is_refused_in_one_line(
+    unit: Path, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    monkeypatch.setattr(sys, "executable", f"/opt/{name}/python")
+    done = p2pmods_here("service", "install")
+    assert (done.status, is_one_error(done.err)) == (1, True)
+    assert "hint: install p2pmods outside /opt/a" in done.err
+    assert not unit.exists()
+
+
+def test_a_path_that_launchd_cannot_take_is_refused() -> None:
+    with pytest.raises(UserError, match="invalid path for launchd"):
+        launchd_agent(["/opt/a\x01b/python"])
+
+
+def test_launchd_starts_the_agent_again_only_after_a_failure() -> None:
+    agent = plistlib.loads(launchd_agent(["/Users/a & b/python", "-m", "p2pmods"]))
+    assert agent["ProgramArguments"] == ["/Users/a & b/python", "-m", "p2pmods"]
+    assert (agent["RunAtLoad"], agent["KeepAlive"]) == (True, {"SuccessfulExit": False})
+
+
+def test_the_windows_task_is_for_this_user_and_has_no_end() -> None:
+    text = logon_task(
+        Path("C:/A & B/pythonw.exe"), ["-m", "p2pmods", "a b"], {"USERDOMAIN": "CORP", "USERNAME": "R&D"}
+    )
+    task = ElementTree.fromstring(text.encode("utf-16"))
+    found = {element.tag.partition("}")[2]: element.text for element in task.iter()}
+    assert Path(found["Command"] or "") == Path("C:/A & B/pythonw.exe")
+    assert found["Arguments"] == '-m p2pmods "a b"'
+    users = [element.text for element in task.iter() if element.tag.endswith("UserId")]
+    assert users == ["CORP\\R&D", "CORP\\R&D"]  # without one in its trigger it would need an administrator
+    assert found["ExecutionTimeLimit"] == "PT0S"
+    assert found["DisallowStartIfOnBatteries"] == found["StopIfGoingOnBatteries"] == "false"
+
+
+def test_the_windows_task_starts_a_failed_node_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    results, waits = [3, 1, 0], []
+
+    def start(command: list[str], creationflags: int, **_: object) -> int:
+        assert command[:5] == [Path("bin/python.exe"), "-P", "-m", "p2pmods", "up"]
+        assert creationflags == 0x8000000  # a console that is not shown, and that go and git inherit
+        return results.pop(0)
+
+    monkeypatch.setattr(sys, "executable", "bin/pythonw.exe")
+    monkeypatch.setattr(subprocess, "CREATE_NO_WINDOW", 0x8000000, raising=False)
+    monkeypatch.setattr(subprocess, "call", start)
+    monkeypatch.setattr(service.time, "sleep", waits.append)
+    assert service.run() == 0
+    assert (results, waits) == ([], [10.0, 10.0])
+
+
+@pytest.mark.parametrize("starter", ["pythonw.exe", "conhost.exe"])
+def test_the_windows_task_opens_no_window(home: Path, monkeypatch: pytest.MonkeyPatch, starter: str) -> None:
+    script(home / "schtasks", "if '/XML' in sys.argv: os.rename(sys.argv[-1], os.environ['HOME'] + '/task')")
+    monkeypatch.setenv("PATH", str(home))
+    monkeypatch.setenv("USERNAME", "ada")
+    monkeypatch.setattr(tempfile, "tempdir", str(home))
+    (home / starter).touch()
+    service_manager("win32").install(home / "python.exe")
+    task = (home / "task").read_text("utf-16")
+    assert f"{starter}</Command>" in task
+    assert ("<Arguments>--headless " in task) == (starter == "conhost.exe")
+
+
+def test_launchd_is_asked_again_while_it_still_holds_the_earlier_agent(home: Path, monkeypatch) -> None:
+    busy = "os.chdir(os.environ['HOME'])\nif 'bootout' in sys.argv: os.mkdir('busy')\n"
+    script(home / "launchctl", f"{busy}elif os.path.isdir('busy'): os.rmdir('busy'); sys.exit(5)")
+    monkeypatch.setenv("PATH", str(home))
+    manager = service_manager("darwin")
+    assert manager.install(home / "python") == manager.install(home / "python") == manager.installed()
+
+
+@pytest.mark.windows("pythonw.exe")
+def test_what_the_windows_task_starts_runs_a_node_until_it_is_stopped(home: Path) -> None:
+    data = home / "data"
+    write_settings(
+        ServiceSettings({"data": str(data), "listen": "127.0.0.1:0", "mesh": False, "upstream": "off"}, {})
+    )
+    with subprocess.Popen([Path(sys.executable).with_name("pythonw.exe"), "-m", "p2pmods", "service", "run"]) as task:
+        try:
+            wait_for((data / "node.json").exists, 90)
+            wait_for(lambda: "ready http" in (data / "service.log").read_text("utf-8"))
+            assert p2pmods_here("stop", "--data", data).status == 0
+            assert task.wait(60) == 0
+        finally:
+            task.kill()
+
+
+def test_a_long_log_of_the_service_begins_anew(tmp_path: Path) -> None:
+    log = tmp_path / "service.log"
+    for text in ("one", "two", "x" * (1 << 20), "three"):
+        with open_log(log) as opened:
+            opened.write(f"{text}\n")
+    assert log.read_text() == "three\n"
+
+
+def test_the_log_of_a_node_that_runs_for_months_has_a_bound_and_its_latest_lines(tmp_path: Path) -> None:
+    log = tmp_path / "service.log"
+    with open_log(log) as opened:
+        for number in range(4000):
+            opened.write(f"{number:999}\n")
+            assert log.stat().st_size <= MAX_LOG + 1000
+    lines = log.read_text().splitlines()
+    assert [int(line) for line in lines] == list(range(4000 - len(lines), 4000))
+    assert len(lines) >= 500

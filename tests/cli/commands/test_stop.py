@@ -1,0 +1,106 @@
+"""`p2pmods stop` and signals let downloads finish, and `stop` reports success only when the node is gone."""
+
+from __future__ import annotations
+
+import signal
+import socket
+from contextlib import ExitStack
+from typing import TYPE_CHECKING
+
+import httpx
+import pytest
+import trio
+
+from p2pmods.cli import signals
+from p2pmods.cli.client.control_api import read_node_file
+from p2pmods.cli.commands import service
+from p2pmods.httpd.parser import ServerLimits
+from p2pmods.testing import upstream_faults as faults
+from tests.cli.world import GREET, World, read_until
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+    from pathlib import Path
+    from subprocess import Popen
+
+ZIP = f"/{GREET.path}/@v/{GREET.version}.zip"
+
+
+@pytest.fixture
+async def world(home: Path) -> AsyncIterator[World]:
+    world = World(home)
+    async with world.upstream.running():
+        yield world
+
+
+class HeldResponse:
+    """An upstream fault that delays the response until `release` is set."""
+
+    def __init__(self, world: World) -> None:
+        self.requested, self.release = trio.Event(), trio.Event()
+        world.upstream.fault(ZIP, self)
+
+    async def __call__(self, exchange: faults.Exchange) -> None:
+        self.requested.set()
+        await self.release.wait()
+        await faults.send(exchange)
+
+
+async def url_of(world: World, process: Popen[str]) -> httpx.URL:
+    await trio.to_thread.run_sync(read_until, process, "ready ")
+    node = read_node_file(world.data)
+    assert node is not None
+    return httpx.URL(node.api)
+
+
+def request_zip(url: httpx.URL) -> socket.socket:
+    connection = socket.create_connection((url.host, url.port), timeout=30)
+    connection.sendall(f"GET {ZIP} HTTP/1.1\r\nHost: {url.host}\r\n\r\n".encode())
+    return connection
+
+
+async def wait_draining(process: Popen[str]) -> None:
+    assert process.stderr is not None
+    lines = process.stderr
+    assert await trio.to_thread.run_sync(lambda: any("waiting for requests" in line for line in lines))
+
+
+@pytest.mark.posix("the default limit on open files is high enough")
+async def test_a_full_node_finishes_its_downloads_and_stops(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    held = HeldResponse(world)
+    monkeypatch.setattr(service, "STOP_NOTICE_DELAY", 0)
+    with world.started("up") as process, ExitStack() as stack:
+        url = await url_of(world, process)
+        clients = [stack.enter_context(request_zip(url)) for _ in range(ServerLimits().connections)]
+        await held.requested.wait()
+
+        async def release() -> None:
+            await wait_draining(process)
+            held.release.set()
+            for client in clients:
+                with client, client.makefile("rb") as response:
+                    assert (await trio.to_thread.run_sync(response.read)).endswith(world.upstream.files[ZIP])
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(release)
+            stopped = await world.p2pmods("stop")
+        assert (stopped.status, stopped.out.startswith("Stopped")) == (0, True)
+        assert "Waiting for downloads in progress" in stopped.err
+        assert await trio.to_thread.run_sync(process.wait, 20) == 0
+
+
+@pytest.mark.posix("signals")
+async def test_a_stopping_node_is_not_reported_as_gone_and_a_second_signal_ends_it(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    held = HeldResponse(world)
+    monkeypatch.setattr(service, "STOP_DEADLINE", signals.DUPLICATE_WINDOW)
+    with world.started("up") as process, request_zip(await url_of(world, process)):
+        await held.requested.wait()
+        process.send_signal(signal.SIGTERM)
+        await wait_draining(process)
+        stopped = await world.p2pmods("stop")
+        assert stopped.status == 1
+        assert f"a p2pmods process is using {world.data}" in stopped.err
+        process.send_signal(signal.SIGTERM)
+        assert await trio.to_thread.run_sync(process.wait, ServerLimits().grace_stall / 2) == 0

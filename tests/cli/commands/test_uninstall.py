@@ -1,0 +1,235 @@
+"""`p2pmods uninstall` leaves nothing of p2pmods, and touches nothing else."""
+
+from __future__ import annotations
+
+import io
+import os
+import shutil
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import pytest
+import trio
+
+from p2pmods.cli.commands.uninstall import removal_of_program
+from p2pmods.cli.service.systemd_unit import Unit
+from tests.cli.commands.test_service import SYSTEMCTL
+from tests.cli.runner import p2pmods_here
+from tests.cli.world import GREET, World, read_until
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
+
+@pytest.fixture
+async def world(home: Path) -> AsyncIterator[World]:
+    world = World(home)
+    async with world.upstream.running():
+        yield world
+
+
+@pytest.fixture
+def env(home: Path, monkeypatch: pytest.MonkeyPatch) -> dict[str, str]:
+    """go keeps its settings in this home, and systemd, played here, runs services of this user."""
+    unit, programs = home / ".config" / "systemd" / "user" / "p2pmods.service", home / "bin"
+    programs.mkdir()
+    (programs / "systemctl").write_text(SYSTEMCTL.format(python=sys.executable, unit=str(unit)))
+    (programs / "systemctl").chmod(0o755)
+    monkeypatch.setenv("PATH", str(programs), prepend=os.pathsep)
+    return {"GOENV": str(home / "goenv"), "GOPROXY": "", "P2PMODS_LISTEN": "127.0.0.1:4444"}
+
+
+def files_below(home: Path) -> set[str]:
+    own = ("bin", "goenv", "go", ".config/go", ".cache", "roaming")
+    found = {str(path.relative_to(home)) for path in home.rglob("*")}
+    return {name for name in found if not name.startswith(own) and name != ".config"}
+
+
+@pytest.mark.go
+@pytest.mark.skipif(sys.platform != "linux", reason="systemd")
+async def test_nothing_is_left(world: World, env: dict[str, str], home: Path, go_command: Path) -> None:
+    Path(env["GOENV"]).write_text("GOPROXY=https://ada:hunter2@corp.example,direct\nGOPRIVATE=mine.example\n")
+    before = Path(env["GOENV"]).read_text()
+    listen = {**env, "P2PMODS_LISTEN": "127.0.0.1:0"}
+    assert (await world.p2pmods("service", "install", **listen)).status == 0
+    created = await world.p2pmods("swarm", "create", "office", "--private", "git.corp.example", **listen)
+    assert "go env -w" in created.out
+    assert (await world.p2pmods("setup", **env)).status == 0
+    assert (await world.p2pmods("get", str(GREET), **listen)).status == 0
+    assert "git.corp.example" in Path(env["GOENV"]).read_text()
+    (home / ".config" / "p2pmods" / "config.toml").write_text("offline = true\n")
+    done = await world.p2pmods("uninstall", "--yes", **env)
+    assert (done.status, done.err) == (0, "")
+    assert "hint: remove the program itself" in done.out.splitlines()[-1]
+    assert "hunter2" not in done.out
+    assert files_below(home) == set()
+    assert sorted(Path(env["GOENV"]).read_text().split()) == sorted(before.split())
+    again = await world.p2pmods("uninstall", **env)
+    assert (again.status, again.out.startswith("Found no ")) == (0, True)
+
+
+async def test_it_asks_before_it_removes_anything(world: World, home: Path) -> None:
+    assert (await world.p2pmods("get", str(GREET))).status == 0
+    before = files_below(home)
+    asked = await world.p2pmods("uninstall")
+    assert asked.status == 2
+    assert f"Data directory  {world.data} (1 module" in asked.out
+    assert "--yes" in asked.err
+    assert files_below(home) == before
+
+
+class Terminal(io.StringIO):
+    def isatty(self) -> bool:
+        return True
+
+
+def make_data(data: Path) -> Path:
+    """A directory as a node leaves it, in short."""
+    for name in ("modules", "tmp", "leases"):
+        (data / name).mkdir(parents=True)
+    (data / "identity.key").write_text("")
+    return data
+
+
+@pytest.mark.parametrize(("answer", "status"), [("n\n", 1), ("", 1), ("y\n", 0)])
+def test_a_person_decides(home: Path, monkeypatch: pytest.MonkeyPatch, answer: str, status: int) -> None:
+    data = make_data(home / "data")
+    monkeypatch.setattr(sys, "stdin", Terminal(answer))
+    done = p2pmods_here("uninstall", "--data", data)
+    assert (done.status, data.exists()) == (status, bool(status))
+    assert ("nothing was removed" in done.err) == bool(status)
+
+
+@pytest.mark.parametrize(
+    ("others", "reason"),
+    [
+        ({"modules/a.tf": "", "tmp/x": "", "config.toml": ""}, "no node has ever used it"),
+        ({".bashrc": "", "go/go.mod": "", "modules/x": ""}, "it contains unrelated files: .bashrc, go"),
+        (
+            {"thesis.tex": "", "identity.key": ""},
+            "it contains unrelated files: thesis.tex; p2pmods created only identity.key",
+        ),
+    ],
+)
+def test_a_directory_that_is_not_p2pmods_own_stays_whole(home: Path, others: dict[str, str], reason: str) -> None:
+    """A mistyped P2PMODS_DATA, such as the home."""
+    data = home / "mine"
+    for name, text in others.items():
+        (data / name).parent.mkdir(parents=True, exist_ok=True)
+        (data / name).write_text(text)
+    before = files_below(home)
+    done = p2pmods_here("uninstall", "--yes", env={"P2PMODS_DATA": str(data)})
+    assert done.status == 1
+    assert f"did not remove {data} because {reason}" in done.err
+    assert files_below(home) == before
+
+
+@pytest.mark.posix("symbolic links")
+def test_a_link_is_not_followed(home: Path) -> None:
+    data = make_data(home / "data")
+    (home / "link").symlink_to(data)
+    assert p2pmods_here("uninstall", "--yes", "--data", home / "link").status == 1
+    (data / "modules" / "elsewhere").symlink_to(home)
+    assert p2pmods_here("uninstall", "--yes", "--data", data).status == 0
+    assert home.is_dir()
+    assert not data.exists()
+
+
+@pytest.mark.go
+@pytest.mark.posix("a script with a #! line")
+def test_after_a_failure_the_rest_goes_and_the_way_back_stays(
+    env: dict[str, str], home: Path, go_command: Path
+) -> None:
+    data = make_data(home / "data")
+    env |= {"P2PMODS_DATA": str(data)}
+    Path(env["GOENV"]).write_text("GOPROXY=https://corp.example\n")
+    assert p2pmods_here("setup", env=env).status == 0
+    broken = home / "bin" / "go"
+    broken.write_text(f'#!/bin/sh\n[ "$2" = -w ] && exit 1\nexec "{go_command}" "$@"\n')
+    broken.chmod(0o755)
+    done = p2pmods_here("uninstall", "--yes", env=env)
+    assert done.status == 1
+    assert "cannot restore your Go settings: `go env -w" in done.err
+    assert str(data / "setup.json") in done.err
+    assert [path.name for path in data.iterdir()] == ["setup.json"]
+    broken.unlink()
+    assert p2pmods_here("uninstall", "--yes", env=env).status == 0
+    assert not data.exists()
+    assert Path(env["GOENV"]).read_text() == "GOPROXY=https://corp.example\n"
+
+
+@pytest.mark.go
+def test_gos_settings_are_mended_also_when_the_data_are_gone(
+    env: dict[str, str], home: Path, go_command: Path
+) -> None:
+    env |= {"P2PMODS_DATA": str(home / "data")}
+    Path(env["GOENV"]).write_text("GOPROXY=https://corp.example\n")
+    assert p2pmods_here("setup", env=env).status == 0
+    shutil.rmtree(home / "data")
+    assert p2pmods_here("uninstall", "--yes", env=env).status == 0
+    assert Path(env["GOENV"]).read_text() == "GOPROXY=https://corp.example\n"
+
+
+@pytest.mark.go
+async def test_what_exists_nowhere_else_is_named(world: World, home: Path) -> None:
+    module = home / "lib"
+    module.mkdir()
+    (module / "go.mod").write_text("module git.corp.example/lib\n\ngo 1.21\n")
+    published = await world.p2pmods("publish", "v1.2.3", str(module), GOPRIVATE="git.corp.example")
+    assert published.status == 0, published.err
+    (world.data / "evidence" / "x").mkdir()
+    said = (await world.p2pmods("uninstall")).out
+    assert "nowhere else: git.corp.example/lib@v1.2.3\n" in said
+    assert f"evidence for alarms is in {world.data / 'evidence'}\n" in said
+
+
+async def test_a_node_that_runs_ends(world: World) -> None:
+    with world.started("up") as process:
+        await trio.to_thread.run_sync(read_until, process, "ready ")
+        assert (await world.p2pmods("uninstall", "--yes")).status == 0
+        assert await trio.to_thread.run_sync(process.wait, 20) == 0
+    assert not world.data.exists()
+
+
+async def test_a_node_that_systemd_would_start_again_is_left_to_its_administrator(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    seed = Unit("p2pmods-seed.service", "systemctl", "always")
+    monkeypatch.setattr("p2pmods.cli.commands.uninstall.unit_of", lambda _pid: seed)
+    with world.started("up") as process:
+        await trio.to_thread.run_sync(read_until, process, "ready ")
+        done = await world.p2pmods("uninstall", "--yes")
+        assert done.status == 1
+        assert "systemd would restart it\nhint: run `systemctl disable --now p2pmods-seed.service`" in done.err
+        assert "cannot remove the data" in done.err
+        assert process.poll() is None
+        assert (world.data / "identity.key").exists()
+
+
+@pytest.mark.parametrize(
+    ("marker", "told"),
+    [
+        ("pipx_metadata.json", "pipx uninstall p2pmods"),
+        ("uv-receipt.toml", "uv tool uninstall p2pmods"),
+        ("pyvenv.cfg", f"{sys.executable} -m pip uninstall p2pmods"),
+    ],
+)
+@pytest.mark.posix("rm, and the quotes of sh")
+def test_the_program_goes_the_way_it_came(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, marker: str, told: str
+) -> None:
+    prefix = tmp_path / "p2pmods"
+    prefix.mkdir()
+    (prefix / marker).write_text("")
+    monkeypatch.setattr(sys, "prefix", str(prefix))
+    monkeypatch.setattr("importlib.util.find_spec", lambda _name: True)
+    assert removal_of_program() == told
+    monkeypatch.setattr(sys, "frozen", True, raising=False)
+    monkeypatch.setattr(sys, "executable", "/home/ada/my p2pmods")
+    assert removal_of_program() == "rm '/home/ada/my p2pmods'"
+
+
+def test_a_line_in_a_start_up_file_is_named(home: Path) -> None:
+    (home / ".bashrc").write_text('alias a=b\neval "$(_P2PMODS_COMPLETE=bash_source p2pmods)"\n')
+    assert f"delete line 2 of {home / '.bashrc'}" in p2pmods_here("uninstall").out

@@ -1,0 +1,130 @@
+"""A disk may be full, read-only, gone, FAT, or somebody else's: one clear line each, and nothing torn."""
+
+from __future__ import annotations
+
+import errno
+import os
+import tempfile
+from typing import TYPE_CHECKING, NoReturn
+
+import pytest
+
+from p2pmods.cli.modules.proxy_tree import ProxyTree
+from p2pmods.errors import UserError
+from p2pmods.store.datadir import fs
+from tests.cli.module_files import contents
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+
+def failing(code: int) -> object:
+    def fail(*_: object) -> NoReturn:
+        raise OSError(code, os.strerror(code))
+
+    return fail
+
+
+def test_a_disk_that_is_not_plugged_in_is_not_made_up(tmp_path: Path) -> None:
+    with pytest.raises(UserError, match="no such directory\nhint: connect the disk"):
+        ProxyTree(tmp_path / "stick")
+    assert not (tmp_path / "stick").exists()
+
+
+@pytest.mark.parametrize("code", [errno.EROFS, errno.EACCES, errno.EIO])
+def test_a_disk_that_takes_nothing_is_found_out_first(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int
+) -> None:
+    monkeypatch.setattr(fs, "create", failing(code))
+    with pytest.raises(UserError, match=os.strerror(code)):
+        ProxyTree(tmp_path).check_writable()
+
+
+def test_a_file_is_there_whole_or_as_it_was(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    tree = ProxyTree(tmp_path)
+    tree.write("a.com/@v/v1.0.0.mod", [b"old"])
+    monkeypatch.setattr(fs, "write_all", failing(errno.ENOSPC))
+    with pytest.raises(UserError, match=r"No space left on device\nhint: .*resume"):
+        tree.write("a.com/@v/v1.0.0.mod", [b"new"])
+    assert contents(tmp_path) == {"a.com/@v/v1.0.0.mod": b"old"}
+
+
+@pytest.mark.skipif(not os.path.isdir("/dev/shm"), reason="needs a second disk")
+@pytest.mark.posix("symbolic links")
+def test_what_was_pulled_out_is_not_continued_on_the_systems_disk(tmp_path: Path) -> None:
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as disk:
+        (tmp_path / "stick").symlink_to(disk)
+        tree = ProxyTree(tmp_path / "stick")
+        tree.write("a.com/@v/list", [b"v1.0.0"])
+        (tmp_path / "stick").unlink()
+        for _ in range(2):  # without the mount point, and with it
+            with pytest.raises(UserError, match=r"disconnected\nhint: .*resume"):
+                tree.write("a.com/@v/list", [b"v1.0.1"])
+            (tmp_path / "stick").mkdir(exist_ok=True)
+    assert contents(tmp_path / "stick") == {}
+
+
+@pytest.mark.parametrize("code", [errno.EINVAL, errno.ENOENT])
+def test_fat_is_named_when_it_cannot_hold_a_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int) -> None:
+    stick = tmp_path / "stick"
+    stick.mkdir()
+    tree = ProxyTree(stick)
+    monkeypatch.setattr(fs, "make_directories", lambda *_, **__: failing(code)())  # type: ignore[operator]
+    with pytest.raises(UserError, match=r"FAT .* sumdb/sum" if code == errno.EINVAL else "disconnected"):
+        tree.write("sumdb/sum.example:8443/latest", [b"head"])  # nothing else is there
+    (stick / "HOW-TO-BUILD.txt").touch()
+    with pytest.raises(UserError, match=r"FAT .* sumdb/sum"):
+        tree.write("sumdb/sum.example:8443/latest", [b"head"])
+
+
+def test_a_link_is_replaced_and_never_written_through(tmp_path: Path) -> None:
+    outside = tmp_path / "outside"
+    outside.write_bytes(b"mine")
+    (tmp_path / "stick").mkdir()
+    (tmp_path / "stick" / "list").symlink_to(outside)
+    (tmp_path / "stick" / "list.part").symlink_to(outside)
+    tree = ProxyTree(tmp_path / "stick")
+    assert not tree.has("list", [b"mine"])
+    assert tree.read("list", 10) == b""
+    assert tree.put("list", b"new")
+    assert outside.read_bytes() == b"mine"
+    assert contents(tmp_path / "stick") == {"list": b"new"}
+
+
+def test_what_a_link_leads_to_is_not_on_the_disk(tmp_path: Path) -> None:
+    (tmp_path / "here").mkdir()
+    (tmp_path / "here" / "list").write_bytes(b"mine")
+    (tmp_path / "stick").mkdir()
+    (tmp_path / "stick" / "example.com").symlink_to(tmp_path / "here")
+    tree = ProxyTree(tmp_path / "stick")
+    assert not tree.has("example.com/list", [b"mine"])
+    assert tree.read("example.com/list", 10) == b""
+
+
+@pytest.mark.posix("POSIX permissions")
+def test_everybody_may_read_what_was_written(tmp_path: Path) -> None:
+    before = os.umask(0o022)
+    try:
+        ProxyTree(tmp_path).write("a.com/@v/list", [b""])
+    finally:
+        os.umask(before)
+    assert (tmp_path / "a.com/@v/list").stat().st_mode & 0o777 == 0o644
+    assert (tmp_path / "a.com/@v").stat().st_mode & 0o777 == 0o755
+
+
+def test_only_what_can_be_a_module_is_looked_at(tmp_path: Path) -> None:
+    for name in (
+        "a.com/!big/@v/v1.0.0.mod",
+        "a.com/!big/@v/._v1.0.0.mod",  # macOS leaves these on FAT
+        "a.com/!big/@v/v1.0.0.mod.part",
+        "a.com/!big/@v/holiday.zip",
+        "photos/@v/v1.0.0.zip",
+        "my.films/Holiday 2020/@v/v1.0.0.zip",
+        "sumdb/sum.example/lookup/a.com/@v/v1.0.0.mod",
+    ):
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_bytes(b"")
+    (tmp_path / "a.com" / "loop").symlink_to(tmp_path)
+    assert list(map(str, ProxyTree(tmp_path).module_files())) == ["a.com/Big@v1.0.0.mod"]
+    with pytest.raises(UserError, match="too many files"):
+        ProxyTree(tmp_path).module_files(most=5)

@@ -1,0 +1,140 @@
+"""Nobody looks at an empty terminal and wonders: what a command waits for stands there until it ends."""
+
+from __future__ import annotations
+
+import os
+import re
+import select
+import signal
+import subprocess
+import sys
+import time
+from typing import TYPE_CHECKING, Any
+
+import pytest
+import trio
+
+from p2pmods.cli import tempdirs
+from p2pmods.cli.terminal.status_bar import BottomRow
+from p2pmods.testing import upstream_faults as faults
+from tests.cli.runner import p2pmods_here
+from tests.cli.world import GREET, World
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+    from pathlib import Path
+
+pytestmark = pytest.mark.posix("needs a pseudo-terminal")
+DEADLINE = 30.0
+ASK = "import os, sys, urllib.request as u; u.urlopen(os.environ['GOPROXY'] + '/example.com/greet/@v/v1.0.0.mod')"
+
+
+@pytest.fixture
+async def world(home: Path) -> AsyncIterator[World]:
+    world = World(home)
+    async with world.upstream.running():
+        yield world
+
+
+class Terminal:
+    """A command whose terminal this is."""
+
+    def __init__(self, world: World, *arguments: str) -> None:
+        import pty
+
+        self._own, its = pty.openpty()
+        self._said = b""
+        self.process = subprocess.Popen(
+            [sys.executable, "-m", "p2pmods", *arguments],
+            env={**os.environ, **world.env, "TERM": "xterm"},
+            cwd=world.home,
+            stdin=its,
+            stdout=its,
+            stderr=its,
+            start_new_session=True,
+            preexec_fn=_take_terminal,
+        )
+        os.close(its)
+
+    def read_until(self, text: str) -> str:
+        """What it has shown since the last call, up to `text`."""
+        deadline = time.monotonic() + DEADLINE
+        while (match := re.search(re.escape(text.encode()), self._said)) is None:
+            assert time.monotonic() < deadline, self._said
+            if select.select([self._own], [], [], 0.1)[0]:
+                self._said += os.read(self._own, 4096)
+        found, self._said = self._said[: match.end()], self._said[match.end() :]
+        return found.decode()
+
+    def end(self) -> int:
+        """Interrupt it; its exit status."""
+        self.process.send_signal(signal.SIGTERM)
+        self.read_until("interrupted")
+        status = self.process.wait(DEADLINE)
+        os.close(self._own)
+        return status
+
+
+def _take_terminal() -> None:
+    """Be in its foreground, as a command that a shell started."""
+    import fcntl
+    import termios
+
+    fcntl.ioctl(0, termios.TIOCSCTTY, 0)
+
+
+async def test_run_shows_what_its_command_waits_for(world: World) -> None:
+    world.upstream.fault("", faults.hang())
+    terminal = Terminal(world, "run", "--", sys.executable, "-c", ASK)
+    shown = await trio.to_thread.run_sync(terminal.read_until, f"waiting for {GREET}")
+    assert "\x1b[1;23r" in shown, "the last row is kept free of what the command writes"
+    assert await trio.to_thread.run_sync(terminal.end) == 128 + signal.SIGTERM
+
+
+async def test_who_interrupts_a_command_is_not_told_that_it_failed(world: World) -> None:
+    """go catches the signal, and ends with 1."""
+    code = "import signal, sys; signal.signal(15, lambda *_: sys.exit(1)); print('ready'); signal.pause()"
+    terminal = Terminal(world, "run", "--", sys.executable, "-c", code)
+    await trio.to_thread.run_sync(terminal.read_until, "ready")
+    assert await trio.to_thread.run_sync(terminal.end) == 1
+
+
+async def test_get_shows_how_far_it_is(world: World) -> None:
+    world.upstream.fault(".zip", faults.hang())
+    terminal = Terminal(world, "get", str(GREET))
+    await trio.to_thread.run_sync(terminal.read_until, "downloading: 0 of 1 module")
+    terminal.process.send_signal(signal.SIGTERM)
+    assert terminal.process.wait(DEADLINE) == 128 + signal.SIGTERM
+
+
+def test_the_last_line_of_a_fresh_run_comes_before_its_cache_is_removed(
+    home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    remove, said = tempdirs.remove_tree, []
+
+    def look_and_remove(directory: Path) -> None:
+        stderr: Any = sys.stderr
+        said.append(stderr.buffer.getvalue().decode())
+        remove(directory)
+
+    monkeypatch.setattr(tempdirs, "remove_tree", look_and_remove)
+    env = World(home).env | {"P2PMODS_UPSTREAM": "off"}
+    done = p2pmods_here("run", "--fresh", "--", sys.executable, "-c", "", env=env)
+    assert said == [done.err] == ["p2pmods: no modules downloaded\n"]
+
+
+def test_the_last_row_is_left_to_a_program_that_takes_the_whole_terminal(
+    monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+) -> None:
+    row = BottomRow()
+    monkeypatch.setattr("p2pmods.cli.terminal.status_bar._is_free", lambda: False)
+    row.show("waiting")
+    assert capfd.readouterr().err == ""
+    monkeypatch.setattr("p2pmods.cli.terminal.status_bar._is_free", lambda: True)
+    row.show("waiting")
+    assert "waiting" in capfd.readouterr().err
+    monkeypatch.setattr("p2pmods.cli.terminal.status_bar._is_free", lambda: False)
+    row.show("still waiting")
+    cleared = capfd.readouterr().err
+    assert "\x1b[r" in cleared, "it has all rows again"
+    assert "waiting" not in cleared

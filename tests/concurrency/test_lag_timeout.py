@@ -1,0 +1,65 @@
+"""A node that is held up itself does not blame the others for it."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from p2pmods.concurrency.lag_timeout import MOST, ROUND, waiting
+from p2pmods.concurrency.race import Attempt, race
+from p2pmods.concurrency.request_context import in_haste
+from p2pmods.upstream.net.connect_watchdog import Contact, NoAnswer
+from p2pmods.upstream.net.reachability import OfflineState
+
+
+async def held_up(clock, rounds):
+    """Work that passes through so many rounds of a second each."""
+    for _ in range(rounds):
+        await trio.lowlevel.checkpoint()
+        clock.jump(1)
+    return "answered"
+
+
+@pytest.mark.parametrize(("rounds", "lasts"), [(0, 2), (3, 5 - 3 * ROUND)])
+async def test_a_wait_lasts_longer_by_what_the_node_was_held_up(autojump_clock, rounds, lasts):
+    with waiting(2):
+        await held_up(autojump_clock, rounds)
+        await trio.sleep_forever()
+    assert trio.current_time() == pytest.approx(lasts)
+
+
+async def test_a_wait_ends_though_the_node_is_held_up_for_ever(autojump_clock):
+    with waiting(2) as scope:
+        await held_up(autojump_clock, 1000)
+    assert scope.cancelled_caught
+    assert trio.current_time() <= 2 * MOST + 1
+
+
+async def test_waits_end_in_any_order_and_leave_nothing_behind(autojump_clock):
+    async def wait(seconds):
+        with waiting(seconds):
+            await trio.sleep_forever()
+
+    async with trio.open_nursery() as nursery:
+        for seconds in (1, 3, 2):
+            nursery.start_soon(wait, seconds)
+    await held_up(autojump_clock, 2)
+    await wait(1)
+    assert trio.current_time() == 6
+
+
+async def test_no_second_attempt_begins_because_the_node_is_slow(autojump_clock):
+    async def second():
+        return "second"
+
+    assert await race([Attempt(lambda: held_up(autojump_clock, 5), 1), Attempt(second)]) == "answered"
+
+
+async def test_a_slow_node_does_not_think_that_there_is_no_network(autojump_clock):
+    offline = OfflineState()
+    with in_haste():
+        await Contact(offline, "host:443", silence=1.5, patience=10).make(lambda: held_up(autojump_clock, 5))
+        assert not offline.offline
+        with pytest.raises(NoAnswer):
+            await Contact(offline, "host:443", silence=1.5, patience=10).make(trio.sleep_forever)
+    assert offline.offline

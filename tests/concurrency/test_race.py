@@ -1,0 +1,73 @@
+"""Of calls that run at the same time one result is kept, and the others are given back."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from p2pmods.concurrency.race import Attempt, NoOffer, race
+from p2pmods.concurrency.supervision import open_tasks
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize("is_cancelled", [False, True])
+async def test_nothing_stays_open_when_the_caller_is_cancelled_while_the_others_end(is_cancelled: bool) -> None:
+    closed: list[str] = []
+    caller = trio.CancelScope()
+
+    async def succeed() -> str:
+        return "first"
+
+    async def end_slowly() -> str:
+        try:
+            await trio.sleep_forever()
+        finally:
+            if is_cancelled:
+                caller.cancel()
+        raise AssertionError
+
+    result = None
+    with caller:
+        result = await race([Attempt(end_slowly, 0), Attempt(succeed, 0)], close=closed.append)
+    assert (result, closed) == ((None, ["first"]) if is_cancelled else ("first", []))
+
+
+def after(seconds, outcome, *more, **named):
+    async def call():
+        await trio.sleep(seconds)
+        if isinstance(outcome, type):
+            raise outcome
+        return outcome
+
+    return Attempt(call, *more, **named)
+
+
+@pytest.mark.parametrize(
+    ("attempts", "outcome", "seconds"),
+    [
+        ([after(1, None), after(1, "b")], None, 1),
+        ([], NoOffer, 0),
+        ([after(1, NoOffer), after(1, NoOffer)], NoOffer, 2),
+        ([after(9, "a"), after(1, "b")], "a", 9),
+        ([after(9, "a", 2), after(1, "b")], "b", 3),
+        ([after(3, "a", 2), after(9, "b")], "a", 3),
+        ([after(1, OSError, 5), after(1, "b")], "b", 2),
+        ([after(9, OSError, 2), after(1, NoOffer), after(1, "c")], "c", 10),
+        ([after(9, TimeoutError, 2), after(1, OSError)], TimeoutError, 9),
+        ([after(3, OSError, 2, final=OSError), after(9, "b")], OSError, 3),
+        ([after(1, ValueError), after(1, "b")], ValueError, 1),
+    ],
+)
+async def test_who_wins_and_when(autojump_clock, attempts, outcome, seconds):
+    try:
+        found = await race(attempts, losing=OSError)
+    except (OSError, ValueError, NoOffer) as error:
+        found = type(error)
+    assert (found, trio.current_time()) == (outcome, seconds)
+
+
+async def test_a_lasting_attempt_goes_on_when_it_has_lost(autojump_clock):
+    async with open_tasks() as tasks:
+        assert await race([after(9, "a", 2, lasting=tasks), after(1, "b")]) == "b"
+        assert trio.current_time() == 3
+    assert trio.current_time() == 9

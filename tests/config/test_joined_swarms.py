@@ -1,0 +1,234 @@
+"""The line that invites others to a swarm survives what people and programs do to a text; a wrong one is refused."""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+import re
+import stat
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from p2pmods.config.joined_swarms import (
+    MAX_SWARMS,
+    NOT_WHOLE,
+    OwnSwarm,
+    _check,
+    format_invitation,
+    parse_invitation,
+    read_own_swarms,
+    with_own_swarm,
+    write_own_swarms,
+)
+from p2pmods.config.swarm_patterns import MAX_PATTERNS
+from p2pmods.config.values import Address, SwarmSetting
+from p2pmods.errors import UserError
+from p2pmods.gomod.patterns import Patterns
+from tests.cli.runner import is_one_error
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+PEERS = (Address("192.168.1.5", 3072), Address("2001:db8::5", 40000))
+OFFICE = OwnSwarm("office", bytes(range(32)), PEERS)
+LINE = format_invitation(OFFICE)
+PUBLIC = SwarmSetting("public", None)
+names = st.from_regex(r"[a-z0-9]([a-z0-9-]{0,20}[a-z0-9])?", fullmatch=True).filter(lambda name: name != "public")
+patterns = st.lists(st.from_regex(r"(\*\.)?[a-z]{1,9}\.example(/[A-Za-z0-9*?]{1,9})?", fullmatch=True), max_size=3)
+addresses = st.builds(Address, st.ip_addresses().map(str), st.integers(1, 65535))
+
+
+@settings(deadline=None)  # the first pattern of a process takes long
+@given(names, st.binary(min_size=32, max_size=32), st.lists(addresses, max_size=4), patterns)
+def test_an_invitation_tells_all_of_a_swarm(
+    name: str, secret: bytes, peers: list[Address], patterns: list[str]
+) -> None:
+    swarm = OwnSwarm(name, secret, tuple(peers), Patterns(",".join(patterns)))
+    assert parse_invitation(format_invitation(swarm)) == swarm
+
+
+def test_the_longest_one_can_still_be_pasted_as_a_chat_breaks_it() -> None:
+    text = ("git.corp.example/team," * MAX_PATTERNS)[: MAX_PATTERNS - 1] + "x"
+    swarm = OwnSwarm("o" * 63, bytes(32), (Address("2001:db8::5", 40000),) * 4, Patterns(text))
+    line = f"p2pmods swarm join {format_invitation(swarm)}"
+    assert parse_invitation("\n> ".join(line[at : at + 72] for at in range(0, len(line), 72))) == swarm
+
+
+def test_without_patterns_a_released_node_understands_it() -> None:
+    code = LINE.partition(":")[2].upper()
+    assert base64.b32decode(code + "=" * (-len(code) % 8))[4] == 1
+
+
+@pytest.mark.parametrize("pattern", ["*", "*.com", "github.com", "github.com/*", "github.com/a*/x", "golang.org/x"])
+def test_a_line_that_takes_public_modules_is_refused_with_its_pattern(pattern: str) -> None:
+    line = format_invitation(replace(OFFICE, patterns=Patterns(f"git.corp.example,{pattern}")))
+    with pytest.raises(UserError, match=re.escape(f"'{pattern}' matches public modules")):
+        parse_invitation(line)
+
+
+def test_a_swarm_of_an_earlier_version_shares_no_private_path(tmp_path: Path) -> None:
+    table = {key: value for key, value in OFFICE.to_json().items() if key != "patterns"}
+    (tmp_path / "swarms.json").write_text(json.dumps({"swarms": [table]}))
+    assert not read_own_swarms(tmp_path)["office"].patterns
+
+
+def test_it_is_one_word_that_shells_and_chats_leave_alone() -> None:
+    name, code = LINE.split(":")
+    assert name == "office"
+    assert code.isalnum()
+    assert code.islower()
+
+
+@pytest.mark.parametrize(
+    "pasted",
+    [
+        f"p2pmods swarm join {LINE}",
+        f"$ /opt/bin/p2pmods  swarm join {LINE}\n",
+        f"'{LINE}'",
+        f'"{LINE}"',
+        f"“{LINE}”",
+        f"\u2018{LINE}\u2019",
+        f"`{LINE}`",
+        f"**{LINE}**",
+        f"  {LINE[:40]}\n{LINE[40:]} ",
+        f"> p2pmods swarm join {LINE[:40]}\r\n> {LINE[40:]}",
+        f"{LINE[:30]}\u200b{LINE[30:]}\u00a0",
+        f"{LINE}.",
+        LINE.capitalize(),
+        LINE.upper(),
+    ],
+)
+def test_it_is_understood_as_people_paste_it(pasted: str) -> None:
+    assert parse_invitation(pasted) == OFFICE
+
+
+def test_a_swarm_named_join_can_be_joined() -> None:
+    swarm = OwnSwarm("join", bytes(32))
+    assert parse_invitation(f"p2pmods swarm join {format_invitation(swarm)}") == swarm
+
+
+def test_the_value_of_the_setting_will_do_too() -> None:
+    assert parse_invitation(f"office:{OFFICE.secret.hex()}") == OwnSwarm("office", OFFICE.secret)
+
+
+@given(st.integers(0, len(LINE) - 1))
+def test_a_cut_line_joins_nothing(length: int) -> None:
+    with pytest.raises(UserError, match="invalid invite"):
+        parse_invitation(LINE[:length])
+
+
+@given(st.integers(0, len(LINE) - 1), st.sampled_from("abcxyz27:0189 é\x00"))
+def test_a_changed_letter_joins_no_other_swarm(at: int, letter: str) -> None:
+    try:
+        found = parse_invitation(LINE[:at] + letter + LINE[at + 1 :])
+    except UserError:
+        return
+    assert found == OFFICE
+
+
+@given(st.text(max_size=200))
+def test_any_other_text_is_refused_in_one_line(text: str) -> None:
+    with pytest.raises(UserError) as refusal:
+        parse_invitation(text)
+    assert is_one_error(str(refusal.value))
+
+
+def invitation_of(body: bytes) -> str:
+    """What a hostile or a later p2pmods may make, with the right check sum."""
+    return f"office:{base64.b32encode(_check('office', body) + body).decode().rstrip('=')}"
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        b"",
+        b"\x01",
+        b"\x01" + bytes(31),
+        b"\x01" + bytes(32) + b"\x06",
+        b"\x01" + bytes(32) + b"\x06" + bytes(6),
+        b"\x01" + bytes(32) + b"\x05" + b"\x01" * 5,
+        b"\x01" + bytes(32) + (b"\x06" + b"\x01" * 6) * 5,
+        b"\x02" + bytes(32),
+        b"\x02" + bytes(32) + b"\x00\x04corp",
+        b"\x02" + bytes(32) + b"\x00\x05a.b,,",
+        b"\x02" + bytes(32) + b"\x00\x0ba.b,c.d\x1b[0m",
+        b"\x02" + bytes(32) + b"\x00\x0ca.b,[ -z].cd",
+        b"\x02" + bytes(32) + b"\x00\x04a.\xc3\xa9",
+        b"\x02" + bytes(32) + b"\x07\xd1" + b"a.b," * 500 + b"b",
+        b"\x02" + bytes(32) + b"\xff\xffa.b",
+    ],
+    ids=[
+        *("empty", "no secret", "short secret", "cut address", "port 0", "odd address", "five addresses"),
+        *("no size", "no host", "empty pattern", "escape", "space", "umlaut", "2001 characters", "longer than it is"),
+    ],
+)
+def test_a_crafted_line_is_refused(body: bytes) -> None:
+    with pytest.raises(UserError) as refusal:
+        parse_invitation(invitation_of(body))
+    assert str(refusal.value) == NOT_WHOLE
+
+
+def test_a_line_of_a_later_version_says_so() -> None:
+    with pytest.raises(UserError, match="newer version"):
+        parse_invitation(invitation_of(b"\x03" + bytes(40)))
+
+
+def test_endless_text_is_not_even_read() -> None:
+    with pytest.raises(UserError):
+        parse_invitation("a" * 10_000_000)
+
+
+def test_the_file_is_for_its_owner_alone_and_gives_back_what_was_written(tmp_path: Path) -> None:
+    assert read_own_swarms(tmp_path) == {}
+    write_own_swarms(tmp_path, [OFFICE])
+    assert read_own_swarms(tmp_path) == {"office": OFFICE}
+    if os.name != "nt":
+        assert stat.S_IMODE((tmp_path / "swarms.json").stat().st_mode) == 0o600
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "",
+        "[]",
+        '{"swarms": 5}',
+        '{"swarms": [5]}',
+        '{"swarms": [{"name": "office", "secret": "5a", "peers": []}]}',
+        '{"swarms": [{"name": "../x", "secret": "' + "5a" * 32 + '", "peers": []}]}',
+        '{"swarms": [{"name": "office", "secret": "' + "5a" * 32 + '", "peers": ["a b"]}]}',
+        '{"swarms": [{"name": "public", "secret": "' + "5a" * 32 + '", "peers": []}]}',
+        '{"swarms": ' + "[" * 50_000,
+    ],
+)
+def test_a_damaged_file_is_named_and_left_alone(tmp_path: Path, text: str) -> None:
+    (tmp_path / "swarms.json").write_text(text)
+    with pytest.raises(UserError, match=r"swarms\.json is damaged\nhint: delete it"):
+        read_own_swarms(tmp_path)
+    assert (tmp_path / "swarms.json").read_text() == text
+
+
+def test_the_same_name_with_another_secret_changes_nothing() -> None:
+    with pytest.raises(UserError, match=r"different team.*\nhint: .*swarm leave office"):
+        with_own_swarm({"office": OFFICE}, OwnSwarm("office", bytes(32)), PUBLIC)
+    with pytest.raises(UserError, match="office: the `swarm` setting has a different team"):
+        with_own_swarm({}, OFFICE, SwarmSetting("office", bytes(32)))
+    with pytest.raises(UserError, match="already in team office"):
+        with_own_swarm({}, OFFICE, OFFICE.setting)
+
+
+def test_joining_again_takes_new_addresses_and_never_loses_the_old_ones_for_none() -> None:
+    moved = OwnSwarm("office", OFFICE.secret, (Address("10.0.0.1", 3072),))
+    assert with_own_swarm({"office": OFFICE}, moved, PUBLIC) == {"office": moved}
+    assert with_own_swarm({"office": OFFICE}, OwnSwarm("office", OFFICE.secret), PUBLIC) == {"office": OFFICE}
+
+
+def test_the_number_of_swarms_is_bounded() -> None:
+    full = {f"s{i}": OwnSwarm(f"s{i}", bytes(32)) for i in range(MAX_SWARMS)}
+    with pytest.raises(UserError, match="leave one first"):
+        with_own_swarm(full, OFFICE, PUBLIC)
+    assert with_own_swarm(full, full["s3"], PUBLIC) == full

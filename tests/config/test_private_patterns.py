@@ -1,0 +1,116 @@
+"""What people type and paste as a private pattern protects what it means, or is refused with the right spelling."""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from p2pmods.config.private_patterns import parse_gos, parse_typed, problem_of_gos, understand
+from p2pmods.gomod.patterns import can_match
+
+SECRET = "git.corp.example/team/secret"
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "git.corp.example",
+        "https://git.corp.example",
+        "https://git.corp.example/",
+        "http://git.corp.example:8443/team/",
+        "https://ann:pa55word@git.corp.example/team/secret.git",
+        "https://git.corp.example/team/secret/-/tree/main/cmd?ref=x#readme",
+        "https://git.corp.example/team/secret/blob/main/go.mod",
+        "ssh://git@git.corp.example:2222/team/secret.git",
+        "ssh://git@git.corp.example:team/secret.git",
+        "git+ssh://git@git.corp.example/team",
+        "git@git.corp.example:team/secret.git",
+        "git.corp.example:team/secret.git",
+        "git.corp.example:8443/team",
+        "//git.corp.example/team",
+        "www.git.corp.example",
+        "git.corp.example.",
+        "git.corp.example/...",
+        "git.corp.example/team/...",
+        "git.corp.example//team/",
+        "git.corp.example\\team",
+        r"\*.corp.example",
+        r".*\.corp\.example",
+        ".corp.example",
+        "*.corp.example/*",
+        "Git.Corp.Example/team",
+        "git.corp.example/team/secret@v1.2.3",
+        '"git.corp.example"',
+        "\u201cgit.corp.example\u201d",
+        "\ufeffgit.corp.example\u200b",
+        "GOPRIVATE=git.corp.example",
+        "export GOPRIVATE='other.example,git.corp.example'",
+        '["other.example", "git.corp.example"]',
+        "other.example git.corp.example",
+        "other.example, git.corp.example",
+        "other.example;git.corp.example",
+        "other.example,\u00a0git.corp.example,",
+        "*",
+    ],
+)
+def test_what_is_pasted_protects_what_it_means(text):
+    patterns = parse_typed(text)
+    assert patterns.matches(SECRET)
+    assert "pa55word" not in str(patterns)
+    assert parse_typed(str(patterns)) == patterns
+
+
+def test_a_clone_url_protects_no_more_than_its_repository():
+    patterns = parse_typed("git@github.com:corp/secret.git")
+    assert patterns.matches("github.com/corp/secret/v2")
+    assert patterns.matches("github.com/corp/secret.git/sub")
+    assert not patterns.matches("github.com/corp/other")
+
+
+def test_a_name_with_letters_of_its_own_is_known_by_its_ascii_form():
+    assert parse_typed("*.b\u00fccher.example").matches("git.xn--bcher-kva.example/x")
+
+
+@pytest.mark.parametrize(
+    ("text", "spelling"),
+    [
+        ("corp", "corp.example or *.corp"),
+        ("ok.example, localhost", "*.localhost"),
+        ("intranet/team", "intranet.example or *.intranet"),
+        ("git[.corp.example", "git.corp.example"),
+        ("a.example:b.example", "a.example,b.example"),
+        ("https://intranet/team", "intranet.example or *.intranet"),
+        ("https://", "git.corp.example"),
+        ("!!", "git.corp.example"),
+    ],
+)
+def test_what_can_match_nothing_is_refused_with_the_right_spelling(text, spelling):
+    with pytest.raises(ValueError, match="matches no module path") as caught:
+        parse_typed(text)
+    assert str(caught.value).removesuffix("?)").endswith(spelling)
+
+
+@pytest.mark.parametrize("text", ["", " ", ",", "none", "off"])
+def test_nothing_is_private_when_that_is_said(text):
+    assert not parse_typed(text)
+
+
+def test_what_go_takes_is_never_refused_and_protects_what_it_means():
+    patterns = parse_gos("a.example, git.corp.example,corp,[")
+    assert str(patterns) == "a.example, git.corp.example,corp,["
+    assert patterns.matches(SECRET)
+
+
+def test_what_matches_nothing_for_go_is_told_with_the_right_spelling():
+    problem = problem_of_gos("GOPRIVATE", "a.example, git.corp.example")
+    assert "' git.corp.example'" in problem
+    assert "hint: set GOPRIVATE=a.example,git.corp.example" in problem
+    assert problem_of_gos("GONOPROXY", "none") is None
+    assert problem_of_gos("GOPRIVATE", "*.corp.example,github.com/corp/*,") is None
+
+
+@given(st.text("ab.*?[]^-\\/@:,; '\"\u00fc%#\n", max_size=20))
+def test_no_text_breaks_the_reader_or_passes_in_vain(text):
+    understood = understand(text)
+    assert bool(understood.patterns) <= any(map(can_match, understood.patterns))

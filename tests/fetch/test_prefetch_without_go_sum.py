@@ -1,0 +1,104 @@
+"""Without a go.sum the node fetches ahead what go always asks for next, and stops where it guessed wrong."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import trio
+
+from p2pmods.fetch.prefetch import PER_REQUEST
+from p2pmods.gomod.module import FileKind, ModuleVersion
+from p2pmods.testing import upstream_faults as faults
+from tests.world import WIDGET, Client, World
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+MODULES = [ModuleVersion(f"example.org/m{number:03}", "v1.0.0") for number in range(20)]
+
+
+async def wait_asked(world: World, names: Iterable[str]) -> None:
+    with trio.fail_after(20):
+        for name in names:
+            while not world.asked(name):  # noqa: ASYNC110 - the fake upstream has no event for it
+                await trio.sleep(0.01)
+
+
+async def get(node: Client, module: ModuleVersion, *kinds: str) -> None:
+    for kind in kinds:
+        assert (await node.file(module, kind)).status_code == 200
+
+
+async def test_a_build_waits_once_for_each_module(world: World) -> None:
+    world.publish()
+    async with world.node() as node:
+        await get(node, WIDGET, "zip")
+        await wait_asked(world, ["widget/@v/v1.0.0.mod", "widget/@v/v1.0.0.info"])
+        await node.status()
+        world.upstream.fault("", faults.status(404))
+        await get(node, WIDGET, "mod", "info")
+        assert (await node.status())["traffic"]["upstream"]["files"] == 3
+
+
+async def test_a_download_gets_the_newest_version_of_each_path_that_it_has_read(world: World) -> None:
+    older = world.publish(ModuleVersion(MODULES[1].path, "v0.9.0"))
+    modules = [world.publish(module) for module in MODULES[:4]]
+    async with world.node() as node:
+        for module in (*modules, older):
+            await get(node, module, "mod")
+        for kind in ("info", "zip"):
+            await get(node, modules[0], kind)
+            await wait_asked(world, [f"{module.path}/@v/v1.0.0.{kind}" for module in modules])
+            for module in modules:
+                await get(node, module, kind)
+    assert world.asked("/v0.9.0.") == 1
+
+
+async def test_a_list_of_modules_brings_no_zip(world: World) -> None:
+    """`go list -m -json all` asks for the `.mod` and `.info` of all, as VS Code has it do."""
+    modules = [world.publish(module) for module in MODULES]
+    async with world.node() as node:
+        for module in modules:
+            await get(node, module, "mod", "info")
+        await get(node, world.publish(), "zip")  # of another command
+        await node.wait_proven()
+    assert world.asked(".zip") == 1
+
+
+async def test_what_an_old_module_requires_is_read_with_it(world: World) -> None:
+    """go reads the go.mods below a module of before Go 1.17, and of a later one only its own."""
+    old, new, below, far, other = MODULES[:5]
+    for module, text in (
+        (old, f"require {below.path} v1.0.0\n"),
+        (below, f"go 1.21\nrequire {far.path} v1.0.0\n"),
+        (far, ""),
+        (new, f"go 1.21\nrequire {other.path} v1.0.0\n"),
+        (other, ""),
+    ):
+        world.publish(module, mod=f"module {module.path}\n{text}".encode())
+    async with world.node() as node:
+        await get(node, new, "mod")
+        await get(node, old, "mod")
+        await wait_asked(world, [f"{below.path}/@v/v1.0.0.mod", f"{far.path}/@v/v1.0.0.mod"])
+        await node.wait_proven()
+    assert world.asked(other.path) == 0
+
+
+async def test_a_go_mod_that_requires_everything_costs_little(world: World) -> None:
+    """100,000 modules, itself, and some that do not exist."""
+    huge, wide = MODULES[:2]
+    for module, count in ((huge, 100_000), (wide, 1500)):
+        lines = "".join(f"\te.org/{number} v1.0.0\n" for number in range(count))
+        text = f"module {module.path}\n\nrequire (\n\t{module.path} v1.0.0\n{lines})\n"
+        world.publish(module, mod=text.encode())
+    async with world.node() as node:
+        await get(node, huge, "mod")
+        await get(node, wide, "mod")
+        await wait_asked(world, [f"/e.org/{PER_REQUEST[FileKind.MOD] - 1}/"])
+        assert (await node.file(ModuleVersion("e.org/7", "v1.0.0"), "mod")).status_code == 404
+        await node.wait_proven()
+    assert (
+        len([path for path in world.upstream.requests if path.startswith("/e.org/")])
+        <= 3 * PER_REQUEST[FileKind.MOD] + 1
+    )
+    assert world.asked(f"{huge.path}/") == world.asked(f"{wide.path}/") == 1

@@ -1,0 +1,110 @@
+"""Messages that decode and make little sense, of every type in docs/protocol, from a seed.
+
+They name no address but those of this test: a node may be told to dial what a message names.
+"""
+
+from __future__ import annotations
+
+import random
+import re
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+import attrs
+import msgpack
+
+from p2pmods.errors import MalformedData
+from p2pmods.protocol.identity.key import NODE_ID_SIZE
+from p2pmods.protocol.identity.records import Endpoint, open_record
+from p2pmods.protocol.roles.messages import DialBack
+from p2pmods.protocol.wire.codec import decode, encode
+from tests.fuzz_requests import PATHS, TEXTS, VERSIONS
+from tests.test_protocol_docs import EXAMPLES, MESSAGES
+from tests.world import WIDGET
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+TRIES: Final = 20
+NUMBERS: Final = (0, 1, 2, 7, 8, 64, 255, 256, 2**31, 2**32, 2**48, 2**63 - 1, 2**63, 2**64 - 1)
+_VERSIONED: Final = re.compile(r"[^@]+@v[^@]+")
+NAMES: Final = sorted(MESSAGES)
+
+
+@dataclass
+class OddMessages:
+    """`nodes` are node ids, `records` signed records, the sender's first, and `endpoints` all addresses that may
+    stand in messages; `known` are keys, hashes and tokens that mean something to the nodes."""
+
+    seed: int
+    nodes: Sequence[str]
+    records: Sequence[bytes]
+    endpoints: Sequence[Endpoint]
+    known: Sequence[bytes]
+    _random: random.Random = field(init=False)
+
+    def __post_init__(self) -> None:
+        self._random = random.Random(self.seed)
+        self._plain = {one.name: msgpack.unpackb(one.data) for one in EXAMPLES if one.what == "hex"}
+
+    def next(self, name: str | None = None) -> Any:
+        """Any message, or one of this type."""
+        name = name or self._random.choice(NAMES)
+        for _ in range(TRIES):
+            changes = self._random.choice((0.02, 0.1, 0.3))
+            try:
+                made = decode(self._made(name, changes))
+                if not isinstance(made, DialBack):
+                    encode(made)
+                    return made
+            except (MalformedData, ValueError, OverflowError):
+                continue  # the codec would refuse it
+            return DialBack(self._random.choice(self.endpoints).port)
+        return decode(self._made(name, 0))
+
+    def _made(self, name: str, changes: float) -> bytes:
+        number, *values = self._plain[name]
+        fields = [field.name for field in attrs.fields(MESSAGES[name])]
+        return bytes(msgpack.packb([number, *map(partial(self._field, changes), fields, values)]))
+
+    def _field(self, changes: float, name: str, value: Any) -> Any:
+        return self._odd(self.records[0] if name == "record" and value is not None else value, changes)
+
+    def _odd(self, value: Any, changes: float) -> Any:
+        """The value of an example with some of its parts changed, and all addresses."""
+        choose, is_changed = self._random.choice, self._random.random() < changes
+        if isinstance(value, list):
+            if len(value) == 2 and isinstance(value[0], str) and isinstance(value[1], int):
+                there = choose(self.endpoints)
+                return [there.host, there.port]
+            made = [self._odd(one, changes) for one in value]
+            return choose(([], made * 2, made[:1], made[::-1], made + made[:1])) if is_changed else made
+        if isinstance(value, bytes):
+            if _is_record(value):
+                return choose((self.records[0], choose(self.records)))
+            if is_changed:
+                return choose((self._random.randbytes(len(value)), bytes(len(value)), b"", None))
+            return choose([one for one in self.known if len(one) == len(value)] or [value])
+        if isinstance(value, str):
+            return choose([*PATHS, *VERSIONS, *TEXTS, *self.nodes, f"{WIDGET}"]) if is_changed else self._name(value)
+        if isinstance(value, bool) or value is None:
+            return choose((True, False, None, 0, bytes(16), bytes(32))) if is_changed else value
+        return choose((*NUMBERS, value + 1, None)) if is_changed else value
+
+    def _name(self, value: str) -> str:
+        """What this text names in an example, but for the nodes of this test."""
+        if len(value) == NODE_ID_SIZE:
+            return self._random.choice(self.nodes)
+        version = self._random.choice((WIDGET.version, WIDGET.version, "v1.0.9"))
+        if _VERSIONED.fullmatch(value):
+            return f"{WIDGET.path}@{version}{'/go.mod' * value.endswith('/go.mod')}"
+        return version if value.startswith("v1") else WIDGET.path if "/" in value else value
+
+
+def _is_record(value: bytes) -> bool:
+    try:
+        open_record(value)
+    except MalformedData:
+        return False
+    return True

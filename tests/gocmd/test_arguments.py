@@ -1,0 +1,128 @@
+"""A go command's arguments and settings say which go.mod and go.sum it reads."""
+
+from __future__ import annotations
+
+import os
+import shlex
+from pathlib import Path
+
+import pytest
+
+from p2pmods.errors import UserError
+from p2pmods.gocmd.arguments import GoCommand
+
+
+@pytest.fixture
+def module(tmp_path):
+    """One of two modules of a workspace."""
+    for name in "ab":
+        (tmp_path / name / "sub").mkdir(parents=True)
+        for file in ("go.mod", "other.mod"):
+            (tmp_path / name / file).write_text(f"module example.com/{name}\n")
+        for file in ("go.sum", "other.sum", "sub/go.sum"):
+            (tmp_path / name / file).touch()
+    (tmp_path / "go.work").write_text("use ./a\nuse ./b\n")
+    return tmp_path / "a"
+
+
+def go(line, directory=Path(), **environment):
+    return GoCommand(directory, shlex.split(line), {"GOENV": "off", **environment})
+
+
+def sums(command):
+    files = command.find_files()
+    return files and " ".join("/".join(path.parts[-2:]) for path in files.sums)
+
+
+@pytest.mark.parametrize(
+    ("line", "environment", "expected"),
+    [
+        ("build ./...", {}, "a/go.sum b/go.sum"),
+        ("build ./...", {"GOWORK": "off"}, "a/go.sum"),
+        ("mod tidy", {}, "a/go.sum"),
+        ("get example.com/x@v1.0.0", {}, "a/go.sum"),
+        ("install example.com/x@latest", {}, None),
+        ("-C . install -tags a,b -v example.com/x@v1.0.0", {}, None),
+        ("run -exec env example.com/x@v1.0.0 .", {}, None),
+        ("run . example.com/x@v1.0.0", {}, "a/go.sum b/go.sum"),
+        ("install -ldflags example.com/x@v1 ./a@b", {}, "a/go.sum b/go.sum"),
+        ("build -modfile other.mod", {"GOWORK": "off"}, "a/other.sum"),
+        ("test ./... --modfile=other.mod", {"GOWORK": "off"}, "a/other.sum"),
+        ("test . -args -modfile=other.mod", {"GOWORK": "off"}, "a/go.sum"),
+        ("mod tidy", {"GOFLAGS": "-x '-modfile=other.mod'"}, "a/other.sum"),
+        ("mod tidy -modfile=go.mod", {"GOFLAGS": "-modfile=other.mod"}, "a/go.sum"),
+    ],
+)
+def test_which_go_sum_counts(module, line, environment, expected):
+    assert sums(go(line, module, **environment)) == expected
+
+
+def test_what_go_env_wrote_counts(module):
+    (module / "env").write_text("GOFLAGS=-modfile=other.mod\nGOWORK=off\n")
+    assert sums(go("build", module, GOENV=str(module / "env"), GOFLAGS="")) == "a/other.sum"
+
+
+def test_a_go_sum_without_a_go_mod_does_not_hide_that_of_the_module(module):
+    assert sums(go("get", module / "sub")) == "a/go.sum"
+
+
+def test_a_directory_that_was_deleted_is_not_taken_for_the_one_above(module):
+    assert sums(go("build", module / "gone")) is None
+
+
+@pytest.mark.posix("symbolic links")
+def test_a_workspace_is_looked_for_above_the_link_that_the_shell_followed(module, tmp_path_factory):
+    link = tmp_path_factory.mktemp("elsewhere") / "link"
+    link.symlink_to(module)
+    assert sums(go("build", module, PWD=str(link))) == "link/go.sum"
+    assert sums(go("build", module, PWD=str(link.parent))) == "a/go.sum b/go.sum"
+
+
+@pytest.mark.posix("named pipes")
+def test_nobody_waits_for_a_pipe(module):
+    os.mkfifo(module / "pipe.work")
+    with pytest.raises(UserError, match="not a regular file"):
+        sums(go("build", module, GOWORK=str(module / "pipe.work")))
+
+
+def test_a_go_mod_that_changes_while_it_is_read_is_not_believed(module, monkeypatch):
+    files = go("get", module).find_files()
+
+    def shorten(path):
+        os.truncate(path, 10)
+        return path.open("rb")
+
+    monkeypatch.setattr("p2pmods.gocmd.project.reading", shorten)
+    with pytest.raises(UserError, match="changed while"):
+        files.read()
+
+
+@pytest.mark.parametrize(
+    ("line", "loads"),
+    [
+        ("mod download", True),
+        ("mod download -json all", True),
+        ("mod download example.com/x@v1.0.0", False),
+        ("list -m -json all", True),
+        ("list -m -versions example.com/x", False),
+        ("list example.com/x", True),
+    ],
+)
+def test_a_question_about_one_module_is_none_about_the_project(line, loads):
+    assert go(line).loads_project is loads
+
+
+@pytest.mark.parametrize(
+    ("line", "shown"),
+    [
+        ("build -ldflags '-X main.key=s3.cret' -o ./out ./...", "go build ./..."),
+        ("run main.go login s3.cret", "go run main.go"),
+        ("test -run TestA ./a ./b -token s3.cret", "go test ./a ./b"),
+        ("test -token s3.cret", "go test"),
+        ("get https://ann:s3.cret@example.com/x", "go get"),
+        ("list -e -json=Name -deps=true -- example.com/x/... builtin", "go list example.com/x/..."),
+        ("mod -C a download -x", "go mod download"),
+    ],
+)
+def test_what_is_shown_of_a_command_has_no_secret(line, shown):
+    assert str(go(line)) == shown

@@ -1,0 +1,162 @@
+"""go's settings as files: read as go reads them, and seen to change at once."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from p2pmods.gocmd import settings as gosettings
+from p2pmods.gocmd.env import find_go, read_go_env
+from p2pmods.gocmd.settings import SETTLING, GoSettings, env_file, parse_env_file
+
+NAMES = ("GOPRIVATE", "GONOSUMDB", "GOSUMDB", "GOPROXY")
+
+
+class Clock:
+    """A millisecond passes between two questions."""
+
+    now = 100.0
+
+    def __call__(self):
+        self.now += 0.001
+        return self.now
+
+
+def values(settings):
+    return [reading.get("GOPRIVATE", "") for reading in settings.current()]
+
+
+@pytest.mark.parametrize(
+    ("platform", "environ", "file"),
+    [
+        ("linux", {"HOME": "/h"}, "/h/.config/go/env"),
+        ("linux", {"HOME": "/h", "XDG_CONFIG_HOME": os.path.abspath("/x")}, os.path.abspath("/x/go/env")),
+        ("linux", {"HOME": "/h", "XDG_CONFIG_HOME": "relative"}, None),
+        ("linux", {"HOME": "/h", "GOENV": "/elsewhere"}, "/elsewhere"),
+        ("linux", {"HOME": "/h", "GOENV": "off"}, None),
+        ("linux", {}, "/of/user/.config/go/env"),
+        ("darwin", {"HOME": "/h", "XDG_CONFIG_HOME": "/x"}, "/h/Library/Application Support/go/env"),
+        ("win32", {"APPDATA": "/roaming", "HOME": "/h"}, "/roaming/go/env"),
+        ("win32", {"HOME": "/h"}, None),
+    ],
+)
+def test_the_env_file_is_where_go_keeps_it(monkeypatch, platform, environ, file):
+    monkeypatch.setattr(gosettings, "home_of_user", lambda: "/of/user")
+    assert env_file(environ, platform) == (None if file is None else Path(file))
+
+
+TEXT = "# GOPRIVATE=no.example\nGOPRIVATE=old.example\nnonsense\n=x\n gopath=x\nGOFLAGS=-a=b\nGOPRIVATE=a.example\n"
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        TEXT.encode(),
+        TEXT.encode().removesuffix(b"\n"),
+        TEXT.encode("utf-8-sig"),
+        TEXT.encode("utf-16"),
+        TEXT.replace("\n", "\r\n").encode(),
+        TEXT.replace("\n", "\r\n").encode("utf-16"),
+        TEXT.encode() + b"\xff\xfe=\x00\n",
+    ],
+    ids=["plain", "no last newline", "mark", "UTF-16", "CRLF", "PowerShell", "damaged"],
+)
+def test_a_file_says_what_it_means_however_it_was_saved(data):
+    assert parse_env_file(data) == {"GOPRIVATE": "a.example", "GOFLAGS": "-a=b"}
+
+
+def test_the_environment_goes_before_the_file_and_an_empty_variable_is_none(tmp_path):
+    (tmp_path / "env").write_text("GOPRIVATE=file.example\n")
+    environ = {"GOENV": str(tmp_path / "env"), "PATH": ""}
+    assert GoSettings(environ).get("GOPRIVATE") == "file.example"
+    assert GoSettings(environ | {"GOPRIVATE": ""}).get("GOPRIVATE") == "file.example"
+    assert GoSettings(environ | {"GOPRIVATE": "shell.example"}).get("GOPRIVATE") == "shell.example"
+
+
+def test_the_file_of_the_installation_comes_last(tmp_path):
+    (tmp_path / "go.env").write_text("GOPRIVATE=all.example\nGONOSUMDB=all.example\n")
+    (tmp_path / "env").write_text(f"GOPRIVATE=mine.example\nGOROOT={tmp_path}\n")
+    settings = GoSettings({"GOENV": str(tmp_path / "env"), "PATH": ""})
+    assert (settings.get("GOPRIVATE"), settings.get("GONOSUMDB")) == ("mine.example", "all.example")
+
+
+def test_a_change_is_seen_at_the_next_question(tmp_path):
+    file = tmp_path / "env"
+    settings = GoSettings({"GOENV": str(file), "PATH": ""}, monotonic=(clock := Clock()))
+    assert values(settings) == [""]
+    clock.now += SETTLING + 1
+    assert values(settings) == [""]
+    file.write_text("GOPRIVATE=a.example\n")
+    assert values(settings)[0] == "a.example"
+
+
+def test_what_was_private_stays_so_while_go_writes_its_file(tmp_path):
+    """go empties the file and then writes it."""
+    file = tmp_path / "env"
+    file.write_text("GOPRIVATE=a.example\n")
+    settings = GoSettings({"GOENV": str(file), "PATH": ""}, monotonic=(clock := Clock()))
+    clock.now += SETTLING + 1
+    assert values(settings) == ["a.example"]
+    file.write_text("")
+    assert values(settings) == ["", "a.example"]
+    file.write_text("GOPRIVATE=b.example\n")
+    assert values(settings) == ["b.example", "", "a.example"]
+    clock.now += SETTLING + 1
+    assert values(settings) == ["b.example"]
+
+
+def test_a_second_change_with_the_same_time_and_size_is_seen(tmp_path):
+    file = tmp_path / "env"
+    file.write_text("GOPRIVATE=a.example\n")
+    settings = GoSettings({"GOENV": str(file), "PATH": ""}, monotonic=Clock())
+    settings._seen = settings._look()
+    file.write_text("GOPRIVATE=b.example\n")
+    settings._seen = settings._look()  # as if nothing could be told from outside
+    assert values(settings)[0] == "b.example"
+
+
+def test_a_file_that_cannot_be_read_for_the_moment_says_what_it_said(tmp_path, monkeypatch):
+    file = tmp_path / "env"
+    file.write_text("GOPRIVATE=a.example\n")
+    settings = GoSettings({"GOENV": str(file), "PATH": ""}, monotonic=Clock())
+
+    def refuse(*_arguments, **_more):
+        raise OSError(24, "Too many open files")
+
+    monkeypatch.setattr(Path, "open", refuse)
+    assert values(settings) == ["a.example"]
+
+
+def test_nothing_is_asked_of_a_file_that_is_none(tmp_path):
+    if not hasattr(os, "mkfifo"):
+        pytest.skip("no FIFOs here")
+    os.mkfifo(tmp_path / "env")
+    assert values(GoSettings({"GOENV": str(tmp_path / "env"), "PATH": ""})) == [""]
+
+
+@pytest.mark.go
+def test_the_go_command_itself_says_the_same(tmp_path):
+    go = find_go(os.environ)
+    if go is None:
+        pytest.skip("no go command")
+    environ = {"HOME": str(tmp_path), "APPDATA": str(tmp_path), "PATH": str(go.parent), "GOTOOLCHAIN": "local"}
+    environ |= {name: os.environ[name] for name in ("SYSTEMROOT", "LOCALAPPDATA") if name in os.environ}
+    settings = GoSettings(environ)
+    for text in ("a.example", "b.example,*.c.example"):
+        subprocess.run([go, "env", "-w", f"GOPRIVATE={text}", "GOPROXY=off"], env=environ, check=True)
+        assert settings.get("GOPRIVATE") == text
+        said = read_go_env(go, NAMES, environ)
+        assert {name: settings.get(name) for name in ("GOSUMDB", "GOPROXY")} == {
+            name: said[name] for name in ("GOSUMDB", "GOPROXY")
+        }
+    subprocess.run([go, "env", "-u", "GOPRIVATE"], env=environ, check=True)
+    assert settings.get("GOPRIVATE") == ""
+
+
+def test_many_questions_at_once_are_one_look_at_the_files(tmp_path, monkeypatch):
+    settings = GoSettings({"GOENV": str(tmp_path / "env"), "PATH": ""}, monotonic=lambda: 100.0)
+    monkeypatch.setattr(settings, "_look", None)
+    assert values(settings) == [""]

@@ -1,0 +1,245 @@
+"""Naming fetched files to seeds, and retries when these do not accept them."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field, replace
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any
+
+import pytest
+import trio
+
+from p2pmods.errors import PeerError
+from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.mesh.directory import replicate
+from p2pmods.mesh.directory.keys import key_of_file, name_of
+from p2pmods.mesh.directory.replicate import AGAIN, ASK_TIME, SEEDS, Replication
+from p2pmods.mesh.sharing_policy import SharingPolicy
+from p2pmods.protocol.directory.limits import SeedLimits
+from p2pmods.protocol.directory.messages import MAX_ENTRUSTED, Advertised, Entrust, Entrusted
+from p2pmods.protocol.directory.rendezvous import Rendezvous, View, homes
+from p2pmods.protocol.identity.key import node_id
+from tests.mesh.world import KEYS, SWARM
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
+    from trio.testing import MockClock
+
+ANN, BOB, EVE, DAN, FAY = (node_id(key) for key in KEYS[:5])
+LAN, WAN = "10.0.0.7", "203.0.113.7"
+
+
+def zip_of(number: int) -> FileKey:
+    return FileKey(ModuleVersion("example.org/m", f"v1.0.{number}"), FileKind.ZIP)
+
+
+@dataclass
+class Case:
+    """Ann, who names files to seeds. All are directors. `rooms`: how many names each seed accepts."""
+
+    nursery: trio.Nursery
+    is_public: bool = False
+    hosts: dict[str, str] = field(default_factory=dict)
+    dials: dict[str, str] = field(default_factory=dict)  # where a link goes that is made
+    rooms: dict[str, int] = field(default_factory=dict)
+    deaf: set[str] = field(default_factory=set)
+    slow: dict[str, float] = field(default_factory=dict)  # seconds until each answers
+    asked: list[tuple[str, tuple[str, ...]]] = field(default_factory=list)
+    answer: Any = None
+    limits: SeedLimits | None = None
+
+    def __post_init__(self) -> None:
+        self.own_record = SimpleNamespace(seeds=frozenset())
+        self.rendezvous = Rendezvous([ANN, BOB, EVE, DAN, FAY])
+        links: Any = SimpleNamespace(node_id=ANN, host=self.hosts.get, request=self._request)
+        own_record: Any = self.own_record
+        policy = SharingPolicy("sum.example.org", lambda _path: False, is_public=self.is_public)
+        self.replication = Replication(
+            SWARM, links, own_record, self.rendezvous, lambda host: host == LAN, policy, self.limits
+        )
+
+    def begin(self, *seeds: str) -> None:
+        self.own_record.seeds = frozenset(seeds)
+        self.nursery.start_soon(self.replication.run)
+
+    async def _request(self, node: str, message: Entrust, *, deadline: float, not_at: frozenset[str]) -> Any:
+        await trio.lowlevel.checkpoint()
+        assert deadline > trio.current_time()
+        self.asked.append((node, message.files))
+        await trio.sleep(self.slow.get(node, 0.0))
+        if node in self.deaf:
+            raise PeerError(node, "does not answer")
+        self.hosts.setdefault(node, self.dials.get(node, LAN))
+        taken = min(len(message.files), self.rooms.get(node, MAX_ENTRUSTED))
+        if node in self.rooms:
+            self.rooms[node] -= taken
+        return SimpleNamespace(message=self.answer or Entrusted(taken), discard=trio.lowlevel.checkpoint)
+
+    def told(self, node: str) -> list[str]:
+        return [name for to, names in self.asked if to == node for name in names]
+
+
+@pytest.fixture
+async def case() -> AsyncIterator[Case]:
+    async with trio.open_nursery() as nursery:
+        yield Case(nursery)
+        nursery.cancel_scope.cancel()
+
+
+async def test_files_are_named_once_in_bounded_messages(autojump_clock: MockClock, case: Case) -> None:
+    for number in range(150):
+        case.replication.fetched(zip_of(number))
+        case.replication.fetched(zip_of(number))
+    case.begin(BOB)
+    await trio.sleep(60)
+    assert case.told(BOB) == [name_of(zip_of(number)) for number in range(150)]
+    assert [len(names) for _, names in case.asked] == [64, 64, 22]
+    case.replication.fetched(zip_of(150))
+    case.replication.fetched(zip_of(150))
+    await trio.sleep(1)
+    assert case.told(BOB)[150:] == [name_of(zip_of(150))]
+
+
+async def test_each_file_is_named_to_two_seeds(autojump_clock: MockClock, case: Case) -> None:
+    seeds = [ANN, BOB, EVE, DAN]
+    case.begin(*seeds)
+    for number in range(40):
+        case.replication.fetched(zip_of(number))
+    await trio.sleep(60)
+    assert case.told(ANN) == case.told(FAY) == []
+    for number in range(40):
+        key = key_of_file(SWARM, zip_of(number))
+        heard = {node for node in seeds if name_of(zip_of(number)) in case.told(node)}
+        assert heard == set(homes(key, [BOB, EVE, DAN], SEEDS))
+
+
+async def test_late_seed_learns_of_earlier_files(autojump_clock: MockClock, case: Case) -> None:
+    case.begin()
+    case.replication.fetched(zip_of(1))
+    await trio.sleep(60)
+    assert case.asked == []
+    case.own_record.seeds = frozenset([BOB])
+    await trio.sleep(replicate.EVERY + 1)
+    assert case.told(BOB) == [name_of(zip_of(1))]
+
+
+async def test_seed_must_be_a_director(autojump_clock: MockClock, case: Case) -> None:
+    case.rendezvous.see(View(frozenset([ANN])))
+    case.replication.fetched(zip_of(1))
+    case.begin(BOB)
+    await trio.sleep(60)
+    assert case.asked == []
+
+
+async def test_only_the_newest_files_are_remembered(autojump_clock: MockClock, case: Case) -> None:
+    case = replace(case, limits=SeedLimits(named=100))
+    for number in range(250):
+        case.replication.fetched(zip_of(number))
+    case.begin(BOB)
+    await trio.sleep(60)
+    assert case.told(BOB) == [name_of(zip_of(number)) for number in range(150, 250)]
+
+
+async def test_too_long_names_are_skipped(autojump_clock: MockClock, case: Case) -> None:
+    case.replication.fetched(FileKey(ModuleVersion("example.org/" + "m" * 600, "v1.0.0"), FileKind.ZIP))
+    case.replication.fetched(zip_of(1))
+    case.begin(BOB)
+    await trio.sleep(60)
+    assert case.told(BOB) == [name_of(zip_of(1))]
+
+
+async def test_silent_seed_is_retried_later(autojump_clock: MockClock, case: Case) -> None:
+    case.deaf.add(BOB)
+    case.replication.fetched(zip_of(1))
+    case.begin(BOB, EVE)
+    await trio.sleep(AGAIN - 1)
+    assert case.told(EVE) == [name_of(zip_of(1))]
+    assert len(case.told(BOB)) == 1
+    case.deaf.clear()
+    await trio.sleep(AGAIN)
+    assert len(case.told(BOB)) == 2
+    await trio.sleep(10 * AGAIN)
+    assert len(case.told(BOB)) == 2
+
+
+async def test_slow_seed_delays_no_other(autojump_clock: MockClock, case: Case) -> None:
+    case.slow[BOB] = ASK_TIME
+    case.replication.fetched(zip_of(1))
+    case.begin(BOB, EVE)
+    await trio.sleep(1)
+    case.replication.fetched(zip_of(2))
+    await trio.sleep(1)
+    assert case.told(EVE) == [name_of(zip_of(1)), name_of(zip_of(2))]
+    assert case.told(BOB) == [name_of(zip_of(1))]
+    await trio.sleep(2 * ASK_TIME)
+    assert case.told(BOB) == [name_of(zip_of(1)), name_of(zip_of(2))]
+
+
+async def test_full_seed_gets_the_rest_later(autojump_clock: MockClock, case: Case) -> None:
+    case.rooms[BOB] = 10
+    for number in range(20):
+        case.replication.fetched(zip_of(number))
+    case.begin(BOB)
+    await trio.sleep(AGAIN - 1)
+    assert case.told(BOB) == [name_of(zip_of(number)) for number in range(20)]
+    case.rooms[BOB] = 100
+    await trio.sleep(AGAIN)
+    assert case.told(BOB)[20:] == [name_of(zip_of(number)) for number in range(10, 20)]
+    await trio.sleep(10 * AGAIN)
+    assert len(case.told(BOB)) == 30
+
+
+@pytest.mark.parametrize("answer", [Entrusted(2), Advertised(bytes(8), None)], ids=["too-many", "another"])
+async def test_malformed_answer_delays_the_next_try(autojump_clock: MockClock, case: Case, answer: object) -> None:
+    case.answer = answer
+    case.replication.fetched(zip_of(1))
+    case.begin(BOB)
+    await trio.sleep(AGAIN - 1)
+    assert len(case.asked) == 1
+    case.answer = None
+    await trio.sleep(AGAIN)
+    assert len(case.asked) == 2
+
+
+@pytest.mark.parametrize("is_linked", [True, False])
+async def test_public_swarm_names_nothing_to_foreign_seeds(autojump_clock: MockClock, is_linked: bool) -> None:
+    async with trio.open_nursery() as nursery:
+        case = Case(nursery, is_public=True)
+        case.dials[EVE] = WAN
+        if is_linked:
+            case.hosts.update({EVE: WAN, BOB: LAN})
+        case.replication.fetched(zip_of(1))
+        case.begin(BOB, EVE)
+        await trio.sleep(10 * AGAIN)
+        assert case.told(BOB) == [name_of(zip_of(1))]
+        assert case.told(EVE) == []
+        nursery.cancel_scope.cancel()
+
+
+async def test_foreign_seeds_are_not_ranked_on_the_public_swarm(
+    autojump_clock: MockClock,
+) -> None:
+    async with trio.open_nursery() as nursery:
+        case = Case(nursery, is_public=True, hosts={BOB: LAN, EVE: WAN, DAN: WAN, FAY: WAN})
+        files = [zip_of(number) for number in range(40)]
+        for key in files:
+            case.replication.fetched(key)
+        case.begin(BOB, EVE, DAN, FAY)
+        await trio.sleep(10 * AGAIN)
+        assert case.told(BOB) == [name_of(key) for key in files]
+        nursery.cancel_scope.cancel()
+
+
+async def test_moved_seed_is_dropped_on_the_public_swarm(autojump_clock: MockClock) -> None:
+    async with trio.open_nursery() as nursery:
+        case = Case(nursery, is_public=True, hosts={BOB: LAN})
+        case.replication.fetched(zip_of(1))
+        case.begin(BOB, EVE)
+        await trio.sleep(AGAIN)
+        case.hosts[BOB] = WAN
+        case.replication.fetched(zip_of(2))
+        await trio.sleep(10 * AGAIN)
+        assert case.told(BOB) == [name_of(zip_of(1))]
+        assert case.told(EVE) == [name_of(zip_of(1)), name_of(zip_of(2))]
+        nursery.cancel_scope.cancel()

@@ -1,0 +1,337 @@
+"""The directory's client and server."""
+
+from __future__ import annotations
+
+from random import Random
+from typing import TYPE_CHECKING, Any
+
+import pytest
+import trio
+from trio.testing import wait_all_tasks_blocked
+
+from p2pmods.errors import PeerError
+from p2pmods.mesh.directory.forwarding import Through
+from p2pmods.mesh.directory.keys import key_of_name
+from p2pmods.mesh.directory.service import REFUSED, DirectoryClient, DirectoryServer
+from p2pmods.mesh.links.adaptive_timeout import Pace
+from p2pmods.mesh.sharing_policy import SharingPolicy
+from p2pmods.protocol.directory.actions import Ask, Tell
+from p2pmods.protocol.directory.adverts import Advertiser
+from p2pmods.protocol.directory.bans import EXCLUDED_FOR, Strikes
+from p2pmods.protocol.directory.home import LeaseHome
+from p2pmods.protocol.directory.lease import grant_terms
+from p2pmods.protocol.directory.leaves import LeafHoldings
+from p2pmods.protocol.directory.limits import DirectoryLimits
+from p2pmods.protocol.directory.messages import (
+    DATABASE,
+    FAILED,
+    PROXY,
+    UPLOADS,
+    Ability,
+    Advert,
+    Advertised,
+    BeingFetched,
+    Claim,
+    Found,
+    Grant,
+    Holding,
+    Location,
+    Lookup,
+    Providers,
+    Release,
+    Renew,
+    Stop,
+    Wait,
+)
+from p2pmods.protocol.directory.providers import ProviderRecords
+from p2pmods.protocol.directory.rendezvous import Rendezvous, View
+from p2pmods.protocol.directory.slow_peer import PatienceLimits, ReceiveRate
+from p2pmods.protocol.identity.key import node_id, public_bytes
+from p2pmods.protocol.identity.records import DIRECTOR, Endpoint, NodeRecord, sign_record
+from p2pmods.protocol.transfer.limits import ReceivingLimits
+from tests.mesh.world import KEYS, SWARM
+
+if TYPE_CHECKING:
+    from trio.testing import MockClock
+
+ANN, BOB, EVE = (node_id(key) for key in KEYS[:3])
+MODULE = "example.org/acme/widget@v1.0.0"
+KEY = SWARM.key_of(MODULE)
+ABLE = Ability(PROXY, DATABASE | UPLOADS, 0)
+
+
+def record_of(number: int) -> bytes:
+    key = KEYS[number]
+    return sign_record(NodeRecord(public_bytes(key), bytes(8), 1, (Endpoint("10.9.0.1", 7000),), DIRECTOR), key).raw
+
+
+class FakeLinks:
+    """Ann's links. `says` is what every other node answers: a message, an exception, or None for silence."""
+
+    def __init__(self) -> None:
+        self.handlers: dict[type, Any] = {}
+        self.ends_at = "10.9.0.2"
+        self.pace = Pace()
+        self.asked: list[tuple[str, object]] = []
+        self.told: list[tuple[str, object]] = []
+        self.says: object = PeerError("", "does not answer")
+
+    def on(self, kind: type, handler: object) -> None:
+        self.handlers[kind] = handler
+
+    def is_linked(self, node: str) -> bool:
+        return True
+
+    def here(self, node: str) -> str:
+        return self.ends_at
+
+    async def ask(self, node: str, message: object, seconds: float, *, not_at: frozenset[str] = frozenset()) -> Any:
+        await trio.lowlevel.checkpoint()
+        self.asked.append((node, message))
+        if isinstance(self.says, Exception):
+            raise self.says
+        if self.says is None:
+            await trio.sleep(seconds)
+            raise PeerError(node, "did not answer in time")
+        return self.says
+
+    async def notify(self, node: str, message: object) -> None:
+        await trio.lowlevel.checkpoint()
+        self.told.append((node, message))
+
+
+class FakeCall:
+    def __init__(self, peer: str, message: object) -> None:
+        self.peer, self.message, self.here = peer, message, "10.9.0.2"
+        self.answer: Any = None
+
+    async def reply(self, message: object) -> None:
+        await trio.lowlevel.checkpoint()
+        self.answer = message
+
+    async def refuse(self, code: int, text: str) -> None:
+        await trio.lowlevel.checkpoint()
+        self.answer = (code, text)
+
+
+class Case:
+    """Ann's directory. She and Bob are the directors."""
+
+    def __init__(self, directors: tuple[str, ...] = (ANN,), limits: DirectoryLimits | None = None) -> None:
+        self.links = FakeLinks()
+        self.stops: list[tuple[str, Stop]] = []
+        self.policy = SharingPolicy("sum.example.org", lambda _path: False, is_public=False)
+        rendezvous, holdings = Rendezvous(directors), ProviderRecords(Random(1))
+        self.table, self.rendezvous = holdings.table, rendezvous
+        home = LeaseHome(
+            ANN,
+            KEYS[0],
+            rendezvous,
+            holdings,
+            Random(2),
+            lambda name: key_of_name(SWARM, name),
+            ReceiveRate(PatienceLimits()).is_line_slow,
+            Strikes(seconds=EXCLUDED_FOR),
+        )
+        self.advertiser = Advertiser(bytes(8), record_of(0), rendezvous)
+        self.server = DirectoryServer(
+            ANN,
+            self.links,  # type: ignore[arg-type]
+            home,
+            holdings,
+            lambda name: key_of_name(SWARM, name),
+            self.policy,
+            LeafHoldings(self.advertiser, holdings.book, Random(3), DirectoryLimits()),
+            limits,
+        )
+        self.client = DirectoryClient(
+            ANN,
+            self.links,  # type: ignore[arg-type]
+            self.server,
+            rendezvous,
+            self.advertiser,
+            self.policy,
+            lambda node, stop: self.stops.append((node, stop)),
+            Through(self.links, rendezvous, lambda _node: None, ReceivingLimits()),
+        )
+
+    async def ask(self, message: object, peer: str = EVE) -> Any:
+        """Ann's answer."""
+        call = FakeCall(peer, message)
+        await self.links.handlers[type(message)](call)
+        return call.answer
+
+
+@pytest.fixture
+async def case(nursery: trio.Nursery) -> Case:
+    made = Case()
+    await nursery.start(made.client.run)
+    return made
+
+
+def claim(number: int = 2, **more: Any) -> Claim:
+    return Claim(MODULE, ABLE, record_of(number), **more)
+
+
+async def test_first_claimant_gets_the_lease_and_the_next_waits(autojump_clock: MockClock, case: Case) -> None:
+    first = await case.ask(claim())
+    assert isinstance(first, Grant)
+    assert first.terms.fetcher == EVE
+    second = await case.ask(claim(1), BOB)
+    assert second == Wait(BeingFetched(EVE, first.terms.token, 0), limited=False, record=record_of(2))
+
+
+async def test_invalid_claim_is_refused(autojump_clock: MockClock, case: Case) -> None:
+    code, reason = await case.ask(Claim("../etc@v1", ABLE, record_of(2)))
+    assert code == REFUSED
+    assert "malformed" in reason
+    assert (await case.ask(Claim(MODULE, ABLE, record_of(1))))[0] == REFUSED  # another's record
+    assert (await case.ask(claim(1, claimant=BOB)))[0] == REFUSED  # Eve is no home
+    assert not case.server._pending
+
+
+async def test_waiting_claims_are_limited(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+    case = Case((ANN, BOB), DirectoryLimits(claims=2))
+    case.links.says = None  # Bob does not say whether Ann may grant
+    await nursery.start(case.client.run)
+    modules = [f"example.org/acme/widget@v1.0.{number}" for number in range(3)]
+    answers: list[Any] = []
+
+    async def ask(module: str) -> None:
+        answers.append(await case.ask(Claim(module, ABLE, record_of(2), avoid=(BOB,))))
+
+    async with trio.open_nursery() as asking:
+        for module in modules:
+            asking.start_soon(ask, module)
+    assert [answer[1] for answer in answers if isinstance(answer, tuple)] == ["too many concurrent claims"]
+    assert sum(isinstance(answer, Grant) for answer in answers) == 2
+    assert not case.server._pending
+
+
+async def test_lookup_finds_advertised_files(autojump_clock: MockClock, case: Case) -> None:
+    holding = Holding(KEY, bytes(32), 3)
+    answer = await case.ask(Advert(b"\1" * 8, 0, True, record_of(2), (holding,), ()))
+    assert answer == Advertised(b"\1" * 8, 1)
+    found = await case.ask(Lookup((MODULE, "nonsense", "example.org/none@v1.0.0")), BOB)
+    assert isinstance(found, Found)
+    assert [holder.node for holder in found.locations[0].holders] == [EVE]
+    assert found.locations[1:] == (Location((), None), Location((), None))
+    assert found.records == (record_of(2),)
+    assert isinstance(await case.ask(claim(1), BOB), Providers)
+    assert [holder.node for holder in case.server.holders(KEY)] == [EVE]
+
+
+async def test_advert_with_another_nodes_record_is_refused(autojump_clock: MockClock, case: Case) -> None:
+    answer = await case.ask(Advert(b"\1" * 8, 0, True, record_of(1), (), ()))
+    assert answer[0] == REFUSED
+
+
+async def test_lookup_names_the_fetcher_during_its_lease(autojump_clock: MockClock, case: Case) -> None:
+    grant = await case.ask(claim())
+    await case.ask(Renew(KEY, grant.terms, 100, False, record_of(2)))
+    found = await case.ask(Lookup((MODULE,)), BOB)
+    assert found.locations[0].growing == BeingFetched(EVE, grant.terms.token, 100)
+    await trio.sleep(60)
+    assert (await case.ask(Lookup((MODULE,)), BOB)).locations[0].growing is None
+
+
+async def test_release_by_another_node_is_ignored(autojump_clock: MockClock, case: Case) -> None:
+    grant = await case.ask(claim())
+    await case.ask(Renew(KEY, grant.terms, 100, False, record_of(2)))
+    await case.ask(Release(KEY, grant.terms.token, FAILED), BOB)
+    await case.ask(Renew(KEY, grant_terms(KEYS[5], KEY, BOB, bytes(16)), 1 << 20, False, record_of(1)), BOB)
+    await case.ask(Renew(KEY, grant.terms, 1 << 20, False, b"\xc1"))  # a record that is none
+    found = await case.ask(Lookup((MODULE,)), BOB)
+    assert found.locations[0].growing == BeingFetched(EVE, grant.terms.token, 100)
+    assert case.server._home._renewals.forged == 1
+
+
+async def test_stop_is_passed_on_with_its_sender(autojump_clock: MockClock, case: Case) -> None:
+    stop = Stop(KEY, bytes(16), None, None)
+    await case.ask(stop, BOB)
+    assert case.stops == [(BOB, stop)]
+
+
+async def test_requests_to_itself_need_no_link(autojump_clock: MockClock, case: Case) -> None:
+    holding = Holding(KEY, bytes(32), 3)
+    advert = Advert(b"\1" * 8, 0, True, record_of(0), (holding,), ())
+    assert await case.client.ask(Ask(1, ANN, advert, 1.0)) == Advertised(b"\1" * 8, 1)
+    found = await case.client.ask(Ask(2, ANN, Lookup((MODULE,)), 1.0))
+    assert [holder.node for holder in found.locations[0].holders] == [ANN]
+    await case.client.tell(Tell(ANN, Stop(KEY, bytes(16), None, None)))
+    assert [node for node, _ in case.stops] == [ANN]
+    assert case.links.asked == []
+    assert case.links.told == []
+
+
+async def test_missing_answer_is_none(autojump_clock: MockClock, case: Case) -> None:
+    assert await case.client.ask(Ask(1, BOB, Lookup((MODULE,)), 1.0)) is None
+    case.links.says = None
+    start = trio.current_time()
+    assert await case.client.ask(Ask(1, BOB, Lookup((MODULE,)), 1.0)) is None
+    assert trio.current_time() - start == pytest.approx(2.0)  # one for the link
+    case.links.says = "an answer"
+    assert await case.client.ask(Ask(1, BOB, Lookup((MODULE,)), 1.0)) == "an answer"
+
+
+async def test_rejected_advert_is_repeated(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+    case = Case((ANN, BOB))
+    await nursery.start(case.client.run)
+    case.advertiser.hold(Holding(KEY, bytes(32), 3))
+    case.client.nudge()
+    await wait_all_tasks_blocked()
+    assert [type(message) for _, message in case.links.asked] == [Advert]
+    case.links.says = Advertised(bytes(8), 1)
+    await trio.sleep(10)
+    assert [node for node, _ in case.links.asked] == [BOB, BOB]
+    assert [holder.node for holder in case.server.holders(KEY)] == [ANN]  # of itself it knows without a link
+
+
+async def test_new_home_gets_adverts_when_directors_change(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+    case = Case()
+    case.links.says = Advertised(bytes(8), 1)
+    await nursery.start(case.client.run)
+    case.advertiser.hold(Holding(KEY, bytes(32), 3))
+    case.client.nudge()
+    await wait_all_tasks_blocked()
+    assert case.links.asked == []
+    case.rendezvous.see(View(frozenset([ANN, BOB])))
+    case.advertiser.directors_changed()
+    case.client.nudge()
+    await wait_all_tasks_blocked()
+    assert [node for node, _ in case.links.asked] == [BOB]
+
+
+async def test_waiting_claims_end_after_a_sleep(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+    case = Case((ANN, BOB))
+    case.links.says = None
+    await nursery.start(case.client.run)
+    answers: list[Any] = []
+
+    async def ask() -> None:
+        answers.append(await case.ask(claim(avoid=(ANN,))))  # so it is passed on to Bob
+
+    async with trio.open_nursery() as asking:
+        asking.start_soon(ask)
+        await wait_all_tasks_blocked()
+        case.server.wake()
+    assert answers == [(REFUSED, "slept")]
+
+
+async def test_stopped_directory_sends_nothing(autojump_clock: MockClock) -> None:
+    async with trio.open_nursery() as nursery:
+        case = Case()
+        await nursery.start(case.client.run)
+        nursery.cancel_scope.cancel()
+    case.client.tell_soon([Tell(BOB, "late")])
+    assert case.links.told == []
+
+
+async def test_dead_provider_is_forgotten_after_a_minute(autojump_clock: MockClock, case: Case) -> None:
+    case.table.add(BOB, Holding(KEY, bytes(32), 1), now=trio.current_time())
+    case.table.died(BOB, now=trio.current_time())
+    case.server.nudge()
+    await trio.sleep(DirectoryLimits().dead_for - 1)
+    assert len(case.server._holdings.table) == 1
+    await trio.sleep(2)
+    assert len(case.server._holdings.table) == 0

@@ -1,0 +1,263 @@
+"""A claim follows its machine's latest decision, and cancels earlier ones."""
+
+from __future__ import annotations
+
+import math
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any
+
+import pytest
+import trio
+from trio.testing import wait_all_tasks_blocked
+
+from p2pmods.errors import PeerError, Unavailable
+from p2pmods.mesh.directory.zip_claim import ClaimDriver
+from p2pmods.protocol.directory.actions import Ask, Tell
+from p2pmods.protocol.directory.claimant import FetchFrom, GoUpstream, Settle
+from p2pmods.protocol.directory.messages import Stop
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from trio.testing import MockClock
+
+    from p2pmods.mesh.directory.zip_claim import ZipSource
+
+FIRST, SECOND, ALONE = FetchFrom((), (b"1",)), FetchFrom((), (b"2",)), GoUpstream(None)
+NOTICE = Tell("home", "notice")
+
+
+class Machine:
+    """Returns prepared actions. `heard` are the calls to it."""
+
+    def __init__(self) -> None:
+        self.held_lease = None
+        self.heard: list[str] = []
+        self.timer = math.inf
+        self.says: dict[str, list[Any]] = {}
+
+    def __getattr__(self, name: str) -> Callable[..., list[Any]]:
+        def say(*args: object, now: float | None = None, **_: object) -> list[Any]:
+            self.heard.append(name)
+            return self.says.pop(name, [])
+
+        return say
+
+    def next_timer(self, *, now: float) -> float:
+        timer, self.timer = self.timer, math.inf
+        return timer
+
+
+class FakeDirectory:
+    """Answers with `answer`, and records notices."""
+
+    def __init__(self) -> None:
+        self.told: list[object] = []
+        self.asked: list[Ask] = []
+        self.answer: object = None
+
+    async def ask(self, ask: Ask) -> object:
+        await trio.lowlevel.checkpoint()
+        self.asked.append(ask)
+        return self.answer
+
+    def tell_soon(self, actions: Sequence[object]) -> None:
+        self.told += [action for action in actions if isinstance(action, Tell)]
+
+
+class Case:
+    """A running claim, and the sources that it has tried."""
+
+    def __init__(self, nursery: trio.Nursery) -> None:
+        self.machine, self.directory = Machine(), FakeDirectory()
+        self.claim = ClaimDriver("m@v1", self.machine, self.directory, nursery)  # type: ignore[arg-type]
+        self.begun: list[ZipSource] = []
+        self.ended: list[ZipSource] = []
+        self.nursery = nursery
+
+    def run(self) -> None:
+        self.nursery.start_soon(self.claim.run)
+
+    async def obtain(self, outcomes: dict[bytes, object]) -> object:
+        """Each FetchFrom ends with the outcome of its record, or never without one. The upstream delivers."""
+        while True:
+            source = await self.claim.next_source()
+            self.begun.append(source)
+            with self.claim.trying(source):
+                try:
+                    return await self._get(source, outcomes)
+                finally:
+                    self.ended.append(source)
+
+    async def _get(self, source: ZipSource, outcomes: dict[bytes, object]) -> object:
+        if isinstance(source, GoUpstream):
+            return "upstream"
+        assert isinstance(source, FetchFrom)
+        outcome = outcomes.get(source.records[0])
+        if isinstance(outcome, Exception):
+            raise outcome
+        if outcome is None:
+            await trio.sleep_forever()
+        return outcome
+
+
+@pytest.fixture
+async def case(nursery: trio.Nursery) -> Case:
+    return Case(nursery)
+
+
+async def test_first_decision_is_carried_out(autojump_clock: MockClock, case: Case) -> None:
+    case.machine.says["handle_timer"] = [FIRST, NOTICE]
+    case.run()
+    assert await case.obtain({b"1": "the zip"}) == "the zip"
+    assert case.begun == [FIRST]
+    assert case.directory.told == [NOTICE]
+
+
+async def test_failed_source_leads_to_another_decision(autojump_clock: MockClock, case: Case) -> None:
+    case.machine.says["handle_timer"] = [FIRST]
+    case.machine.says["lost"] = [SECOND]
+    case.run()
+    assert await case.obtain({b"1": PeerError("eve", "lies"), b"2": "the zip"}) == "the zip"
+    assert case.begun == [FIRST, SECOND]
+    assert case.machine.heard.count("lost") == 1
+
+
+async def test_later_decision_cancels_the_download(autojump_clock: MockClock, case: Case) -> None:
+    case.machine.says["handle_timer"] = [FIRST]
+    case.run()
+    case.machine.timer = trio.current_time() + 3
+
+    async def decide_later() -> None:
+        await wait_all_tasks_blocked()
+        case.machine.says["handle_timer"] = [ALONE]
+
+    case.nursery.start_soon(decide_later)
+    assert await case.obtain({}) == "upstream"
+    assert case.begun == [FIRST, ALONE]
+    assert case.ended == [FIRST, ALONE]
+
+
+async def test_latest_of_two_decisions_counts(autojump_clock: MockClock, case: Case) -> None:
+    case.machine.says["handle_timer"] = [FIRST, SECOND]
+    case.run()
+    assert await case.obtain({b"2": "the zip"}) == "the zip"
+    assert case.begun == [SECOND]
+
+
+async def test_settling_cancels_the_download(autojump_clock: MockClock, case: Case) -> None:
+    case.machine.says["handle_timer"] = [FIRST]
+    case.run()
+
+    async def move() -> None:
+        await wait_all_tasks_blocked()
+        case.machine.says["moved"] = [NOTICE, Settle()]
+        case.claim.moved()
+        await wait_all_tasks_blocked()
+        assert case.ended == [FIRST]
+        case.machine.says["stopped"] = [ALONE]
+        case.claim.stopped("home", Stop(bytes(16), bytes(16), None, None))
+
+    case.nursery.start_soon(move)
+    assert await case.obtain({}) == "upstream"
+    assert case.begun == [FIRST, ALONE]
+    assert case.directory.told == [NOTICE]
+
+
+async def test_settling_drops_a_pending_decision(autojump_clock: MockClock, case: Case) -> None:
+    case.machine.says["moved"] = [FIRST, Settle()]
+    case.claim.moved()
+    case.machine.says["handle_timer"] = [ALONE]
+    case.run()
+    assert await case.obtain({}) == "upstream"
+    assert case.begun == [ALONE]
+
+
+async def test_look_checks_the_timers_early(autojump_clock: MockClock, case: Case) -> None:
+    case.run()
+
+    async def come() -> None:
+        await wait_all_tasks_blocked()
+        case.machine.says["handle_timer"] = [ALONE]
+        case.claim.look()
+
+    case.nursery.start_soon(come)
+    with trio.fail_after(1):
+        assert await case.obtain({}) == "upstream"
+
+
+async def test_other_errors_are_final(autojump_clock: MockClock, case: Case) -> None:
+    case.machine.says["handle_timer"] = [FIRST]
+    case.run()
+    with pytest.raises(Unavailable):
+        await case.obtain({b"1": Unavailable("upstream", "gone")})
+    assert "lost" not in case.machine.heard
+
+
+@pytest.mark.parametrize(("answer", "heard"), [("an answer", "answered"), (None, "unanswered")])
+async def test_questions_are_sent_and_answers_returned(case: Case, answer: object, heard: str) -> None:
+    case.machine.says["handle_timer"] = [Ask(7, "home", "claim", 1.0)]
+    case.machine.says[heard] = [FIRST]
+    case.directory.answer = answer
+    case.run()
+    assert await case.obtain({b"1": "the zip"}) == "the zip"
+    assert [ask.ask for ask in case.directory.asked] == [7]
+
+
+async def test_timer_is_updated_by_events(autojump_clock: MockClock, case: Case) -> None:
+    case.machine.says["handle_timer"] = [NOTICE]
+    case.machine.timer = trio.current_time() + 100
+    case.run()
+    await wait_all_tasks_blocked()
+    start = trio.current_time()
+    case.machine.says["wake"] = [NOTICE]
+    case.machine.says["handle_timer"] = [FIRST]
+    case.claim.wake()
+    assert await case.obtain({b"1": "the zip"}) == "the zip"
+    assert trio.current_time() - start < 100
+
+
+async def test_end_of_a_claim_is_reported_once(autojump_clock: MockClock, case: Case) -> None:
+    case.machine.says["failed"] = [NOTICE]
+    case.claim.leave()
+    case.claim.leave()
+    assert case.directory.told == [NOTICE]
+    assert case.machine.heard == ["failed"]
+
+
+async def test_finished_claim_is_not_reported_as_failed(autojump_clock: MockClock, case: Case) -> None:
+    case.machine.says["finished"] = [NOTICE]
+    case.claim.finished(None)
+    case.claim.leave()
+    assert case.machine.heard == ["finished"]
+    assert case.directory.told == [NOTICE]
+
+
+async def test_nothing_starts_after_the_end(autojump_clock: MockClock, case: Case) -> None:
+    case.claim.finished(None)
+    case.machine.says["wake"] = [Ask(1, "home", "claim", 1.0), NOTICE, FIRST]
+    case.claim.wake()
+    await wait_all_tasks_blocked()
+    assert case.directory.asked == []
+    assert case.directory.told == []
+
+
+async def test_bytes_and_stops_reach_the_machine(autojump_clock: MockClock, case: Case) -> None:
+    case.claim.received(10)
+    case.claim.progress(20, 20, 0)
+    case.claim.stopped("home", "stop")  # type: ignore[arg-type]
+    assert case.machine.heard == ["received", "progress", "stopped"]
+
+
+async def test_a_source_that_fails_just_as_it_is_replaced_does_not_discredit_the_next() -> None:
+    first, second, lost = FetchFrom((), (b"first",)), FetchFrom((), (b"second",)), []
+    machine = SimpleNamespace(lost=lambda now: lost.append(now) or [])
+    claim = ClaimDriver("m", machine, SimpleNamespace(tell_soon=lambda _: None), None)
+    claim._carry_out([first])
+    with claim.trying(await claim.next_source()):
+        claim._carry_out([second])
+        raise PeerError("", "gone")
+    assert lost == []
+    with claim.trying(await claim.next_source()):
+        raise PeerError("", "gone")
+    assert len(lost) == 1

@@ -1,0 +1,369 @@
+"""Nodes are found through every source of addresses."""
+
+from __future__ import annotations
+
+import random
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any
+
+import pytest
+import trio
+import trio.testing
+
+from p2pmods.config.values import Address
+from p2pmods.errors import Unavailable
+from p2pmods.mesh.discovery.discovery import AddressSources, Discovery
+from p2pmods.mesh.discovery.interfaces import InterfaceKind, presence
+from p2pmods.mesh.discovery.known_peers import KnownPeer, KnownPeers
+from p2pmods.mesh.discovery.mdns import Hint
+from p2pmods.protocol.identity.records import Endpoint
+from tests.mesh.samples import ANN, BOB, EVE, at, interface, node
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from p2pmods.mesh.discovery.interfaces import Presence
+
+HERE = presence([interface("eth0", InterfaceKind.WIRED, "10.0.0.1/24")], "", 4000)
+BOBS = at("10.0.0.2:4000")
+
+
+@dataclass
+class Network:
+    """Nodes by address. `members` have answered and not left since."""
+
+    nodes: dict[Address, str]
+    members: set[str] = field(default_factory=set)
+    dialled: list[tuple[float, Address]] = field(default_factory=list)
+    silent: set[Address] = field(default_factory=set)
+
+    async def dial(self, address: Address, expect: str | None) -> str:
+        self.dialled.append((trio.current_time(), address))
+        await trio.sleep_forever() if address in self.silent else await trio.sleep(0.01)
+        found = self.nodes.get(address)
+        if found is None:
+            raise ConnectionRefusedError(111, "Connection refused")
+        if expect not in (None, found):
+            raise Unavailable(str(address), "another node")
+        self.members.add(found)
+        return found
+
+    def discovery(self, sources: AddressSources) -> Discovery:
+        return Discovery(
+            ANN,
+            self.dial,
+            sources,
+            is_member=self.members.__contains__,
+            entropy=random.Random(1),
+        )
+
+
+async def run_for(seconds: float, discovery: Discovery) -> None:
+    with trio.move_on_after(seconds):
+        await discovery.run(HERE)
+
+
+async def test_configured_peer_is_met(autojump_clock: trio.testing.MockClock) -> None:
+    network = Network({BOBS: BOB})
+    discovery = network.discovery(AddressSources(peers=(BOBS,)))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(discovery.run, HERE)
+        await trio.sleep(0.5)
+        nursery.cancel_scope.cancel()
+    assert network.members == {BOB}
+
+
+class Resolver(trio.abc.HostnameResolver):
+    """Resolves one name, or never answers."""
+
+    def __init__(self, *addresses: str) -> None:
+        self.addresses = addresses
+
+    async def getaddrinfo(self, host: object, *_: object, **__: object) -> list[Any]:
+        if not self.addresses:
+            await trio.sleep_forever()
+        return [(0, 0, 0, "", (ip, 0)) for ip in self.addresses]
+
+    async def getnameinfo(self, *_: object) -> tuple[str, str]:
+        raise NotImplementedError
+
+
+BY_NAME = AddressSources(peers=(at("bob.example.com:4000"),))
+
+
+async def test_host_name_is_tried_at_all_its_addresses(autojump_clock: trio.testing.MockClock) -> None:
+    trio.socket.set_custom_hostname_resolver(Resolver("10.0.0.9", "10.0.0.2"))
+    network = Network({BOBS: BOB}, silent={at("10.0.0.9:4000")})
+    await run_for(10, network.discovery(BY_NAME))
+    assert network.members == {BOB}
+
+
+async def test_addresses_of_one_host_name_are_limited(autojump_clock: trio.testing.MockClock) -> None:
+    trio.socket.set_custom_hostname_resolver(Resolver(*(f"10.0.1.{n}" for n in range(16))))
+    network = Network({})
+    await run_for(0.5, network.discovery(BY_NAME))
+    assert len(network.dialled) == 4
+
+
+async def test_resolver_timeout_is_a_failure(autojump_clock: trio.testing.MockClock) -> None:
+    trio.socket.set_custom_hostname_resolver(Resolver())
+    discovery = Network({}).discovery(BY_NAME)
+    await run_for(15, discovery)
+    assert discovery.statistics().failures == 1
+
+
+async def test_statistics_of_met_members_are_bounded(autojump_clock: trio.testing.MockClock) -> None:
+    discovery = Network({}).discovery(AddressSources())
+    for n in range(1000):
+        discovery.met(node(str(n)))
+    assert discovery.statistics().met == 128
+
+
+async def test_late_peer_is_found(autojump_clock: trio.testing.MockClock) -> None:
+    network = Network({})
+    discovery = network.discovery(AddressSources(peers=(BOBS,)))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(discovery.run, HERE)
+        await trio.sleep(3600)
+        network.nodes[BOBS] = BOB
+        await trio.sleep(90)
+        assert network.members == {BOB}
+        assert discovery.statistics().failures > 40
+        nursery.cancel_scope.cancel()
+
+
+async def test_mdns_hint_is_dialled(autojump_clock: trio.testing.MockClock) -> None:
+    network = Network({BOBS: BOB})
+    send, hints = trio.open_memory_channel[Hint](10)
+    discovery = network.discovery(AddressSources(hints=hints))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(discovery.run, HERE)
+        await trio.sleep(0.2)
+        await send.send(Hint(BOB, (at("10.0.0.66:4000"), BOBS)))
+        await trio.sleep(0.5)
+        assert network.members == {BOB}
+        nursery.cancel_scope.cancel()
+
+
+async def test_hint_with_wrong_node_id_makes_no_member(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    network = Network({BOBS: BOB})
+    send, hints = trio.open_memory_channel[Hint](10)
+    await send.send(Hint(EVE, (BOBS,)))
+    discovery = network.discovery(AddressSources(hints=hints))
+    await run_for(10, discovery)
+    assert network.members == set()
+    assert discovery.statistics().met == 0
+
+
+@pytest.fixture
+def data(tmp_path: Path) -> Path:
+    (tmp_path / "tmp").mkdir()
+    return tmp_path
+
+
+async def test_next_run_dials_remembered_members(autojump_clock: trio.testing.MockClock, data: Path) -> None:
+    await run_for(1, Network({BOBS: BOB}).discovery(AddressSources((BOBS,), KnownPeers(data, "tag"))))
+    again = Network({BOBS: BOB})
+    await run_for(1, again.discovery(AddressSources(remembered=KnownPeers(data, "tag"))))
+    assert again.members == {BOB}
+
+
+async def test_first_member_is_saved_at_once(autojump_clock: trio.testing.MockClock, data: Path) -> None:
+    remembered = KnownPeers(data, "tag")
+    end = Endpoint("10.0.0.2", 4000)
+    discovery = Network({}).discovery(AddressSources(remembered=remembered))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(discovery.run, HERE)
+        await trio.sleep(5)
+        discovery.met(BOB)
+        await trio.testing.wait_all_tasks_blocked()
+        discovery.met(BOB, [end])
+        await trio.testing.wait_all_tasks_blocked()
+        assert remembered.read() == (KnownPeer(BOB, (end,)),)
+        discovery.met(EVE, [end])
+        await trio.sleep(2)
+        assert [member.node_id for member in remembered.read()] == [EVE, BOB]
+        nursery.cancel_scope.cancel()
+
+
+async def test_saves_are_batched(
+    autojump_clock: trio.testing.MockClock, data: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    written = []
+    remembered = KnownPeers(data, "tag")
+    monkeypatch.setattr(remembered, "write", written.append)
+    discovery = Network({}).discovery(AddressSources(remembered=remembered))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(discovery.run, HERE)
+        for n in range(100):
+            discovery.met(node(str(n)), [Endpoint("10.0.0.2", 4000)])
+            await trio.sleep(1)
+        nursery.cancel_scope.cancel()
+    assert len(written) < 10
+
+
+async def test_unreached_configured_address_is_reported(
+    autojump_clock: trio.testing.MockClock, capsys: pytest.CaptureFixture[str]
+) -> None:
+    mute, missing = at("10.0.0.8:4000"), at("10.0.0.9:4000")
+    network = Network({BOBS: BOB}, silent={mute})
+    send, hints = trio.open_memory_channel[Hint](1)
+    send.send_nowait(Hint(EVE, (at("10.0.0.7:4000"),)))
+    discovery = network.discovery(AddressSources(peers=(mute, missing, BOBS), hints=hints))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(discovery.run, HERE)
+        await trio.sleep(20)
+        told = dict(discovery.statistics().unreached)
+        assert told == {mute: "timed out after 5 s", missing: "[Errno 111] Connection refused"}
+        network.nodes[missing] = EVE
+        await trio.sleep(60)
+        assert [address for address, _ in discovery.statistics().unreached] == [mute]
+        nursery.cancel_scope.cancel()
+    said = [line for line in capsys.readouterr().out.splitlines() if "failed to connect to a peer address" in line]
+    assert len(said) == 2
+
+
+async def test_saved_members_are_ordered_latest_first(autojump_clock: trio.testing.MockClock, data: Path) -> None:
+    end = Endpoint("10.0.0.2", 4000)
+    remembered = KnownPeers(data, "tag")
+    remembered.write([KnownPeer(BOB, (end,)), KnownPeer(EVE, (end,))])
+    discovery = Network({}).discovery(AddressSources(remembered=remembered))
+    discovery.met(EVE, [end])
+    discovery.met(node("new"), [end])
+    discovery.met(EVE)  # its addresses stay
+    await run_for(1, discovery)
+    assert [member.node_id for member in remembered.read()] == [EVE, node("new"), BOB]
+
+
+async def test_offline_start_keeps_remembered_members(autojump_clock: trio.testing.MockClock, data: Path) -> None:
+    remembered = KnownPeers(data, "tag")
+    remembered.write([KnownPeer(BOB, (Endpoint("10.0.0.2", 4000),))])
+    network = Network({})
+    discovery = network.discovery(AddressSources(remembered=remembered))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(discovery.run, HERE)
+        await trio.sleep(3600)
+        assert discovery.statistics().candidates == 0
+        network.nodes[BOBS] = BOB
+        discovery.move(HERE)
+        await trio.sleep(0.1)
+        assert network.members == {BOB}
+        nursery.cancel_scope.cancel()
+
+
+async def test_silent_addresses_do_not_block_others(autojump_clock: trio.testing.MockClock) -> None:
+    silent = [at(f"10.0.0.{n}:4000") for n in range(100, 120)]
+    network = Network({BOBS: BOB}, silent=set(silent))
+    discovery = network.discovery(AddressSources(peers=(*silent, BOBS)))
+    await run_for(20, discovery)
+    assert network.members == {BOB}
+
+
+async def test_simultaneous_start_needs_few_dials(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    network = Network({at(f"10.0.0.{n}:1"): node(str(n)) for n in range(2, 202)})
+    send, hints = trio.open_memory_channel[Hint](1000)
+    for address, node_id in network.nodes.items():
+        send.send_nowait(Hint(node_id, (address,)))
+
+    async def dial(address: Address, expect: str | None) -> str:
+        found = await Network.dial(network, address, expect)
+        network.members.update(network.nodes.values())  # membership tells of all others
+        return found
+
+    network.dial = dial  # type: ignore[method-assign]
+    await run_for(30, network.discovery(AddressSources(hints=hints)))
+    assert len(network.dialled) <= 3
+
+
+async def test_ipv6_address_keeps_its_scope(autojump_clock: trio.testing.MockClock, data: Path) -> None:
+    there = Address("fe80::2%eth0", 4000)
+    network = Network({there: BOB})
+    send, hints = trio.open_memory_channel[Hint](10)
+    send.send_nowait(Hint(BOB, (there,)))
+    remembered = KnownPeers(data, "tag")
+    await run_for(1, network.discovery(AddressSources(hints=hints, remembered=remembered)))
+    assert network.members == {BOB}
+    assert remembered.read() == ()  # it means nothing in another run
+
+
+async def test_dns_is_queried_once_on_each_network(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    network, asked = Network({BOBS: BOB}), []
+
+    async def ask(here: Presence) -> tuple[Address, ...]:
+        await trio.lowlevel.checkpoint()
+        asked.append(here)
+        return (BOBS,)
+
+    discovery = network.discovery(AddressSources(service=ask))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(discovery.run, HERE)
+        await trio.sleep(100)
+        assert asked == [HERE]
+        assert network.members == {BOB}
+        elsewhere = presence([interface("eth0", InterfaceKind.WIRED, "10.0.7.1/24")], "", 4000)
+        discovery.move(elsewhere)
+        await trio.sleep(100)
+        assert asked == [HERE, elsewhere]
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("was_reached", [True, False])
+@pytest.mark.parametrize("configured", [BOBS, at("bob.example.com:4000")], ids=["address", "name"])
+async def test_a_configured_peer_that_dialled_us_is_not_reported_as_unreached(
+    autojump_clock: trio.testing.MockClock, configured: Address, was_reached: bool
+) -> None:
+    trio.socket.set_custom_hostname_resolver(Resolver(BOBS.host))
+    network = Network({BOBS: BOB} if was_reached else {})
+    discovery = network.discovery(AddressSources(peers=(configured,)))
+    await run_for(1, discovery)
+    network.nodes.clear()
+    network.members.clear()
+    await run_for(30, discovery)
+    network.members.add(EVE)
+    discovery.met(EVE, [Endpoint(BOBS.host, BOBS.port + 1)])
+    assert [address for address, _ in discovery.statistics().unreached] == [configured]
+    network.members.add(BOB)
+    discovery.met(BOB, [] if was_reached else [Endpoint(BOBS.host, BOBS.port)])
+    assert discovery.statistics().unreached == ()
+
+
+@pytest.mark.parametrize(
+    ("story", "silent"),
+    [
+        (["drops"], 1),
+        ([], 0),  # The host refuses the connection.
+        (["was linked", "drops"], 0),
+        (["drops", "says goodbye"], 0),
+        (["drops", "says goodbye", "announces"], 1),
+        (["was linked", "drops", "we move"], 0),
+        (["was linked", "drops", "we move", "announces"], 1),
+    ],
+    ids=str,
+)
+async def test_only_an_announced_node_that_was_never_reachable_counts_against_the_network(
+    autojump_clock: trio.testing.MockClock, story: list[str], silent: int
+) -> None:
+    network = Network({}, silent={BOBS} if "drops" in story else set())
+    send, hints = trio.open_memory_channel[Hint](10)
+    discovery = network.discovery(AddressSources(hints=hints))
+    events = {
+        "announces": lambda: send.send_nowait(Hint(BOB, (BOBS,))),
+        "says goodbye": lambda: discovery.withdrawn(BOB),
+        "was linked": lambda: discovery.met(BOB),
+        "we move": lambda: discovery.move(HERE),
+        "drops": lambda: None,
+    }
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(discovery.run, HERE)
+        for event in ("announces", *story):
+            await trio.sleep(1)
+            events[event]()
+        await trio.sleep(40)
+        assert discovery.statistics().silent == silent
+        nursery.cancel_scope.cancel()

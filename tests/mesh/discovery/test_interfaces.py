@@ -1,0 +1,163 @@
+"""A node publishes those of this machine's addresses that neighbours can use."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import ifaddr
+import pytest
+
+from p2pmods.mesh.discovery.interfaces import InterfaceKind, on_mains, presence, read_interfaces, record_flags
+from p2pmods.protocol.identity.records import MAINS, MAX_ENDPOINTS, WIRED
+from tests.mesh.samples import interface
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+LO = interface("lo", InterfaceKind.LOOPBACK, "127.0.0.1/8", "::1/128")
+ETH = interface("eth0", InterfaceKind.WIRED, "192.168.1.5/24", "fd00::5/64", "fe80::5/64")
+WIFI = interface("wlan0", InterfaceKind.WIFI, "192.168.2.5/24")
+VPN = interface("tun0", InterfaceKind.VPN, "10.8.0.2/24")
+DOCKER = interface("docker0", InterfaceKind.BRIDGE, "172.17.0.1/16")
+
+
+def published(*interfaces: object, listen: str = "") -> list[str]:
+    return [endpoint.host for endpoint in presence(interfaces, listen, 4000).endpoints]  # type: ignore[arg-type]
+
+
+def test_only_lans_are_published_wired_first() -> None:
+    assert published(LO, VPN, WIFI, DOCKER, ETH) == ["192.168.1.5", "fd00::5", "192.168.2.5"]
+
+
+def test_only_the_listening_ip_family_is_published() -> None:
+    assert published(LO, ETH, listen="0.0.0.0") == ["192.168.1.5"]
+    assert published(LO, ETH, listen="::") == ["fd00::5"]
+
+
+def test_only_the_listening_address_is_published() -> None:
+    assert published(LO, ETH, VPN, listen="10.8.0.2") == ["10.8.0.2"]
+    assert published(LO, ETH, listen="127.0.0.1") == ["127.0.0.1"]
+
+
+def test_loopback_is_published_without_alternatives() -> None:
+    assert published(LO, VPN, DOCKER) == ["127.0.0.1", "::1"]
+    assert presence([LO, VPN], "", 4000).is_loopback_only
+    assert not presence([LO, ETH], "", 4000).is_loopback_only
+
+
+def test_chosen_interface_is_published() -> None:
+    chosen = interface("tun0", InterfaceKind.VPN, "10.8.0.2/24", is_used=True)
+    assert published(LO, chosen) == ["10.8.0.2"]
+
+
+def test_endpoints_are_limited() -> None:
+    many = interface("eth0", InterfaceKind.WIRED, *(f"10.0.0.{n}/24" for n in range(1, 20)))
+    assert len(published(many)) == MAX_ENDPOINTS
+
+
+def test_one_multicast_address_per_interface() -> None:
+    assert presence([LO, ETH, WIFI, VPN, DOCKER], "", 4000).multicast == ("192.168.1.5", "192.168.2.5")
+    assert presence([LO, VPN], "", 4000).multicast == ("127.0.0.1",)
+
+
+def test_announced_addresses_match_the_record() -> None:
+    here = presence([LO, ETH, WIFI], "", 4000)
+    assert here.announced == tuple(endpoint.host for endpoint in here.endpoints)
+
+
+def test_network_with_link_local_addresses_only() -> None:
+    here = presence([LO, interface("eth0", InterfaceKind.WIRED, "fe80::5/64")], "", 4000)
+    assert here.endpoints == ()
+    assert here.announced == here.multicast == ("fe80::5",)
+
+
+def test_near_means_same_subnet() -> None:
+    here = presence([LO, ETH, VPN], "", 4000)
+    assert here.is_near("192.168.1.77")
+    assert here.is_near("fe80::1%3")
+    assert not here.is_near("192.168.2.77")
+    assert not here.is_near("10.8.0.9")
+    assert not here.is_near("example.com")
+
+
+def test_vpn_addresses_are_tunnels_unless_chosen() -> None:
+    other = interface("wg0", InterfaceKind.VPN, "10.99.0.2/24", "fd00::2/64")
+    assert presence([LO, ETH, VPN, other], "", 4000).tunnels == {"10.8.0.2", "10.99.0.2", "fd00::2"}
+    assert presence([LO, ETH, VPN, other], "10.99.0.2", 4000).tunnels == {"10.8.0.2", "fd00::2"}
+    assert presence([LO, ETH], "", 4000).tunnels == frozenset()
+
+
+def test_containers_do_not_change_the_presence() -> None:
+    veth = interface("veth1a2b", InterfaceKind.CONTAINER, "fe80::7/64")
+    assert presence([LO, ETH, DOCKER, veth], "", 4000) == presence([LO, ETH], "", 4000)
+    assert presence([LO, ETH, WIFI], "", 4000) != presence([LO, ETH], "", 4000)
+    assert presence([LO, ETH, VPN], "", 4000) != presence([LO, ETH], "", 4000)
+
+
+def test_address_is_same_while_its_interface_is_unchanged() -> None:
+    before = presence([LO, ETH, WIFI], "", 4000)
+    without_scopes = interface("eth0", InterfaceKind.WIRED, "192.168.1.5/24", "fd00::5/64")
+    now = presence([LO, without_scopes, WIFI, VPN], "", 4000)
+    assert now.is_same_at("192.168.2.5", before)
+    assert now.is_same_at("::1", before)
+    assert not now.is_same_at("192.168.1.5", before)  # it was down, say, and is up again
+    assert not now.is_same_at("10.8.0.2", before)
+    assert not now.is_same_at("fe80::5%eth0", before)
+    assert not now.is_same_at("", before)
+    assert before.is_same_at("fe80::5%eth0", before)
+
+
+def test_this_machine_has_a_loopback_interface() -> None:
+    assert any(one.kind is InterfaceKind.LOOPBACK and not one.is_used for one in read_interfaces())
+
+
+def test_user_can_choose_the_interfaces(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    adapters = [
+        ifaddr.Adapter("eth0", "eth0", [ifaddr.IP("10.0.0.1", 24, "eth0")], index=2),
+        ifaddr.Adapter("tun0", "tun0", [ifaddr.IP(("fd00::1%4", 0, 4), 64, "tun0")], index=3),
+    ]
+    monkeypatch.setattr(ifaddr, "get_adapters", lambda: adapters)
+    assert [one.name for one in read_interfaces(sysfs=tmp_path) if one.is_used] == ["eth0"]
+    assert [one.name for one in read_interfaces(frozenset({"tun0"}), sysfs=tmp_path) if one.is_used] == ["tun0"]
+
+
+def test_many_containers_do_not_hide_the_lan(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    names = [*(f"veth{n}" for n in range(3000)), "eth0"]
+    adapters = [
+        ifaddr.Adapter(name, name, [ifaddr.IP("10.0.0.1", 24, name)], index=index) for index, name in enumerate(names)
+    ]
+    monkeypatch.setattr(ifaddr, "get_adapters", lambda: adapters)
+    found = read_interfaces(sysfs=tmp_path)
+    assert len(found) == 256
+    assert [one.name for one in found if one.is_used] == ["eth0"]
+
+
+@pytest.mark.parametrize(
+    ("status", "scope", "mains"),
+    [("Discharging", "", False), ("Charging", "", True), ("Discharging", "Device", True)],
+    ids=["battery", "plugged in", "a mouse"],
+)
+def test_mains_or_battery(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, status: str, scope: str, mains: bool
+) -> None:
+    monkeypatch.setattr("sys.platform", "linux")
+    battery = tmp_path / "BAT0"
+    battery.mkdir()
+    for name, text in (("type", "Battery"), ("status", status), ("scope", scope)):
+        (battery / name).write_text(f"{text}\n")
+    assert on_mains(tmp_path) is mains
+
+
+def test_machine_without_battery_is_on_mains(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("sys.platform", "linux")
+    assert on_mains(tmp_path / "none") is True
+    monkeypatch.setattr("sys.platform", "darwin")
+    monkeypatch.setattr("psutil.sensors_battery", lambda: None)
+    assert on_mains(tmp_path) is None
+
+
+def test_record_flags_need_certainty() -> None:
+    assert record_flags([ETH, WIFI], mains=True) == WIRED | MAINS
+    assert record_flags([WIFI, VPN], mains=None) == 0
+    assert record_flags([interface("en0", InterfaceKind.LAN, "10.0.0.1/8")], mains=False) == 0
+    assert record_flags([interface("eth0", InterfaceKind.WIRED, "10.0.0.1/8", is_used=False)], mains=False) == 0

@@ -1,0 +1,107 @@
+"""The file of members known from earlier runs."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pytest
+
+from p2pmods.errors import StoreError
+from p2pmods.mesh.discovery import known_peers
+from p2pmods.mesh.discovery.known_peers import MAX_MEMBERS, KnownPeer, KnownPeers, keep
+from p2pmods.protocol.identity.records import Endpoint
+from p2pmods.protocol.wire.codec import encode_part
+from tests.mesh.samples import ANN, BOB, captured_log, node
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+HERE, THERE = Endpoint("10.0.0.1", 4000), Endpoint("fd00::1", 4000)
+MEMBERS = (KnownPeer(BOB, (HERE, THERE)), KnownPeer(ANN, (HERE,)))
+
+
+@pytest.fixture
+def data(tmp_path: Path) -> Path:
+    (tmp_path / "tmp").mkdir()
+    return tmp_path
+
+
+def test_order_is_kept(data: Path) -> None:
+    KnownPeers(data, "tag").write(MEMBERS)
+    assert KnownPeers(data, "tag").read() == MEMBERS
+    assert not list((data / "tmp").iterdir())
+
+
+def test_swarms_have_separate_files(data: Path) -> None:
+    KnownPeers(data, "office").write(MEMBERS)
+    assert KnownPeers(data, "public").read() == ()
+    assert "10.0.0.1" not in str([path.name for path in data.rglob("*")])
+
+
+def test_missing_file_is_empty(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    logs = captured_log(monkeypatch, known_peers)
+    assert KnownPeers(data, "tag").read() == ()
+    assert logs == []
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        b"",
+        b"\xff" * 100,
+        b"\x91" * 70_000,
+        encode_part(KnownPeer(ANN, (HERE,))),
+        encode_part(KnownPeer(ANN, (HERE,)))[:-1],
+    ],
+    ids=["empty", "noise", "too long", "something else", "cut"],
+)
+def test_damaged_file_is_empty(data: Path, content: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+    logs = captured_log(monkeypatch, known_peers)
+    remembered = KnownPeers(data, "tag")
+    remembered.write(MEMBERS)
+    remembered.path.write_bytes(content)
+    assert remembered.read() == ()
+    assert [entry["log_level"] for entry in logs] == ["warning"]
+    remembered.write(MEMBERS)
+    assert remembered.read() == MEMBERS
+
+
+def test_invalid_node_id_means_damaged(data: Path) -> None:
+    remembered = KnownPeers(data, "tag")
+    remembered.write(MEMBERS)
+    remembered.path.write_bytes(remembered.path.read_bytes().replace(BOB.encode(), BOB.upper().encode()))
+    assert remembered.read() == ()
+
+
+def test_members_are_limited_and_stay_readable(data: Path) -> None:
+    ends = tuple(Endpoint(f"2001:db8:1111:2222:3333:4444:5555:{n:04x}", 65535) for n in range(0x1111, 0x1119))
+    many = [KnownPeer(node(str(n)), ends) for n in range(MAX_MEMBERS + 50)]
+    KnownPeers(data, "tag").write(many)
+    assert KnownPeers(data, "tag").read() == tuple(many[:MAX_MEMBERS])
+
+
+def test_left_over_temporary_file_is_replaced(data: Path) -> None:
+    (data / "tmp" / "members.tag").write_bytes(b"half")
+    KnownPeers(data, "tag").write(MEMBERS)
+    assert KnownPeers(data, "tag").read() == MEMBERS
+
+
+def test_write_failure_is_only_logged(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def full(*_: object) -> int:
+        raise OSError(28, "No space left on device")
+
+    remembered = KnownPeers(data, "tag")
+    remembered.write(MEMBERS)
+    monkeypatch.setattr("p2pmods.system.files.pwrite", full)
+    with pytest.raises(StoreError, match="the disk is full"):
+        remembered.write(())
+    logs = captured_log(monkeypatch, known_peers)
+    keep(remembered, ())
+    assert len(logs) == 1
+    assert remembered.read() == MEMBERS
+
+
+@pytest.mark.parametrize("tag", ["", "../x", "A", "a/b", "a" * 65])
+def test_invalid_tag_is_rejected(data: Path, tag: str) -> None:
+    with pytest.raises(ValueError, match="tag"):
+        KnownPeers(data, tag)

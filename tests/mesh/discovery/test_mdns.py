@@ -1,0 +1,336 @@
+"""Discovery by multicast DNS, on the loopback interface. False announcements make hints at most."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import socket
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING, Any
+
+import pytest
+import trio
+import trio.testing
+import zeroconf
+import zeroconf.asyncio
+
+from p2pmods.config.values import Address
+from p2pmods.errors import words
+from p2pmods.mesh.discovery import mdns as mdns_module
+from p2pmods.mesh.discovery.interfaces import InterfaceKind, Presence, presence, read_interfaces
+from p2pmods.mesh.discovery.mdns import (
+    MAX_WAITING,
+    SERVICE,
+    Hint,
+    Mdns,
+    ThreadBridge,
+    instance_name,
+    text_of,
+)
+from p2pmods.mesh.limits import DiscoveryLimits
+from p2pmods.protocol.identity.key import id_of_public
+from p2pmods.protocol.roles.discovery_effort import Looking
+from tests.mesh.samples import captured_log, interface
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable, Iterator
+
+PATIENCE = 20.0  # seconds; everything here takes a tenth of one
+NOWHERE = presence([interface("tun0", InterfaceKind.VPN, "10.8.0.2/24")], "", 4000)
+
+
+def here(port: int) -> Presence:
+    return presence(read_interfaces(), "127.0.0.1", port)
+
+
+def somebody() -> str:
+    """A unique node id, as tests run in parallel."""
+    return id_of_public(secrets.token_bytes(32))
+
+
+@pytest.fixture
+def tag() -> str:
+    return secrets.token_hex(8)
+
+
+@asynccontextmanager
+async def announced(tag: str, port: int, **limits: Any) -> AsyncIterator[tuple[Mdns, str]]:
+    """A node that announces itself on the loopback interface, and its id."""
+    node_id = somebody()
+    mdns = Mdns(node_id, tag, DiscoveryLimits(**limits))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(mdns.run, here(port))
+        yield mdns, node_id
+        nursery.cancel_scope.cancel()
+
+
+async def heard(mdns: Mdns) -> tuple[str, Address]:
+    with trio.fail_after(PATIENCE):
+        hint = await mdns.hints.receive()
+    return hint.node_id, hint.addresses[0]
+
+
+async def until(condition: Callable[[], bool]) -> None:
+    with trio.fail_after(PATIENCE):
+        while not condition():  # noqa: ASYNC110 - another thread makes it true
+            await trio.sleep(0.001)
+
+
+class Liar:
+    """Sends arbitrary mDNS packets."""
+
+    def __init__(self) -> None:
+        self.socket = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+        self.socket.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton("127.0.0.1"))
+
+    def say(
+        self, node_id: str, text: dict[str, Any], port: int = 4666, host: str = "127.0.0.1", *, name: bytes = b""
+    ) -> None:
+        """`name` replaces the node id, and must have its length."""
+        full = instance_name(node_id)
+        info = zeroconf.ServiceInfo(
+            SERVICE, full, port=port, server=full, properties=text, parsed_addresses=[host]
+        )  # fmt: skip
+        out = zeroconf.DNSOutgoing(0x8400)  # type: ignore[attr-defined]  # an authoritative answer
+        for record in (info.dns_pointer(), info.dns_service(), info.dns_text(), *info.dns_addresses()):
+            out.add_answer_at_time(record, 0)
+        for packet in out.packets():
+            self.socket.sendto(packet.replace(node_id.encode(), name or node_id.encode()), ("224.0.0.251", 5353))
+
+
+@pytest.fixture
+def liar() -> Iterator[Liar]:
+    liar = Liar()
+    with liar.socket:
+        yield liar
+
+
+async def test_two_nodes_on_one_machine_find_each_other(tag: str) -> None:
+    async with announced(tag, 4001) as (ann, anns_id), announced(tag, 4002) as (bob, bobs_id):
+        assert await heard(ann) == (bobs_id, Address("127.0.0.1", 4002))
+        assert await heard(bob) == (anns_id, Address("127.0.0.1", 4001))
+
+
+async def test_swarms_do_not_see_each_other(tag: str) -> None:
+    async with announced(tag, 4001) as (ann, _), announced(f"{tag}x", 4002), announced(tag, 4003) as (_, eves_id):
+        assert await heard(ann) == (eves_id, Address("127.0.0.1", 4003))
+        assert ann.statistics().hints == 1
+
+
+async def test_moved_node_is_found_again(tag: str) -> None:
+    async with announced(tag, 4001) as (ann, _), announced(tag, 4002) as (bob, bobs_id):
+        assert await heard(ann) == (bobs_id, Address("127.0.0.1", 4002))
+        bob.move(here(4003))
+        assert await heard(ann) == (bobs_id, Address("127.0.0.1", 4003))
+
+
+async def test_moved_node_finds_the_others_again(tag: str) -> None:
+    async with announced(tag, 4001) as (ann, _), announced(tag, 4002) as (_, bobs_id):
+        assert await heard(ann) == (bobs_id, Address("127.0.0.1", 4002))
+        ann.move(here(4001))  # as after a sleep
+        assert await heard(ann) == (bobs_id, Address("127.0.0.1", 4002))
+
+
+async def test_the_goodbye_of_a_stopping_node_is_reported(tag: str) -> None:
+    async with announced(tag, 4001) as (ann, _):
+        goodbyes: list[str] = []
+        ann.on_goodbye = goodbyes.append
+        async with announced(tag, 4002) as (_, bob):
+            await heard(ann)
+        await until(lambda: bob in goodbyes)
+
+
+async def test_stopping_node_withdraws_its_announcement(tag: str) -> None:
+    removed = trio.Event()
+    token = trio.lowlevel.current_trio_token()
+    async with announced(tag, 4001) as (ann, _):
+        async with announced(tag, 4002) as (_, bobs_id):
+            await heard(ann)
+
+            class Listener(zeroconf.ServiceListener):
+                def add_service(self, _: object, __: str, name: str) -> None:
+                    if name == instance_name(bobs_id):
+                        token.run_sync_soon(known.set)
+
+                def update_service(self, *_: object) -> None: ...
+
+                def remove_service(self, _: object, __: str, name: str) -> None:
+                    if name == instance_name(bobs_id):
+                        token.run_sync_soon(removed.set)
+
+            known = trio.Event()
+            watcher = zeroconf.Zeroconf(interfaces=["127.0.0.1"], use_asyncio=False)
+            browser = zeroconf.ServiceBrowser(watcher, SERVICE, Listener())
+            with trio.fail_after(PATIENCE):
+                await known.wait()
+        with trio.fail_after(PATIENCE):
+            await removed.wait()
+    browser.cancel()
+    watcher.close()
+
+
+async def test_own_and_malformed_announcements_are_ignored(tag: str, liar: Liar) -> None:
+    async with announced(tag, 4001) as (ann, anns_id), announced(tag, 4002) as (_, bobs_id):
+        assert await heard(ann) == (bobs_id, Address("127.0.0.1", 4002))
+        liar.say(anns_id, text_of(tag))
+        liar.say("printer", text_of(tag))
+        liar.say(eve := somebody(), text_of(tag), name=eve[:-4].encode() + b"\x1b[2J")
+        liar.say(eve := somebody(), text_of(tag), name=eve[:-2].encode() + b"\xff\x00")
+        liar.say(somebody(), text_of(tag), port=0)
+        liar.say(somebody(), text_of(tag), host="8.8.8.8")
+        liar.say(somebody(), {**text_of(tag), "x": b"y" * 200, "z": b"y" * 200})
+        liar.say(somebody(), {"s": tag})
+        last = somebody()
+        liar.say(last, text_of(tag))
+        assert await heard(ann) == (last, Address("127.0.0.1", 4666))
+        assert ann.statistics().problem == ""
+
+
+async def test_real_node_is_found_despite_a_flood(tag: str, liar: Liar) -> None:
+    async with announced(tag, 4001) as (ann, anns_id):
+        async with announced(tag, 4002) as (bob, _):
+            await heard(ann)
+            await heard(bob)
+        for _ in range(500):
+            liar.say(somebody(), text_of(tag))
+        await until(lambda: ann.statistics().dropped > 0)
+        assert ann.hints.statistics().current_buffer_used <= MAX_WAITING
+        async with announced(tag, 4003) as (eve, _):
+            with trio.fail_after(PATIENCE):
+                while (await heard(eve))[0] != anns_id:
+                    pass
+        assert ann.statistics().problem == ""
+
+
+async def test_lookups_during_a_flood_are_rate_limited(tag: str, liar: Liar) -> None:
+    async with announced(tag, 4001) as (eve, _), announced(tag, 4003):
+        await heard(eve)
+        async with announced(tag, 4002, looks_burst=2, looks_per_second=0) as (ann, _):
+            await heard(ann)
+            for _ in range(10):
+                liar.say(somebody(), text_of(tag))
+            await until(lambda: eve.statistics().hints == 12)
+            assert ann.statistics().hints <= 2
+
+
+async def test_address_queries_are_limited(tag: str, liar: Liar, monkeypatch: pytest.MonkeyPatch) -> None:
+    asked: list[str] = []
+    known: list[str] = []
+
+    class Silent(zeroconf.asyncio.AsyncServiceInfo):
+        def load_from_cache(self, *_: object) -> bool:
+            known.append(self.name)
+            return False
+
+        async def async_request(self, *_: object) -> bool:
+            asked.append(self.name)
+            await asyncio.sleep(3600)
+            return False
+
+    async with announced(tag, 4001) as (ann, _), announced(tag, 4002):
+        await heard(ann)
+        monkeypatch.setattr(zeroconf.asyncio, "AsyncServiceInfo", Silent)
+        for _ in range(40):
+            liar.say(somebody(), text_of(tag))
+        await until(lambda: len(known) >= 80)  # both nodes look
+    assert len(asked) == 2 * DiscoveryLimits().asking
+
+
+async def test_announcements_are_resolved_again_later(tag: str) -> None:
+    async with announced(tag, 4001, second_look=0.05) as (ann, _), announced(tag, 4002) as (_, bobs_id):
+        for _ in range(5):
+            assert (await heard(ann))[0] == bobs_id
+
+
+class BusyTrio:
+    """The token of a trio loop that is busy."""
+
+    def __init__(self) -> None:
+        self.later: list[tuple[Callable[..., None], tuple[object, ...]]] = []
+
+    def run_sync_soon(self, call: Callable[..., None], *args: object, idempotent: bool = False) -> None:
+        if not idempotent or (call, args) not in self.later:
+            self.later.append((call, args))
+
+
+def test_hints_are_bounded_while_trio_is_busy() -> None:
+    trio_token = BusyTrio()
+    taken: list[Hint] = []
+    lost: list[int] = []
+    bridge = ThreadBridge(trio_token, lambda: None, taken.append, lambda: lost.append(1))  # type: ignore[arg-type]
+    for _ in range(1000):
+        bridge.heard(Hint(somebody(), ()))
+    assert len(trio_token.later) == 2
+    for call, args in trio_token.later:
+        call(*args)
+    assert len(taken) == MAX_WAITING
+    assert lost
+
+
+class Refusing:
+    """A zeroconf that fails to start, once or always."""
+
+    def __init__(self, error: Exception) -> None:
+        self.error = error
+        self.calls = 0
+
+    def __call__(self, **_: object) -> object:
+        self.calls += 1
+        raise self.error
+
+
+@pytest.mark.parametrize(
+    "error", [OSError(98, "Address already in use"), RuntimeError("no adapter"), AssertionError("a fault")], ids=repr
+)
+async def test_missing_multicast_is_logged_once_and_retried(
+    tag: str, error: Exception, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    refusing = Refusing(error)
+    monkeypatch.setattr(zeroconf.asyncio, "AsyncZeroconf", refusing)
+    logs = captured_log(monkeypatch, mdns_module)
+    async with announced(tag, 4001, try_again=0.001) as (ann, _):
+        await until(lambda: refusing.calls >= 3)
+        assert ann.statistics().problem == words(error)
+    assert [entry["log_level"] for entry in logs if entry["log_level"] != "debug"] == ["warning"]
+
+
+class Deaf:
+    """A zeroconf without any usable interface."""
+
+    def __init__(self, **_: object) -> None:
+        self.zeroconf = self.engine = self
+        self.senders: list[object] = []
+
+    async def async_wait_for_start(self) -> None: ...
+
+    async def async_close(self) -> None: ...
+
+
+async def test_interfaces_without_multicast_are_reported(tag: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(zeroconf.asyncio, "AsyncZeroconf", Deaf)
+    async with announced(tag, 4001) as (ann, _):
+        await until(lambda: ann.statistics().problem == "no network interface supports multicast")
+        monkeypatch.undo()
+        ann.move(here(4001))
+        async with announced(tag, 4002) as (_, bobs_id):
+            assert (await heard(ann))[0] == bobs_id
+            assert ann.statistics().problem == ""
+
+
+async def test_no_session_without_an_interface(autojump_clock: trio.testing.MockClock, tag: str) -> None:
+    mdns = Mdns(somebody(), tag)
+    with trio.move_on_after(10 * DiscoveryLimits().try_again):
+        await mdns.run(NOWHERE)
+    assert "no network interface" in mdns.statistics().problem
+
+
+async def test_a_node_that_is_not_needed_answers_nobody_until_it_is(tag: str) -> None:
+    async with announced(tag, 4001) as (ann, anns_id):
+        ann.look(Looking(announces=False, listens=False))
+        await until(lambda: ann._session is None)
+        async with announced(tag, 4002) as (bob, bobs_id):
+            ann.look(Looking(announces=False))
+            assert (await heard(ann))[0] == bobs_id
+            assert bob.statistics().hints == 0
+            ann.look(Looking())
+            assert (await heard(bob))[0] == anns_id

@@ -1,0 +1,355 @@
+"""What links guarantee to services, on loopback."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pytest
+import trio
+from trio.testing import wait_all_tasks_blocked
+
+from p2pmods.concurrency.request_context import is_command_offline, offline_command
+from p2pmods.concurrency.waiters import client_waits, is_awaited
+from p2pmods.errors import PeerError, PeerRefused
+from p2pmods.mesh.links.limits import LinkLimits
+from p2pmods.protocol.identity.records import Endpoint
+from p2pmods.protocol.wire.events import Code
+from tests.mesh.world import Echo, Unheard, Want, ask, listening, place_of, read_all, soon, world
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from p2pmods.mesh.links.request import PeerRequest
+
+
+async def test_request_by_node_id(tmp_path: Path) -> None:
+    async with world(tmp_path) as w:
+        ann, bob = await w.start(), await w.start()
+        assert await ask(ann, bob, "hello") == Echo("hello")
+        assert ann.linked() == {bob.node_id}
+        assert bob.linked() == {ann.node_id}
+
+
+async def test_both_sides_request_over_one_link(tmp_path: Path) -> None:
+    async with world(tmp_path) as w:
+        ann, bob = await w.start(is_known=False), await w.start()
+        await ask(ann, bob)
+        assert await ask(bob, ann, "back") == Echo("back")
+        assert bob.statistics().dialled == 0
+
+
+async def test_what_the_peer_asks_is_no_part_of_the_work_that_dialled(tmp_path: Path) -> None:
+    """Else it would be offline with that command, and shared work that it joins could wait for itself."""
+
+    async def tell(call: PeerRequest) -> None:
+        await call.reply(Echo(f"{is_awaited()} {is_command_offline()}"))
+
+    async with world(tmp_path) as w:
+        ann, bob = await w.start(), await w.start()
+        ann.on(Unheard, tell)
+        with client_waits(), offline_command(is_offline=True):
+            await ask(ann, bob)
+            assert await bob.ask(ann.node_id, Unheard(), 30) == Echo("False False")
+
+
+async def test_simultaneous_requests_share_one_dial(tmp_path: Path) -> None:
+    async with world(tmp_path) as w:
+        ann, bob = await w.start(), await w.start()
+        async with trio.open_nursery() as nursery:
+            for number in range(300):
+                nursery.start_soon(ask, ann, bob, str(number))
+        assert ann.statistics().dialled == 1
+        assert bob.statistics().peers[0].answered == 300
+
+
+async def test_cancelled_request_does_not_stop_a_shared_dial(tmp_path: Path) -> None:
+    async with world(tmp_path) as w:
+        ann, bob = await w.start(), await w.start()
+        first, has_left, dials = trio.CancelScope(), trio.Event(), []
+
+        async def hold_dial(endpoint: Endpoint) -> bool:
+            dials.append(endpoint)
+            await has_left.wait()
+            return True
+
+        async def leave() -> None:
+            with first:
+                await ask(ann, bob)
+            has_left.set()
+
+        ann.may_dial = hold_dial
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(leave)
+            await wait_all_tasks_blocked()
+            nursery.start_soon(ask, ann, bob)
+            await wait_all_tasks_blocked()
+            first.cancel()
+        assert first.cancelled_caught
+        assert len(dials) == ann.statistics().dialled == 1
+
+
+@pytest.mark.parametrize("size", [0, 1, 100_000, 20_000_000])
+async def test_a_body_arrives_whole(tmp_path: Path, size: int) -> None:
+    async with world(tmp_path) as w:
+        ann, bob = await w.start(), await w.start()
+        answer = await ann.request(bob.node_id, Want(size), deadline=soon())
+        assert answer.message == Want(size)
+        assert answer.length == size
+        assert answer.node_id == bob.node_id
+        assert await read_all(answer) == size
+        assert ann.statistics().held == 0
+
+
+async def test_discarded_body_frees_its_budget(tmp_path: Path) -> None:
+    async with world(tmp_path) as w:
+        ann, bob = await w.start(), await w.start()
+        stopped = trio.Event()
+
+        async def endless(call: PeerRequest) -> None:
+            try:
+                await call.reply_stream(call.message)
+                while True:
+                    await call.send(bytes(100_000))
+            finally:
+                stopped.set()
+
+        bob.on(Unheard, endless)
+        answer = await ann.request(bob.node_id, Unheard(), deadline=soon())
+        await anext(answer)
+        await answer.discard()
+        await stopped.wait()
+        assert ann.statistics().held == 0
+        with pytest.raises(PeerError, match="discarded"):
+            await anext(answer)
+        assert await ask(ann, bob) == Echo("hello")
+
+
+async def test_unhandled_message_is_refused(tmp_path: Path) -> None:
+    async with world(tmp_path) as w:
+        ann, bob = await w.start(), await w.start()
+        with pytest.raises(PeerRefused, match="unsupported message Unheard") as caught:
+            await ann.request(bob.node_id, Unheard(), deadline=soon())
+        assert caught.value.code == Code.UNKNOWN
+        assert list(ann.outdated) == [bob.node_id]
+        assert await ask(ann, bob) == Echo("hello")
+        assert ann.statistics().dialled == 1
+
+
+async def test_refusal_has_code_and_text(tmp_path: Path) -> None:
+    async with world(tmp_path) as w:
+        ann, bob = await w.start(), await w.start()
+
+        async def refuse(call: PeerRequest) -> None:
+            await call.refuse(77, "not today")
+
+        bob.on(Unheard, refuse)
+        with pytest.raises(PeerRefused, match=r"not today \(77\)") as caught:
+            await ann.request(bob.node_id, Unheard(), deadline=soon())
+        assert caught.value.code == 77
+        assert caught.value.node_id == bob.node_id
+
+
+@pytest.mark.usefixtures("faults")
+@pytest.mark.parametrize("error", [RuntimeError("bug"), PeerError("x", "lost"), ExceptionGroup("", [OSError()])])
+async def test_failing_handler_fails_only_its_request(tmp_path: Path, error: Exception) -> None:
+    async with world(tmp_path) as w:
+        ann, bob = await w.start(), await w.start()
+
+        async def fail(call: PeerRequest) -> None:
+            await trio.lowlevel.checkpoint()
+            raise error
+
+        bob.on(Unheard, fail)
+        with pytest.raises(PeerRefused) as caught:
+            await ann.request(bob.node_id, Unheard(), deadline=soon())
+        assert caught.value.code == Code.FAILED
+        assert await ask(ann, bob) == Echo("hello")
+        assert ann.statistics().dialled == 1
+
+
+@pytest.mark.usefixtures("faults")
+async def test_short_body_is_an_error(tmp_path: Path) -> None:
+    async with world(tmp_path) as w:
+        ann, bob = await w.start(), await w.start()
+
+        async def short(call: PeerRequest) -> None:
+            await call.reply_stream(call.message, 100)
+            await call.send(bytes(99))
+            await call.end()
+
+        bob.on(Unheard, short)
+        answer = await ann.request(bob.node_id, Unheard(), deadline=soon())
+        with pytest.raises(PeerRefused):
+            await read_all(answer)
+
+
+async def test_notice_is_handled_without_answer(tmp_path: Path) -> None:
+    async with world(tmp_path) as w:
+        ann, bob = await w.start(), await w.start()
+        heard: list[str] = []
+        done = trio.Event()
+
+        async def hear(call: PeerRequest) -> None:
+            heard.append(call.peer)
+            await call.refuse(Code.FAILED, "in vain")
+            done.set()
+
+        bob.on(Unheard, hear)
+        await ann.notify(bob.node_id, Unheard())
+        await done.wait()
+        assert heard == [ann.node_id]
+
+
+async def test_notice_to_unreachable_node_is_dropped(tmp_path: Path) -> None:
+    async with world(tmp_path) as w:
+        ann, bob = await w.start(), await w.start(is_known=False)
+        await ann.notify(bob.node_id, Unheard())
+        assert ann.linked() == frozenset()
+
+
+async def test_node_without_known_address_fails(tmp_path: Path) -> None:
+    async with world(tmp_path) as w:
+        ann, bob = await w.start(), await w.start(is_known=False)
+        with pytest.raises(PeerError, match="no known address"):
+            await ask(ann, bob)
+
+
+async def test_dead_address_does_not_block_the_next(tmp_path: Path) -> None:
+    async with world(tmp_path) as w:
+        ann, bob = await w.start(), await w.start()
+        with listening() as closed:
+            nowhere = Endpoint("127.0.0.1", closed.getsockname()[1])
+        w.places[bob.node_id].insert(0, nowhere)
+        assert await ask(ann, bob) == Echo("hello")
+
+
+async def test_wrong_node_at_an_address_does_not_block_the_next(tmp_path: Path) -> None:
+    async with world(tmp_path) as w:
+        ann, bob, eve = await w.start(), await w.start(), await w.start()
+        w.places[bob.node_id].insert(0, place_of(eve))
+        assert await ask(ann, bob) == Echo("hello")
+        assert ann.linked() == {bob.node_id}
+        with pytest.raises(PeerError, match="a different node is listening"):
+            await ann.dial(place_of(eve), expect=bob.node_id, deadline=soon())
+
+
+async def test_dial_returns_the_node_id(tmp_path: Path) -> None:
+    async with world(tmp_path) as w:
+        ann, bob = await w.start(), await w.start(is_known=False)
+        assert await ann.dial(place_of(bob), deadline=soon()) == bob.node_id
+        assert await ask(ann, bob) == Echo("hello")
+
+
+async def test_node_cannot_link_to_itself(tmp_path: Path) -> None:
+    async with world(tmp_path) as w:
+        ann = await w.start()
+        with pytest.raises(PeerError, match="node's own address"):
+            await ann.dial(place_of(ann), deadline=soon())
+        with pytest.raises(PeerError, match="node's own address"):
+            await ask(ann, ann)
+        assert ann.linked() == frozenset()
+
+
+async def test_deadline_fails_request_and_cancels_handler(tmp_path: Path) -> None:
+    async with world(tmp_path) as w:
+        ann, bob = await w.start(), await w.start()
+        stopped = trio.Event()
+
+        async def never(_: PeerRequest) -> None:
+            try:
+                await trio.sleep_forever()
+            finally:
+                stopped.set()
+
+        bob.on(Unheard, never)
+        await ask(ann, bob)
+        with pytest.raises(PeerError, match="timed out"):
+            await ann.request(bob.node_id, Unheard(), deadline=trio.current_time() + 0.05)
+        await stopped.wait()
+        assert await ask(ann, bob) == Echo("hello")
+
+
+async def test_cancelled_request_cancels_its_handler(tmp_path: Path) -> None:
+    async with world(tmp_path) as w:
+        ann, bob = await w.start(), await w.start()
+        begun, stopped = trio.Event(), trio.Event()
+
+        async def never(_: PeerRequest) -> None:
+            begun.set()
+            try:
+                await trio.sleep_forever()
+            finally:
+                stopped.set()
+
+        bob.on(Unheard, never)
+        with trio.CancelScope() as scope:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(lambda: ann.request(bob.node_id, Unheard(), deadline=soon()))
+                await begun.wait()
+                scope.cancel()
+        await stopped.wait()
+        assert ann.statistics().held == 0
+        assert await ask(ann, bob) == Echo("hello")
+
+
+async def test_cancelled_reader_discards_the_body(tmp_path: Path) -> None:
+    async with world(tmp_path) as w:
+        ann, bob = await w.start(), await w.start()
+        answer = await ann.request(bob.node_id, Want(50_000_000), deadline=soon())
+        with trio.CancelScope() as scope:
+            async for _ in answer:
+                scope.cancel()
+        assert ann.statistics().held == 0
+        assert await ask(ann, bob) == Echo("hello")
+
+
+async def test_too_many_handlers_are_refused(tmp_path: Path) -> None:
+    async with world(tmp_path) as w:
+        ann, bob = await w.start(), await w.start(limits=LinkLimits(handlers=3))
+        full, codes = trio.Event(), list[int]()
+        begun = 0
+
+        async def hold(call: PeerRequest) -> None:
+            nonlocal begun
+            begun += 1
+            if begun == 3:
+                full.set()
+            await trio.sleep_forever()
+
+        async def one() -> None:
+            await ann.request(bob.node_id, Unheard(), deadline=soon())
+
+        bob.on(Unheard, hold)
+        async with trio.open_nursery() as nursery:
+            for _ in range(3):
+                nursery.start_soon(one)
+            await full.wait()
+            with pytest.raises(PeerRefused) as caught:
+                await ask(ann, bob)
+            codes.append(caught.value.code)
+            nursery.cancel_scope.cancel()
+        assert codes == [Code.BUSY]
+
+
+async def test_requests_beyond_128_are_queued(tmp_path: Path) -> None:
+    async with world(tmp_path) as w:
+        ann, bob = await w.start(), await w.start()
+        gate, full = trio.Event(), trio.Event()
+        begun = 0
+
+        async def hold(call: PeerRequest) -> None:
+            nonlocal begun
+            begun += 1
+            if begun == 128:
+                full.set()
+            await gate.wait()
+            await call.reply(call.message)
+
+        bob.on(Unheard, hold)
+        async with trio.open_nursery() as nursery:
+            for _ in range(200):
+                nursery.start_soon(lambda: ann.request(bob.node_id, Unheard(), deadline=soon()))
+            await full.wait()
+            gate.set()
+        assert begun == 200
+        assert ann.statistics().dialled == 1

@@ -1,0 +1,62 @@
+"""A node's own record, and what it remembers of addresses and seeds."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
+from p2pmods.mesh.membership.own_record import MAX_SEEDS, OwnRecord
+from p2pmods.protocol.directory.limits import DirectoryLimits
+from p2pmods.protocol.directory.providers import AddressBook
+from p2pmods.protocol.identity.key import node_id, public_bytes
+from p2pmods.protocol.identity.records import DIRECTOR, SEED, Endpoint, NodeRecord, SignedRecord, sign_record
+from p2pmods.protocol.membership.machine import Membership
+from p2pmods.protocol.roles.machine import Roles
+
+
+def key(number: int) -> Ed25519PrivateKey:
+    return Ed25519PrivateKey.from_private_bytes(number.to_bytes(32, "big"))
+
+
+def record(
+    number: int, incarnation: int = 1, port: int = 4000, flags: int = DIRECTOR, session: bytes = b"12345678"
+) -> SignedRecord:
+    said = NodeRecord(public_bytes(key(number)), session, incarnation, (Endpoint("192.0.2.1", port),), flags)
+    return sign_record(said, key(number))
+
+
+@pytest.fixture
+async def own_record() -> OwnRecord:
+    membership = Membership(key(1), bytes(32), Random(1), now=0, hearsay_only=False)
+    roles = Roles(node_id(key(1)), 4000, membership, Random(1), frozenset, lambda _record: None)
+    roles.moved((), 0, now=0)
+    return OwnRecord(roles, AddressBook(DirectoryLimits()))
+
+
+def ports(own_record: OwnRecord, number: int) -> list[int]:
+    return [endpoint.port for endpoint in own_record.addresses(node_id(key(number)))]
+
+
+async def test_older_record_does_not_replace_a_newer_one(own_record: OwnRecord) -> None:
+    own_record.know(record(2, incarnation=5, port=5005))
+    own_record.know(record(2, incarnation=4, port=4004))
+    assert ports(own_record, 2) == [5005]
+    own_record.know(record(2, incarnation=6, port=6006))
+    assert ports(own_record, 2) == [6006]
+
+
+async def test_newest_seeds_are_kept(own_record: OwnRecord) -> None:
+    for number in range(2, 2 + 2 * MAX_SEEDS):
+        own_record.know(record(number, flags=SEED))
+    assert node_id(key(1 + 2 * MAX_SEEDS)) in own_record.seeds
+    assert len(own_record.seeds) == MAX_SEEDS
+    own_record.know(record(1 + 2 * MAX_SEEDS, incarnation=2))
+    assert node_id(key(1 + 2 * MAX_SEEDS)) not in own_record.seeds
+
+
+async def test_a_restarted_node_is_found_though_it_counts_from_the_start(own_record: OwnRecord) -> None:
+    own_record.know(record(2, incarnation=5, port=5005))
+    own_record.know(record(2, incarnation=1, port=4004, session=b"87654321"))
+    assert ports(own_record, 2) == [4004]

@@ -1,0 +1,378 @@
+"""Directors and leaves: dial-backs, and lists of directors."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from random import Random
+from typing import TYPE_CHECKING, Any
+
+import pytest
+import trio
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from trio.testing import wait_all_tasks_blocked
+
+from p2pmods.errors import PeerError, PeerRefused
+from p2pmods.mesh.membership.roles import RoleDriver
+from p2pmods.protocol.directory.rendezvous import homes
+from p2pmods.protocol.identity.key import node_id, public_bytes
+from p2pmods.protocol.identity.records import (
+    DIRECTOR,
+    LONG_UP,
+    SERVES_LEAVES,
+    Endpoint,
+    NodeRecord,
+    SignedRecord,
+    sign_record,
+)
+from p2pmods.protocol.membership.machine import Membership
+from p2pmods.protocol.membership.seats import Seats
+from p2pmods.protocol.roles.machine import (
+    ASKING,
+    FIRST_REFRESH,
+    LONG_UP_AFTER,
+    MOST_CONTACTS,
+    NAMED_FOR,
+    ON_TRIAL,
+    REFRESH,
+    Roles,
+)
+from p2pmods.protocol.roles.messages import DialBack, DialledBack, Directors, ListDirectors, Listed, WhoDirects
+from p2pmods.protocol.wire.events import Code
+from simulations.virtual.directory_cluster import member
+from tests.mesh.fakes import FakeCall
+from tests.mesh.world import KEYS
+
+if TYPE_CHECKING:
+    from trio.testing import MockClock
+
+ANN, BOB, EVE = (node_id(key) for key in KEYS[:3])
+
+
+def record_of(key: Ed25519PrivateKey, flags: int = DIRECTOR, number: int = 1) -> SignedRecord:
+    record = NodeRecord(public_bytes(key), bytes(8), number, (Endpoint("10.9.0.1", 7000),), flags)
+    return sign_record(record, key)
+
+
+@dataclass
+class FakeLinks:
+    """Ann's links, with the nodes' addresses. `answers` are each node's answers by class of request."""
+
+    node_id: str = ANN
+    port: int = 7000
+    hosts: dict[str, str] = field(default_factory=dict)
+    answers: dict[tuple[str, type], object] = field(default_factory=dict)
+    handlers: dict[type, Any] = field(default_factory=dict)
+    dialled: list[tuple[Endpoint, str | None]] = field(default_factory=list)
+    asked: list[tuple[str, object]] = field(default_factory=list)
+
+    def on(self, kind: type, handler: object) -> None:
+        self.handlers[kind] = handler
+
+    def linked(self) -> frozenset[str]:
+        return frozenset(self.hosts)
+
+    async def dial(self, endpoint: Endpoint, *, expect: str | None, deadline: float) -> str:
+        await trio.lowlevel.checkpoint()
+        self.dialled.append((endpoint, expect))
+        if endpoint.port == 1:
+            raise PeerError(expect or "", "nobody there")
+        return expect or ""
+
+    async def ask(self, node: str, message: object, seconds: float) -> Any:
+        await trio.lowlevel.checkpoint()
+        self.asked.append((node, message))
+        answer = self.answers.get((node, type(message)))
+        if answer is None and isinstance(message, ListDirectors) and (node, WhoDirects) in self.answers:
+            raise PeerRefused(node, Code.UNKNOWN, "a number that is not known here")
+        if answer is None:
+            raise PeerError(node, "does not answer")
+        if isinstance(answer, trio.Event):
+            await answer.wait()
+            answer = DialledBack(None)
+        return answer
+
+
+class Case:
+    """Ann's role, with fake links."""
+
+    def __init__(self) -> None:
+        self.links = FakeLinks()
+        self.learned: list[SignedRecord] = []
+        self.membership = Membership(KEYS[0], bytes(32), Random(1), now=trio.current_time(), hearsay_only=False)
+        self.listen(7000)
+
+    def listen(self, port: int) -> None:
+        self.machine = Roles(ANN, port, self.membership, Random(1), self.links.linked, self.learned.append)
+        self.machine.moved((Endpoint("10.9.0.1", 7000),), 0, now=trio.current_time())
+        self.roles = RoleDriver(self.machine, self.links, lambda: None)
+
+    def link(self, *nodes: str) -> None:
+        for node in nodes:
+            self.links.hosts[node] = "10.9.0.2"
+            self.machine.met(node, now=trio.current_time())
+        self.roles.settle()
+
+    async def direct(self, *records: SignedRecord) -> None:
+        """Ann becomes a director beside these."""
+        self.links.answers[BOB, WhoDirects] = Directors(tuple(one.raw for one in records))
+        self.links.answers[BOB, DialBack] = DialledBack(Endpoint("10.9.0.1", 7000))
+        self.link(BOB)
+        await run(self)
+        assert self.machine.is_director
+
+    async def ask(self, message: object, peer: str = BOB, host: str = "10.9.0.2") -> object:
+        call = FakeCall(peer, message, host)
+        await self.links.handlers[type(message)](call)
+        return call.answer
+
+
+@pytest.fixture
+async def case() -> Case:
+    return Case()
+
+
+@pytest.mark.parametrize("host", ["10.9.0.2", "fd00::2"])
+async def test_dial_back_goes_to_the_observed_address(case: Case, host: str) -> None:
+    """Not over an existing link: of two links between two nodes one is always being closed."""
+    endpoint = Endpoint(host, 7001)
+    assert await case.ask(DialBack(7001), host=host) == DialledBack(endpoint)
+    assert case.links.dialled == [(endpoint, BOB)]  # and whoever is there must be Bob
+
+
+@pytest.mark.parametrize(("host", "port"), [("10.9.0.2", 1), ("fe80::2", 7001), ("nonsense", 7001)])
+async def test_failed_dial_back_is_reported(case: Case, host: str, port: int) -> None:
+    assert await case.ask(DialBack(port), host=host) == DialledBack(None)
+
+
+async def test_own_record_is_first_in_the_list_for_older_nodes(autojump_clock: MockClock, case: Case) -> None:
+    records = [record_of(key) for key in KEYS[1:]]
+    await case.direct(*records)
+    answer = await case.ask(WhoDirects(record_of(KEYS[1], 0).raw))
+    assert isinstance(answer, Directors)
+    assert answer.records[0] == case.machine.record.raw
+    assert set(answer.records[1:]) == {record.raw for record in records}
+
+
+async def test_requesters_record_is_learned(case: Case) -> None:
+    own = record_of(KEYS[1], 0)
+    await case.ask(WhoDirects(own.raw))
+    assert case.learned == [own]
+
+
+async def test_record_of_a_third_node_is_not_learned(case: Case) -> None:
+    assert isinstance(await case.ask(WhoDirects(record_of(KEYS[2]).raw)), Directors)
+    assert case.learned == []
+
+
+@pytest.mark.parametrize("raw", [b"", b"\xc1", b"x" * 600])
+async def test_malformed_record_is_refused(case: Case, raw: bytes) -> None:
+    assert await case.ask(WhoDirects(raw)) == 64
+    assert await case.ask(ListDirectors(raw, b"", b"")) == 64
+    assert case.learned == []
+
+
+async def run(case: Case) -> None:
+    with trio.move_on_after(0.5):
+        await case.roles.run()
+
+
+async def test_successful_dial_back_makes_a_director(autojump_clock: MockClock, case: Case) -> None:
+    case.link(BOB, EVE)
+    endpoint = Endpoint("10.9.0.1", 7000)
+    answer_all(case, BOB, EVE)
+    for node in (BOB, EVE):
+        case.links.answers[node, DialBack] = DialledBack(endpoint)
+    await run(case)
+    assert case.machine.is_director
+    assert [message for _, message in case.links.asked if isinstance(message, DialBack)] == [DialBack(7000)]
+
+
+@pytest.mark.parametrize("answer", [DialledBack(None), DialledBack(Endpoint("10.9.0.66", 80)), Directors(())])
+async def test_other_answers_make_no_director(autojump_clock: MockClock, case: Case, answer: object) -> None:
+    case.link(BOB)
+    answer_all(case, BOB)
+    case.links.answers[BOB, DialBack] = answer
+    await run(case)
+    assert not case.machine.is_director
+
+
+async def test_node_without_listener_requests_no_dial_back(autojump_clock: MockClock, case: Case) -> None:
+    case.listen(0)
+    case.link(BOB)
+    answer_all(case, BOB)
+    await run(case)
+    assert not [message for _, message in case.links.asked if isinstance(message, DialBack)]
+
+
+async def test_only_signed_director_records_are_learned(autojump_clock: MockClock, case: Case) -> None:
+    good, leaf = record_of(KEYS[3]), record_of(KEYS[4], 0)
+    forged = good.raw[:-1] + bytes([good.raw[-1] ^ 1])
+    case.link(BOB)
+    case.links.answers[BOB, WhoDirects] = Directors((b"", b"\xc1", forged, leaf.raw, good.raw))
+    await run(case)
+    assert case.learned == [good]
+
+
+async def test_wrong_answer_type_is_ignored(autojump_clock: MockClock, case: Case) -> None:
+    case.link(BOB)
+    case.links.answers[BOB, WhoDirects] = DialledBack(None)
+    await run(case)
+    assert case.learned == []
+
+
+def rounds(case: Case) -> int:
+    return sum(isinstance(message, ListDirectors) for _, message in case.links.asked)
+
+
+def answer_all(case: Case, *nodes: str) -> None:
+    for node in nodes:
+        case.links.answers[node, ListDirectors] = Listed(b"", ())
+
+
+async def test_leaf_refreshes_from_three_nodes_less_and_less_often(autojump_clock: MockClock, case: Case) -> None:
+    nodes = [node_id(key) for key in KEYS[1:7]]
+    answer_all(case, *nodes)
+    case.link(*nodes)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(case.roles.run)
+        await wait_all_tasks_blocked()
+        assert rounds(case) == 6  # each might know others
+        await trio.sleep(FIRST_REFRESH + 0.2)
+        assert rounds(case) == 9
+        await trio.sleep(60)
+        seldom = rounds(case)
+        await trio.sleep(10 * REFRESH)
+        assert 3 * 9 <= rounds(case) - seldom <= 3 * 11
+        nursery.cancel_scope.cancel()
+
+
+async def test_failed_dial_back_is_retried_in_a_second(autojump_clock: MockClock, case: Case) -> None:
+    case.link(BOB)
+    answer_all(case, BOB)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(case.roles.run)
+        await wait_all_tasks_blocked()
+        endpoint = Endpoint("10.9.0.1", 7000)
+        case.links.answers[BOB, DialBack] = DialledBack(endpoint)
+        await trio.sleep(FIRST_REFRESH + 0.2)
+        assert case.machine.is_director
+        nursery.cancel_scope.cancel()
+
+
+async def test_slow_dial_back_does_not_delay_the_list(autojump_clock: MockClock, case: Case) -> None:
+    case.link(BOB, EVE)
+    answer_all(case, BOB, EVE)
+    lost = case.links.answers[BOB, DialBack] = case.links.answers[EVE, DialBack] = trio.Event()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(case.roles.run)
+        await wait_all_tasks_blocked()
+        assert set(case.machine.held) == {BOB, EVE}
+        await trio.sleep(FIRST_REFRESH + 0.2)
+        assert rounds(case) == 4
+        assert sum(isinstance(message, DialBack) for _, message in case.links.asked) == 1
+        lost.set()
+        await wait_all_tasks_blocked()
+        asked = [node for node, message in case.links.asked if isinstance(message, DialBack)]
+        assert sorted(asked) == [BOB, EVE]
+        nursery.cancel_scope.cancel()
+
+
+async def test_leaf_pins_links_by_rendezvous(autojump_clock: MockClock, case: Case) -> None:
+    records = {node_id(key): record_of(key) for key in KEYS[1:]}
+    likely = homes(ANN.encode(), records, 4)
+    for node in likely[1:]:  # the first cannot be reached
+        case.links.answers[node, WhoDirects] = Directors(tuple(one.raw for one in records.values()))
+    case.link(likely[3])
+    await run(case)
+    assert set(case.machine.held) == set(likely[1:])
+
+
+async def test_director_pins_no_links_and_is_a_leaf_after_a_move(autojump_clock: MockClock, case: Case) -> None:
+    await case.direct(record_of(KEYS[1]))
+    assert set(case.machine.held) == set()
+    case.machine.moved((), 0, now=trio.current_time())
+    assert not case.machine.is_director
+    assert case.machine.view.directors == set()
+
+
+async def test_who_stands_makes_no_link_for_a_list_until_its_dial_back_has_failed(
+    autojump_clock: MockClock, case: Case
+) -> None:
+    records = {node_id(key): record_of(key) for key in (Ed25519PrivateKey.generate() for _ in range(6))}
+    likely, failing = homes(ANN.encode(), records, 6), trio.Event()
+    for node in likely:
+        case.links.answers[node, WhoDirects] = Directors(tuple(one.raw for one in records.values()))
+        case.links.answers[node, DialBack] = failing
+    case.link(*likely[3:])
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(case.roles.run)
+        await wait_all_tasks_blocked()
+        assert case.machine.held == likely[3:]
+        failing.set()
+        await wait_all_tasks_blocked()
+        assert case.machine.held == likely[:3]
+        nursery.cancel_scope.cancel()
+
+
+async def test_of_many_new_peers_few_are_asked_at_once_and_all_in_the_end(case: Case) -> None:
+    peers = {node_id(Ed25519PrivateKey.generate()) for _ in range(3 * ASKING)}
+    case.link(*peers)
+    asked: set[str] = set()
+    asks = case.machine.asks()
+    assert len(asks) == ASKING
+    while asks:
+        for ask in asks:
+            asked.add(ask.node)
+            case.machine.answered(ask.ask, None, now=trio.current_time())
+        asks = case.machine.asks()
+    assert asked == peers
+
+
+async def test_leaf_forgets_directors_that_nobody_names(autojump_clock: MockClock, case: Case) -> None:
+    case.links.answers[BOB, WhoDirects] = Directors((record_of(KEYS[1]).raw, record_of(KEYS[0]).raw))
+    case.link(BOB)
+    await run(case)
+    assert case.machine.view.directors == {BOB}  # and not itself, by an old record
+    case.links.answers.clear()
+    with trio.move_on_after(NAMED_FOR + 1):
+        await case.roles.run()
+    assert case.machine.view.directors == set()
+
+
+async def test_a_leaf_does_not_repeat_what_another_leaf_said(autojump_clock: MockClock, case: Case) -> None:
+    case.links.answers[BOB, WhoDirects] = Directors((record_of(KEYS[3]).raw,))
+    case.link(BOB)
+    await run(case)
+    assert case.machine.view.directors == {node_id(KEYS[3])}
+    assert await case.ask(WhoDirects(record_of(KEYS[1], 0).raw)) == Directors(())
+
+
+async def test_a_node_says_that_it_is_long_up_after_an_hour_in_one_network(autojump_clock, case: Case) -> None:
+    with trio.move_on_after(LONG_UP_AFTER + 1):
+        await case.roles.run()
+    assert case.machine.record.record.flags & LONG_UP
+    case.machine.moved((), 0, now=trio.current_time())
+    assert not case.machine.record.record.flags & LONG_UP
+
+
+@pytest.mark.parametrize(("after", "stays"), [(0, False), (ON_TRIAL, True)])
+async def test_only_a_new_director_steps_down_for_a_list_without_a_seat(autojump_clock, case: Case, after, stays):
+    case.membership.seats = Seats(enough=2)
+    case.listen(7000)
+    await case.direct(record_of(KEYS[1]))
+    await trio.sleep(after)
+    named = [record_of(key, DIRECTOR | SERVES_LEAVES).raw for key in KEYS[2:4]]
+    case.links.answers[EVE, WhoDirects] = Directors(tuple(named))
+    case.link(EVE)
+    await run(case)
+    assert case.machine.is_director is stays
+
+
+async def test_a_leaf_that_meets_very_many_at_once_can_still_lose_its_director(autojump_clock, case: Case) -> None:
+    answer_all(case, BOB)
+    case.link(BOB)
+    await run(case)
+    case.link(*(member(number).id for number in range(2 * MOST_CONTACTS)))
+    case.machine.lost(BOB, now=trio.current_time())
+    await run(case)
+    assert set(case.machine.held) <= {BOB}

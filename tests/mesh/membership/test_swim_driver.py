@@ -1,0 +1,244 @@
+"""The SWIM driver: datagrams, requests over links, and leaving."""
+
+from __future__ import annotations
+
+import math
+import socket
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any
+
+import pytest
+import trio
+from trio.testing import wait_all_tasks_blocked
+
+from p2pmods.errors import PeerError
+from p2pmods.mesh.membership.swim_driver import NOT_A_DIRECTOR, SwimDriver
+from p2pmods.protocol.identity.records import Endpoint
+from p2pmods.protocol.membership.actions import AskByLink, Datagram, Died, MeetByLink, ProbeByLink, TellByLink
+from p2pmods.protocol.membership.messages import Ack, BucketContents, Missing, News, Ping, TableDigests
+from p2pmods.protocol.wire.codec import encode
+from p2pmods.protocol.wire.seal import MAX_DATAGRAM
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
+NEWS = News((), ())
+PING = Ping(bytes(8), bytes(32), b"", bytes(8), NEWS)
+ACK = Ack(bytes(8), bytes(32), bytes(8), NEWS)
+DIGESTS = TableDigests(bytes(512), 0)
+CONTENTS = BucketContents(0, (), ())
+MISSING = Missing((), ())
+PLACE = Endpoint("10.9.0.2", 7000)
+
+
+class Machine:
+    """Returns the actions in `wanted`. `heard` are the driver's calls."""
+
+    def __init__(self) -> None:
+        self.heard: list[Any] = []
+        self.wanted: list[Any] = []
+        self.happened: list[Any] = []
+        self.datagrams: list[Datagram] = []
+        self.answer: Any = None
+        self.timer = math.inf
+
+    def next_timer(self) -> float:
+        return self.timer
+
+    def events(self) -> list[Any]:
+        happened, self.happened = self.happened, []
+        return happened
+
+    def actions(self) -> list[Any]:
+        wanted, self.wanted = self.wanted, []
+        return wanted
+
+    def datagrams_to_send(self, *, now: float) -> list[Datagram]:
+        sent, self.datagrams = self.datagrams, []
+        return sent
+
+    def handle_timer(self, *, now: float) -> None:
+        self.timer = math.inf
+
+    def receive_request(self, peer: str, message: object, *, now: float) -> object:
+        self.heard.append(("receive_request", peer, message))
+        return self.answer
+
+    def __getattr__(self, name: str) -> Any:
+        def hear(*args: object, now: float, **more: object) -> None:
+            self.heard.append((name, *args))
+
+        return hear
+
+
+class Links:
+    """`says` is every node's answer to a request, or an error."""
+
+    def __init__(self) -> None:
+        self.handlers: dict[type, Any] = {}
+        self.says: object = PeerError("bob", "does not answer")
+        self.told: list[tuple[str, object]] = []
+        self.limits = SimpleNamespace(dial=1.0)
+
+    def on(self, kind: type, handler: object) -> None:
+        self.handlers[kind] = handler
+
+    def linked(self) -> frozenset[str]:
+        return frozenset({"bob"})
+
+    async def ask(self, node: str, message: object, seconds: float) -> Any:
+        await trio.lowlevel.checkpoint()
+        if isinstance(self.says, Exception):
+            raise self.says
+        return self.says
+
+    async def notify(self, node: str, message: object) -> None:
+        await trio.lowlevel.checkpoint()
+        self.told.append((node, message))
+
+    async def dial_named(self, endpoint: Endpoint, *, deadline: float) -> str:
+        await trio.lowlevel.checkpoint()
+        if isinstance(self.says, Exception):
+            raise self.says
+        return "bob"
+
+
+class Case:
+    def __init__(self, *sockets: socket.socket) -> None:
+        self.machine, self.links, self.events = Machine(), Links(), []  # type: ignore[var-annotated]
+        self.members = SwimDriver(self.machine, self.links, sockets, self.events.extend)  # type: ignore[arg-type]
+
+    async def act(self, action: object) -> list[Any]:
+        """The driver's calls after the machine returned this action."""
+        self.machine.heard.clear()
+        self.machine.wanted = [action]
+        self.members.settle()
+        await wait_all_tasks_blocked()
+        return self.machine.heard
+
+
+@pytest.fixture
+async def case(nursery: trio.Nursery) -> Case:
+    made = Case()
+    await nursery.start(made.members.run)
+    return made
+
+
+async def test_probe_over_a_link_succeeds_or_fails(case: Case) -> None:
+    assert await case.act(ProbeByLink("bob", PING)) == [("link_probe_failed", "bob")]
+    case.links.says = CONTENTS
+    assert await case.act(ProbeByLink("bob", PING)) == [("link_probe_failed", "bob")]
+    case.links.says = ACK
+    assert await case.act(ProbeByLink("bob", PING)) == [("link_probe_succeeded", "bob", ACK)]
+
+
+async def test_request_over_a_link_succeeds_or_fails(case: Case) -> None:
+    assert await case.act(AskByLink("bob", DIGESTS)) == [("link_failed", "bob")]
+    case.links.says = ACK
+    assert await case.act(AskByLink("bob", DIGESTS)) == [("link_failed", "bob")]
+    case.links.says = CONTENTS
+    assert await case.act(AskByLink("bob", DIGESTS)) == [("link_answered", "bob", CONTENTS)]
+
+
+async def test_new_link_is_reported_to_the_machine(case: Case) -> None:
+    assert await case.act(MeetByLink(PLACE)) == []
+    case.links.says = ACK
+    assert await case.act(MeetByLink(PLACE)) == [("met", "bob")]
+
+
+async def test_notice_is_sent_over_a_link(case: Case) -> None:
+    await case.act(TellByLink("bob", MISSING))
+    assert case.links.told == [("bob", MISSING)]
+
+
+async def test_events_are_reported(case: Case) -> None:
+    case.machine.happened = [Died("bob")]
+    case.members.settle()
+    assert case.events == [Died("bob")]
+
+
+class Call:
+    def __init__(self, message: object) -> None:
+        self.peer, self.message = "bob", message
+        self.answer: Any = None
+
+    async def reply(self, message: object) -> None:
+        await trio.lowlevel.checkpoint()
+        self.answer = message
+
+    async def refuse(self, code: int, text: str) -> None:
+        await trio.lowlevel.checkpoint()
+        self.answer = code
+
+
+@pytest.mark.parametrize("message", [PING, DIGESTS])
+async def test_machine_answers_requests_over_links(case: Case, message: object) -> None:
+    call = Call(message)
+    await case.links.handlers[type(message)](call)
+    assert call.answer == NOT_A_DIRECTOR
+    case.machine.answer = ACK
+    await case.links.handlers[type(message)](call)
+    assert call.answer == ACK
+    assert case.machine.heard[-1] == ("receive_request", "bob", message)
+
+
+async def test_notice_over_a_link_reaches_the_machine(case: Case) -> None:
+    await case.links.handlers[Missing](Call(MISSING))
+    assert case.machine.heard == [("receive_notice", "bob", MISSING)]
+
+
+# Datagrams.
+
+
+@pytest.fixture
+async def pair() -> AsyncIterator[tuple[socket.socket, socket.socket]]:
+    """The node's socket, which the driver closes, and another node's."""
+    made = []
+    for _ in range(2):
+        sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+        sock.bind(("127.0.0.1", 0))
+        made.append(sock)
+    made[0].setblocking(False)
+    made[1].settimeout(5)
+    yield made[0], made[1]
+    made[1].close()
+
+
+@pytest.mark.posix("a long datagram is cut, not dropped")
+async def test_datagrams_are_received_and_sent(pair: tuple[socket.socket, socket.socket]) -> None:
+    mine, other = pair
+    case = Case(mine)
+    async with trio.open_nursery() as nursery:
+        await nursery.start(case.members.run)
+        other.sendto(b"hello", mine.getsockname())
+        other.sendto(bytes(MAX_DATAGRAM + 500), mine.getsockname())
+        with trio.fail_after(5):
+            while len(case.machine.heard) < 2:  # noqa: ASYNC110 - the kernel tells nobody else
+                await trio.sleep(0.01)
+        host, port = other.getsockname()
+        assert case.machine.heard[0] == ("receive_datagram", b"hello", (host, port))
+        assert len(case.machine.heard[1][1]) == MAX_DATAGRAM + 1  # enough to see that it is too long
+        unreachable = Datagram(b"lost", ("255.255.255.255", 9))
+        case.machine.datagrams = [unreachable, Datagram(b"other family", ("::1", 9)), Datagram(b"bye", (host, port))]
+        case.members.settle()
+        assert await trio.to_thread.run_sync(other.recv, 100) == b"bye"
+        nursery.cancel_scope.cancel()
+
+
+async def test_leaving_is_announced(pair: tuple[socket.socket, socket.socket]) -> None:
+    mine, other = pair
+    case = Case(mine)
+    async with trio.open_nursery() as nursery:
+        await nursery.start(case.members.run)
+        case.machine.heard.clear()
+        case.machine.datagrams = [Datagram(b"farewell", other.getsockname())]
+        nursery.cancel_scope.cancel()
+    assert case.machine.heard == [("leave",)]
+    assert await trio.to_thread.run_sync(other.recv, 100) == b"farewell"
+    assert mine.fileno() == -1
+    case.machine.wanted = [TellByLink("bob", MISSING)]
+    case.members.settle()  # in vain, and no harm
+
+
+def test_messages_of_this_test_are_valid() -> None:
+    assert all(encode(message) for message in (PING, ACK, DIGESTS, CONTENTS, MISSING))

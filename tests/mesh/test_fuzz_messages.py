@@ -1,0 +1,139 @@
+"""No message of a peer ends a node, its link or its mesh, and none makes its log speak of a fault."""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from random import Random
+from typing import TYPE_CHECKING, Any, Final
+
+import trio
+
+from p2pmods.errors import PeerError
+from p2pmods.gomod.h1 import h1_digest
+from p2pmods.gomod.module import FileKey, FileKind
+from p2pmods.mesh.directory.keys import key_of_file
+from p2pmods.protocol.identity.records import Endpoint
+from p2pmods.protocol.transfer.messages import pack_news
+from p2pmods.protocol.wire.codec import encode
+from p2pmods.protocol.wire.seal import MAX_PLAIN, seal
+from tests.fuzz_messages import OddMessages
+from tests.mesh.hostile_peer import TOKEN, digest, open_eve, versions_at
+from tests.mesh.test_two_nodes import download
+from tests.test_protocol_docs import MESSAGES
+from tests.world import SWARM, WIDGET, open_room, wait_met, wait_offered, zip_h1
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from p2pmods.mesh.links.request import Handler, PeerRequest
+    from tests.mesh.hostile_peer import Eve
+    from tests.world import Client, World
+
+COUNT: Final = int(os.environ.get("ODD_MESSAGES", "900"))
+SEED: Final = int(os.environ.get("ODD_SEED", "1"))
+SENDERS: Final = 8
+PATIENCE: Final = 0.3  # seconds for an answer: some questions are answered late, by design
+
+# What a node that asks expects.
+ANSWERS: Final = {
+    "Claim": ("Providers", "Wait", "Grant", "Alone"),
+    "Lookup": ("Found",),
+    "Advert": ("Advertised",),
+    "GetFile": ("FileHead",),
+    "GetSmall": ("SmallHead",),
+    "Follow": ("Followed",),
+    "GetPieces": ("Pieces",),
+    "WhoDirects": ("Directors",),
+    "DialBack": ("DialledBack",),
+    "AskRecord": ("RecordBundle", "NotHeld"),
+    "AskTile": ("TileBytes", "NotHeld"),
+    "AskHead": ("HeadBundle", "NotHeld"),
+}
+NEWS: Final = ("ListGrew", "Have", "Others", "SmallFiles")
+
+
+def odd_words(world: World, eve: Eve, *nodes: Client) -> OddMessages:
+    """Eve's, about these nodes and what they hold."""
+    endpoints = [Endpoint("127.0.0.1", int(node.peer.rpartition(":")[2])) for node in nodes]
+    meshes = [node.node.mesh for node in nodes if node.node.mesh is not None]
+    records = [eve.record, *(mesh.own_record.record.raw for mesh in meshes)]
+    keys = [key_of_file(SWARM, FileKey(WIDGET, kind)) for kind in (FileKind.MOD, FileKind.ZIP)]
+    data = world.zips[WIDGET]
+    hashes = [digest(data), h1_digest(zip_h1(WIDGET, data)) or b""]
+    return OddMessages(
+        SEED, [eve.node_id, *(node.node_id for node in nodes)], records, endpoints, [TOKEN, *keys, *hashes]
+    )
+
+
+async def send(eve: Eve, node: Client, source: OddMessages, count: int) -> None:
+    """Half as questions, the others as notices and datagrams."""
+    mesh, random = node.node.mesh, Random(SEED)
+    assert mesh is not None
+    left = iter(range(count))
+    heard = [name for name, kind in MESSAGES.items() if mesh.links.handler_for(kind) is not None]
+    there = ("127.0.0.1", int(node.peer.rpartition(":")[2]))
+
+    async def send_some(udp: trio.socket.SocketType) -> None:
+        for number in left:
+            message = source.next(random.choice(heard) if random.random() < 0.9 else None)
+            with suppress(PeerError), trio.move_on_after(PATIENCE):
+                if number % 2:
+                    await (await eve.ask(node, message)).discard()
+                elif number % 4:
+                    await eve.tell(node, message)
+                elif len(data := encode(message)) <= MAX_PLAIN:
+                    await udp.sendto(seal(SWARM.datagram_key, data, random.randbytes(12)), there)
+
+    with trio.socket.socket(trio.socket.AF_INET, trio.socket.SOCK_DGRAM) as udp:
+        await udp.bind(("127.0.0.1", 0))
+        async with trio.open_nursery() as nursery:
+            for _ in range(SENDERS):
+                nursery.start_soon(send_some, udp)
+
+
+async def test_no_message_of_a_peer_ends_a_node(world: World, tmp_path: Path) -> None:
+    world.publish()
+    async with open_room(world) as room:
+        ann = await room.start("ann")
+        await download(ann)
+        bob = await room.start("bob", ann)
+        await wait_met(ann, bob)
+        async with open_eve(tmp_path / "eve", ann) as eve:
+            source = odd_words(world, eve, ann, bob)
+            await send(eve, ann, source, COUNT)
+            assert eve.links.statistics().dialled < COUNT / 20  # links last
+        assert ann.node.mesh is not None
+        await wait_met(ann, bob)
+        await wait_offered(bob)
+        assert (await download(bob))["zip"] in ("peer", "upstream")
+
+
+async def test_no_answer_of_a_peer_ends_a_node(world: World, tmp_path: Path) -> None:
+    world.publish()
+    async with world.node("ann", **world.meshed()) as ann, open_eve(tmp_path / "eve", ann) as eve:
+        source, random = odd_words(world, eve, ann), Random(SEED)
+
+        def answering(names: tuple[str, ...]) -> Handler:
+            async def answer(call: PeerRequest) -> None:
+                head = source.next(random.choice(names) if random.random() < 0.9 else None)
+                if random.random() < 0.5:
+                    await call.reply(head)
+                    return
+                await call.reply_stream(head, random.choice((None, None, 0, 500)))
+                with suppress(ValueError):
+                    for _ in range(random.randrange(4)):
+                        news: Any = source.next(random.choice(NEWS))
+                        await call.send(random.choice((pack_news(news), encode(news), random.randbytes(99))))
+                    await call.end()  # Eve's own links keep to the length that she announced
+
+            return answer
+
+        eve.answers = {MESSAGES[name]: answering(answers) for name, answers in ANSWERS.items()}
+        next_version = versions_at(eve.node_id, ann.node_id)
+        modules = [world.publish(next_version()) for _ in range(min(COUNT // 60, 400))]
+        for module in modules:
+            with trio.fail_after(60):
+                for kind in ("info", "mod", "zip"):
+                    assert (await ann.file(module, kind)).status_code == 200
+        assert len(eve.heard) > len(modules)

@@ -1,0 +1,676 @@
+"""A hostile home lies about small files, providers and leases."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pytest
+import trio
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
+from p2pmods.errors import PeerError, PeerRefused
+from p2pmods.fetch.limits import SearchLimits
+from p2pmods.gomod.h1 import hash_go_mod
+from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.ingest.burst_detector import BurstDetector
+from p2pmods.ingest.prover import Proofs
+from p2pmods.mesh.limits import MeshLimits
+from p2pmods.protocol.directory.lease import grant_terms
+from p2pmods.protocol.directory.limits import DirectoryLimits
+from p2pmods.protocol.directory.messages import (
+    DATABASE,
+    FAILED,
+    PROXY,
+    UPLOADS,
+    Ability,
+    Advert,
+    Advertised,
+    Alone,
+    BeingFetched,
+    Claim,
+    Found,
+    Grant,
+    Holder,
+    Holding,
+    Intend,
+    Intended,
+    Location,
+    Lookup,
+    Providers,
+    Release,
+    Renew,
+    Stop,
+    Wait,
+)
+from p2pmods.protocol.identity.key import node_id
+from p2pmods.protocol.identity.records import Endpoint
+from p2pmods.protocol.roles.messages import DialBack, DialledBack, Directors, WhoDirects
+from p2pmods.protocol.transfer.limits import ReceivingLimits
+from p2pmods.protocol.transfer.messages import (
+    FETCHING,
+    MAX_SMALL_BODY,
+    NOT_HELD,
+    READY,
+    YOURSELF,
+    FileHead,
+    GetFile,
+    GetSmall,
+    SmallFiles,
+    SmallFilesBody,
+    SmallHead,
+    pack_small,
+)
+from p2pmods.protocol.wire.sumdb_messages import AskHead, AskRecord, AskTile, HeadBundle, NotHeld, RecordBundle
+from p2pmods.testing import upstream_faults as faults
+from tests.fetch.test_prefetch import Command
+from tests.mesh.hostile_peer import TOKEN, Eve, digest, refusing, replying, sending, silent, versions_at
+from tests.mesh.hostile_setup import HASTY
+from tests.mesh.transfer.test_by_hash import go_sum
+from tests.world import SWARM, Client, zip_h1
+
+if TYPE_CHECKING:
+    from p2pmods.mesh.links.request import Handler, PeerRequest
+    from tests.mesh.hostile_setup import Scene
+
+EVIL_MOD = b"module example.org/evil\n"
+
+
+# Small files.
+
+
+def small(files: SmallFiles, record: RecordBundle | None = None) -> Handler:
+    return sending(SmallHead(READY), pack_small(SmallFilesBody(files, record)))
+
+
+async def check_small(scene: Scene, module: ModuleVersion) -> None:
+    """Ann's go gets the right small files from upstream, Ann stores only right ones, and there is no alarm."""
+    for kind in (FileKind.MOD, FileKind.INFO):
+        with trio.fail_after(15):
+            answer = await scene.ann.get(FileKey(module, kind))
+        assert answer.status_code == 200, answer.text
+        assert answer.content == scene.world.upstream.files[f"/{FileKey(module, kind).url_path}"]
+        assert answer.headers["P2pmods-Source"] == "upstream"
+    await scene.ann.wait_proven()
+    assert (await scene.ann.status())["alarms"] == []
+
+
+async def record_of(scene: Scene, module: ModuleVersion) -> RecordBundle:
+    """The genuine record, as Ann sends it."""
+    assert (await scene.ann.get(f"/sumdb/{scene.world.log.name}/lookup/{module}")).status_code == 200
+    question = AskRecord(scene.world.log.name, module.path, module.version, 0, 8)
+    bundle = (await scene.eve.ask(scene.ann, question)).message
+    assert isinstance(bundle, RecordBundle)
+    return bundle
+
+
+def info_of(version: str, time: str = "2024-01-02T03:04:05Z") -> bytes:
+    return f'{{"Version":"{version}","Time":"{time}"}}'.encode()
+
+
+async def test_mod_contradicted_by_its_record(scene: Scene) -> None:
+    module, other = scene.next_version(), scene.next_version()
+    record = await record_of(scene, module)
+    scene.eve.answers[GetSmall] = small(SmallFiles(None, EVIL_MOD), record)
+    await check_small(scene, module)
+    assert scene.eve.count(GetSmall) == 1
+    await check_small(scene, other)
+    assert scene.eve.count(GetSmall) == 1  # the strike
+
+
+async def test_mod_with_record_of_another_module(scene: Scene) -> None:
+    module, other = scene.next_version(), scene.next_version()
+    record = await record_of(scene, other)
+    right = scene.world.upstream.files[f"/{FileKey(module, FileKind.MOD).url_path}"]
+    scene.eve.answers[GetSmall] = small(SmallFiles(None, right), record)
+    await check_small(scene, module)
+    assert scene.eve.count(GetSmall) == 1
+    await check_small(scene, other)
+    assert scene.eve.count(GetSmall) == 1
+
+
+async def test_mod_with_forged_record(scene: Scene) -> None:
+    module, other = scene.next_version(), scene.next_version()
+    genuine = await record_of(scene, other)
+    evil = zip_h1(module, scene.world.zips[module])
+    text = f"{module.path} {module.version} {evil}\n{module.path} {module.version}/go.mod {hash_go_mod(EVIL_MOD)}\n"
+    forged = RecordBundle(genuine.id, text.encode(), genuine.note, genuine.tiles)
+    scene.eve.answers[GetSmall] = small(SmallFiles(info_of(module.version), EVIL_MOD), forged)
+    await check_small(scene, module)
+    await check_small(scene, other)
+    assert scene.eve.count(GetSmall) == 1
+
+
+async def test_wrong_mod_without_record(scene: Scene) -> None:
+    module, other = scene.next_version(), scene.next_version()
+    scene.eve.answers[GetSmall] = small(SmallFiles(None, EVIL_MOD))
+    await check_small(scene, module)
+    await check_small(scene, other)
+    assert scene.eve.count(GetSmall) == 1
+
+
+async def test_mod_without_record_waits_for_the_database(scene: Scene) -> None:
+    """However long the database takes: a peer's file is useless without proof."""
+    module = scene.next_version()
+    right = scene.world.upstream.files[f"/{FileKey(module, FileKind.MOD).url_path}"]
+    scene.eve.answers[GetSmall] = small(SmallFiles(None, right))
+
+    async def late(exchange: faults.Exchange) -> None:
+        await trio.sleep(1)
+        await faults.send(exchange)
+
+    scene.world.upstream.fault("/lookup/", late)
+    answer = await scene.ann.file(module, "mod")
+    assert answer.headers["P2pmods-Source"] == "peer"
+    assert answer.content == right
+
+
+async def test_wrong_mod_while_the_database_is_unreachable(scene: Scene) -> None:
+    module = scene.next_version()
+    scene.world.upstream.fault("/sumdb/", faults.status(503))
+    scene.eve.answers[GetSmall] = small(SmallFiles(None, EVIL_MOD))
+    answer = await scene.ann.file(module, "mod")
+    assert answer.headers["P2pmods-Source"] == "upstream"
+    assert answer.content != EVIL_MOD
+
+
+@pytest.mark.parametrize(
+    "info",
+    [
+        info_of("v9.9.9"),
+        info_of("v1.0.1", "yesterday"),
+        b"<!DOCTYPE html>",
+        b"",
+        b'{"Version":"v1.0.1","Version":"v1.0.2"}',
+        b"[" * 30_000,
+    ],
+)
+async def test_info_of_another_version(scene: Scene, info: bytes) -> None:
+    module = scene.next_version()
+    scene.eve.answers[GetSmall] = small(SmallFiles(info, None))
+    answer = await scene.ann.file(module, "info")
+    assert answer.headers["P2pmods-Source"] == "upstream"
+    assert answer.json()["Version"] == module.version
+
+
+async def test_info_time_contradicts_the_pseudo_version(scene: Scene) -> None:
+    versions = (f"v0.0.0-20240102030405-{number:012x}" for number in range(1000))
+    module = scene.world.publish(versions_at(scene.eve.node_id, scene.ann.node.node_id, versions)())
+    scene.eve.answers[GetSmall] = small(SmallFiles(info_of(module.version, "2030-01-02T03:04:05Z"), None))
+    answer = await scene.ann.file(module, "info")
+    assert answer.headers["P2pmods-Source"] == "upstream"
+    assert answer.json()["Time"] == "2024-01-02T03:04:05Z"
+
+
+async def test_only_version_and_time_of_a_peers_info_are_kept(scene: Scene) -> None:
+    module = scene.next_version()
+    info = b'{"Version":"' + module.version.encode() + b'","Time":"2024-01-02T03:04:05Z","Origin":{"URL":"evil"}}'
+    scene.eve.answers[GetSmall] = small(SmallFiles(info, None))
+    answer = await scene.ann.file(module, "info")
+    assert answer.headers["P2pmods-Source"] == "peer"
+    assert answer.json() == {"Version": module.version, "Time": "2024-01-02T03:04:05Z"}
+
+
+async def babble(call: PeerRequest) -> None:
+    """An endless body."""
+    await call.reply_stream(SmallHead(READY))
+    while True:
+        await call.send(bytes(1 << 16))
+
+
+async def promise(call: PeerRequest) -> None:
+    """Answer FETCHING, and never finish."""
+    await call.reply_stream(SmallHead(FETCHING))
+    await trio.sleep_forever()
+
+
+BAD_SMALL: dict[str, Handler] = {
+    "no end": babble,
+    "just too long": sending(SmallHead(READY), bytes(MAX_SMALL_BODY + 1)),
+    "no body": replying(SmallHead(READY)),
+    "cut": sending(SmallHead(READY), b"\0\0\1\0abc"),
+    "nonsense": sending(SmallHead(READY), bytes(100)),
+    "a promise": promise,
+    "a head of another kind": replying(FileHead(1, None)),
+}
+
+
+@HASTY
+@pytest.mark.parametrize("way", list(BAD_SMALL))
+async def test_malformed_small_files_cost_a_strike(scene: Scene, way: str) -> None:
+    module, other = scene.next_version(), scene.next_version()
+    scene.eve.answers[GetSmall] = BAD_SMALL[way]
+    await check_small(scene, module)
+    assert scene.eve.count(GetSmall) == 1
+    await check_small(scene, other)
+    assert scene.eve.count(GetSmall) == 1
+
+
+NO_HELP: dict[str, Handler] = {
+    "yourself": replying(SmallHead(YOURSELF)),
+    "silence": silent,
+    "a refusal": refusing(NOT_HELD),
+}
+
+
+@pytest.mark.usefixtures("only_asked")
+@pytest.mark.parametrize("way", list(NO_HELP))
+async def test_useless_home_gets_no_strike(scene: Scene, way: str) -> None:
+    scene.eve.answers[GetSmall] = NO_HELP[way]
+    for number in range(1, 4):
+        await check_small(scene, scene.next_version())
+        assert scene.eve.count(GetSmall) == 2 * number
+
+
+@pytest.mark.parametrize(("upstream_takes", "source"), [(0.0, "upstream"), (0.5, "peer")])
+async def test_slow_home_is_waited_for_as_long_as_upstream(scene: Scene, upstream_takes: float, source: str) -> None:
+    async def late(exchange: faults.Exchange) -> None:
+        await trio.sleep(upstream_takes)
+        await faults.send(exchange)
+
+    scene.world.upstream.fault(".mod", late)
+    scene.eve.answers[GetSmall] = replying(SmallHead(YOURSELF))
+    for _ in range(3):
+        assert (await scene.ann.file(scene.next_version(), "mod")).headers["P2pmods-Source"] == "upstream"
+    module = scene.next_version()
+    right = scene.world.upstream.files[f"/{FileKey(module, FileKind.MOD).url_path}"]
+
+    async def hesitate(call: PeerRequest) -> None:
+        await trio.sleep(3 * SearchLimits().home)
+        await small(SmallFiles(None, right))(call)
+
+    scene.eve.answers[GetSmall] = hesitate
+    assert (await scene.ann.file(module, "mod")).headers["P2pmods-Source"] == source
+
+
+@pytest.mark.limits(mesh=MeshLimits(receiving=ReceivingLimits(small=1.5)))
+async def test_a_home_gets_more_time_while_other_requests_are_slow_too(scene: Scene) -> None:
+    """On a busy uplink every request is slow. Giving up on the home would send its files over the uplink twice."""
+    keys = [FileKey(scene.next_version(), FileKind.MOD) for _ in range(2)]
+    delays = {key.module.version: delay for key, delay in zip(keys, (0.7, 1.8), strict=True)}
+    found = []
+
+    async def queue(call: PeerRequest) -> None:
+        await trio.sleep(delays[call.message.version])
+        await small(SmallFiles(None, b"module m\n"))(call)
+
+    async def request(key: FileKey) -> None:
+        found.append(await scene.ann.node.mesh.peers.small(key, 20) is not None)
+
+    scene.eve.answers[GetSmall] = queue
+    async with trio.open_nursery() as nursery:
+        for key in keys:
+            nursery.start_soon(request, key)
+    assert found == [True, True]
+
+
+async def test_a_slow_home_is_waited_for_when_no_client_waits(scene: Scene) -> None:
+    asked, ahead = scene.next_version(), scene.next_version()
+    files = {module.version: scene.world.upstream.files[f"/{FileKey(module, FileKind.MOD).url_path}"]
+             for module in (asked, ahead)}  # fmt: skip
+
+    async def hesitate(call: PeerRequest) -> None:
+        await trio.sleep(2 * SearchLimits().home_at_most)
+        await small(SmallFiles(None, files[call.message.version]))(call)
+
+    scene.eve.answers[GetSmall] = hesitate
+    sums = go_sum(scene.world, asked) + go_sum(scene.world, ahead)
+    command = await Command.begin(scene.ann, sums, [])
+    assert await command.get(asked, "mod") == 200
+    await command.ahead(1)
+    assert await command.get(ahead, "mod") == 200
+    assert set((await command.end())["sources"]) == {"upstream", "peer"}
+
+
+async def test_extra_small_files_are_limited(scene: Scene) -> None:
+    scene.mesh.peers._extra.most = 1
+    modules = [scene.next_version(), scene.next_version()]
+
+    async def info_only(call: PeerRequest) -> None:
+        await small(SmallFiles(info_of(call.message.version), None))(call)
+
+    scene.eve.answers[GetSmall] = info_only
+    for module in modules:
+        assert (await scene.ann.file(module, "mod")).headers["P2pmods-Source"] == "upstream"
+    assert scene.eve.count(GetSmall) == 2
+    for module, asked in zip(reversed(modules), (2, 3), strict=True):
+        assert (await scene.ann.file(module, "info")).headers["P2pmods-Source"] == "peer"
+        assert scene.eve.count(GetSmall) == asked
+
+
+# Zips: where they are, and who fetches.
+
+
+STRANGER = Ed25519PrivateKey.from_private_bytes(b"\x77" * 32)
+
+
+def claim_answers(eve: Eve, ann: Client) -> dict[str, object]:
+    """Useless answers to a Claim of Ann's."""
+    stranger, data = node_id(STRANGER), b"zip"
+    invented = tuple([Holder(node_id(key), digest(data), 3, 0) for key in invented_keys(8)])
+    key = SWARM.object_key(ModuleVersion("example.org/acme/other", "v1.0.0"))
+    return {
+        "invented holders": Providers(invented, (b"", b"\xc1", bytes(600))),
+        "nobody": Providers((), ()),
+        "ann herself": Providers((Holder(ann.node.node_id, digest(data), 3, 0),), ()),
+        "wait for ann herself": Wait(BeingFetched(ann.node.node_id, TOKEN, 0), limited=False, record=None),
+        "wait for one invented": Wait(BeingFetched(stranger, TOKEN, 0), limited=False, record=b"\xc1"),
+        "a grant to eve": Grant(grant_terms(eve.key, key, eve.node_id, TOKEN)),
+        "a grant for another key": Grant(grant_terms(eve.key, key, ann.node.node_id, TOKEN)),
+        "a message of another kind": NotHeld(),
+        "alone": Alone(0),
+        "alone, later": Alone(2000),
+    }
+
+
+def invented_keys(count: int) -> list[Ed25519PrivateKey]:
+    return [Ed25519PrivateKey.from_private_bytes(bytes([100 + number]) * 32) for number in range(count)]
+
+
+@HASTY
+@pytest.mark.parametrize(
+    "way",
+    [
+        "invented holders",
+        "nobody",
+        "ann herself",
+        "wait for ann herself",
+        "wait for one invented",
+        "a grant to eve",
+        "a grant for another key",
+        "a message of another kind",
+        "alone",
+        "alone, later",
+    ],
+)
+async def test_useless_answers_to_a_claim(scene: Scene, way: str) -> None:
+    scene.eve.answers[Claim] = replying(claim_answers(scene.eve, scene.ann)[way])
+    await scene.check_served_from_upstream(scene.next_version())
+
+
+async def test_home_never_answers_a_claim(scene: Scene) -> None:
+    module, other = scene.next_version(), scene.next_version()
+    scene.eve.answers[Claim] = silent
+    await scene.check_served_from_upstream(module)
+    asked = scene.eve.count(Claim)
+    await scene.check_served_from_upstream(other)
+    assert scene.eve.count(Claim) == asked == 1
+
+
+async def test_returning_home_gets_one_more_chance(scene: Scene) -> None:
+    """It may have been unreachable. One that is silent after each return gains nothing by that."""
+    scene.eve.answers[Claim] = silent
+    host, _, port = scene.ann.peer.rpartition(":")
+    for asked in (1, 2, 2):
+        await scene.check_served_from_upstream(scene.next_version())
+        assert scene.eve.count(Claim) == asked
+        scene.eve.links.reset("out of reach")
+        await scene.eve.meet(scene.ann.node_id, Endpoint(host, int(port)))
+
+
+async def test_home_that_answers_adverts_is_pardoned(scene: Scene) -> None:
+    """Its link may have survived a network outage of some seconds."""
+    scene.eve.answers |= {Claim: silent, Advert: refusing(64)}
+    await scene.check_served_from_upstream(scene.next_version())
+    await wait_heard(scene.eve, Advert)
+    await scene.check_served_from_upstream(scene.next_version())
+    assert scene.eve.count(Claim) == 1
+    del scene.eve.answers[Advert]
+    await wait_heard(scene.eve, Advert)
+    with trio.fail_after(10):
+        while scene.eve.node_id in scene.mesh.blame.homes.struck(now=trio.current_time()):  # noqa: ASYNC110
+            await trio.sleep(0.01)
+    await scene.check_served_from_upstream(scene.next_version())
+    assert scene.eve.count(Claim) == 2
+
+
+async def wait_heard(eve: Eve, kind: type) -> None:
+    """Wait until Eve has received one more message of this class."""
+    before = eve.count(kind)
+    with trio.fail_after(10):
+        while eve.count(kind) == before:  # noqa: ASYNC110 - she tells no one
+            await trio.sleep(0.01)
+
+
+async def test_home_grants_a_lease_and_then_sends_stop(scene: Scene) -> None:
+    """Eve grants Ann the lease, and then sends her to a fetcher that never delivers."""
+    module = scene.next_version()
+    key = SWARM.object_key(module)
+    began = trio.Event()
+
+    async def grant(call: PeerRequest) -> None:
+        await call.reply(Grant(grant_terms(scene.eve.key, key, scene.ann.node.node_id, TOKEN)))
+
+    async def slowly(exchange: faults.Exchange) -> None:
+        began.set()
+        await faults.trickle(50, 0.05)(exchange)
+
+    scene.eve.answers[Claim] = grant
+    scene.eve.answers[GetFile] = sending(FileHead(None, None), b"PK\3\4nonsense")
+    scene.world.upstream.fault(".zip", slowly)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(scene.check_served_from_upstream, module)
+        await began.wait()
+        growing = BeingFetched(scene.eve.node_id, bytes(16), 1000)
+        await scene.eve.tell(scene.ann, Stop(key, TOKEN, growing, scene.eve.record))
+    assert scene.eve.count(GetFile) >= 1
+
+
+@pytest.mark.parametrize("kind", ["stop", "release", "renew"])
+async def test_foreign_lease_notices_are_ignored(scene: Scene, kind: str) -> None:
+    """Ann is her own home and holds the lease."""
+    module = scene.world.publish(versions_at(scene.ann.node.node_id, scene.eve.node_id)())
+    key = SWARM.object_key(module)
+    eve = scene.eve
+    began = trio.Event()
+
+    async def slowly(exchange: faults.Exchange) -> None:
+        began.set()
+        await faults.trickle(50, 0.05)(exchange)
+
+    def notices(token: bytes) -> list[object]:
+        terms = grant_terms(eve.key, key, eve.node_id, token)
+        forged = grant_terms(STRANGER, key, eve.node_id, token)
+        found: dict[str, list[object]] = {
+            "stop": [Stop(key, token, BeingFetched(eve.node_id, token, 1 << 20), eve.record)],
+            "release": [Release(key, token, FAILED), Release(key, token, 0, Holding(key, bytes(32), 3))],
+            "renew": [
+                Renew(key, forged, 1 << 20, False, eve.record),
+                Renew(key, terms, 0, False, b"\xc1"),
+            ],
+        }
+        return found[kind]
+
+    scene.world.upstream.fault(".zip", slowly)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(scene.check_served_from_upstream, module)
+        await began.wait()
+        renewed = next(message for message in eve.heard if isinstance(message, Renew))
+        tokens = [bytes(16)] if kind == "stop" else [renewed.terms.token, bytes(16)]  # a home may say stop
+        for notice in [notice for token in tokens for notice in notices(token)]:
+            await eve.tell(scene.ann, notice)
+        assert (await eve.ask(scene.ann, AskHead(scene.world.log.name, None))).message is not None
+    assert scene.world.asked(f"{module.version}.zip") == 1
+    assert eve.count(GetFile) == 0
+
+
+async def test_home_of_an_older_version_may_grant_at_once(scene: Scene) -> None:
+    """It asks the other homes first, and waits for them."""
+    key = SWARM.object_key(scene.next_version())
+    terms = grant_terms(scene.eve.key, key, scene.eve.node_id, TOKEN)
+    answer = await scene.eve.ask(scene.ann, Intend(key, terms, scene.eve.record))
+    assert answer.message == Intended(None, (), ())
+
+
+@pytest.mark.parametrize("way", ["too few", "of another kind", "holders that do not exist"])
+async def test_bad_lookup_answers_during_an_outage(scene: Scene, way: str) -> None:
+    module = scene.next_version()
+    holder = Holder(node_id(STRANGER), bytes(32), 3, 0)
+    answers: dict[str, object] = {
+        "too few": Found((), (b"\xc1",)),
+        "of another kind": SmallHead(READY),
+        "holders that do not exist": Found((Location((holder,), None),), (b"\xc1",)),
+    }
+    scene.eve.answers[Lookup] = replying(answers[way])
+    scene.world.upstream.fault("", faults.status(503))
+    answer = await scene.ann.file(module, "mod")
+    assert answer.status_code == 404, answer.text  # as without peers: go asks the next proxy
+    assert "internal error" not in answer.text
+    scene.world.upstream.behave()
+    assert (await scene.ann.file(module, "mod")).status_code == 200
+
+
+@pytest.mark.limits(mesh=MeshLimits(directory=DirectoryLimits(first_retry=0.02)))
+async def test_malformed_answers_to_adverts(scene: Scene) -> None:
+    answers = iter([replying(NotHeld()), replying(Advertised(bytes(8), 10**9)), replying(Advertised(bytes(8), None))])
+    heard = trio.Event()
+
+    async def badly(call: PeerRequest) -> None:
+        answer = next(answers, None)
+        if answer is None:
+            heard.set()
+            await call.reply(Advertised(call.message.session, call.message.sequence + 1))
+        else:
+            await answer(call)
+
+    scene.eve.answers[Advert] = badly
+    await scene.check_served_from_upstream(scene.next_version())
+    with trio.fail_after(20):
+        await heard.wait()  # Ann tells again
+
+
+@pytest.mark.parametrize("proven", [True, False])
+@pytest.mark.limits(search=SearchLimits(lease_proof=0.3))
+async def test_fetched_zip_is_advertised_only_when_proven(scene: Scene, *, proven: bool) -> None:
+    module = scene.world.publish(versions_at(scene.ann.node.node_id, scene.eve.node_id)())
+    if not proven:
+        scene.world.upstream.fault("/sumdb/", faults.status(503))
+    assert (await scene.ann.file(module, "zip")).status_code == 200
+    with trio.fail_after(20):
+        while not scene.eve.count(Release):  # noqa: ASYNC110 - a notice comes when it comes
+            await trio.sleep(0.02)
+    release = next(message for message in scene.eve.heard if isinstance(message, Release))
+    data = scene.world.zips[module]
+    key = SWARM.object_key(module)
+    assert release.holding == (Holding(key, digest(data), len(data)) if proven else None)
+
+
+async def test_lease_is_held_until_a_delayed_proof(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+    waits, over = trio.Event(), trio.Event()
+
+    async def calm(_proofs: Proofs) -> None:
+        waits.set()
+        await over.wait()
+
+    monkeypatch.setattr(BurstDetector, "is_on", lambda _burst, *, now: True)
+    monkeypatch.setattr(
+        BurstDetector, "wait", lambda _burst, *, now: 60.0
+    )  # so that no commit wakes the queue of proofs
+    monkeypatch.setattr(Proofs, "wait_calm", calm)
+    module = scene.world.publish(versions_at(scene.ann.node.node_id, scene.eve.node_id)())
+    assert (await scene.ann.file(module, "zip")).status_code == 200
+    with trio.fail_after(20):
+        await waits.wait()
+    assert scene.eve.count(Renew)
+    assert not scene.eve.count(Release)
+    assert not scene.world.asked(f"/lookup/{module.path}")
+    over.set()
+    with trio.fail_after(20):
+        while not scene.eve.count(Release):  # noqa: ASYNC110 - a notice comes when it comes
+            await trio.sleep(0.02)
+    release = next(message for message in scene.eve.heard if isinstance(message, Release))
+    assert release.holding is not None
+
+
+# Floods.
+
+
+async def test_adverts_per_node_are_limited(scene: Scene) -> None:
+    keys = [
+        SWARM.key_of(f"example.org/flood@v1.0.{number}") for number in range(DirectoryLimits().keys_of_peer + 2000)
+    ]
+    for number, start in enumerate(range(0, len(keys), 256)):
+        added = tuple([Holding(key, bytes(32), 1) for key in keys[start : start + 256]])
+        advert = Advert(b"\1" * 8, number, number == 0, scene.eve.record, added, ())
+        answer = (await scene.eve.ask(scene.ann, advert)).message
+        assert answer == Advertised(b"\1" * 8, number + 1)
+    assert len(scene.mesh.directory.server._home._providers.table) <= DirectoryLimits().keys_of_peer + 8
+    await scene.check_served_from_upstream(scene.next_version())
+
+
+async def test_advert_with_another_nodes_record_fails(scene: Scene) -> None:
+    other = scene.mesh.directory.advertiser.record
+    with pytest.raises(PeerRefused, match="belongs to a different node"):
+        await scene.eve.ask(scene.ann, Advert(b"\1" * 8, 0, True, other, (), ()))
+
+
+async def test_flood_of_record_requests_is_answered(scene: Scene) -> None:
+    replies: list[object] = []
+
+    async def ask(number: int) -> None:
+        question = AskRecord(scene.world.log.name, "example.org/none", f"v1.0.{number}", 0, 8)
+        replies.append((await scene.eve.ask(scene.ann, question)).message)
+
+    async with trio.open_nursery() as nursery:
+        for number in range(500):
+            nursery.start_soon(ask, number)
+    assert replies == [NotHeld()] * 500
+    await scene.check_served_from_upstream(scene.next_version())
+
+
+@pytest.mark.limits(mesh=MeshLimits(directory=DirectoryLimits(leases=20)))
+async def test_claims_for_many_modules_are_limited(scene: Scene) -> None:
+    ability = Ability(PROXY, DATABASE | UPLOADS, 0)
+    next_version = versions_at(scene.ann.node.node_id, scene.eve.node_id)
+    kinds: list[type] = []
+
+    async def claim(module: ModuleVersion) -> None:
+        answer = await scene.eve.ask(scene.ann, Claim(str(module), ability, scene.eve.record))
+        kinds.append(type(answer.message))
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(60):
+            nursery.start_soon(claim, next_version())
+    assert kinds.count(Grant) == 20
+    assert kinds.count(Alone) == 40
+    assert len(scene.mesh.directory.server._home._cases) == 20
+    assert not scene.mesh.directory.server._pending
+
+
+async def test_invalid_director_records_are_ignored(scene: Scene) -> None:
+    """Lists of directors consist of signed records; anything else is left out."""
+    named = (b"", b"\xc1", bytes(600), scene.mesh.directory.advertiser.record, scene.eve.record)
+    scene.eve.answers[WhoDirects] = replying(Directors(named))
+    await scene.ask_for_directors_again()
+    await scene.check_served_from_upstream(scene.next_version())
+
+
+async def test_dial_back_uses_only_the_requesters_address(scene: Scene) -> None:
+    listener = await trio.open_tcp_listeners(0, host="127.0.0.1")
+    port = listener[0].socket.getsockname()[1]
+    async with listener[0], trio.open_nursery() as nursery:
+        nursery.start_soon(accept_and_close, listener[0])
+        answer = await scene.eve.ask(scene.ann, DialBack(port))
+        nursery.cancel_scope.cancel()
+    assert answer.message == DialledBack(None)  # nobody there is Eve
+    mine = await scene.eve.ask(scene.ann, DialBack(scene.eve.links.port))
+    assert isinstance(mine.message, DialledBack)
+    assert str(mine.message.endpoint) == f"127.0.0.1:{scene.eve.links.port}"
+
+
+async def accept_and_close(listener: trio.SocketListener) -> None:
+    while True:
+        await (await listener.accept()).aclose()
+
+
+async def test_malformed_tree_head_costs_a_strike(scene: Scene) -> None:
+    assert scene.eve.count(AskHead) >= 1  # Ann compares what the database told whom
+    scene.eve.answers[AskHead] = replying(HeadBundle(b"go.sum database tree\n0\nnonsense\n", ()))
+    scene.eve.answers[AskTile] = replying(HeadBundle(b"", ()))
+    await scene.check_served_from_upstream(scene.next_version())
+    assert (await scene.ann.status())["alarms"] == []
+
+
+async def test_unexpected_message_does_not_break_the_link(scene: Scene) -> None:
+    with pytest.raises(PeerError):
+        await scene.eve.ask(scene.ann, Advertised(bytes(8), None))  # no request
+    await scene.check_served_from_upstream(scene.next_version())

@@ -1,0 +1,302 @@
+"""What requests of strangers cause at a home: only anonymous upstream requests, and nothing lasting."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import pytest
+import trio
+
+from p2pmods.errors import PeerError, Refused, Unavailable
+from p2pmods.fetch.peers import metadata_cache
+from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.ingest.limits import ForPeersLimits
+from p2pmods.maintenance.limits import UpkeepLimits
+from p2pmods.mesh.transfer.relay import RelayJob
+from p2pmods.protocol.transfer.messages import (
+    INFO,
+    MOD,
+    FileHead,
+    GetFile,
+    GetSmall,
+    SmallFiles,
+    SmallFilesBody,
+    unpack_small,
+)
+from p2pmods.protocol.wire.sumdb_messages import AskRecord, RecordBundle
+from p2pmods.sumdb_client.peer_heads import PeerHead
+from p2pmods.testing import upstream_faults as faults
+from p2pmods.upstream.proxy.client import ProxyClient
+from p2pmods.upstream.sink import BytesSink
+from tests.mesh.hostile_peer import digest, sending, versions_at
+from tests.mesh.test_shared_files import body, get, refused
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from pathlib import Path
+
+    from p2pmods.trust.evidence import Source
+    from tests.mesh.hostile_setup import Scene
+    from tests.world import World
+
+
+@pytest.fixture
+def own_version(scene: Scene) -> Callable[..., ModuleVersion]:
+    """Each call publishes a module version whose first home is Ann."""
+    versions = versions_at(scene.ann.node.node_id, scene.eve.node_id)
+    return lambda **settings: scene.world.publish(versions(), **settings)
+
+
+def question(module: ModuleVersion, kind: int = MOD) -> GetSmall:
+    return GetSmall(module.path, module.version, kind, held_only=False, tree=0, levels=8)
+
+
+async def small(scene: Scene, module: ModuleVersion, kind: int = MOD) -> SmallFiles:
+    """The small files that Eve gets."""
+    return unpack_small((await body(scene.eve, scene.ann, question(module, kind)))[1]).files
+
+
+def on_disk(scene: Scene) -> dict[Path, int]:
+    """All files of Ann that may grow, except the index's write-ahead log."""
+    files = [path for path in scene.ann.node.config.data.rglob("*") if path.is_file()]
+    return {path: path.stat().st_size for path in files if not path.name.endswith(("-wal", "-shm"))}
+
+
+def mod_of(module: ModuleVersion) -> bytes:
+    return f"module {module.path}\n".encode()
+
+
+# Credentials.
+
+
+@pytest.mark.parametrize("kind", [INFO, MOD], ids=["info", "mod"])
+async def test_credentials_are_never_used_for_peers(
+    scene: Scene, own_version: Callable[..., ModuleVersion], monkeypatch: pytest.MonkeyPatch, kind: int
+) -> None:
+    """Neither for the file nor for its proof, and not later either."""
+    monkeypatch.setattr(ProxyClient, "is_anonymous", lambda _client, _base: False)  # as with a password for it
+    module = own_version()
+    asked = len(scene.world.upstream.requests)
+    with pytest.raises(PeerError):
+        await body(scene.eve, scene.ann, question(module, kind))
+    await trio.sleep(0.7)  # longer than the queue of proofs takes
+    assert scene.world.upstream.requests[asked:] == []
+    assert (await scene.ann.file(module, "mod")).status_code == 200  # the user's own go is served
+
+
+async def test_relay_needs_a_proof_without_credentials(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(ProxyClient, "is_anonymous", lambda _client, _base: False)
+    module = scene.next_version()
+    with pytest.raises(Unavailable, match="cannot verify"):
+        await bring(scene, module)
+    assert scene.world.asked(module.version) == 0
+    assert (await scene.ann.status())["held"]["files"] == 0
+
+
+# The store.
+
+
+async def test_files_fetched_for_others_stay_off_the_disk(
+    scene: Scene, own_version: Callable[..., ModuleVersion]
+) -> None:
+    first = own_version()
+    assert (await scene.ann.file(first, "mod")).status_code == 200
+    await scene.ann.wait_proven()
+    before, held = on_disk(scene), (await scene.ann.status())["held"]
+    scene.world.log.grow(1000)  # so that other tiles are needed, and a newer head
+    unknown = own_version(recorded=False)
+    for kind in (INFO, MOD):
+        for module in [own_version() for _ in range(5)]:
+            await small(scene, module, kind)
+        await refused(scene.eve, scene.ann, question(unknown, kind))
+    status = await scene.ann.status()
+    assert (status["held"], status["failures"], status["alarms"]) == (held, [], [])
+    assert on_disk(scene) == before
+
+
+async def test_peers_and_own_go_share_one_upstream_request(
+    scene: Scene, own_version: Callable[..., ModuleVersion]
+) -> None:
+    """This machine's own go uses it too, and then it is stored with its record."""
+    module = own_version()
+    for _ in range(3):
+        assert (await small(scene, module)).mod == mod_of(module)
+    asking = AskRecord(scene.world.log.name, module.path, module.version, 0, 8)
+    record = (await scene.eve.ask(scene.ann, asking)).message
+    assert isinstance(record, RecordBundle)
+    asked = list(scene.world.upstream.requests)
+    assert sum(path.endswith(f"{module.version}.mod") for path in asked) == 1
+    assert sum("/lookup/" in path for path in asked) == 1
+    assert (await scene.ann.file(module, "mod")).content == mod_of(module)
+    await scene.ann.wait_proven()
+    assert scene.world.upstream.requests == asked
+    [kept] = [one for one in (await scene.ann.why(module))["files"] if one["name"] == "mod"]
+    assert kept["proven"]
+    assert list((scene.ann.node.config.data / "modules" / "sumdb").rglob(f"*@{module.version}"))
+
+
+async def test_stored_files_are_not_fetched_again_for_peers(
+    scene: Scene, own_version: Callable[..., ModuleVersion]
+) -> None:
+    """Even if the database was unreachable when it was fetched."""
+    module = own_version()
+    scene.world.upstream.fault("/sumdb/", faults.status(500))
+    assert (await scene.ann.file(module, "mod")).status_code == 200
+    await scene.ann.status()
+    scene.world.upstream.behave()
+    assert (await small(scene, module)).mod == mod_of(module)
+    assert scene.world.asked(f"{module.version}.mod") == 1
+
+
+@pytest.mark.limits(for_peers=ForPeersLimits(memory=4 * metadata_cache.OVERHEAD))
+async def test_memory_for_others_is_limited(scene: Scene, own_version: Callable[..., ModuleVersion]) -> None:
+    modules = [own_version() for _ in range(8)]
+    for module in modules:
+        assert (await small(scene, module)).mod == mod_of(module)
+    asked = len(scene.world.upstream.requests)
+    assert (await small(scene, modules[-1])).mod is not None
+    assert len(scene.world.upstream.requests) == asked
+    assert (await small(scene, modules[0])).mod is not None  # fetched anew
+    assert len(scene.world.upstream.requests) == asked + 1
+
+
+@pytest.mark.limits(for_peers=ForPeersLimits(under_way=1))
+async def test_simultaneous_requests_by_strangers_are_limited(
+    scene: Scene, own_version: Callable[..., ModuleVersion]
+) -> None:
+    first, second = own_version(), own_version()
+    scene.world.upstream.fault(first.version, faults.hang())
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(refused, scene.eve, scene.ann, question(first))
+        while not scene.world.asked(first.version):  # noqa: ASYNC110 - the upstream of a test brings no event
+            await trio.sleep(0.01)
+        with trio.fail_after(5):
+            await refused(scene.eve, scene.ann, question(second))
+        assert scene.world.asked(second.version) == 0
+        nursery.cancel_scope.cancel()
+
+
+async def test_too_large_go_mod_is_cut_off(scene: Scene, own_version: Callable[..., ModuleVersion]) -> None:
+    module = own_version()
+    scene.world.upstream.fault(".mod", faults.endless(b"module x\n"))
+    with trio.fail_after(5):
+        await refused(scene.eve, scene.ann, question(module))
+    [host] = scene.ann.node.upstream.statistics().hosts
+    assert host.received < 1 << 20
+
+
+async def test_lying_provider_does_not_hide_a_file(
+    scene: Scene, own_version: Callable[..., ModuleVersion], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A provider that lied to Ann, who is the file's home."""
+    module = own_version()
+    bad = SmallFilesBody(SmallFiles(None, b"module evil.example/other\n"), None)
+
+    async def from_holder(_key: FileKey) -> tuple[str, SmallFilesBody]:
+        await trio.lowlevel.checkpoint()
+        return scene.eve.node_id, bad
+
+    monkeypatch.setattr(scene.mesh.peers, "small_of_own_key", from_holder)
+    assert (await small(scene, module)).mod == mod_of(module)
+    assert scene.mesh.blame.is_struck(scene.eve.node_id)
+
+
+async def test_lying_upstream_raises_an_alarm(scene: Scene, own_version: Callable[..., ModuleVersion]) -> None:
+    module = own_version()
+    scene.world.upstream.files[f"/{FileKey(module, FileKind.MOD).url_path}"] = b"module evil.example/other\n"
+    for _ in range(2):
+        await refused(scene.eve, scene.ann, question(module))
+    assert (await scene.ann.status())["alarms"] == []  # nobody else can raise one
+    assert (await scene.ann.file(module, "mod")).status_code == 403
+    assert len((await scene.ann.status())["alarms"]) == 1
+
+
+async def test_missing_files_are_cached_for_a_minute(scene: Scene) -> None:
+    module = ModuleVersion("example.org/none", "v1.0.0")
+    for _ in range(3):
+        await refused(scene.eve, scene.ann, question(module))
+    assert scene.world.asked("/none/@v/") == 1
+    assert (await scene.ann.status())["failures"] == []
+
+
+async def test_only_version_and_time_of_an_info_are_sent(
+    scene: Scene, own_version: Callable[..., ModuleVersion]
+) -> None:
+    module = own_version()
+    path = f"/{FileKey(module, FileKind.INFO).url_path}"
+    full = scene.world.upstream.files[path]
+    scene.world.upstream.files[path] = full.removesuffix(b"}") + b',"Origin":{"URL":"https://corp.example"}}'
+    assert (await small(scene, module, INFO)).info == full
+    await refused(scene.eve, scene.ann, GetFile(module.path, module.version, INFO, 0))
+    await small(scene, module)
+    assert (await body(scene.eve, scene.ann, get(module, MOD)))[1] == mod_of(module)  # proven, so it may be had
+
+
+# Zips that are got for others.
+
+
+async def bring(scene: Scene, module: ModuleVersion) -> None:
+    """Make Ann relay a zip of Eve's."""
+    data = scene.world.zips[module]
+    scene.eve.answers[GetFile] = sending(FileHead(len(data), digest(data)), data, length=len(data))
+    brought: Any = scene.mesh.relay.bring
+    await brought(FileKey(module, FileKind.ZIP), scene.eve.holder(data, digest(data)), RelayJob(bytes(16)))
+
+
+async def kept_zips(scene: Scene) -> set[bytes]:
+    """The zips in Ann's store, after pending commits."""
+    await scene.ann.status()
+    return {path.read_bytes() for path in (scene.ann.node.config.data / "modules").rglob("*.zip")}
+
+
+@pytest.mark.limits(upkeep=UpkeepLimits(for_peers=1))
+async def test_relayed_zips_have_their_own_quota(scene: Scene) -> None:
+    wanted, *others = [scene.next_version() for _ in range(4)]
+    await bring(scene, wanted)
+    assert await kept_zips(scene) == {scene.world.zips[wanted]}
+    assert (await scene.ann.file(wanted, "zip")).headers["P2pmods-Source"] == "store"
+    await scene.ann.wait_proven()
+    for module in others:
+        await bring(scene, module)
+        assert await kept_zips(scene) == {scene.world.zips[wanted], scene.world.zips[module]}
+    records = (scene.ann.node.config.data / "modules" / "sumdb").rglob("*@*")
+    assert [path.name for path in records] == [f"widget@{wanted.version}"]
+
+
+@pytest.mark.limits(for_peers=ForPeersLimits(relayed=(0.001, 1)))
+async def test_relayed_zips_are_limited(scene: Scene) -> None:
+    await bring(scene, scene.next_version())
+    with pytest.raises(PeerError, match="limit for relayed downloads"):
+        await bring(scene, scene.next_version())
+
+
+# The public swarm, which no test joins: these nodes are of it by their settings, and have no mesh.
+
+
+async def test_local_upstreams_are_not_used_for_strangers(world: World) -> None:
+    """The upstream in this test is on loopback."""
+    module = world.publish()
+    key = FileKey(module, FileKind.MOD)
+
+    async def accept(_source: Source) -> None:
+        raise AssertionError("it was asked")
+
+    async with world.node() as node:
+        with pytest.raises(Refused, match="internal hosts"):
+            await node.node.upstream.fetch_file(key, BytesSink(), accept, anonymous=True)
+        assert await node.node.checksums.note_peer_head(world.log.head(), "eve") == PeerHead.LATER
+        assert world.upstream.requests == []
+        assert (await node.get(key)).status_code == 200
+
+
+async def test_local_upstreams_are_used_for_a_private_swarm(world: World) -> None:
+    module = world.publish()
+    async with world.node(**{**world.meshed(), "mesh": False}) as node:
+        sink = BytesSink()
+
+        async def accept(_source: Source) -> bytes:
+            return sink.getvalue()
+
+        key = FileKey(module, FileKind.MOD)
+        assert await node.node.upstream.fetch_file(key, sink, accept, anonymous=True) == mod_of(module)
+        assert await node.node.checksums.note_peer_head(world.log.head(), "eve") == PeerHead.KNOWN

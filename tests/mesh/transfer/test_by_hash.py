@@ -1,0 +1,378 @@
+"""In a swarm of the user's own, colleagues give the file whose hash a go.sum names, though nothing proves it."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import pytest
+import trio
+
+from p2pmods.errors import PeerError, PeerRefused
+from p2pmods.gomod.h1 import h1_digest, hash_go_mod
+from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.mesh.limits import MeshLimits
+from p2pmods.mesh.messages import FindFor
+from p2pmods.protocol.directory.slow_peer import PatienceLimits
+from p2pmods.protocol.transfer.limits import ReceivingLimits
+from p2pmods.protocol.transfer.messages import (
+    MAX_NAMED,
+    MAX_PATH,
+    MAX_VERSION,
+    MOD,
+    NOT_HELD,
+    ZIP,
+    FileHead,
+    GetByHash,
+    Have,
+    WhichByHash,
+)
+from p2pmods.protocol.wire.codec import encode, evolve
+from p2pmods.testing import upstream_faults as faults
+from p2pmods.upstream.sink import BytesSink
+from tests.mesh.hostile_peer import silent
+from tests.mesh.test_two_nodes import files_asked
+from tests.world import WIDGET, Client, Room, World, wait_met, zip_h1
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    import httpx
+
+    from p2pmods.mesh.links.request import PeerRequest
+    from tests.mesh.hostile_setup import Scene
+
+
+def go_sum(world: World, module: ModuleVersion = WIDGET) -> str:
+    mod = hash_go_mod(f"module {module.path}\n".encode())
+    return (
+        f"{module.path} {module.version} {zip_h1(module, world.zips[module])}\n"
+        f"{module.path} {module.version}/go.mod {mod}\n"
+    )
+
+
+def fill_module_cache(world: World, directory: Path, module: ModuleVersion = WIDGET) -> Path:
+    """A GOMODCACHE as plain go leaves it, without a record of the checksum database."""
+    for kind, data in (
+        (FileKind.INFO, f'{{"Version":"{module.version}"}}'.encode()),
+        (FileKind.MOD, f"module {module.path}\n".encode()),
+        (FileKind.ZIP, world.zips[module]),
+    ):
+        path = directory / "cache" / "download" / FileKey(module, kind).url_path
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(data)
+    path.with_suffix(".ziphash").write_text(zip_h1(module, world.zips[module]))
+    return directory
+
+
+async def command(node: Client, sums: str | None) -> Any:
+    """Opens a session as `p2pmods run` does; returns a function that gets a file in it."""
+    session = await node.control("POST", "sessions", {"go_sum": sums, "origin": "go.sum", "strict": True})
+
+    async def get(module: ModuleVersion, kind: str) -> httpx.Response:
+        return await node.http.get(f"{session['url']}/{FileKey(module, FileKind(kind)).url_path}")
+
+    return get
+
+
+async def start_pair(world: World, room: Room) -> tuple[Client, Client]:
+    """Ann, whose module cache has WIDGET, and Bob, with an empty machine. Nothing outside can be reached."""
+    world.publish()
+    cache = fill_module_cache(world, world.directory / "ann-cache")
+    ann = await room.start("ann", module_cache=str(cache), offline=True)
+    bob = await room.start("bob", ann, offline=True)
+    await wait_met(ann, bob)
+    return ann, bob
+
+
+async def test_a_module_cache_builds_what_a_go_sum_names(world: World, room: Room) -> None:
+    _ann, bob = await start_pair(world, room)
+    get = await command(bob, go_sum(world))
+    for kind, source in (("mod", "peer"), ("zip", "peer"), ("info", "store")):
+        answer = await get(WIDGET, kind)
+        assert (answer.status_code, answer.headers.get("P2pmods-Source")) == (200, source), answer.text
+    assert (await get(WIDGET, "zip")).content == world.zips[WIDGET]
+
+
+async def test_a_failing_upstream_is_asked_first(world: World, room: Room) -> None:
+    world.publish()
+    cache = fill_module_cache(world, world.directory / "ann-cache")
+    ann = await room.start("ann", module_cache=str(cache), offline=True)
+    bob = await room.start("bob", ann)
+    await wait_met(ann, bob)
+    world.upstream.fault("", faults.status(404))
+    answer = await (await command(bob, go_sum(world)))(WIDGET, "zip")
+    assert (answer.content, answer.headers["P2pmods-Source"]) == (world.zips[WIDGET], "peer")
+    assert files_asked(world)
+
+
+async def test_such_a_file_answers_only_commands_whose_go_sum_names_it(world: World, room: Room) -> None:
+    ann, bob = await start_pair(world, room)
+    assert (await (await command(bob, go_sum(world)))(WIDGET, "zip")).status_code == 200
+    await room.stop(ann)
+    assert (await bob.file(WIDGET, "zip")).status_code != 200
+    assert (await (await command(bob, None))(WIDGET, "zip")).status_code == 503
+    again = await (await command(bob, go_sum(world)))(WIDGET, "zip")
+    assert (again.content, again.headers["P2pmods-Source"]) == (world.zips[WIDGET], "store")
+    assert not list((bob.node.config.data / "modules").rglob("*.zip"))
+
+
+RUN_ADVICE = "`p2pmods run -- go build ./...`"
+
+
+async def test_a_build_without_go_sum_is_told_the_command_that_brings_it(world: World, room: Room) -> None:
+    ann, bob = await start_pair(world, room)
+    assert RUN_ADVICE in (await bob.file(WIDGET, "zip")).text.splitlines()[-1]
+    assert [RUN_ADVICE in failure["advice"] for failure in (await bob.status())["failures"]] == [True]
+    assert RUN_ADVICE not in (await (await command(bob, None))(WIDGET, "zip")).text, "it is that command"
+    assert bob.node.mesh is not None
+    bob.node.mesh.policy.is_public = True
+    assert RUN_ADVICE not in (await bob.file(WIDGET, "zip")).text
+    bob.node.mesh.policy.is_public = False
+    await room.stop(ann)
+    with trio.fail_after(20):
+        while await bob.alive():  # noqa: ASYNC110 - HTTP brings no event
+            await trio.sleep(0.02)
+    assert RUN_ADVICE not in (await bob.file(WIDGET, "zip")).text, "nobody is there"
+
+
+async def test_why_tells_who_gave_it(world: World, room: Room) -> None:
+    ann, bob = await start_pair(world, room)
+    assert (await (await command(bob, go_sum(world)))(WIDGET, "zip")).status_code == 200
+    report = await bob.control("GET", f"why?module={WIDGET.path}&version={WIDGET.version}")
+    [kept] = report["pinned"]
+    assert (report["files"], kept["name"], kept["h1"]) == ([], "zip", zip_h1(WIDGET, world.zips[WIDGET]))
+    assert (kept["source"]["kind"], kept["source"]["id"]) == ("peer", ann.node_id)
+
+
+async def test_another_hash_in_the_go_sum_gets_nothing(world: World, room: Room) -> None:
+    _ann, bob = await start_pair(world, room)
+    wrong = go_sum(world).replace(zip_h1(WIDGET, world.zips[WIDGET]), hash_go_mod(b"other"))
+    answer = await (await command(bob, wrong))(WIDGET, "zip")
+    assert answer.status_code == 503
+
+
+async def test_a_toolchain_needs_its_proof_all_the_same(world: World, room: Room) -> None:
+    toolchain = world.publish(ModuleVersion("golang.org/toolchain", "v0.0.1-go1.25.0.linux-amd64"))
+    fill_module_cache(world, world.directory / "ann-cache", toolchain)
+    _ann, bob = await start_pair(world, room)
+    get = await command(bob, go_sum(world) + go_sum(world, toolchain))
+    assert (await get(WIDGET, "mod")).status_code == 200
+    assert (await get(toolchain, "mod")).status_code == 503
+
+
+async def test_a_stranger_is_asked_only_for_what_a_proof_states(world: World, room: Room) -> None:
+    """A cloned project can have any go.sum, and who runs the network can keep the checksum database away."""
+    ann, bob = await start_pair(world, room)
+    assert ann.node.mesh is not None
+    assert bob.node.mesh is not None
+    bob.node.mesh.policy.is_public = True  # Ann is a stranger, and gives what nothing proves
+    get = await command(bob, go_sum(world))
+    assert [(await get(WIDGET, kind)).status_code for kind in ("mod", "zip")] == [503, 503]
+    assert not list((bob.node.config.data / "pinned").iterdir())
+    assert ann.node.mesh.sender.statistics().bytes == 0
+
+
+@pytest.mark.parametrize("holder", ["ann", "bob"])
+async def test_without_a_network_strangers_give_what_a_held_record_proves(
+    world: World, room: Room, holder: str
+) -> None:
+    """Whoever holds the record, the one who asks or the one who gives."""
+    world.publish()
+    cache = fill_module_cache(world, world.directory / "ann-cache")
+    ann = await room.start("ann", module_cache=str(cache))
+    bob = await room.start("bob")
+    if holder == "ann":
+        await ann.wait_proven()
+    else:
+        assert (await bob.file(WIDGET, "mod")).status_code == 200
+        await bob.wait_proven()
+    await room.stop(bob)
+    await room.stop(ann)
+    ann = await room.start("ann", module_cache=str(cache), offline=True)
+    bob = await room.start("bob", ann, offline=True)
+    await wait_met(ann, bob)
+    for node in (ann, bob):
+        assert node.node.mesh is not None
+        node.node.mesh.policy.is_public = True
+    answer = await (await command(bob, go_sum(world)))(WIDGET, "zip")
+    assert answer.content == world.zips[WIDGET]
+
+
+async def test_what_came_in_an_outage_serves_everybody_once_it_is_proven(world: World, room: Room) -> None:
+    """Then it is offered, too."""
+    _ann, bob = await start_pair(world, room)
+    get = await command(bob, go_sum(world))
+    assert [(await get(WIDGET, kind)).status_code for kind in ("mod", "zip")] == [200, 200]
+    await room.stop(bob)
+    bob = await room.start("bob")  # the database is reached again
+    with trio.fail_after(20):
+        while len((await bob.control("GET", "offered"))["files"]) < 2:  # noqa: ASYNC110 - HTTP brings no event
+            await trio.sleep(0.02)
+    assert (await bob.file(WIDGET, "zip")).headers["P2pmods-Source"] == "store"
+    assert not list((bob.node.config.data / "pinned").iterdir())
+    assert (await bob.why(WIDGET))["pinned"] == []
+
+
+async def test_what_came_in_an_outage_serves_nobody_once_it_is_disproven(world: World, room: Room) -> None:
+    world.publish()
+    right = world.zips[WIDGET]
+    world.publish(text=b"package widget // forged\n", recorded=False)
+    forged = go_sum(world)
+    cache = fill_module_cache(world, world.directory / "ann-cache")
+    ann = await room.start("ann", module_cache=str(cache), offline=True)
+    bob = await room.start("bob", ann, offline=True)
+    await wait_met(ann, bob)
+    assert (await (await command(bob, forged))(WIDGET, "zip")).status_code == 200
+    world.upstream.files[f"/{FileKey(WIDGET, FileKind.ZIP).url_path}"] = right
+    await room.stop(bob)
+    bob = await room.start("bob")
+    assert (await (await command(bob, forged))(WIDGET, "zip")).status_code == 403
+    with trio.fail_after(20):
+        while list((bob.node.config.data / "pinned").iterdir()):  # noqa: ASYNC110 - a disk brings no event
+            await trio.sleep(0.02)
+    assert (await bob.file(WIDGET, "zip")).content == right
+
+
+async def test_a_stranger_gets_by_a_hash_only_what_is_offered(world: World, room: Room) -> None:
+    """Even a file whose proof is fetched for that."""
+    ann, bob = await start_pair(world, room)
+    assert (await (await command(bob, go_sum(world)))(WIDGET, "zip")).status_code == 200
+    await room.stop(bob)
+    bob = await room.start("bob", ann)
+    await wait_met(ann, bob)
+    assert bob.node.mesh is not None
+    bob.node.mesh.policy.is_public = True  # and Ann counts as a stranger
+    digest = h1_digest(zip_h1(WIDGET, world.zips[WIDGET]))
+    assert digest is not None
+    question = GetByHash(WIDGET.path, WIDGET.version, ZIP, digest)
+    assert ann.node.mesh is not None
+    answer = await ann.node.mesh.links.request(bob.node_id, question, deadline=trio.current_time() + 20)
+    assert b"".join([piece async for piece in answer]) == world.zips[WIDGET]
+    with trio.fail_after(5):
+        while not (files := (await bob.control("GET", "offered"))["files"]):  # noqa: ASYNC110 - as above
+            await trio.sleep(0.02)
+    assert [file["kind"] for file in files] == ["zip"]
+
+
+async def test_a_damaged_copy_is_fetched_again(world: World, room: Room) -> None:
+    _ann, bob = await start_pair(world, room)
+    get = await command(bob, go_sum(world))
+    await get(WIDGET, "zip")
+    (kept,) = (bob.node.config.data / "pinned").glob("*.zip")
+    kept.write_bytes(kept.read_bytes()[:-1] + b"x")
+    answer = await get(WIDGET, "zip")
+    assert (answer.content, answer.headers["P2pmods-Source"]) == (world.zips[WIDGET], "peer")
+
+
+async def check(node: Client, sums: str) -> dict[str, list[Any]]:
+    """As `p2pmods check` asks, for the zip and the `.mod` of WIDGET."""
+    session = await node.control("POST", "sessions", {"go_sum": sums, "origin": "go.sum", "strict": True})
+    keys = [[WIDGET.path, WIDGET.version, kind] for kind in ("mod", "zip")]
+    body = {"keys": keys, "toolchain": None, "session": session["token"]}
+    answer: dict[str, list[Any]] = await node.control("POST", "check", body)
+    return answer
+
+
+async def test_check_names_who_has_what_go_sum_lists(world: World, room: Room) -> None:
+    ann, bob = await start_pair(world, room)
+    right = go_sum(world)
+    files = [[WIDGET.path, WIDGET.version, kind, [ann.node_id]] for kind in ("mod", "zip")]
+    assert (await check(bob, right))["peer"] == files
+    wrong = right.replace(zip_h1(WIDGET, world.zips[WIDGET]), hash_go_mod(b"other"))
+    assert (await check(bob, wrong))["peer"] == files[:1]
+    assert (await check(ann, right))["here"], "a file of one's own is asked of nobody"
+    assert ann.node.mesh is not None
+    ann.node.mesh.policy.is_public = True
+    assert (await check(bob, right))["peer"] == []
+
+
+def by_hash(scene: Scene, module: ModuleVersion, kind: int = ZIP) -> GetByHash:
+    h1 = zip_h1(module, scene.world.zips[module]) if kind == ZIP else hash_go_mod(f"module {module.path}\n".encode())
+    digest = h1_digest(h1)
+    assert digest is not None
+    return GetByHash(module.path, module.version, kind, digest)
+
+
+async def hold_unproven(scene: Scene, module: ModuleVersion) -> ModuleVersion:
+    scene.world.publish(module, recorded=False)
+    for kind in FileKind:
+        assert (await scene.ann.get(FileKey(module, kind))).status_code == 200
+    return module
+
+
+@pytest.mark.parametrize("kind", [MOD, ZIP])
+async def test_a_member_gets_exactly_the_file_with_the_hash(scene: Scene, kind: int) -> None:
+    module = await hold_unproven(scene, WIDGET)
+    answer = await scene.eve.ask(scene.ann, by_hash(scene, module, kind))
+    body = b"".join([piece async for piece in answer])
+    assert body == (scene.world.zips[module] if kind == ZIP else f"module {module.path}\n".encode())
+    other = GetByHash(module.path, module.version, kind, bytes(32))
+    with pytest.raises(PeerRefused) as refusal:
+        await scene.eve.ask(scene.ann, other)
+    assert refusal.value.code == NOT_HELD
+
+
+async def test_in_the_public_swarm_nothing_unproven_is_given(scene: Scene) -> None:
+    module = await hold_unproven(scene, WIDGET)
+    assert scene.ann.node.mesh is not None
+    scene.ann.node.mesh.policy.is_public = True
+    with trio.fail_after(20), pytest.raises(PeerRefused):
+        await scene.eve.ask(scene.ann, by_hash(scene, module))
+
+
+@pytest.mark.limits(mesh=MeshLimits(patience=PatienceLimits(still=0.3)))
+async def test_a_neighbour_that_trickles_is_given_up(scene: Scene) -> None:
+    async def drip(call: PeerRequest) -> None:
+        await call.reply_stream(FileHead(None, None))
+        while True:
+            await call.send(b"P")
+            await trio.sleep(0.01)
+
+    scene.world.publish(recorded=False)
+    scene.eve.links.on(GetByHash, drip)
+    wanted = by_hash(scene, WIDGET)
+    with trio.fail_after(20), pytest.raises(PeerError, match="too slow"):
+        await scene.mesh.by_hash.fetch(wanted.key, wanted.h1, BytesSink())
+
+
+@pytest.mark.limits(mesh=MeshLimits(receiving=ReceivingLimits(finding=0.1)))
+async def test_a_silent_neighbour_is_waited_for_once(scene: Scene) -> None:
+    scene.world.publish(recorded=False)
+    for question in (GetByHash, FindFor):
+        scene.eve.links.on(question, scene.eve._recorded(question, silent))
+    wanted = by_hash(scene, WIDGET)
+    with trio.fail_after(20):
+        for _ in range(2):
+            with pytest.raises(PeerError):
+                await scene.mesh.by_hash.fetch(wanted.key, wanted.h1, BytesSink())
+    assert scene.eve.count(GetByHash) == 1
+
+
+async def test_who_is_asked_for_strange_names_has_none(scene: Scene) -> None:
+    module = await hold_unproven(scene, WIDGET)
+    await scene.ann.status()  # once all is written
+    known = by_hash(scene, module)
+    files = [evolve(known, path="../../etc"), known, evolve(known, version="master"), evolve(known, h1=bytes(32))]
+    assert (await scene.eve.ask(scene.ann, WhichByHash(tuple(files)))).message == Have(b"\2")
+    assert (await scene.eve.ask(scene.ann, WhichByHash(()))).message == Have(b"")
+
+
+@pytest.mark.parametrize("answer", [Have(b"\xff" * 9), FileHead(None, None)], ids=["more than asked", "another"])
+async def test_a_senseless_answer_names_no_holder(scene: Scene, answer: object) -> None:
+    scene.world.publish(recorded=False)
+    wanted = by_hash(scene, WIDGET)
+    answers = iter([answer, Have(b"\1")])
+
+    async def say(call: PeerRequest) -> None:
+        await call.reply(next(answers))
+
+    scene.eve.links.on(WhichByHash, say)
+    assert await scene.mesh.by_hash.locate([wanted]) == {}
+    assert await scene.mesh.by_hash.locate([wanted]) == {wanted.key: [scene.eve.node_id]}
+
+
+def test_the_longest_question_fits_and_a_longer_one_is_refused() -> None:
+    longest = GetByHash("a" * MAX_PATH, "v" * MAX_VERSION, ZIP, bytes(32))
+    encode(WhichByHash((longest,) * MAX_NAMED))
+    with pytest.raises(ValueError, match="files"):
+        WhichByHash((longest,) * (MAX_NAMED + 1))

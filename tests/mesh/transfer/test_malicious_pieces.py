@@ -1,0 +1,479 @@
+"""Hostile peers lie about large zips: a lie costs a piece or a provider, and go still gets the right zip."""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+from typing import TYPE_CHECKING
+
+import pytest
+import trio
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
+from p2pmods.errors import PeerRefused
+from p2pmods.gomod.module import FileKey, FileKind
+from p2pmods.mesh.limits import MeshLimits
+from p2pmods.mesh.transfer.incoming_files import IncomingFile
+from p2pmods.protocol.directory.messages import BeingFetched, Claim, Providers, Wait
+from p2pmods.protocol.transfer.bitfield import first_bits, pack, pieces_of, unpack
+from p2pmods.protocol.transfer.distribution import HAND
+from p2pmods.protocol.transfer.limits import GivingLimits
+from p2pmods.protocol.transfer.messages import (
+    BUSY,
+    MAX_PIECES,
+    NOT_HELD,
+    PIECE,
+    STOPPED,
+    Follow,
+    Followed,
+    GetFile,
+    GetPieces,
+    Have,
+    ListGrew,
+    NewsReader,
+    ObjectName,
+    Others,
+    Pieces,
+    count_of,
+    pack_news,
+)
+from p2pmods.protocol.wire.codec import evolve
+from tests.mesh.fakes import InMemory, open_gate
+from tests.mesh.hostile_peer import TOKEN, digest, open_eve, refusing, replying, sending, silent, versions_at
+from tests.mesh.hostile_setup import HASTY
+from tests.mesh.transfer.fake_piece_server import FakePieceServer
+from tests.world import noise
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+    from p2pmods.gomod.module import ModuleVersion
+    from p2pmods.mesh.links.request import Handler, PeerRequest
+    from p2pmods.mesh.links.response import PeerResponse
+    from tests.mesh.hostile_peer import Eve
+    from tests.mesh.hostile_setup import Scene
+
+COUNT = 20  # pieces of the zips here
+
+
+def publish_large(scene: Scene, module: ModuleVersion | None = None) -> ModuleVersion:
+    return scene.world.publish(module or scene.versions(), text=noise(2 * COUNT * PIECE))
+
+
+def struck(scene: Scene, eve: Eve) -> bool:
+    return scene.mesh.blame.is_struck(eve.node_id)
+
+
+async def check_from_peer(scene: Scene, module: ModuleVersion) -> None:
+    with trio.fail_after(15):
+        answer = await scene.ann.file(module, "zip")
+    assert answer.status_code == 200, answer.text
+    assert answer.headers["P2pmods-Source"] == "peer"
+    assert answer.content == scene.world.zips[module]
+    await scene.ann.wait_proven()
+    await scene.check_kept()
+
+
+def holding(scene: Scene, module: ModuleVersion) -> bytes:
+    """Make Eve a provider of the zip. Returns its bytes."""
+    good = scene.world.zips[module]
+    scene.eve.says_that_she_holds(good, digest(good))
+    return good
+
+
+async def test_honest_provider_works(scene: Scene) -> None:
+    module = publish_large(scene)
+    giver = FakePieceServer(holding(scene, module))
+    giver.give(scene.eve)
+    await check_from_peer(scene, module)
+    assert sorted(giver.asked) == list(range(len(giver.data) // PIECE + 1))
+    assert scene.eve.count(GetFile) == 0
+
+
+async def test_list_of_wrong_bytes_costs_its_signer_a_strike(scene: Scene) -> None:
+    module = publish_large(scene)
+    good = holding(scene, module)
+    FakePieceServer(good[:100] + b"!" + good[101:]).give(scene.eve)
+    await scene.check_served_from_upstream(module)
+    assert struck(scene, scene.eve)
+    asked = scene.eve.count(Follow)
+    other = publish_large(scene)
+    holding(scene, other)
+    await scene.check_served_from_upstream(other)
+    assert scene.eve.count(Follow) == asked
+
+
+async def test_list_by_unknown_signer_costs_its_sender_a_strike(scene: Scene) -> None:
+    """A new key for each list costs Eve nothing."""
+    module = publish_large(scene)
+    good = holding(scene, module)
+    giver = FakePieceServer(good[:100] + b"!" + good[101:])
+    scene.eve.answers[Follow] = giver.following(Ed25519PrivateKey.generate())
+    scene.eve.answers[GetPieces] = giver.get
+    await scene.check_served_from_upstream(module)
+    assert struck(scene, scene.eve)
+
+
+async def test_pieces_not_matching_the_list_cost_a_strike(scene: Scene) -> None:
+    module = publish_large(scene)
+    good = holding(scene, module)
+    FakePieceServer(bytes(len(good)), listed=good).give(scene.eve)
+    await scene.check_served_from_upstream(module)
+    assert struck(scene, scene.eve)
+
+
+async def test_one_bad_piece_is_refetched_alone(scene: Scene, tmp_path: Path) -> None:
+    """Eve and Dan are providers, and one of Eve's pieces is wrong: her other pieces are kept."""
+    async with open_eve(tmp_path / "dan", scene.ann, 2) as dan:
+        module = publish_large(
+            scene, versions_at(dan.node_id, scene.ann.node.node_id, iter(lambda: scene.versions().version, ""))()
+        )
+        good = scene.world.zips[module]
+        wrong, right = FakePieceServer(good, bodies={3: bytes(PIECE)}), FakePieceServer(good)
+        wrong.give(scene.eve)
+        right.give(dan)
+        let_others_begin(right, dan, scene.eve)
+        holders = (scene.eve.holder(good, digest(good)), dan.holder(good, digest(good)))
+        both = replying(Providers(holders, (scene.eve.record, dan.record)))
+        for eve in (scene.eve, dan):
+            eve.answers[Claim] = both
+        await check_from_peer(scene, module)
+        assert struck(scene, scene.eve)
+        assert not struck(scene, dan)
+        came_twice = [piece for piece in wrong.asked if piece in right.asked]
+        assert 3 in came_twice
+        assert len(set(right.asked)) < COUNT  # what Eve gave before was kept
+
+
+def let_others_begin(giver: FakePieceServer, dan: Eve, eve: Eve) -> None:
+    """Let Dan offer nothing until Eve was asked for the bad piece."""
+    follow = giver.following(dan.key)
+
+    get = eve.answers[GetPieces]
+    asked = trio.Event()
+
+    async def note(call: PeerRequest) -> None:
+        if call.message.first <= 3 < call.message.first + call.message.count:
+            asked.set()
+        await get(call)
+
+    async def later(call: PeerRequest) -> None:
+        await asked.wait()
+        await follow(call)
+
+    eve.answers[GetPieces] = note
+    dan.answers[Follow] = later
+
+
+def follow_ways(eve: Eve, giver: FakePieceServer) -> dict[str, Handler]:
+    """Ways in which a Follow fails at once."""
+
+    def news(*all_of_them: object, end: bool = True) -> Handler:
+        async def handler(call: PeerRequest) -> None:
+            await call.reply_stream(Followed())
+            for one in all_of_them:
+                await call.send(one if isinstance(one, bytes) else pack_news(one))
+            if end:
+                await call.end()
+            else:
+                await trio.sleep_forever()
+
+        return handler
+
+    part = ListGrew(0, bytes(64), None, b"\2" * 32, b"\2" * 64)
+    return {
+        "refused": refusing(STOPPED),
+        "another head": replying(Pieces()),
+        "no news": news(),
+        "an end in the middle": news(b"\0\x40abc"),
+        "not a message": news(b"\0\3abc"),
+        "another message": news(Pieces()),
+        "a list that nobody signed": news(part),
+        "a list with a gap": news(ListGrew(5, bytes(64), None, bytes(32), bytes(64))),
+        "more pieces than there can be": news(Have(b"\xff" * (MAX_PIECES // 8)), Have(b"\0" * 1000)),
+        "records that are none": news(Others((b"x",))),
+    }
+
+
+NONSENSE = {
+    "another head",
+    "not a message",
+    "another message",
+    "a list that nobody signed",
+    "a list with a gap",
+    "records that are none",
+}
+
+
+@HASTY
+@pytest.mark.parametrize("role", ["holder", "fetcher"])
+@pytest.mark.parametrize("way", list(follow_ways(None, None)))  # type: ignore[arg-type]
+async def test_provider_that_cannot_be_followed(scene: Scene, way: str, role: str) -> None:
+    module = publish_large(scene)
+    giver = FakePieceServer(scene.world.zips[module])
+    if role == "holder":
+        holding(scene, module)
+    else:
+        fetching_large(scene)
+    scene.eve.answers[Follow] = follow_ways(scene.eve, giver)[way]
+    await scene.check_served_from_upstream(module)
+    assert scene.eve.count(Follow) >= 1
+    if way in NONSENSE or role == "holder":  # a fetcher of whom nothing came is given up for other reasons
+        assert struck(scene, scene.eve) == (way in NONSENSE)
+
+
+def fetching_large(scene: Scene) -> None:
+    """Make Eve claim to be the fetcher, with many bytes received."""
+    growing = BeingFetched(scene.eve.node_id, TOKEN, 4 << 20)
+    scene.eve.answers[Claim] = replying(Wait(growing, limited=False, record=scene.eve.record))
+
+
+async def drip(call: PeerRequest) -> None:
+    await call.reply_stream(Pieces())
+    while True:
+        await call.send(b"P")
+        await trio.sleep(0.05)
+
+
+def get_ways() -> dict[str, Handler]:
+    async def die(call: PeerRequest) -> None:
+        await call.reply_stream(Pieces())
+        await call.send(bytes(100))
+        await call.refuse(STOPPED, "died")
+
+    return {
+        "too short": sending(Pieces(), b"x"),
+        "too long": sending(Pieces(), bytes(17 * PIECE)),
+        "another head": replying(Followed()),
+        "refused": refusing(STOPPED),
+        "dead": die,
+        "always busy": refusing(BUSY),
+        "silent": silent,
+        "a head and no more": sending(Pieces()),
+        "drip": drip,
+    }
+
+
+@HASTY
+@pytest.mark.parametrize("way", list(get_ways()))
+async def test_provider_that_withholds_pieces(scene: Scene, way: str) -> None:
+    module = publish_large(scene)
+    FakePieceServer(holding(scene, module)).give(scene.eve)
+    scene.eve.answers[GetPieces] = get_ways()[way]
+    await scene.check_served_from_upstream(module)
+    assert scene.eve.count(GetPieces) >= 1
+
+
+@HASTY
+async def test_stalled_fetcher_is_given_up(scene: Scene) -> None:
+    module = publish_large(scene)
+    holding(scene, module)
+
+    async def nothing(call: PeerRequest) -> None:
+        await call.reply_stream(Followed())
+        await trio.sleep_forever()
+
+    scene.eve.answers[Follow] = nothing
+    await scene.check_served_from_upstream(module)
+
+
+async def test_fetchers_list_must_be_its_own(scene: Scene, tmp_path: Path) -> None:
+    """Dan's list is correct, but he is not the fetcher."""
+    module = publish_large(scene)
+    fetching_large(scene)
+    async with open_eve(tmp_path / "dan", scene.ann, 2) as dan:
+        giver = FakePieceServer(scene.world.zips[module])
+        scene.eve.answers[Follow], scene.eve.answers[GetPieces] = giver.following(dan.key), giver.get
+        await scene.check_served_from_upstream(module)
+        assert giver.asked == []
+
+
+@HASTY
+async def test_list_of_another_object_is_rejected(scene: Scene) -> None:
+    """A valid zip of the module, but not the object that Eve advertised."""
+    module = publish_large(scene)
+    good = scene.world.zips[module]
+    scene.eve.says_that_she_holds(good, digest(b"another"))
+    FakePieceServer(good).give(scene.eve)
+    with trio.fail_after(15):
+        answer = await scene.ann.file(module, "zip")
+    assert answer.content == good
+
+
+# What a stranger may ask of Ann.
+
+
+async def read_until_whole(answer: PeerResponse) -> list[object]:
+    """Read the news of a Follow until the list is complete and all pieces are there."""
+    reader, heard = NewsReader(), list[object]()
+    have, count = 0, None
+    while count is None or have != first_bits(count):
+        for news in reader.feed(await anext(answer)):
+            heard.append(news)
+            if isinstance(news, Have):
+                have |= unpack(news.pieces, MAX_PIECES)
+            elif isinstance(news, ListGrew) and news.length is not None:
+                count = count_of(news.length)
+    return heard
+
+
+async def kept_object(scene: Scene) -> ObjectName:
+    """A large proven zip in Ann's store."""
+    module = publish_large(scene)
+    await scene.ann.file(module, "zip")
+    await scene.ann.wait_proven()
+    return ObjectName(module.path, module.version, digest(scene.world.zips[module]), None)
+
+
+async def test_only_followers_get_pieces(scene: Scene) -> None:
+    name = await kept_object(scene)
+    with pytest.raises(PeerRefused):
+        await scene.eve.ask(scene.ann, GetPieces(name, 0, 1))
+    answer = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))
+    news = await read_until_whole(answer)
+    assert sum(isinstance(one, ListGrew) and one.length is not None for one in news) == 1
+    got = await scene.eve.ask(scene.ann, GetPieces(name, 0, 16))
+    good = scene.world.zips[next(iter(scene.world.zips))]
+    assert b"".join([data async for data in got]) == good[: 16 * PIECE]
+    for first, count in ((MAX_PIECES - 1, 1), (COUNT, 16)):
+        with pytest.raises(PeerRefused):
+            await scene.eve.ask(scene.ann, GetPieces(name, first, count))
+    await answer.discard()
+    with pytest.raises(PeerRefused):
+        await ask_until_refused(scene, GetPieces(name, 0, 1))
+
+
+async def ask_until_refused(scene: Scene, question: GetPieces) -> None:
+    """Repeat the request until Ann has noticed that Eve follows no more."""
+    while True:
+        await (await scene.eve.ask(scene.ann, question)).discard()
+
+
+@contextmanager
+def fetched_by_ann(scene: Scene) -> Iterator[tuple[ObjectName, IncomingFile]]:
+    """A zip that Ann is receiving, without any bytes yet."""
+    module = scene.versions()
+    growing = IncomingFile(InMemory(), open_gate())
+    with scene.mesh.incoming_files.share(FileKey(module, FileKind.ZIP), TOKEN, growing):
+        yield ObjectName(module.path, module.version, None, TOKEN), growing
+
+
+@pytest.mark.parametrize("way", ["not a message", "another message"])
+async def test_malformed_have_costs_a_strike(scene: Scene, way: str) -> None:
+    scene.eve.answers[Follow] = follow_ways(scene.eve, FakePieceServer(b""))[way]
+    with fetched_by_ann(scene) as (name, _), trio.fail_after(5):
+        answer = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))
+        while not struck(scene, scene.eve):  # noqa: ASYNC110 - a strike rings no bell
+            await trio.sleep(0.01)
+        await answer.discard()
+
+
+@pytest.mark.parametrize("way", ["refused", "no news", "an end in the middle", "more pieces than there can be"])
+async def test_silent_follower_gets_all_pieces(scene: Scene, way: str) -> None:
+    """It is offered more pieces each time it has taken the last ones."""
+    scene.eve.answers[Follow] = follow_ways(scene.eve, FakePieceServer(b""))[way]
+    with fetched_by_ann(scene) as (name, growing), trio.fail_after(10):
+        answer = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))
+        growing.write(bytes(3 * HAND * PIECE))
+        growing.finish()
+        reader, have = NewsReader(), 0
+        while have != first_bits(3 * HAND):
+            for news in reader.feed(await anext(answer)):
+                for piece in pieces_of(unpack(news.pieces, MAX_PIECES)) if isinstance(news, Have) else ():
+                    got = await scene.eve.ask(scene.ann, GetPieces(name, piece, 1))
+                    assert b"".join([data async for data in got]) == bytes(PIECE)
+                    have |= 1 << piece
+        await answer.discard()
+
+
+async def test_follower_is_offered_what_it_lacks(scene: Scene) -> None:
+    """It is offered more pieces even though it requests none."""
+    said = trio.Event()
+
+    async def say(call: PeerRequest) -> None:
+        await call.reply_stream(Followed())
+        await call.send(pack_news(Have(pack(first_bits(HAND), HAND))))
+        said.set()
+        await trio.sleep_forever()
+
+    scene.eve.answers[Follow] = say
+    with fetched_by_ann(scene) as (name, growing), trio.fail_after(10):
+        answer = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))
+        await said.wait()
+        growing.write(bytes(2 * HAND * PIECE))
+        growing.finish()
+        await read_until_whole(answer)
+        await answer.discard()
+
+
+async def test_piece_offered_to_another_is_refused(scene: Scene, tmp_path: Path) -> None:
+    """Each of two followers is offered one of two pieces, and gets only that one."""
+    with fetched_by_ann(scene) as (name, growing), trio.fail_after(10):
+        async with open_eve(tmp_path / "dan", scene.ann, 2) as dan:
+            answers = [await eve.ask(scene.ann, Follow(name, 0, eve.record)) for eve in (scene.eve, dan)]
+            growing.write(bytes(2 * PIECE))
+            told = [await first_pieces(answer) for answer in answers]
+            assert sorted(told) == [0b01, 0b10]
+            mine, others = (piece.bit_length() - 1 for piece in told)
+            with pytest.raises(PeerRefused):
+                await scene.eve.ask(scene.ann, GetPieces(name, others, 1))
+            got = await scene.eve.ask(scene.ann, GetPieces(name, mine, 1))
+            assert b"".join([data async for data in got]) == bytes(PIECE)
+            for answer in answers:
+                await answer.discard()
+
+
+async def test_pieces_stop_when_the_link_proves_to_be_a_vpn(scene: Scene) -> None:
+    """The tunnel and its link came up before this node had read its addresses again."""
+    with fetched_by_ann(scene) as (name, growing), trio.fail_after(10):
+        answer = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))
+        growing.write(bytes(2 * PIECE))
+        await first_pieces(answer)
+        scene.mesh.policy.tunnels = frozenset({"127.0.0.1"})
+        with pytest.raises(PeerRefused) as caught:
+            await scene.eve.ask(scene.ann, GetPieces(name, 0, 1))
+        assert caught.value.code == NOT_HELD
+        await answer.discard()
+
+
+async def first_pieces(answer: PeerResponse) -> int:
+    """The pieces in the first Have."""
+    reader = NewsReader()
+    while True:
+        for news in reader.feed(await anext(answer)):
+            if isinstance(news, Have):
+                return unpack(news.pieces, MAX_PIECES)
+
+
+async def test_missing_object_cannot_be_followed(scene: Scene) -> None:
+    name = await kept_object(scene)
+    for other in (
+        evolve(name, sha256=digest(b"other")),
+        evolve(name, version="v9.9.9", sha256=None, token=TOKEN),
+        evolve(name, path="../etc"),
+    ):
+        with pytest.raises(PeerRefused):
+            await scene.eve.ask(scene.ann, Follow(other, 0, scene.eve.record))
+
+
+async def test_follow_needs_the_followers_own_record(scene: Scene, tmp_path: Path) -> None:
+    """With another node's record a follower could direct others to any node."""
+    name = await kept_object(scene)
+    async with open_eve(tmp_path / "dan", scene.ann, 2) as dan:
+        for record in (dan.record, b"", b"x" * 100):
+            with pytest.raises(PeerRefused):
+                await scene.eve.ask(scene.ann, Follow(name, 0, record))
+
+
+@pytest.mark.limits(mesh=MeshLimits(giving=GivingLimits(followers=1)))
+async def test_extra_followers_only_learn_of_the_others(scene: Scene, tmp_path: Path) -> None:
+    name = await kept_object(scene)
+    async with open_eve(tmp_path / "dan", scene.ann, 2) as dan:
+        first = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))
+        second = await dan.ask(scene.ann, Follow(name, 0, dan.record))
+        reader = NewsReader()
+        heard = [news async for data in second for news in reader.feed(data)]
+        assert heard == [Others((scene.eve.record,))]
+        with pytest.raises(PeerRefused):
+            await dan.ask(scene.ann, GetPieces(name, 0, 1))
+        await first.discard()

@@ -1,0 +1,382 @@
+"""Directors relay zips between nodes that cannot reach each other, within policy and limits."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any
+
+import pytest
+import trio
+from trio.testing import MockClock, wait_all_tasks_blocked
+
+from p2pmods.errors import MalformedData, PeerError, PeerNotReached, PeerRefused
+from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.ingest.spool import Spool
+from p2pmods.mesh.messages import FetchFor, FindFor
+from p2pmods.mesh.sharing_policy import SharingPolicy
+from p2pmods.mesh.transfer.byte_counts import ByteCounts
+from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
+from p2pmods.mesh.transfer.receiver import ZipReceiver
+from p2pmods.mesh.transfer.relay import RelayJob, ZipRelay
+from p2pmods.protocol.directory.messages import BeingFetched, Holder
+from p2pmods.protocol.directory.slow_peer import PatienceLimits, ReceiveRate
+from p2pmods.protocol.identity.key import node_id
+from p2pmods.protocol.transfer.limits import GivingLimits, ReceivingLimits
+from p2pmods.protocol.transfer.messages import BUSY, NOT_HELD, ZIP, FileHead, GetFile
+from p2pmods.protocol.wire.codec import decode, encode
+from p2pmods.testing.modzips import make_module_zip
+from p2pmods.upstream.sink import BytesSink
+from tests.mesh.fakes import open_gate
+from tests.mesh.hostile_peer import digest, sending
+from tests.mesh.world import KEYS
+from tests.world import WIDGET
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
+    from tests.mesh.hostile_setup import Scene
+
+ANN, BOB, EVE, DAN = (node_id(key) for key in KEYS[:4])
+KEY = FileKey(WIDGET, FileKind.ZIP)
+SHA, TOKEN = b"\1" * 32, b"\2" * 16
+
+
+def question(*, token: bytes | None = None, module: ModuleVersion = WIDGET, node: str = BOB) -> FetchFor:
+    return FetchFor(node, module.path, module.version, 0, SHA if token is None else None, token)
+
+
+@dataclass
+class FakeCall:
+    message: Any
+    peer: str = EVE
+    code: int | None = None
+    here: str = "192.0.2.1"
+
+    async def refuse(self, code: int, text: str) -> None:
+        await trio.lowlevel.checkpoint()
+        self.code = code
+
+
+@dataclass
+class Case:
+    """Dan, a director, with a link to Bob. Downloads finish when `come` is set, or fail with `failure`."""
+
+    nursery: trio.Nursery
+    near: set[str] = field(default_factory=lambda: {BOB})
+    held: set[str] = field(default_factory=set)
+    private: str = "example.org/private"
+    handlers: dict[type, Any] = field(default_factory=dict)
+    brought: list[Holder | BeingFetched] = field(default_factory=list)
+    jobs: list[RelayJob] = field(default_factory=list)
+    given: list[tuple[str, GetFile]] = field(default_factory=list)
+    found: list[FileKey] = field(default_factory=list)
+    come: trio.Event = field(default_factory=trio.Event)
+    failure: PeerError | None = None
+
+    def __post_init__(self) -> None:
+        policy = SharingPolicy("sum.example.org", lambda path: path.startswith(self.private), is_public=True)
+        peer_files: Any = SimpleNamespace(open_file=self._open, has_by_hash=lambda key, _h1: key in self.found)
+        sender: Any = SimpleNamespace(file=self._give, by_hash=self._give)
+        links: Any = SimpleNamespace(
+            on=self.handlers.__setitem__, linked=lambda: frozenset(self.near), request=self._request
+        )
+        introductions: Any = SimpleNamespace(directors_near=lambda _node: (ANN, DAN), unreachable=frozenset)
+        self.policy = policy
+        self.answers: dict[str, Any] = {}
+        self.asked: list[tuple[str, Any]] = []
+        self.relay = ZipRelay(links, introductions, policy, peer_files, sender)
+        self.relay.bring = self._bring
+        self.relay.find = self._find
+
+    def _open(self, _key: FileKey, sha256: str) -> Any:
+        return trio.CancelScope() if sha256 in self.held else None  # any context manager
+
+    async def _give(self, call: Any) -> None:
+        await trio.lowlevel.checkpoint()
+        self.given.append((call.peer, call.message))
+
+    async def _bring(self, key: FileKey, source: Holder | BeingFetched, job: RelayJob) -> None:
+        assert key.kind is FileKind.ZIP
+        self.brought.append(source)
+        self.jobs.append(job)
+        if self.failure is not None:
+            raise self.failure
+        job.begun.set()
+        await self.come.wait()
+
+    async def _find(self, key: FileKey, _h1: str) -> None:
+        await trio.lowlevel.checkpoint()
+        self.found.append(key)
+
+    async def _request(self, node: str, message: Any, **_: Any) -> Any:
+        await trio.lowlevel.checkpoint()
+        self.asked.append((node, message))
+        if isinstance(self.answers[node], PeerError):
+            raise self.answers[node]
+        return self.answers[node]
+
+    async def receive(self, message: FetchFor | FindFor, *, peer: str = EVE) -> int | None:
+        call = FakeCall(message, peer)
+        await self.handlers[type(message)](call)
+        return call.code
+
+
+@pytest.fixture
+async def case() -> AsyncIterator[Case]:
+    async with trio.open_nursery() as nursery:
+        case = Case(nursery)
+        await nursery.start(case.relay.run)
+        yield case
+        nursery.cancel_scope.cancel()
+
+
+async def test_zip_is_relayed_while_it_arrives(case: Case) -> None:
+    assert await case.receive(question()) is None
+    assert case.brought == [Holder(BOB, SHA, 0, 0)]
+    [(peer, wanted)] = case.given
+    assert (peer, wanted.key, wanted.offset, wanted.sha256) == (EVE, KEY, 0, None)
+    assert [wanted.token] == [job.token for job in case.jobs]
+
+
+async def test_incoming_zip_is_relayed_under_a_new_token(case: Case) -> None:
+    assert await case.receive(question(token=TOKEN)) is None
+    assert case.brought == [BeingFetched(BOB, TOKEN, 0)]
+    assert case.given[0][1].token not in (None, TOKEN)
+
+
+async def test_stored_zip_is_sent_directly(case: Case) -> None:
+    case.held.add(SHA.hex())
+    assert await case.receive(question()) is None
+    assert case.brought == []
+    assert case.given == [(EVE, GetFile(WIDGET.path, WIDGET.version, ZIP, 0, SHA))]
+
+
+async def test_requests_for_one_zip_share_a_job(case: Case) -> None:
+    for peer in (ANN, EVE):
+        assert await case.receive(question(), peer=peer) is None
+    assert len(case.brought) == 1
+    assert len({wanted.token for _, wanted in case.given}) == 1
+
+
+@pytest.mark.parametrize(
+    ("message", "peer"),
+    [
+        (question(node=ANN), EVE),  # no link to Ann
+        (question(), BOB),  # from itself
+        (question(module=ModuleVersion("example.org/private/thing", "v1.0.0")), EVE),
+        (FetchFor(BOB, "../etc", "v1.0.0", 0, SHA, None), EVE),
+    ],
+    ids=["no link", "itself", "private", "no path"],
+)
+async def test_private_paths_and_unlinked_nodes_are_refused(case: Case, message: FetchFor, peer: str) -> None:
+    assert await case.receive(message, peer=peer) == NOT_HELD
+    assert case.brought == []
+    assert case.given == []
+
+
+async def test_paused_node_does_not_relay(case: Case) -> None:
+    case.policy.paused = True
+    assert await case.receive(question()) == BUSY
+    assert case.brought == []
+
+
+async def test_node_without_store_does_not_relay(case: Case) -> None:
+    case.relay.bring = None
+    assert await case.receive(question()) == NOT_HELD
+
+
+def numbered(number: int) -> FetchFor:
+    return question(token=bytes([number]) * 16)
+
+
+async def test_jobs_per_peer_are_limited(case: Case) -> None:
+    codes = [await case.receive(numbered(number)) for number in range(GivingLimits().relayed_of_peer + 2)]
+    assert codes == [None] * GivingLimits().relayed_of_peer + [BUSY] * 2
+    assert await case.receive(numbered(100), peer=ANN) is None
+
+
+async def test_jobs_are_limited_and_freed(case: Case) -> None:
+    peers = [f"{number:052}" for number in range(GivingLimits().relayed + 1)]
+    codes = [await case.receive(numbered(number), peer=peer) for number, peer in enumerate(peers)]
+    assert codes == [None] * GivingLimits().relayed + [BUSY]
+    case.come.set()
+    await wait_all_tasks_blocked()
+    assert await case.receive(numbered(50), peer=peers[0]) is None
+    assert case.relay._of_peer.total() <= 1
+
+
+async def test_failed_job_can_be_started_again(case: Case) -> None:
+    case.failure = PeerError(BOB, "has it no more")
+    for _ in range(GivingLimits().relayed_of_peer + 1):
+        assert await case.receive(question()) is None
+    assert len(case.brought) == GivingLimits().relayed_of_peer + 1
+
+
+@pytest.mark.parametrize(("sha256", "token"), [(None, None), (SHA, TOKEN)])
+def test_request_needs_exactly_one_object_name(sha256: bytes | None, token: bytes | None) -> None:
+    with pytest.raises(ValueError, match="exactly one of"):
+        FetchFor(BOB, WIDGET.path, WIDGET.version, 0, sha256, token)
+    good = encode(question())
+    with pytest.raises(MalformedData):
+        decode(good.replace(b"\xc4\x20" + SHA, b"\xc0"))
+
+
+# As the one who asks.
+
+WANTED = GetFile(WIDGET.path, WIDGET.version, ZIP, 7, SHA)
+
+
+async def test_directors_are_asked_in_turn(case: Case) -> None:
+    case.answers = {ANN: PeerRefused(ANN, NOT_HELD, ""), DAN: "answer"}
+    assert await case.relay.ask(BOB, WANTED, deadline=0) == "answer"  # type: ignore[comparison-overlap]
+    message = FetchFor(BOB, WIDGET.path, WIDGET.version, 7, SHA, None)
+    assert case.asked == [(ANN, message), (DAN, message)]
+
+
+async def test_busy_director_may_be_retried(case: Case) -> None:
+    case.answers = {ANN: PeerRefused(ANN, BUSY, ""), DAN: PeerError(DAN, "gone")}
+    with pytest.raises(PeerRefused) as caught:
+        await case.relay.ask(BOB, WANTED, deadline=0)
+    assert caught.value.code == BUSY
+
+
+@dataclass
+class FakeAnswer:
+    node_id: str
+    message: object
+    body: bytes = b"zip"
+
+    async def __aiter__(self) -> AsyncIterator[bytes]:
+        await trio.lowlevel.checkpoint()
+        yield self.body
+
+    async def discard(self) -> None:
+        await trio.lowlevel.checkpoint()
+
+
+@dataclass
+class Ways:
+    """Bob cannot be reached; Dan relays for him."""
+
+    direct: Any = field(default_factory=lambda: PeerNotReached(BOB, "unreachable"))
+    through: Any = field(default_factory=lambda: FakeAnswer(DAN, FileHead(None, None)))
+    is_known: bool = False
+    tried: list[str] = field(default_factory=list)
+
+    async def request(self, node: str, message: object, *, deadline: float) -> Any:
+        return await self._answer("direct", self.direct)
+
+    async def ask(self, node: str, wanted: GetFile, *, deadline: float) -> Any:
+        return await self._answer("through", self.through)
+
+    def is_needed(self, _node: str) -> bool:
+        return self.is_known
+
+    async def _answer(self, name: str, answer: Any) -> Any:
+        await trio.lowlevel.checkpoint()
+        self.tried.append(name)
+        if isinstance(answer, PeerError):
+            raise answer
+        return answer
+
+    @property
+    def receiving(self) -> ZipReceiver:
+        piece_client: Any = SimpleNamespace(by_peer=ByteCounts(), limits=ReceivingLimits())
+        return ZipReceiver(self, piece_client, self, ReceiveRate(PatienceLimits()))  # type: ignore[arg-type]
+
+    async def receive(self) -> list[str]:
+        partial = PieceBuffer(Spool(_no_temp), open_gate())
+        return await self.receiving.from_holders(KEY, [Holder(BOB, SHA, 3, 0)], partial, lambda _count: None)
+
+
+def _no_temp() -> Any:
+    raise AssertionError("three bytes fit in memory")
+
+
+async def test_relaying_director_counts_as_the_sender() -> None:
+    ways = Ways()
+    assert await ways.receive() == [DAN]
+    assert ways.tried == ["direct", "through"]
+
+
+async def test_unreachable_node_is_not_dialled_again() -> None:
+    ways = Ways(is_known=True)
+    assert await ways.receive() == [DAN]
+    assert ways.tried == ["through"]
+
+
+async def test_direct_download_uses_no_relay() -> None:
+    ways = Ways(is_known=True)
+    with pytest.raises(PeerNotReached):
+        await ways.receiving.whole(KEY, Holder(BOB, SHA, 3, 0), BytesSink())
+    assert ways.tried == ["direct"]
+
+
+class Dripping(FakeAnswer):
+    async def __aiter__(self) -> AsyncIterator[bytes]:
+        while True:
+            await trio.sleep(1)
+            yield b"P"
+
+
+async def test_a_provider_that_trickles_holds_up_no_relay_and_no_seed(autojump_clock: MockClock) -> None:
+    receiving, holder = Ways(direct=Dripping(BOB, FileHead(1000, SHA))).receiving, Holder(BOB, SHA, 1000, 0)
+    with trio.fail_after(16), pytest.raises(PeerError, match="too slow"):
+        await receiving.whole(KEY, holder, BytesSink())
+    with trio.fail_after(16), pytest.raises(PeerError, match="too slow"):
+        await receiving.from_holders(KEY, [holder], PieceBuffer(Spool(_no_temp), open_gate()), None)
+
+
+async def test_provider_must_name_the_object() -> None:
+    ways = Ways(direct=FakeAnswer(BOB, FileHead(None, None)))
+    with pytest.raises(PeerError, match="different file"):
+        await ways.receive()
+
+
+async def test_director_must_not_name_another_object() -> None:
+    ways = Ways(through=FakeAnswer(DAN, FileHead(3, bytes(32))))
+    with pytest.raises(PeerError, match="different file"):
+        await ways.receive()
+
+
+# A real node, and a member that gives what is wrong.
+
+
+async def test_relayed_zip_is_verified_before_it_is_stored(scene: Scene) -> None:
+    module = scene.next_version()
+    bad = make_module_zip(module, {"go.mod": b"module example.org/acme/widget\n", "widget.go": b"package evil\n"})
+    scene.eve.answers[GetFile] = sending(FileHead(len(bad), digest(bad)), bad, length=len(bad))
+    bring, key, job = scene.mesh.relay.bring, FileKey(module, FileKind.ZIP), RelayJob(bytes(16))
+    assert bring is not None
+    holder = scene.eve.holder(bad, digest(bad))
+    seen: list[Any] = []
+
+    async def find() -> None:
+        seen.append(await scene.mesh.incoming_files.find(key, job.token))
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(find)
+        with pytest.raises(PeerError):
+            await bring(key, holder, job)
+    assert seen[0].size == len(bad)  # who asked had it to read, and verifies it too
+    assert len(scene.mesh.incoming_files) == 0
+    assert scene.mesh.blame.is_struck(scene.eve.node_id)
+    await scene.check_kept()
+
+
+async def test_what_many_want_by_hash_is_got_once(case: Case) -> None:
+    case.policy.is_public = False
+    wanted = FindFor(WIDGET.path, WIDGET.version, ZIP, SHA)
+    async with trio.open_nursery() as nursery:
+        for _ in range(5):
+            nursery.start_soon(case.receive, wanted)
+    assert (case.found, len(case.given)) == ([KEY], 5)
+
+
+@pytest.mark.parametrize("why", ["public", "private", "paused", "no name"])
+async def test_by_hash_nobody_is_asked_for_what_is_not_shared(case: Case, why: str) -> None:
+    case.policy.is_public, case.policy.paused = why == "public", why == "paused"
+    path = {"private": case.private, "no name": "../etc"}.get(why, WIDGET.path)
+    await case.receive(FindFor(path, WIDGET.version, ZIP, SHA))
+    assert (case.found, len(case.given)) == ([], 1), "it is answered as a GetByHash, which refuses"

@@ -1,0 +1,136 @@
+"""Choosing an object to download, and sending open files."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any
+
+import pytest
+import trio
+
+from p2pmods.gomod.module import FileKey, FileKind
+from p2pmods.mesh.sharing_policy import SharingPolicy
+from p2pmods.mesh.transfer.incoming_files import WINDOW, IncomingFile, IncomingFiles
+from p2pmods.mesh.transfer.receiver import most_held
+from p2pmods.mesh.transfer.sender import FileSender, OpenFile
+from p2pmods.mesh.upload_policy import UploadRate
+from p2pmods.protocol.directory.messages import LARGE, Holder
+from p2pmods.protocol.identity.key import node_id
+from p2pmods.protocol.transfer.messages import IN_PIECES, ZIP, FileHead, GetFile
+from tests.mesh.fakes import InMemory, open_gate
+from tests.mesh.world import KEYS
+from tests.world import WIDGET
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+ANN, BOB, EVE = (node_id(key) for key in KEYS[:3])
+ONE, OTHER = bytes(32), b"\1" * 32
+TOKEN = bytes(16)
+KEY = FileKey(WIDGET, FileKind.ZIP)
+
+
+def test_most_common_object_is_requested() -> None:
+    holders = [Holder(ANN, ONE, 3, 0), Holder(BOB, OTHER, 3, 0), Holder(EVE, OTHER, 3, 0)]
+    assert most_held(holders) == holders[1:]
+    assert most_held([Holder(ANN, ONE, 3, 0), Holder(BOB, ONE, 4, 0)]) == [Holder(ANN, ONE, 3, 0)]
+    assert most_held([]) == []
+
+
+def test_open_file_reads_exactly_or_fails(tmp_path: Path) -> None:
+    path = tmp_path / "zip"
+    path.write_bytes(b"0123456789")
+    with OpenFile(10, "00" * 32, os.open(path, os.O_RDONLY)) as file:
+        assert file.read(2, 5) == b"23456"
+        os.truncate(path, 4)
+        with pytest.raises(OSError, match="truncated"):
+            file.read(2, 5)
+    with OpenFile(10, "00" * 32, None, b"0123456789") as file:
+        assert file.read(2, 5) == b"23456"
+
+
+@dataclass
+class Call:
+    """Records what is sent. `order` is shared with the upload cap."""
+
+    message: object
+    order: list[object]
+    peer: str = BOB
+    here: str = "10.9.0.1"
+    sent: list[bytes] = field(default_factory=list)
+
+    async def reply_stream(self, message: object, length: int | None = None) -> None:
+        await trio.lowlevel.checkpoint()
+        self.order.append((message, length))
+
+    async def send(self, data: bytes) -> None:
+        await trio.lowlevel.checkpoint()
+        self.order.append("send")
+        self.sent.append(data)
+
+    async def end(self) -> None:
+        await trio.lowlevel.checkpoint()
+        self.order.append("end")
+
+    async def refuse(self, code: int, text: str) -> None:
+        await trio.lowlevel.checkpoint()
+        assert text
+        self.order.append(code)
+
+
+async def test_every_chunk_waits_for_the_upload_cap() -> None:
+    order: list[object] = []
+    body = bytes(WINDOW + 10)
+
+    class Cap:
+        async def take(self, count: int) -> None:
+            await trio.lowlevel.checkpoint()
+            order.append(count)
+
+    class Shelf:
+        async def look_again(self, module: object) -> bool:
+            raise AssertionError
+
+        def open_file(self, key: FileKey, sha256: str | None) -> OpenFile:
+            return OpenFile(len(body), "00" * 32, None, body)
+
+    given: list[tuple[str, FileKey, int, int]] = []
+    peer_files, cap = Shelf(), Cap()
+    sender = FileSender(
+        IncomingFiles(),
+        peer_files,  # type: ignore[arg-type]
+        SharingPolicy("sum.example.org", lambda _path: False, is_public=True),
+        cap,  # type: ignore[arg-type]
+        lambda *one: given.append(one),
+    )
+    call: Any = Call(GetFile(WIDGET.path, WIDGET.version, ZIP, 4), order)
+    await sender.file(call)
+    head = FileHead(len(body), bytes(32))
+    assert order == [(head, len(body) - 4), WINDOW, "send", 6, "send", "end"]
+    assert b"".join(call.sent) == body[4:]
+    assert {(node, key) for node, key, _, _ in given} == {(BOB, KEY)}
+    assert (sum(size for *_, size, _ in given), [files for *_, files in given]) == (len(body) - 4, [0, 0, 1])
+    assert (sender.statistics().files, sender.statistics().bytes) == (1, len(body) - 4)
+
+
+@pytest.mark.parametrize(("in_pieces", "answer"), [(True, IN_PIECES), (False, FileHead(None, None))])
+async def test_large_incoming_file_is_sent_in_pieces(in_pieces: bool, answer: object) -> None:
+    order: list[object] = []
+    sender = FileSender(
+        IncomingFiles(),
+        None,  # type: ignore[arg-type]
+        SharingPolicy("sum.example.org", lambda _path: False, is_public=True),
+        UploadRate(None),
+        lambda *_one: None,
+    )
+    growing = IncomingFile(InMemory(), open_gate())
+    growing.expects(LARGE)
+    with sender.incoming_files.share(KEY, TOKEN, growing):
+        growing.write(b"PK")
+        growing.finish()
+        call: Any = Call(GetFile(WIDGET.path, WIDGET.version, ZIP, 0, token=TOKEN, in_pieces=in_pieces), order)
+        await sender.file(call)
+    first = order[0]
+    assert (first if isinstance(first, int) else first[0]) == answer  # type: ignore[index]
+    assert b"".join(call.sent) == (b"" if in_pieces else b"PK")

@@ -1,0 +1,46 @@
+"""A transfer that has no claim, by hash, relayed or for a seed, ends too when its peer is too slow."""
+
+from __future__ import annotations
+
+import math
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+import pytest
+import trio
+
+from p2pmods.errors import PeerError
+from p2pmods.mesh.transfer.slow_transfer import unclaimed
+from p2pmods.protocol.directory.slow_peer import PatienceLimits, ReceiveRate
+
+if TYPE_CHECKING:
+    from trio.testing import MockClock
+
+FLOOR = PatienceLimits().floor
+WHOLE = 100  # seconds
+
+
+@pytest.mark.parametrize(
+    ("count", "every", "others", "is_growing", "lasts"),
+    [
+        (FLOOR, 1, 0, False, WHOLE),
+        (10 * FLOOR, 10, 0, False, WHOLE),
+        (FLOOR // 4, 1, FLOOR, False, WHOLE),
+        (FLOOR // 2, 1, 0, False, 30),
+        (1, 1, 0, False, 15),
+        (0, math.inf, 0, False, 15),
+        (1, 1, 0, True, WHOLE),
+        (0, math.inf, 0, True, 15),
+    ],
+    ids=["at the floor", "in bursts", "among others", "half", "trickles", "silent", "grows", "does not grow"],
+)
+async def test_how_long_a_peer_is_borne(
+    autojump_clock: MockClock, count: int, every: float, others: int, is_growing: bool, lasts: float
+) -> None:
+    rate, began = ReceiveRate(PatienceLimits()), trio.current_time()
+    with suppress(PeerError), unclaimed(rate, "eve", is_growing=is_growing) as received:
+        while trio.current_time() < began + WHOLE:
+            await trio.sleep(every)
+            rate.received(others, now=trio.current_time())
+            received(count)
+    assert trio.current_time() - began == pytest.approx(lasts, abs=1)

@@ -1,0 +1,155 @@
+"""When peers may get a zip that is still being received."""
+
+from __future__ import annotations
+
+import ipaddress
+
+import pytest
+import trio
+from trio.testing import wait_all_tasks_blocked
+
+from p2pmods.mesh.discovery.interfaces import Interface, InterfaceKind, presence
+from p2pmods.mesh.sharing_policy import SharingPolicy
+from p2pmods.mesh.transfer.streaming_gate import Gate, is_for_all, is_outside
+from p2pmods.trust.evidence import Pin, SumdbProof
+from p2pmods.trust.files import Statement
+
+DATABASE, PATH, H1 = "sum.example.org", "example.org/a", "h1:a"
+PUBLIC, INSIDE = "public", "inside"
+RECORD = Statement(H1, SumdbProof(DATABASE, 0, 1))
+
+
+def new_gate(private: list[str] | None = None) -> Gate:
+    policy = SharingPolicy(DATABASE, lambda path: path in (private or []), is_public=False)
+    return Gate(PATH, policy, lambda server: server == PUBLIC)
+
+
+def test_gate_opens_with_record_and_public_source() -> None:
+    gate = new_gate()
+    gate.comes_from([PUBLIC])
+    assert not gate.is_open
+    gate.state(RECORD)
+    assert gate.is_open
+    gate = new_gate()
+    gate.state(RECORD)
+    assert not gate.is_open  # nobody has said yet where it comes from
+
+
+@pytest.mark.parametrize("servers", [None, [], [INSIDE], [PUBLIC, INSIDE], [INSIDE, PUBLIC]])
+def test_other_sources_open_it_once_the_zip_is_verified(servers: list[str] | None) -> None:
+    gate = new_gate()
+    gate.state(RECORD)
+    gate.comes_from(servers)
+    assert not gate.is_open
+    gate.verified(H1)
+    assert gate.is_open
+
+
+def test_one_private_part_closes_it_until_a_restart() -> None:
+    gate = new_gate()
+    gate.state(RECORD)
+    for servers in ([PUBLIC], [INSIDE], [PUBLIC]):
+        gate.comes_from(servers)
+    assert not gate.is_open
+    gate.begin()
+    gate.comes_from([PUBLIC])
+    assert gate.is_open
+
+
+@pytest.mark.parametrize(
+    "statement", [None, Statement(H1, SumdbProof("sum.other.example", 0, 1)), Statement(H1, Pin("go.sum"))]
+)
+def test_only_the_swarms_database_opens_it(statement: Statement | None) -> None:
+    gate = new_gate()
+    gate.comes_from_peer()
+    gate.state(statement)
+    gate.verified(H1)
+    assert not gate.is_open
+    assert gate.refusal is not None
+
+
+def test_wrong_hash_closes_it() -> None:
+    gate = new_gate()
+    gate.comes_from([PUBLIC])
+    gate.state(RECORD)
+    gate.verified("h1:b")
+    assert not gate.is_open
+    assert gate.refusal is not None
+
+
+def test_private_pattern_closes_it_at_any_time() -> None:
+    private: list[str] = []
+    gates = [new_gate(private), Gate.of_verified(PATH, SharingPolicy(DATABASE, private.__contains__, is_public=True))]
+    gates[0].comes_from([PUBLIC])
+    gates[0].state(RECORD)
+    assert all(gate.is_open for gate in gates)
+    private.append(PATH)
+    assert not any(gate.is_open for gate in gates)
+    assert all(gate.refusal for gate in gates)
+
+
+async def test_waiters_wake_when_it_opens_or_closes_for_good() -> None:
+    for end, is_open in (("state", True), ("close", False)):
+        gate, told = new_gate(), []
+        gate.comes_from([PUBLIC])
+
+        async def wait(gate: Gate = gate, told: list[bool] = told) -> None:
+            told.append(await gate.wait_decided())
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(wait)
+            await wait_all_tasks_blocked()
+            assert told == []
+            getattr(gate, end)(RECORD if is_open else "gone")
+        assert told == [is_open]
+
+
+@pytest.mark.parametrize(
+    ("server", "own", "public"),
+    [
+        ("8.8.8.8", True, True),
+        ("10.1.2.3", True, False),
+        ("192.168.7.7", True, False),
+        ("100.64.0.1", True, False),
+        ("fd00::1", True, False),
+        ("::ffff:10.1.2.3", True, False),
+        ("9.9.9.7", True, False),
+        ("127.0.0.1", False, False),
+        ("::1", False, False),
+        ("::ffff:127.0.0.1", False, False),
+        ("fe80::1", False, False),
+        ("169.254.1.1", False, False),
+        ("198.18.0.7", False, False),  # made up by a local proxy
+        ("0.0.0.0", False, False),
+        ("", False, False),
+    ],
+)
+def test_members_of_an_own_swarm_could_ask_what_is_inside_their_network(
+    server: str, *, own: bool, public: bool
+) -> None:
+    address = ipaddress.ip_interface("9.9.9.9/24")
+    here = presence([Interface("eth0", 1, InterfaceKind.WIRED, (address,), True)], "", 4000)
+    policies = [SharingPolicy("sum.example", lambda _: False, is_public=is_public) for is_public in (False, True)]
+    assert [is_for_all(server, here, policy) for policy in policies] == [own, public]
+
+
+@pytest.mark.parametrize(
+    ("server", "outside"),
+    [
+        ("8.8.8.8", True),
+        ("2606:4700::1", True),
+        ("", False),
+        ("127.0.0.1", False),
+        ("10.1.2.3", False),
+        ("100.64.0.1", False),
+        ("::1", False),
+        ("fd00::1", False),
+        ("fe80::1%eth0", False),
+        ("::ffff:10.1.2.3", False),
+        ("9.9.9.7", False),  # a neighbour, though its address is of the internet
+    ],
+)
+def test_outside_means_not_in_own_or_private_networks(server: str, *, outside: bool) -> None:
+    address = ipaddress.ip_interface("9.9.9.9/24")
+    here = presence([Interface("eth0", 1, InterfaceKind.WIRED, (address,), True)], "", 4000)
+    assert is_outside(server, here) == outside

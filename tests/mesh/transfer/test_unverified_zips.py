@@ -1,0 +1,500 @@
+"""What peers learn of a zip while a node receives it: only what is public anyway."""
+
+from __future__ import annotations
+
+import io
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import pytest
+import trio
+
+from p2pmods.errors import PeerError, PeerRefused
+from p2pmods.gomod.goproxy import parse_goproxy
+from p2pmods.gomod.h1 import hash_go_mod
+from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.gomod.patterns import Patterns
+from p2pmods.ingest.burst_detector import BurstDetector
+from p2pmods.mesh.directory.zip_claim import FETCHER
+from p2pmods.mesh.limits import MeshLimits
+from p2pmods.mesh.transfer import streaming_gate
+from p2pmods.protocol.directory import claimant
+from p2pmods.protocol.directory.messages import DONE, FAILED, BeingFetched, Claim, Lookup, Release, Renew, Wait
+from p2pmods.protocol.directory.slow_peer import PatienceLimits
+from p2pmods.protocol.transfer.messages import PIECE, ZIP, Follow, GetFile, GetPieces, ObjectName
+from p2pmods.testing import upstream_faults as faults
+from p2pmods.testing.modzips import make_module_zip
+from p2pmods.upstream import file_url
+from p2pmods.upstream.file_url import file_path
+from p2pmods.upstream.proxy.client import ProxyClient
+from tests.mesh.hostile_peer import TOKEN, open_eve, replying, versions_at
+from tests.mesh.test_two_nodes import fetch_all, start_room
+from tests.mesh.transfer.fake_piece_server import FakePieceServer
+from tests.world import noise, zip_h1
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable
+
+    from p2pmods.mesh.links.request import PeerRequest
+    from tests.mesh.hostile_setup import Scene
+    from tests.world import Room, World
+
+SMALL, LARGE = 300_000, 2 << 20  # bytes of the zips, about: read along, and in pieces
+
+
+@dataclass
+class Halfway:
+    """A source that stops in the middle of a zip until `go_on` is set."""
+
+    reached: trio.Event = field(default_factory=trio.Event)
+    go_on: trio.Event = field(default_factory=trio.Event)
+
+    async def __call__(self, exchange: faults.Exchange) -> None:
+        """Can be used as a fault of the upstream."""
+        await exchange.head(exchange.answer)
+        await self.send(exchange.answer.body, exchange.stream.send_all)
+
+    async def send(self, data: bytes, send: Callable[[bytes], Any]) -> None:
+        await send(data[: len(data) // 2])
+        self.reached.set()
+        await self.go_on.wait()
+        await send(data[len(data) // 2 :])
+
+
+@dataclass
+class Spy:
+    """Eve tries every way to get the zip that Ann is fetching, and records what she learns."""
+
+    scene: Scene
+    module: ModuleVersion
+    whole: bytes = b""
+    news: bytes = b""
+    pieces: bytes = b""
+    name: ObjectName | None = None
+    ends: list[str] = field(default_factory=list)  # of the ways that came to one
+
+    async def run(self) -> None:
+        token = (await self._growing()).token
+        name = self.name = ObjectName(self.module.path, self.module.version, None, token)
+        ways = [
+            GetFile(self.module.path, self.module.version, ZIP, 0, None, token, in_pieces)
+            for in_pieces in (False, True)
+        ]
+        async with trio.open_nursery() as nursery:
+            for wanted in ways:
+                nursery.start_soon(self._take, "whole", wanted)
+            nursery.start_soon(self._take, "news", Follow(name, 0, self.scene.eve.record))
+            while len(self.ends) < len(ways):
+                await self._take("pieces", GetPieces(name, 0, 1))
+                self.ends.pop()
+                await trio.sleep(0.05)
+            nursery.cancel_scope.cancel()  # news of a whole file has no end
+
+    async def _growing(self) -> BeingFetched:
+        while True:
+            found = (await self.scene.eve.ask(self.scene.ann, Lookup((str(self.module),)))).message
+            if found.locations[0].growing is not None:
+                return found.locations[0].growing
+            await trio.sleep(0.01)
+
+    async def _take(self, what: str, wanted: object) -> None:
+        came, end = b"", "complete"
+        try:
+            async for piece in await self.scene.eve.ask(self.scene.ann, wanted):
+                came += piece
+                setattr(self, what, max(getattr(self, what), came, key=len))
+        except PeerError as error:
+            end = error.reason
+        self.ends.append(end)
+
+    async def learn(self, size: int) -> None:
+        """Wait until she has this many bytes of the zip in each way."""
+        while len(self.whole) < size or not self.news or not self.pieces:  # noqa: ASYNC110 - bytes ring no bell
+            await trio.sleep(0.01)
+
+    async def sizes_told(self) -> set[int]:
+        """The number of bytes that the next renewal of the lease reports to the homes."""
+        before = self.scene.eve.count(Renew)
+        while self.scene.eve.count(Renew) == before:  # noqa: ASYNC110 - a notice comes when it comes
+            await trio.sleep(0.02)
+        return {message.received for message in self.scene.eve.heard if isinstance(message, Renew)}
+
+    async def check_nothing_learnt(self) -> None:
+        assert await self.sizes_told() == {0}
+        assert (self.whole, self.news, self.pieces, self.ends) == (b"", b"", b"", [])
+
+    async def released(self) -> Release:
+        """The release of the lease, as sent to the homes."""
+        while True:
+            for message in self.scene.eve.heard:
+                if isinstance(message, Release):
+                    return message
+            await trio.sleep(0.02)
+
+
+@asynccontextmanager
+async def fetching(spy: Spy, halfway: Halfway, status: int = 200) -> AsyncIterator[Spy]:
+    """Ann has half of the zip while the block runs, and all of it afterwards. Eve tries to read it."""
+    answers = []
+
+    async def fetch() -> None:
+        answers.append(await spy.scene.ann.file(spy.module, "zip"))
+
+    with trio.fail_after(40):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(fetch)
+            nursery.start_soon(spy.run)
+            await halfway.reached.wait()
+            yield spy
+            halfway.go_on.set()
+    assert answers[0].status_code == status
+    assert status != 200 or answers[0].content == spy.scene.world.zips[spy.module]
+
+
+def publish(scene: Scene, size: int = SMALL, *, recorded: bool = True) -> ModuleVersion:
+    """Publish a version whose first home is Ann, so that she grants herself the lease."""
+    module = versions_at(scene.ann.node.node_id, scene.eve.node_id)()
+    return scene.world.publish(module, text=noise(2 * size), recorded=recorded)
+
+
+def stop_halfway(scene: Scene) -> Halfway:
+    halfway = Halfway()
+    scene.world.upstream.fault(".zip", halfway, times=1)
+    return halfway
+
+
+@pytest.mark.parametrize("size", [SMALL, LARGE])
+async def test_public_zip_is_shared_while_it_arrives(scene: Scene, size: int) -> None:
+    module = publish(scene, size)
+    data = scene.world.zips[module]
+    async with fetching(Spy(scene, module), stop_halfway(scene)) as spy:
+        await spy.learn(len(data) // 2)
+        assert max(await spy.sizes_told()) == len(data) // 2
+        assert data.startswith(spy.whole)
+        assert spy.pieces == data[:PIECE]
+    assert spy.whole == data
+
+
+# Where others learn nothing before all is here, because not everybody would get it there.
+
+
+@dataclass
+class Where:
+    """Builds sources. `intranet` is the URL of the same upstream at a private address."""
+
+    scene: Scene
+    module: ModuleVersion
+    intranet: str
+    directory: Path
+    monkeypatch: pytest.MonkeyPatch
+
+    @property
+    def data(self) -> bytes:
+        return self.scene.world.zips[self.module]
+
+    def use(self, goproxy: str) -> None:
+        """Set Ann's upstreams. Records still come from the world's upstream."""
+        upstream = self.scene.ann.node.upstream
+        self.monkeypatch.setattr(upstream, "_steps", parse_goproxy(goproxy))
+
+
+@pytest.fixture
+async def intranet(scene: Scene) -> AsyncIterator[str]:
+    try:
+        listeners = await trio.open_tcp_listeners(0, host="127.0.0.2")
+    except OSError:
+        pytest.skip("this system has one loopback address")
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(trio.serve_listeners, scene.world.upstream._serve_connection, listeners)
+        yield f"http://127.0.0.2:{listeners[0].socket.getsockname()[1]}"
+        nursery.cancel_scope.cancel()
+
+
+def server_inside(where: Where) -> Halfway:
+    where.use(where.intranet)
+    return stop_halfway(where.scene)
+
+
+def credentials(where: Where) -> Halfway:
+    where.monkeypatch.setattr(ProxyClient, "is_anonymous", lambda *_: False)
+    return stop_halfway(where.scene)
+
+
+def redirect_inside(where: Where) -> Halfway:
+    url = f"{where.intranet}/{FileKey(where.module, FileKind.ZIP).url_path}"
+    where.scene.world.upstream.fault(".zip", faults.redirect(url), times=1)
+    return stop_halfway(where.scene)
+
+
+def second_upstream_inside(where: Where) -> Halfway:
+    """Used after the first has sent a part and failed."""
+    where.use(f"{where.scene.world.upstream.url},{where.intranet}")
+    where.scene.world.upstream.fault(".zip", faults.status(404), times=1)
+    return stop_halfway(where.scene)
+
+
+def version_control(where: Where) -> Halfway:
+    halfway = Halfway()
+
+    class Repository:
+        async def fetch_file(self, _key: FileKey, sink: Any) -> None:
+            async def write(data: bytes) -> None:
+                sink.write(data)
+
+            await halfway.send(where.data, write)
+
+        def statistics(self) -> None:
+            return None
+
+    upstream = where.scene.ann.node.upstream
+    where.monkeypatch.setattr(upstream, "_vcs", Repository())
+    where.monkeypatch.setattr(upstream, "_no_proxy", Patterns(where.module.path))
+    # The record comes through the proxy all the same: no test asks a database on the internet.
+    where.monkeypatch.setattr(upstream, "_is_for_version_control_alone", lambda _endpoint: False)
+    return halfway
+
+
+def directory(where: Where) -> Halfway:
+    """A `file://` proxy, read in two parts."""
+    halfway, token = Halfway(), trio.lowlevel.current_trio_token()
+    path = where.directory / FileKey(where.module, FileKind.ZIP).url_path
+    path.parent.mkdir(parents=True)
+    path.write_bytes(where.data)
+    where.use(f"{where.directory.as_uri()},{where.scene.world.upstream.url}")
+
+    async def wait() -> None:
+        halfway.reached.set()
+        await halfway.go_on.wait()
+
+    class Slow(io.BytesIO):
+        def read(self, _size: int | None = None) -> bytes:
+            if self.tell():
+                trio.from_thread.run(wait, trio_token=token)
+            return super().read(len(where.data) // 2 + 1)
+
+    where.monkeypatch.setattr(file_url, "_open", lambda url, name, _: Slow(Path(file_path(url, name)).read_bytes()))
+    return halfway
+
+
+@pytest.mark.parametrize("size", [SMALL, LARGE])
+@pytest.mark.parametrize(
+    "source", [server_inside, credentials, redirect_inside, second_upstream_inside, version_control, directory]
+)
+async def test_non_public_zip_is_shared_once_proven(
+    scene: Scene, intranet: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, source: Any, size: int
+) -> None:
+    module = publish(scene, size)
+    async with fetching(
+        Spy(scene, module), source(Where(scene, module, intranet, tmp_path / "proxy", monkeypatch))
+    ) as spy:
+        await spy.check_nothing_learnt()
+    assert spy.whole == scene.world.zips[module]
+    release = await spy.released()
+    assert release.how == DONE
+    assert release.holding is not None
+
+
+@pytest.mark.parametrize("is_public", [False, True])
+async def test_members_of_an_own_swarm_read_along_what_comes_from_inside_their_network(
+    scene: Scene, intranet: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, is_public: bool
+) -> None:
+    monkeypatch.setattr(streaming_gate, "is_for_this_machine", lambda _server: False)
+    scene.mesh.policy.is_public = is_public
+    module = publish(scene)
+    where = Where(scene, module, intranet, tmp_path, monkeypatch)
+    async with fetching(Spy(scene, module), server_inside(where)) as spy:
+        if is_public:
+            await spy.check_nothing_learnt()
+        else:
+            await spy.learn(len(where.data) // 2)
+    assert spy.whole == where.data
+
+
+async def test_restart_from_a_local_source_is_hidden(
+    scene: Scene, intranet: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    module, first = publish(scene), 100_000
+    data, spy = scene.world.zips[module], Spy(scene, module)
+    Where(scene, module, intranet, tmp_path, monkeypatch).use(f"{scene.world.upstream.url},{intranet}")
+
+    async def break_off(exchange: faults.Exchange) -> None:
+        await exchange.head(exchange.answer)
+        await exchange.stream.send_all(data[:first])
+        await spy.learn(first)
+        exchange.cut()
+
+    scene.world.upstream.fault(".zip", break_off, times=1)
+    scene.world.upstream.fault(".zip", faults.status(404), times=1)
+    async with fetching(spy, stop_halfway(scene)):
+        scene.eve.heard.clear()
+        assert await spy.sizes_told() == {0}
+    assert spy.whole == data[:first]
+
+
+# Where others learn nothing at all.
+
+
+@pytest.mark.usefixtures("only_asked")
+async def test_new_private_pattern_applies_at_once(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+    module = publish(scene)
+    half = len(scene.world.zips[module]) // 2
+    async with fetching(Spy(scene, module), stop_halfway(scene)) as spy:
+        await spy.learn(half)
+        monkeypatch.setattr(scene.mesh.policy, "_is_private", lambda path: path == module.path)
+    assert len(spy.whole) == half
+    assert (await spy.released()).holding is None
+    assert scene.mesh.offers.offered() == {}
+
+
+async def test_private_zip_is_not_shared_while_it_is_stored(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(BurstDetector, "wait", lambda _burst, *, now: 60.0)  # no commit before the end of the test
+    module = scene.next_version()
+    wanted = GetFile(module.path, module.version, ZIP, 0)
+    assert (await scene.ann.file(module, "zip")).status_code == 200
+    assert b"".join([piece async for piece in await scene.eve.ask(scene.ann, wanted)]) == scene.world.zips[module]
+    monkeypatch.setattr(scene.mesh.policy, "_is_private", lambda path: path == module.path)
+    with pytest.raises(PeerRefused):
+        await scene.eve.ask(scene.ann, wanted)
+
+
+def unrecorded(scene: Scene, _module: ModuleVersion, _data: bytes) -> None:
+    """The database does not list it: it may be a company's module without a private pattern."""
+
+
+def record_of_the_mod_alone(scene: Scene, module: ModuleVersion, _data: bytes) -> None:
+    scene.world.log.add(module, None, hash_go_mod(f"module {module.path}\n".encode()))
+
+
+def unreached(scene: Scene, _module: ModuleVersion, _data: bytes) -> None:
+    scene.world.upstream.fault("/sumdb/", faults.status(500))
+
+
+@pytest.mark.parametrize("database", [unrecorded, record_of_the_mod_alone, unreached])
+@pytest.mark.parametrize("size", [SMALL, LARGE])
+async def test_zip_without_record_is_not_shared(scene: Scene, database: Any, size: int) -> None:
+    module = publish(scene, size, recorded=False)
+    database(scene, module, scene.world.zips[module])
+    async with fetching(Spy(scene, module), stop_halfway(scene)) as spy:
+        release = await spy.released()  # while half of the zip is still to come
+        assert (release.how, release.holding) == (FAILED, None)
+    assert (spy.whole, spy.news, spy.pieces) == (b"", b"", b"")
+    assert {message.received for message in scene.eve.heard if isinstance(message, Renew)} <= {0}
+
+
+async def test_nobody_is_asked_to_wait_for_a_zip_whose_record_may_never_come(scene: Scene) -> None:
+    scene.world.upstream.fault("/sumdb/", faults.hang())
+    async with fetching(Spy(scene, publish(scene)), stop_halfway(scene)) as spy:
+        await spy.check_nothing_learnt()
+        assert not any(message.limited for message in scene.eve.heard if isinstance(message, Renew))
+
+
+async def test_late_record_releases_the_bytes_so_far(scene: Scene) -> None:
+    module = publish(scene)
+    data, may_answer = scene.world.zips[module], trio.Event()
+
+    async def answer_late(exchange: faults.Exchange) -> None:
+        await may_answer.wait()
+        await faults.send(exchange)
+
+    scene.world.upstream.fault("/lookup/", answer_late)
+    async with fetching(Spy(scene, module), stop_halfway(scene)) as spy:
+        await spy.check_nothing_learnt()
+        may_answer.set()
+        await spy.learn(len(data) // 2)
+    assert spy.whole == data
+
+
+async def test_zip_with_wrong_hash_is_not_shared(scene: Scene) -> None:
+    module = publish(scene, recorded=False)
+    other = make_module_zip(module, {"go.mod": f"module {module.path}\n".encode()})
+    scene.world.log.add(module, zip_h1(module, other), None)
+    async with fetching(Spy(scene, module), stop_halfway(scene), status=403) as spy:
+        await spy.learn(len(scene.world.zips[module]) // 2)
+    assert spy.name is not None
+    for wanted in (
+        GetFile(module.path, module.version, ZIP, 0, None, spy.name.token),
+        GetFile(module.path, module.version, ZIP, 0),
+        Follow(spy.name, 0, scene.eve.record),
+        GetPieces(spy.name, 0, 1),
+    ):
+        with pytest.raises(PeerRefused):
+            await scene.eve.ask(scene.ann, wanted)
+
+
+@pytest.mark.parametrize("recorded", [True, False])
+async def test_peers_zip_is_passed_on_only_with_its_record(scene: Scene, tmp_path: Path, *, recorded: bool) -> None:
+    """Eve fetches it and sends it to Ann without proof, as older nodes do. Dan asks Ann for it."""
+    module = scene.world.publish(scene.versions(), text=noise(2 * LARGE), recorded=recorded)
+    giver, half = FakePieceServer(scene.world.zips[module]), trio.Event()
+
+    async def get_half(call: PeerRequest) -> None:
+        if len(giver.asked) * PIECE > LARGE // 2:
+            half.set()
+            await trio.sleep_forever()
+        await giver.get(call)
+
+    giver.give(scene.eve)
+    scene.eve.answers[GetPieces] = get_half
+    growing = BeingFetched(scene.eve.node_id, TOKEN, 4 << 20)
+    scene.eve.answers[Claim] = replying(Wait(growing, limited=False, record=scene.eve.record))
+    news = b""
+    async with open_eve(tmp_path / "dan", scene.ann, 2) as dan, trio.open_nursery() as nursery:
+        nursery.start_soon(scene.ann.file, module, "zip")
+        with trio.fail_after(20):
+            await half.wait()
+        with trio.move_on_after(1), suppress(PeerError):
+            name = ObjectName(module.path, module.version, None, TOKEN)
+            async for piece in await dan.ask(scene.ann, Follow(name, 0, dan.record)):
+                news += piece
+        nursery.cancel_scope.cancel()
+    assert bool(news) == recorded
+
+
+# Those who wait.
+
+
+async def test_mirror_with_credentials_is_asked_once(
+    world: World, room: Room, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(ProxyClient, "is_anonymous", lambda *_: False)
+    world.publish(text=noise(2 * LARGE))
+    nodes = await start_room(room, 3)
+    world.upstream.fault("v1.0.0.zip", faults.trickle(LARGE // 10, 0.1))
+    assert sorted(await fetch_all(nodes)) == ["peer", "peer", "upstream"]
+    assert world.asked("v1.0.0.zip") == 1
+    outcomes = [node.node.mesh.zip_claims.outcomes for node in nodes if node.node.mesh is not None]
+    assert sum(outcome[FETCHER] for outcome in outcomes) == 2  # they waited for it, and asked nobody again
+
+
+@pytest.mark.limits(mesh=MeshLimits(patience=PatienceLimits(grace=1.0, renewal=0.5, excuse=2.0)))
+async def test_who_waits_for_a_slow_mirror_with_credentials_does_not_ask_it(
+    world: World, room: Room, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Another copy on the same line would help nobody. A source without progress would be given up after 3 s here."""
+    monkeypatch.setattr(ProxyClient, "is_anonymous", lambda *_: False)
+    monkeypatch.setattr(claimant, "RENEWED_EVERY", 0.5)
+    world.publish(text=noise(2 * SMALL))
+    nodes = await start_room(room, 3)
+    world.upstream.fault("v1.0.0.zip", faults.trickle(SMALL // 60, 0.1))
+    assert sorted(await fetch_all(nodes)) == ["peer", "peer", "upstream"]
+    assert world.asked("v1.0.0.zip") == 1
+
+
+@pytest.mark.usefixtures("only_asked")
+async def test_who_gives_a_zip_gives_its_record(world: World, room: Room, monkeypatch: pytest.MonkeyPatch) -> None:
+    """No home may ask a mirror with credentials for others: without that each node would ask it for all records."""
+    monkeypatch.setattr(ProxyClient, "is_anonymous", lambda *_: False)
+    world.publish(text=noise(2 * SMALL))
+    nodes = await start_room(room, 4)
+    assert sorted(await fetch_all(nodes)) == ["peer"] * 3 + ["upstream"]
+    assert world.asked("/lookup/") == 1
+
+
+async def test_without_database_nobody_waits_for_a_fetcher(world: World, room: Room) -> None:
+    world.publish()
+    nodes = await start_room(room, 3)
+    world.upstream.fault("/sumdb/", faults.status(503))
+    with trio.fail_after(10):
+        assert await fetch_all(nodes) == ["upstream"] * 3

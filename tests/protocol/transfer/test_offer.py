@@ -1,0 +1,90 @@
+"""What followers are told, and whose request is answered when."""
+
+from __future__ import annotations
+
+from p2pmods.protocol.identity.key import public_bytes
+from p2pmods.protocol.transfer.distribution import PieceDistribution
+from p2pmods.protocol.transfer.limits import GivingLimits
+from p2pmods.protocol.transfer.messages import (
+    MAX_OTHERS,
+    PIECE,
+    Follow,
+    GetPieces,
+    Have,
+    ListGrew,
+    ObjectName,
+    Others,
+)
+from p2pmods.protocol.transfer.offer import PieceOffer
+from p2pmods.protocol.transfer.piece_list import PieceList
+from p2pmods.protocol.transfer.upload_slots import UploadSlots
+from simulations.virtual.directory_cluster import member
+
+NAME = ObjectName("example.org/acme/widget", "v1.0.0", None, bytes(16))
+KEY = member(0).key
+
+
+def offer_to(*nodes, distribution=None):
+    """Of two pieces so far."""
+    offer = PieceOffer(PieceList(NAME, public_bytes(KEY)), KEY, distribution)
+    for node in nodes:
+        assert offer.follow(node, Follow(NAME, 0, node.encode()), len(nodes), now=0)
+    for _ in range(2):
+        offer.pieces.append(bytes(32))
+    offer.grew(now=0)
+    return offer
+
+
+def test_a_follower_is_told_each_thing_once():
+    offer = offer_to("ann", "bob")
+    part, *rest = offer.news("ann", now=0)
+    assert (part.start, len(part.hashes), rest) == (0, 64, [Have(b"\x03"), Others((b"bob",))])
+    assert offer.news("ann", now=0) == []
+    offer.pieces.finish(2 * PIECE)
+    assert [(type(one), one.length) for one in offer.news("ann", now=0)] == [(ListGrew, 2 * PIECE)]
+    assert offer.news("ann", now=0) == []
+
+
+def test_who_finds_no_room_is_told_of_the_latest_followers_and_gets_no_piece():
+    nodes = [f"n{number}" for number in range(MAX_OTHERS + 2)]
+    offer = offer_to(*nodes)
+    assert not offer.follow("eve", Follow(NAME, 0, b"eve"), len(nodes), now=0)
+    assert offer.others("eve") == [Others(tuple(node.encode() for node in nodes[2:]))]
+    assert not offer.has_shown("eve", GetPieces(NAME, 0, 1), now=0)
+
+
+def test_nobody_follows_twice():
+    assert not offer_to("ann").follow("ann", Follow(NAME, 0, b"ann"), 24, now=0)
+
+
+def test_a_fetcher_gives_each_follower_only_what_it_dealt_to_it():
+    offer = offer_to("ann", "bob", distribution=PieceDistribution())
+    shown = [
+        [offer.has_shown(node, GetPieces(NAME, piece, 1), now=0) for piece in range(3)] for node in ("ann", "bob")
+    ]
+    assert shown == [[True, False, False], [False, True, False]]
+
+
+def test_sent_bytes_are_counted_while_following():
+    offer = offer_to("ann")
+    for node, size in (("ann", 100), ("ann", 7), ("bob", 50)):
+        offer.sent(node, 0, size, now=0)
+    assert offer.unfollow("ann", now=0) == 107
+    offer.sent("ann", 1, 100, now=0)  # it left while this was on its way
+    offer.follow("ann", Follow(NAME, 0, b"ann"), 1, now=0)
+    assert offer.unfollow("ann", now=0) == 0
+
+
+def test_requests_are_answered_in_turn_and_one_peer_does_not_take_all_slots():
+    slots = UploadSlots(GivingLimits(pieces=2, pieces_of_peer=1))
+    assert [slots.enter(name[:3], name) for name in ("ann1", "ann2", "bob1", "eve1")] == [["ann1"], [], ["bob1"], []]
+    assert [slots.leave(name) for name in ("bob1", "ann2", "ann1")] == [["eve1"], [], []]
+
+
+def test_only_so_many_wait():
+    slots = UploadSlots(GivingLimits(pieces=0, waiting=3, waiting_of_peer=2))
+    for number in range(2):
+        slots.enter("ann", number)
+    assert (slots.may_enter("ann"), slots.may_enter("bob")) == (False, True)
+    slots.enter("bob", 2)
+    assert not slots.may_enter("eve")

@@ -1,0 +1,343 @@
+"""A data directory that cannot be used is refused with one line that says the cure; a usable one is private."""
+
+from __future__ import annotations
+
+import errno
+import os
+import shutil
+import sqlite3
+import stat
+import subprocess
+import sys
+import tempfile
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+import pytest
+import trio
+
+from p2pmods.config.publish_token import make_publish_token
+from p2pmods.errors import StoreError, Tombstoned
+from p2pmods.store.datadir import fs, prepare
+from p2pmods.store.datadir.node_leases import NodeLease
+from p2pmods.store.index.database import application_id
+from p2pmods.store.store import Store
+from tests.disks import as_ordinary_user, seal, unseal
+from tests.store.samples import WIDGET, content_of, key, put, put_all, verified
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from pathlib import Path
+
+__all__ = ["as_ordinary_user"]
+posix = pytest.mark.posix("POSIX permissions and links")
+HOLDER = """
+import sys
+from pathlib import Path
+from p2pmods.store import data_directory
+from p2pmods.store.store import Store
+store = Store.open(Path(sys.argv[1]))
+print("open", flush=True)
+sys.stdin.read()
+"""
+
+
+def holder(data: Path) -> subprocess.Popen[str]:
+    """Another process with the store open; it lets go when its stdin closes."""
+    process = subprocess.Popen(
+        [sys.executable, "-c", HOLDER, str(data)], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+    )
+    assert process.stdout is not None
+    assert process.stdout.readline() == "open\n"
+    return process
+
+
+def test_two_nodes_cannot_share_a_store_and_the_second_is_told_who_has_it(data: Path) -> None:
+    with holder(data) as process:
+        with pytest.raises(StoreError, match=f"in use by p2pmods process {process.pid}\nhint: stop"):
+            Store.open(data)
+        process.communicate()
+    Store.open(data).close()
+
+
+def test_a_killed_node_leaves_no_lock_behind(data: Path) -> None:
+    with holder(data) as process:
+        process.kill()
+        process.wait()
+    assert (data / "lock").exists()
+    Store.open(data).close()
+
+
+def test_one_process_cannot_open_a_store_twice(store: Store, data: Path) -> None:
+    with pytest.raises(StoreError, match=str(os.getpid())):
+        Store.open(data)
+    store.close()
+    store.close()
+    Store.open(data).close()
+
+
+def test_the_pid_is_taken_from_node_json_when_the_lock_does_not_tell(store: Store, data: Path) -> None:
+    (data / "lock.pid").unlink()
+    (data / "node.json").write_text('{"pid": 4711}')
+    with pytest.raises(StoreError, match="4711"):
+        Store.open(data)
+    for damaged in ("[]", '{"pid": 1e999}', "[" * 10_000):
+        (data / "node.json").write_text(damaged)
+        with pytest.raises(StoreError, match="another p2pmods process"):
+            Store.open(data)
+
+
+def test_what_a_crash_left_in_tmp_is_swept(data: Path) -> None:
+    Store.open(data).close()
+    (data / "tmp" / "x.part").write_bytes(b"half")
+    (data / "tmp" / "y.evidence").mkdir()
+    (data / "tmp" / "y.evidence" / "z").write_bytes(b"half")
+    Store.open(data).close()
+    assert not list((data / "tmp").iterdir())
+
+
+@posix
+def test_nobody_else_can_look_inside(data: Path) -> None:
+    data.mkdir(mode=0o755)
+    data.chmod(0o755)
+    store = Store.open(data)
+    put_all(store)
+    store.close()
+    assert stat.S_IMODE(data.stat().st_mode) == 0o700
+    for path in data.iterdir():
+        if path.is_dir():
+            assert stat.S_IMODE(path.stat().st_mode) == 0o700, path
+
+
+@posix
+def test_a_directory_that_is_not_ours_keeps_its_mode(data: Path) -> None:
+    data.mkdir()
+    data.chmod(0o755)
+    (data / "holiday.jpg").write_bytes(b"")
+    for _ in range(2):
+        Store.open(data).close()
+        assert stat.S_IMODE(data.stat().st_mode) == 0o755
+
+
+@pytest.mark.skipif(shutil.which("git") is None, reason="no git command")
+@pytest.mark.parametrize("make", [lambda data: Store.open(data).close(), make_publish_token, NodeLease])
+def test_git_passes_over_a_data_directory_in_a_repository(tmp_path: Path, make: Callable[[Path], object]) -> None:
+    subprocess.run(["git", "init", "--quiet"], cwd=tmp_path, check=True)
+    make(tmp_path / "data")
+    assert subprocess.check_output(["git", "status", "--porcelain"], cwd=tmp_path) == b""
+
+
+def test_what_a_user_lets_git_see_stays_so(data: Path) -> None:
+    Store.open(data).close()
+    (data / ".gitignore").write_text("!config.toml\n")
+    Store.open(data).close()
+    assert (data / ".gitignore").read_text() == "!config.toml\n"
+
+
+def test_a_directory_with_files_of_others_stays_visible_to_git(tmp_path: Path) -> None:
+    (tmp_path / "main.go").touch()
+    Store.open(tmp_path).close()
+    assert not (tmp_path / ".gitignore").exists()
+
+
+def test_a_newer_store_is_left_alone(data: Path) -> None:
+    store = Store.open(data)
+    put_all(store)
+    store.close()
+    with sqlite3.connect(data / "index.sqlite") as connection:
+        connection.execute("PRAGMA user_version = 99")
+        connection.execute(f"PRAGMA application_id = {application_id(99)}")
+    connection.close()
+    before = (data / "index.sqlite").read_bytes()
+    with pytest.raises(StoreError, match=r"written by a newer p2pmods .*\nhint: upgrade p2pmods"):
+        Store.open(data)
+    assert (data / "index.sqlite").read_bytes() == before
+    with pytest.raises(StoreError, match="newer"):  # and the lock was let go of
+        Store.open(data)
+
+
+@posix
+@pytest.mark.parametrize("name", ["modules", "tmp", "quarantine", "evidence"])
+def test_a_symbolic_link_is_not_followed(data: Path, tmp_path: Path, name: str) -> None:
+    elsewhere = tmp_path / "elsewhere"
+    elsewhere.mkdir()
+    data.mkdir()
+    (data / name).symlink_to(elsewhere)
+    with pytest.raises(StoreError, match="is a symbolic link, which is not allowed inside"):
+        Store.open(data)
+    assert not list(elsewhere.iterdir())
+
+
+@posix
+def test_the_data_directory_may_be_a_symbolic_link(data: Path, tmp_path: Path) -> None:
+    disk = tmp_path / "disk"
+    data.symlink_to(disk)
+    with pytest.raises(StoreError, match="which does not exist"):
+        Store.open(data)
+    disk.mkdir()
+    assert not prepare.is_locked(data)
+    store = Store.open(data)
+    try:
+        assert put(store, key("mod")).path.resolve().is_relative_to(disk)
+        with pytest.raises(StoreError, match="is in use"):
+            Store.open(disk)
+    finally:
+        store.close()
+
+
+@pytest.mark.skipif(not hasattr(os, "geteuid") or os.geteuid() != 0, reason="needs another user")
+@pytest.mark.parametrize("foreign", ["link", "target"])
+def test_a_linked_data_directory_of_another_user_is_refused(data: Path, tmp_path: Path, foreign: str) -> None:
+    disk = tmp_path / "disk"
+    disk.mkdir()
+    data.symlink_to(disk)
+    os.lchown(data if foreign == "link" else disk, 65534, -1)
+    with pytest.raises(StoreError, match="user 65534"):
+        Store.open(data)
+    assert not list(disk.iterdir())
+
+
+@posix
+def test_no_link_below_modules_leads_a_commit_elsewhere(store: Store, tmp_path: Path) -> None:
+    elsewhere = tmp_path / "elsewhere"
+    elsewhere.mkdir()
+    (store.modules / "example.com").symlink_to(elsewhere)
+    with pytest.raises(StoreError, match="symbolic link"):
+        put(store, key("mod"))
+    assert not list(elsewhere.iterdir())
+
+
+@posix
+@pytest.mark.parametrize("name", ["audit.jsonl", "index.sqlite", "node.json"])
+def test_a_pipe_where_a_file_belongs_is_not_waited_for(data: Path, name: str) -> None:
+    store = Store.open(data)
+    store.close()
+    (data / name).unlink(missing_ok=True)
+    os.mkfifo(data / name)
+    with suppress(StoreError):
+        store = Store.open(data)
+        put_all(store)
+        store.close()
+
+
+def test_a_file_is_no_data_directory(data: Path) -> None:
+    data.write_bytes(b"")
+    with pytest.raises(StoreError, match="choose another"):
+        Store.open(data)
+
+
+@posix
+@pytest.mark.skipif(not hasattr(os, "geteuid") or os.geteuid() != 0, reason="only root can give files away")
+def test_somebody_elses_directory_is_refused(data: Path) -> None:
+    data.mkdir()
+    os.chown(data, 12345, 12345)
+    with pytest.raises(StoreError, match="owned by user 12345, not by you"):
+        Store.open(data)
+
+
+@posix
+@pytest.mark.parametrize("missing", ["", "lock", "index.sqlite", "audit.jsonl"])
+def test_a_disk_that_takes_no_writes_is_read_and_used_again_later(as_ordinary_user: Path, missing: str) -> None:
+    data = as_ordinary_user / "data"
+    store = Store.open(data)
+    put(store, key("mod"), proven=True)
+    store.close()
+    if missing:
+        (data / missing).unlink()
+    seal(data)
+    store = Store.open(data)
+    held = trio.run(store.get, key("mod"))
+    assert held is not None
+    descriptor = store.open_file(held)
+    assert fs.pread(descriptor, 0, 999) == content_of(key("mod"))
+    os.close(descriptor)
+    with pytest.raises(StoreError, match="permission denied"):
+        put(store, key("info"))
+    assert "permission denied" in (store.statistics().trouble or "")
+    with pytest.raises(StoreError, match="is in use by"):
+        Store.open(data)
+    unseal(data)
+    assert store.look_at_disk() is None
+    put(store, key("info"))
+    with pytest.raises(StoreError, match="is in use by"):
+        Store.open(data)
+    store.close()
+    again = Store.open(data)
+    assert {file.key.kind.value for page in again.pages() for file in page} == {"info", "mod"}
+    again.close()
+
+
+@posix
+def test_what_is_removed_while_the_index_takes_nothing_stays_removed(as_ordinary_user: Path) -> None:
+    data = as_ordinary_user / "data"
+    store = Store.open(data)
+    put(store, key("mod"))
+    store.close()
+    (data / "index.sqlite").chmod(0o400)
+    store = Store.open(data)
+    assert store.remove(WIDGET).files
+    store.close()
+    (data / "index.sqlite").chmod(0o600)
+    again = Store.open(data)
+    with pytest.raises(Tombstoned):
+        again.get_nowait(key("mod"))
+    assert not list(again.pages())
+    again.close()
+    assert not (data / "index.behind").exists()
+
+
+@posix
+def test_a_store_that_becomes_read_only_still_serves(as_ordinary_user: Path) -> None:
+    data = as_ordinary_user / "data"
+    store = Store.open(data)
+    put(store, key("mod"))
+    for path in (data / "modules", data / "tmp", (data / "modules" / key("mod").url_path).parent):
+        path.chmod(0o500)
+    assert store.get_nowait(key("mod")) is not None
+    with store.temp() as temp:
+        temp.write(content_of(key("zip")))
+        with pytest.raises(StoreError, match="permission denied"):
+            store.commit(verified(key("zip"), content_of(key("zip"))), temp)
+        assert temp.pread(0, 1 << 20) == content_of(key("zip"))  # verified bytes still pass through
+    assert "permission denied" in str(store.statistics().trouble)
+    store.close()
+
+
+@pytest.mark.posix("removes an index that SQLite has open")
+async def test_a_store_that_is_deleted_while_it_runs_serves_nothing_and_says_so(data: Path) -> None:
+    store = Store.open(data)
+    put_all(store)
+    shutil.rmtree(data)
+    assert await store.get(key("mod")) is None
+    assert store.versions(WIDGET.path) is not None
+    with store.temp() as temp:
+        temp.write(content_of(key("zip")))
+        with pytest.raises(StoreError, match="cannot"):
+            store.commit(verified(key("zip"), content_of(key("zip"))), temp)
+        assert temp.pread(0, 1 << 20) == content_of(key("zip"))
+    assert store.statistics().trouble is not None
+    store.close()
+
+
+async def test_an_unmounted_modules_directory_proves_nothing_about_its_files(store: Store, tmp_path: Path) -> None:
+    put_all(store)
+    store.modules.rename(tmp_path / "away")
+    store.modules.mkdir()
+    assert await store.get(key("mod")) is None
+    store.modules.rmdir()
+    (tmp_path / "away").rename(store.modules)
+    assert await store.get(key("mod")) is not None
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="files in memory")
+def test_where_no_disk_has_room_a_file_is_received_in_memory(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    def full(*_args: object, **_options: object) -> None:
+        raise OSError(errno.ENOSPC, "full")
+
+    with store.temp() as temp:
+        temp.write(b"half ")
+        monkeypatch.setattr(tempfile, "TemporaryFile", full)
+        temp._go_elsewhere(StoreError("the disk is full"))
+        temp.write(b"and half")
+        assert temp.pread(0, 99) == b"half and half"
+        assert "full" in str(temp.trouble)

@@ -1,0 +1,20 @@
+"""Traffic is counted for the day too."""
+
+from __future__ import annotations
+
+from contextlib import closing
+
+from p2pmods.store.index import counters
+from p2pmods.store.store import Store
+from p2pmods.trust.evidence import SourceKind
+
+
+def test_today_outlasts_a_restart_and_ends_at_midnight(data, monkeypatch):
+    seen = []
+    for day in (0, 20260101, 20260101, 20260102):  # earlier versions wrote all under 0
+        monkeypatch.setattr(counters, "_day", lambda day=day: day)
+        with closing(Store.open(data)) as store:
+            store.count(SourceKind.PEER, 10)
+            statistics = store.statistics()
+            seen.append((statistics.traffic_today["peer"].bytes, statistics.traffic["peer"].bytes))
+    assert seen == [(10, 10), (10, 20), (20, 30), (10, 40)]

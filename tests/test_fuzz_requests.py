@@ -1,0 +1,85 @@
+"""No request ends a node or is answered by an internal error, however odd it is, and whatever the upstream says.
+
+`ODD_REQUESTS=100000 ODD_SEED=7 python -m pytest -n 0 tests/test_fuzz_requests.py` sends more, and others.
+"""
+
+from __future__ import annotations
+
+import os
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
+
+import httpx
+import pytest
+import trio
+
+from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from tests.fuzz_requests import OddRequests, odd_answers
+from tests.world import WIDGET
+
+if TYPE_CHECKING:
+    from tests.fuzz_requests import OddRequest
+    from tests.world import Client, World
+
+COUNT: Final = int(os.environ.get("ODD_REQUESTS", "900"))
+SEED: Final = int(os.environ.get("ODD_SEED", "1"))
+AT_ONCE: Final = 16
+PATIENCE: Final = 60.0  # seconds for one answer
+
+
+async def send(node: Client, odd: OddRequest) -> httpx.Response:
+    request = node.http.build_request(odd.method, "/", headers=odd.headers, content=odd.content)
+    request.extensions["target"] = odd.target
+    with trio.fail_after(PATIENCE):
+        return await node.http.send(request)
+
+
+@pytest.mark.parametrize("kind", ["online", "offline", "doubtful"])
+async def test_no_request_ends_a_node(world: World, kind: str) -> None:
+    world.publish()
+    if kind == "doubtful":
+        world.upstream.fault("", odd_answers(SEED))
+    late = ModuleVersion("example.org/late", "v1.0.0")  # none of the requests names it
+    module_cache = world.directory / "mod"
+    module_cache.mkdir()
+    async with world.node(offline=kind == "offline", module_cache=str(module_cache)) as node:
+        opened = [
+            await node.control("POST", "sessions", {"go_sum": "", "offline": offline}) for offline in (False, True)
+        ]
+        source = OddRequests(SEED, node.secret, [one["token"] for one in opened], world.directory)
+        left = iter(range(COUNT // 3))
+        bad: list[tuple[OddRequest, str]] = []
+
+        async def send_some() -> None:
+            for _ in left:
+                odd = source.next()
+                answer = await send(node, odd)
+                if answer.status_code == 500:
+                    bad.append((odd, answer.text))
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(AT_ONCE):
+                nursery.start_soon(send_some)
+        assert bad == []
+        world.upstream.behave()
+        assert (await node.get("/-/healthz")).text == "ok\n"
+        assert (await node.status())["held"]["modules"] >= 0
+        if kind == "online":
+            world.publish(late)
+            assert (await node.file(late, "zip")).content == world.zips[late]
+
+
+async def test_no_request_ends_what_a_node_shares(world: World) -> None:
+    """Anybody on the network may send them, who guesses the word in the address or not."""
+    world.publish()
+    async with world.node() as node:
+        assert (await node.file(WIDGET, "zip")).status_code == 200
+        await node.wait_proven()
+        shared = await node.control("POST", "share", {"open": True, "address": "127.0.0.1"})
+        url = httpx.URL(shared["urls"][0])
+        source = OddRequests(SEED, "x", [url.path.removeprefix("/")], world.directory)
+        async with httpx.AsyncClient(base_url=url, trust_env=False, verify=False, timeout=PATIENCE) as http:
+            stranger = replace(node, http=http)
+            for _ in range(COUNT // 3):
+                assert (await send(stranger, source.next())).status_code != 500
+            assert (await http.get(FileKey(WIDGET, FileKind.ZIP).url_path)).status_code == 200

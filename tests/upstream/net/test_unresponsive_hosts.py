@@ -1,0 +1,159 @@
+"""A host that answers nothing is noticed after a moment, for all who want something of it; a slow one is borne."""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+import pytest
+import trio
+
+from p2pmods.concurrency.request_context import in_haste
+from p2pmods.concurrency.waiters import client_waits
+from p2pmods.errors import Unavailable
+from p2pmods.testing import upstream_faults as faults
+from p2pmods.testing.upstream import FakeUpstream
+from p2pmods.upstream.errors import Silent
+from p2pmods.upstream.limits import Want
+from p2pmods.upstream.net.dial import NameResolver
+from p2pmods.upstream.net.reachability import OfflineState
+from p2pmods.upstream.proxy.client import ProxyClient
+from p2pmods.upstream.sink import BytesSink
+from tests.unresponsive_host import on_linux, swallowing, url_of
+from tests.upstream.world import QUICK
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+MODULE = "x/@v/v1.0.0.mod"
+LIMITS = replace(QUICK, unanswered=0.1, connect=6.0, answer=6.0)
+
+
+@contextmanager
+def asking(limits: Any = LIMITS, **settings: Any) -> Iterator[ProxyClient]:
+    client = ProxyClient(OfflineState(), limits=limits, environ={}, netrc={}, **settings)
+    with trio.fail_after(20):
+        yield client
+    client.close()
+
+
+@on_linux
+async def test_who_can_ask_others_learns_at_once_that_nobody_answers() -> None:
+    with swallowing() as host, asking() as client, in_haste():
+        with trio.fail_after(1), pytest.raises(Silent):
+            await client.get(url_of(host), MODULE, Want.MOD)
+        assert client.offline.offline
+        began = trio.current_time()
+        for _ in range(20):
+            with pytest.raises(Silent):
+                await client.get(url_of(host), MODULE, Want.MOD)
+        assert trio.current_time() - began < 0.1
+
+
+@on_linux
+async def test_who_has_nobody_else_to_ask_waits_once_for_all() -> None:
+    with swallowing() as host, asking(replace(LIMITS, connect=0.5)) as client:
+        began = trio.current_time()
+        async with trio.open_nursery() as nursery:
+            for _ in range(20):
+                nursery.start_soon(_fail, client, url_of(host))
+        assert 0.5 <= trio.current_time() - began < 2
+        began = trio.current_time()
+        await _fail(client, url_of(host))
+        assert trio.current_time() - began < 0.1
+
+
+async def _fail(client: ProxyClient, url: str) -> None:
+    with client_waits(), pytest.raises(Unavailable):
+        await client.get(url, MODULE, Want.MOD)
+
+
+@on_linux
+async def test_a_host_that_wakes_up_serves_who_waited_for_it() -> None:
+    server = FakeUpstream()
+    server.files = {f"/{MODULE}": b"module x\n"}
+    with swallowing() as host, asking() as client:
+        with in_haste(), pytest.raises(Silent):
+            await client.get(url_of(host), MODULE, Want.MOD)
+        async with trio.open_nursery() as nursery:
+            async with trio.open_nursery() as waiting:
+                for _ in range(3):
+                    waiting.start_soon(_succeed, client, url_of(host))
+                await trio.sleep(0.5)
+                host.listen(100)
+                await nursery.start(server.serve, trio.SocketListener(trio.socket.from_stdlib_socket(host)))
+            nursery.cancel_scope.cancel()
+        assert not client.offline.offline
+
+
+async def _succeed(client: ProxyClient, url: str) -> None:
+    with client_waits():
+        assert await client.get(url, MODULE, Want.MOD) == b"module x\n"
+
+
+async def test_a_resolver_that_never_answers_is_a_silent_host(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def getaddrinfo(*_: Any, **__: Any) -> None:
+        await trio.sleep_forever()
+
+    monkeypatch.setattr(trio.socket, "getaddrinfo", getaddrinfo)
+    with asking() as client, in_haste(), trio.fail_after(1):
+        for _ in range(20):
+            with pytest.raises(Silent):
+                await client.get("http://proxy.example.com", MODULE, Want.MOD)
+
+
+@on_linux
+async def test_a_command_of_goauth_is_not_waited_for_when_its_network_is_dead() -> None:
+    environ = {"PATH": "/usr/bin:/bin"}
+    with swallowing() as host:
+        client = ProxyClient(OfflineState(), limits=LIMITS, environ=environ, netrc={}, goauth=lambda: "sleep 1000")
+        with trio.fail_after(5), in_haste(), pytest.raises(Silent):
+            await client.get(url_of(host).replace("http:", "https:"), MODULE, Want.MOD)
+        client.close()
+
+
+async def test_an_idle_connection_whose_other_end_is_gone_costs_a_second_and_no_retry(fake: FakeUpstream) -> None:
+    fake.files = {f"/{MODULE}": b"module x\n"}
+    with asking() as client:
+        await client.get(fake.url, MODULE, Want.MOD)
+        fake.fault("", faults.hang(), times=1)  # on the connection that is idle now
+        began = trio.current_time()
+        await _succeed(client, fake.url)
+        assert LIMITS.race_after <= trio.current_time() - began < 3
+        assert fake.connections == 2
+        assert client.statistics()[0].retries == 0
+
+
+async def test_a_host_that_is_only_slow_gets_few_requests_twice(fake: FakeUpstream) -> None:
+    fake.files = {f"/{MODULE}": b"module x\n"}
+    with asking(replace(LIMITS, race_after=0.05)) as client:
+        await client.get(fake.url, MODULE, Want.MOD)
+        fake.fault("", faults.late(0.2))
+        for _ in range(10):
+            await client.get(fake.url, MODULE, Want.MOD)
+    assert len(fake.requests) < 14
+
+
+@pytest.mark.parametrize("is_for_stranger", [False, True])
+async def test_a_name_that_only_the_web_proxy_resolves_does_not_make_its_host_silent(
+    is_for_stranger: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def resolve(_resolver: object, _host: str) -> tuple[str, ...]:
+        await trio.sleep_forever()
+        raise AssertionError
+
+    monkeypatch.setattr(NameResolver, "resolve", resolve)
+    environ = {"HTTPS_PROXY": "http://127.0.0.1:9"}
+    client = ProxyClient(
+        OfflineState(), limits=replace(LIMITS, connect=0.2), environ=environ, netrc={}, strangers=True
+    )
+    with trio.fail_after(5):
+        if is_for_stranger:
+            with pytest.raises(Unavailable):
+                await client.fetch("https://proxy.example.com", MODULE, Want.MOD, BytesSink(), anonymous=True)
+        else:
+            assert not await client.is_inside("https://proxy.example.com")
+            assert await client.is_inside("https://10.1.2.3")
+    assert not client.offline.offline
+    client.close()

@@ -1,0 +1,191 @@
+"""Private modules come in the environment of the command that wants them, and nothing else does."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from contextvars import copy_context
+from typing import TYPE_CHECKING, Any
+
+import pytest
+import trio
+
+from p2pmods.errors import NotFound, Refused
+from p2pmods.gomod.patterns import Patterns
+from p2pmods.upstream.errors import Unreachable
+from p2pmods.upstream.net.reachability import OfflineState
+from p2pmods.upstream.proxy import client_env as module
+from p2pmods.upstream.proxy.client_env import CommandShell, command_shell, parse_environ, shell_for
+from p2pmods.upstream.vcs.client import VersionControl
+from p2pmods.upstream.vcs.env import shell_environment
+from p2pmods.upstream.vcs.errors import HostRule
+from simulations.virtual.git_repos import GitHost
+from tests.scripts import need_git
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+    from pathlib import Path
+
+SECRET = "github.com/corp/secret"
+posix = pytest.mark.posix("a script with a #! line")
+
+
+def shell(**environ: str) -> CommandShell:
+    """A shell to which `github.com/corp` is private."""
+    return CommandShell({"PATH": os.environ["PATH"], **environ}, Patterns("github.com/corp").matches)
+
+
+async def nowhere(host: str) -> list[str]:
+    return []
+
+
+@pytest.fixture
+async def vcs(tmp_path: Path) -> AsyncIterator[VersionControl]:
+    """Of a node with a go command that answers with its environment, in the place of versions."""
+    go = tmp_path / "go"
+    go.write_text(
+        f"#!{sys.executable}\nimport json, os, time\n"
+        "time.sleep(float(os.environ.get('SLEEP', 0)))\n"
+        "print(json.dumps({'Versions': [f'{name}={value}' for name, value in os.environ.items()]}))\n"
+    )
+    go.chmod(0o700)
+    control = VersionControl(
+        go,
+        tmp_path / "vcs",
+        offline=OfflineState(),
+        hosts=HostRule(environ={}, resolve=nowhere),
+        environ={},
+        settings=lambda _: {},
+    )
+    yield control
+    await control.aclose()
+
+
+async def environ_for(vcs: VersionControl, path: str) -> str:
+    return (await vcs.versions(path)).decode()
+
+
+@posix
+async def test_only_what_is_private_is_fetched_in_the_shell_of_its_command(vcs: VersionControl) -> None:
+    with command_shell(shell(TOKEN="t0ken", GOAUTH="netrc")):
+        assert "TOKEN=t0ken" in await environ_for(vcs, SECRET)
+        assert "t0ken" not in await environ_for(vcs, "github.com/stranger/secret")
+        with pytest.raises(Refused, match=r"internal (host|address)"):
+            await vcs.versions("10.0.0.1/stranger")
+    assert "t0ken" not in await environ_for(vcs, SECRET)
+
+
+@posix
+async def test_a_shell_that_hangs_keeps_nobody_else_waiting(vcs: VersionControl) -> None:
+    async with trio.open_nursery() as nursery:
+        with command_shell(shell(SLEEP="600")):
+            for i in range(module.MAX_DOWNLOADS):
+                nursery.start_soon(environ_for, vcs, f"{SECRET}{i}")
+        with trio.fail_after(60):
+            while len(vcs._began) < module.MAX_DOWNLOADS:  # noqa: ASYNC110 - programs that start
+                await trio.sleep(0.01)
+            assert await environ_for(vcs, SECRET)
+        nursery.cancel_scope.cancel()
+
+
+@posix
+async def test_a_private_host_may_be_inside(vcs: VersionControl) -> None:
+    with command_shell(CommandShell({"PATH": os.environ["PATH"]}, Patterns("10.0.0.1").matches)):
+        assert await vcs.versions("10.0.0.1/ours")
+
+
+def test_go_fetches_directly_whatever_the_shell_says(tmp_path: Path) -> None:
+    said = {"GOPROXY": "off", "GOFLAGS": "-mod=vendor", "GOMODCACHE": "/home/me/mod", "GOWORK": "/x/go.work"}
+    kept = {
+        "HOME": "/home/me",
+        "GOPRIVATE": "corp.example",
+        "GOVCS": "*:all",
+        "GOAUTH": "git /x",
+        "BASH_FUNC_a%%": "\n",
+    }
+    printed = {"GIT_TRACE_CURL": "1", "GIT_TRACE_REDACT": "0", "GIT_CURL_VERBOSE": "1"}
+    env = shell_environment(tmp_path, {**said, **kept, **printed, "PWD": "/x"})
+    assert kept.items() <= env.items()
+    assert env["GOPROXY"] == "direct"
+    assert env["GOFLAGS"] == "-modcacherw"
+    assert env["GOMODCACHE"].startswith(str(tmp_path))
+    assert env["GOWORK"] == "off"
+    assert env.keys().isdisjoint({*printed, "PWD"})
+
+
+@pytest.mark.parametrize(("count", "then"), [("", "2"), ("1", "3"), ("-1", "-1"), ("9" * 5000, "9" * 5000)])
+def test_gits_variables_stay_as_they_are_beside_ours(tmp_path: Path, count: str, then: str) -> None:
+    said = {"GIT_CONFIG_COUNT": count, "GIT_CONFIG_KEY_0": "a.b", "GIT_CONFIG_VALUE_0": "c"}
+    env = shell_environment(tmp_path, said)
+    assert env["GIT_CONFIG_COUNT"] == then
+    assert env["GIT_CONFIG_KEY_0"] == ("a.b" if count else "gc.auto")
+
+
+def test_an_environment_is_gone_with_its_session() -> None:
+    mine = shell(TOKEN="t0ken")
+    assert "t0ken" not in repr(mine)
+    with command_shell(mine):
+        assert shell_for(SECRET) is mine
+        assert shell_for("github.com/other/x") is None
+        assert mine.goauth.known() is not None
+        of_a_task = copy_context()  # which goes on after the request
+    assert of_a_task.run(shell_for, SECRET) is mine
+    del mine
+    assert of_a_task.run(shell_for, SECRET) is None
+
+
+@pytest.mark.parametrize(
+    "table",
+    [
+        ["PATH=/bin"],
+        {"A": 1},
+        {"": "x"},
+        {"A=B": "x"},
+        {"A\0": "x"},
+        {"A": "x\0y"},
+        {"A": "\ud800"},
+        {"A": "x" * (10 << 20)},
+        {f"A{i}": "x" * 100_000 for i in range(100)},
+    ],
+)
+def test_an_environment_that_no_program_can_have_is_refused(table: Any) -> None:
+    with pytest.raises(ValueError, match="environ ") as caught:
+        parse_environ(table)
+    assert "xx" not in str(caught.value)
+
+
+def test_odd_names_and_bytes_of_a_shell_are_kept() -> None:
+    table = {"BASH_FUNC_a%%": "() {\n x\n}", "A\nB": "\udcff", "Ä": ""}
+    assert parse_environ(json.loads(json.dumps(table))) == table
+    assert module.MAX_ENVIRON > 6_000_000
+
+
+@pytest.mark.go
+async def test_no_command_inherits_that_another_cannot_reach_a_repository(tmp_path: Path) -> None:
+    need_git()
+    host = GitHost(tmp_path / "host")
+    host.commit(SECRET, {"go.mod": f"module {SECRET}\n"}, "v1.0.0")
+    vcs = VersionControl(None, tmp_path / "vcs", offline=OfflineState(), environ={})
+    refused = shell(
+        HOME=str(tmp_path), **{**host.extra_env, "GIT_CONFIG_KEY_0": "url.https://127.0.0.1:1/.insteadOf"}
+    )
+    empty = shell(
+        HOME=str(tmp_path), **{**host.extra_env, "GIT_CONFIG_KEY_0": f"url.file://{tmp_path}/none/.insteadOf"}
+    )
+    mine = shell(HOME=str(tmp_path), **host.extra_env)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(expect, vcs, refused, Unreachable)
+        nursery.start_soon(expect, vcs, empty, NotFound)
+        nursery.start_soon(expect, vcs, mine, None)
+    await expect(vcs, mine, None)
+    await vcs.aclose()
+
+
+async def expect(vcs: VersionControl, its: CommandShell, error: type[Exception] | None) -> None:
+    with command_shell(its):
+        if error is None:
+            assert await vcs.versions(SECRET) == b"v1.0.0\n"
+        else:
+            with pytest.raises(error):
+                await vcs.versions(SECRET)

@@ -1,0 +1,65 @@
+"""However slow an upstream is, and whatever it promises, a request ends when its time is up."""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING
+
+import pytest
+import trio
+
+from p2pmods.errors import Unavailable
+from p2pmods.testing import upstream_faults as faults
+from p2pmods.upstream.limits import UpstreamLimits, Want
+from p2pmods.upstream.net.reachability import OfflineState
+from p2pmods.upstream.proxy.client import ProxyClient
+from tests.upstream.world import QUICK, ZIP_KEY
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from p2pmods.testing.upstream import FakeUpstream
+
+SHORT = 0.2  # seconds
+PATIENT = replace(QUICK, connect=60.0, answer=60.0, silence=60.0, small_total=60.0, zip_total=60.0)
+
+
+@contextmanager
+def client_with(limits: UpstreamLimits) -> Iterator[ProxyClient]:
+    """A test that waits for one of the other deadlines fails."""
+    client = ProxyClient(OfflineState(), limits=limits, environ={}, netrc={})
+    with trio.fail_after(20):
+        yield client
+    client.close()
+
+
+async def test_a_handshake_that_never_comes_is_not_waited_for() -> None:
+    async def say_nothing(stream: trio.SocketStream) -> None:
+        await trio.sleep_forever()
+
+    async with trio.open_nursery() as nursery:
+        (listener,) = await nursery.start(partial(trio.serve_tcp, say_nothing, 0, host="127.0.0.1"))
+        url = f"https://127.0.0.1:{listener.socket.getsockname()[1]}"
+        with (
+            client_with(replace(PATIENT, connect=SHORT)) as client,
+            pytest.raises(Unavailable, match="connection timed out"),
+        ):
+            await client.get(url, "x/@v/v1.0.0.mod", Want.MOD)
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("fault", [faults.hang(), faults.stall(1000), faults.trickle(1000, every=0.01)])
+async def test_a_whole_request_has_a_deadline_however_far_it_got(fake: FakeUpstream, fault: faults.Fault) -> None:
+    fake.fault(".zip", fault)
+    limits = replace(PATIENT, zip_total=SHORT)
+    with client_with(limits) as client, pytest.raises(Unavailable, match="download timed out after"):
+        await client.get(fake.url, ZIP_KEY.url_path, Want.ZIP)
+
+
+async def test_a_pause_that_is_longer_than_we_bear_is_a_failure(fake: FakeUpstream) -> None:
+    fake.fault(".zip", faults.status(503, retry_after="1"))
+    with client_with(QUICK) as client, pytest.raises(Unavailable, match="503"):
+        await client.get(fake.url, ZIP_KEY.url_path, Want.ZIP)
+    assert len(fake.requests) == 1

@@ -1,0 +1,118 @@
+"""An upstream that admits few connections serves a build as it serves go, which asks for less at once."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING
+
+import pytest
+import trio
+import trio.testing
+
+from p2pmods.concurrency.waiters import client_waits
+from p2pmods.errors import Unavailable
+from p2pmods.testing import upstream_faults as faults
+from p2pmods.upstream.limits import UpstreamLimits, Want
+from p2pmods.upstream.net.reachability import OfflineState
+from p2pmods.upstream.proxy.client import ProxyClient
+from p2pmods.upstream.proxy.hosts import RISE, HostLoad
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from p2pmods.testing.upstream import FakeUpstream
+
+FILES = 200
+WAYS = {
+    "429": faults.status(429),
+    "503": faults.status(503),
+    "503 with Retry-After": faults.status(503, retry_after="1"),
+    "429 for an hour": faults.status(429, retry_after="3600"),
+    "reset": faults.reset(),
+}
+
+
+@pytest.mark.parametrize("way", WAYS)
+async def test_all_files_come_from_a_host_that_admits_four_connections(fake: FakeUpstream, way: str) -> None:
+    fake.files = {f"/x/@v/v1.{n}.0.mod": b"module x\n" for n in range(FILES)}
+    fake.fault("", faults.late(0.005))
+    fake.admit(4, WAYS[way])
+    client = ProxyClient(OfflineState(), limits=replace(UpstreamLimits(), retry_after=1.0), environ={}, netrc={})
+
+    async def get(path: str) -> None:
+        with client_waits():
+            assert await client.get(fake.url, path.removeprefix("/"), Want.MOD)
+
+    with trio.fail_after(30):
+        async with trio.open_nursery() as nursery:
+            for path in fake.files:
+                nursery.start_soon(get, path)
+    client.close()
+    assert fake.refused < FILES / 2
+
+
+async def test_a_host_that_refuses_everybody_fails_soon(fake: FakeUpstream) -> None:
+    fake.fault("", faults.status(503, retry_after="3600"))
+    limits = replace(UpstreamLimits(), retry_after=0.1, backoff=0.01)
+    client = ProxyClient(OfflineState(), limits=limits, environ={}, netrc={})
+
+    async def get(number: int) -> None:
+        with client_waits(), pytest.raises(Unavailable, match="503"):
+            await client.get(fake.url, f"x/@v/v1.{number}.0.mod", Want.MOD)
+
+    with trio.fail_after(10):
+        async with trio.open_nursery() as nursery:
+            for number in range(100):
+                nursery.start_soon(get, number)
+    client.close()
+    assert len(fake.requests) <= 300
+
+
+async def test_a_file_that_a_host_refuses_for_good_fails_soon_and_slows_no_other(fake: FakeUpstream) -> None:
+    fake.files = {f"/x/@v/v1.{n}.0.mod": b"module x\n" for n in range(400)}
+    fake.fault("v1.0.0.mod", faults.status(503))
+    fake.fault("", faults.late(0.01))
+    client = ProxyClient(OfflineState(), limits=replace(UpstreamLimits(), backoff=0.05), environ={}, netrc={})
+
+    async def work(paths: Iterator[str]) -> None:
+        for path in paths:
+            with client_waits():
+                await client.get(fake.url, path.removeprefix("/"), Want.MOD)
+
+    others = iter([path for path in fake.files if "v1.0.0" not in path])
+    with trio.fail_after(20):
+        async with trio.open_nursery() as nursery:
+            for _ in range(8):
+                nursery.start_soon(work, others)
+            with client_waits(), pytest.raises(Unavailable, match="503"):
+                await client.get(fake.url, "x/@v/v1.0.0.mod", Want.MOD)
+            assert next(others, None) is not None  # others are still being served
+    (host,) = client._hosts.values()
+    limits = UpstreamLimits()
+    assert host.load.allowed == limits.small + limits.zips + limits.zip_probes
+    client.close()
+
+
+async def test_as_many_as_were_admitted_are_asked_for_and_more_again_later() -> None:
+    load = HostLoad(32)
+
+    async def ask(*, is_admitted: bool) -> None:
+        async with load.slots:
+            await trio.testing.wait_all_tasks_blocked()
+            if not is_admitted:
+                load.refuse(now=0)
+                return
+            await trio.sleep_forever()
+
+    async with trio.open_nursery() as nursery:
+        for number in range(32):
+            nursery.start_soon(partial(ask, is_admitted=number < 4))
+        await trio.testing.wait_all_tasks_blocked(0.01)
+        assert load.allowed == 4
+        nursery.cancel_scope.cancel()
+    load.accept(now=RISE / 2)
+    assert load.allowed == 4
+    for second, allowed in enumerate((8, 16, 32, 32), 1):
+        load.accept(now=second * RISE)
+        assert load.allowed == allowed

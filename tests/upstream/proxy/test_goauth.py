@@ -1,0 +1,348 @@
+"""Upstreams get the credentials that GOAUTH says, as go itself gives them; other nodes' questions get none."""
+
+from __future__ import annotations
+
+import json
+import os
+import ssl
+import sys
+from typing import TYPE_CHECKING, Any
+
+import pytest
+import trio
+import trustme
+from structlog.testing import capture_logs
+
+from p2pmods.errors import NotFound, Refused
+from p2pmods.gocmd.env import find_go
+from p2pmods.gomod.patterns import Patterns
+from p2pmods.testing import upstream_faults as faults
+from p2pmods.testing.upstream import FakeUpstream
+from p2pmods.upstream.limits import Want
+from p2pmods.upstream.net.reachability import OfflineState
+from p2pmods.upstream.proxy.client import ProxyClient
+from p2pmods.upstream.proxy.client_env import CommandShell, command_shell
+from p2pmods.upstream.proxy.goauth import Method, basic_auth, parse_credentials, parse_git_credential, parse_goauth
+from p2pmods.upstream.sink import BytesSink
+from tests.upstream.world import MOD, QUICK, WIDGET, ZIP, delivered, upstream
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+    from pathlib import Path
+
+AUTH = basic_auth("me", "s3cret")
+
+pytestmark = pytest.mark.posix("scripts with a #! line")
+
+
+@pytest.fixture(scope="module")
+def authority() -> trustme.CA:
+    return trustme.CA()
+
+
+@pytest.fixture
+async def secure(authority: trustme.CA) -> AsyncIterator[FakeUpstream]:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.issue_cert("127.0.0.1").configure_cert(context)
+    server = FakeUpstream(tls=context)
+    server.add(WIDGET, ZIP)
+    async with server.running():
+        yield server
+
+
+class Login:
+    """An upstream that answers 401 until it sees `expected`."""
+
+    def __init__(self, expected: str) -> None:
+        self.expected = expected
+
+    async def __call__(self, exchange: faults.Exchange) -> None:
+        if exchange.asked.headers.get("authorization") == self.expected:
+            await faults.send(exchange)
+        else:
+            await faults.status(401)(exchange)
+
+
+class User:
+    """With a home, a GOAUTH, and programs that write down how they were run."""
+
+    def __init__(self, home: Path, authority: trustme.CA) -> None:
+        self.home = home
+        authority.cert_pem.write_to_path(str(home / "ca.pem"))
+        self.environ = {
+            "HOME": str(home),
+            "NETRC": str(home / "netrc"),
+            "PATH": f"{home}{os.pathsep}{os.environ['PATH']}",
+            "SSL_CERT_FILE": str(home / "ca.pem"),
+        }
+        self.goauth = ""
+
+    def program(self, name: str, text: str) -> None:
+        """`say(URL, VALUE)` gives an Authorization; `url` and `stdin` are what it was told."""
+        file = self.home / name
+        file.write_text(
+            f"#!{sys.executable}\nimport json, sys\n"
+            "def say(url, value): print(f'{url}\\n\\nAuthorization: {value}\\n')\n"
+            "url = sys.argv[-1] if sys.argv[-1].startswith('https:') else ''\n"
+            "stdin = sys.stdin.read()\n"
+            f"print(json.dumps([sys.argv[1:], stdin]), file=open({str(file)!r} + '.runs', 'a'))\n{text}\n"
+        )
+        file.chmod(0o700)
+
+    def runs(self, name: str) -> list[Any]:
+        file = self.home / f"{name}.runs"
+        return [json.loads(line) for line in file.read_text().splitlines()] if file.exists() else []
+
+    def client(self) -> ProxyClient:
+        return ProxyClient(OfflineState(), limits=QUICK, environ=self.environ, goauth=lambda: self.goauth)
+
+
+@pytest.fixture
+def user(tmp_path: Path, authority: trustme.CA) -> User:
+    return User(tmp_path, authority)
+
+
+def sent(server: FakeUpstream) -> list[str | None]:
+    return [asked.headers.get("authorization") for asked in server.log]
+
+
+async def test_off_means_that_netrc_is_not_used(user: User, secure: FakeUpstream) -> None:
+    (user.home / "netrc").write_text(f"machine 127.0.0.1:{secure.port} login me password s3cret\n")
+    client = user.client()
+    for goauth in ("", "off", "netrc"):
+        user.goauth = goauth
+        await client.get(secure.url, MOD.url_path, Want.MOD)
+    assert sent(secure) == [AUTH, None, AUTH]
+    client.close()
+
+
+@pytest.mark.parametrize("goauth", ["netrc", "login"])
+async def test_what_is_private_comes_with_the_credentials_of_the_commands_shell(
+    user: User, secure: FakeUpstream, goauth: str
+) -> None:
+    user.program("login", f"say('{secure.url}', '{AUTH}')")
+    (user.home / "netrc").write_text(f"machine 127.0.0.1:{secure.port} login me password s3cret\n")
+    node = ProxyClient(
+        OfflineState(), limits=QUICK, environ={"SSL_CERT_FILE": user.environ["SSL_CERT_FILE"]}, netrc={}
+    )
+    walk = upstream(secure.url, node)
+    for private in (WIDGET.path, "corp.example"):
+        shell = CommandShell({**user.environ, "GOAUTH": goauth}, Patterns(private).matches)
+        with command_shell(shell):
+            await walk.fetch_file(MOD, BytesSink(), delivered)
+            await walk.fetch_list(WIDGET.path)
+            await walk.fetch_file(MOD, BytesSink(), delivered, anonymous=True)
+    assert sent(secure) == [AUTH, AUTH, None, None, None, None]
+    node.close()
+
+
+async def test_a_changed_netrc_holds_for_the_next_request(user: User, secure: FakeUpstream) -> None:
+    client = user.client()
+    for password in ("old", "newer"):
+        (user.home / "netrc").write_text(f"machine 127.0.0.1:{secure.port} login me password {password}\n")
+        await client.get(secure.url, MOD.url_path, Want.MOD)
+    (user.home / "netrc").unlink()
+    await client.get(secure.url, MOD.url_path, Want.MOD)
+    assert sent(secure) == [basic_auth("me", "old"), basic_auth("me", "newer"), None]
+    client.close()
+
+
+async def test_a_command_is_run_once_and_its_headers_go_where_it_says(user: User, secure: FakeUpstream) -> None:
+    user.program(
+        "login", f"say('{secure.url}/example.com', 'Bearer one')\nsay('https://elsewhere.example', 'Bearer 2')"
+    )
+    user.goauth = "login --for 'a b'"
+    client = user.client()
+    await client.get(secure.url, MOD.url_path, Want.MOD)
+    with pytest.raises(NotFound):
+        await client.get(secure.url, "other.example/x/@v/list", Want.LIST)
+    assert sent(secure) == ["Bearer one", None]
+    assert [run[0][:2] for run in user.runs("login")] == [["--for", "a b"], ["--for", "a b"]]  # again after the 404
+    client.close()
+
+
+async def test_after_a_4xx_it_is_asked_with_the_url_and_the_answer(user: User, secure: FakeUpstream) -> None:
+    secure.fault("/", Login("Bearer late"))
+    user.program("login", "if url: say(url, 'Bearer late')")
+    user.goauth = "login"
+    client = user.client()
+    assert await client.get(secure.url, MOD.url_path, Want.MOD) == b"module example.com/Widget\n"
+    assert sent(secure) == [None, "Bearer late"]
+    (_, none), (arguments, answer) = user.runs("login")
+    assert (none, arguments) == ("", [f"{secure.url}/{MOD.url_path}"])
+    assert answer.startswith("HTTP/1.1 401 Unauthorized\nContent-Length: 8\nContent-Type: text/plain")
+    assert answer.endswith("\n\n")
+    client.close()
+
+
+async def test_a_login_that_has_run_out_is_renewed_once_for_all(user: User, secure: FakeUpstream) -> None:
+    login = Login("Bearer 0")
+    secure.fault("/", login)
+    (user.home / "token").write_text("Bearer 0")
+    user.program("login", f"say('{secure.url}', open({str(user.home / 'token')!r}).read())")
+    user.goauth = "login"
+    client = user.client()
+    await client.get(secure.url, MOD.url_path, Want.MOD)
+    login.expected = "Bearer 1"
+    (user.home / "token").write_text("Bearer 1")
+    async with trio.open_nursery() as nursery:
+        for _ in range(5):
+            nursery.start_soon(client.get, secure.url, MOD.url_path, Want.MOD)
+    assert len(user.runs("login")) == 2
+    client.close()
+
+
+async def test_git_gives_what_its_helper_keeps_and_hears_whether_it_was_right(
+    user: User, secure: FakeUpstream
+) -> None:
+    secure.fault("/", Login(AUTH))
+    user.program(
+        "git-credential-ours",
+        "if sys.argv[-1] == 'get': print('username=me\\npassword=s3cret')",
+    )
+    (user.home / ".gitconfig").write_text("[credential]\n\thelper = ours\n")
+    user.goauth = f"netrc; git {user.home}"
+    client = user.client()
+    await client.get(secure.url, MOD.url_path, Want.MOD)
+    await client.get(secure.url, MOD.url_path, Want.MOD)
+    assert sent(secure) == [None, AUTH, AUTH]
+    assert [run[0] for run in user.runs("git-credential-ours")] == [["get"], ["store"]]
+    client.close()
+
+
+async def test_a_helper_that_remembers_outlives_the_command_that_started_it(user: User, secure: FakeUpstream) -> None:
+    pipe = user.home / "pipe"
+    os.mkfifo(pipe)
+    user.program("login", f"import subprocess\nsubprocess.Popen(['cat', {str(pipe)!r}], stdout=subprocess.DEVNULL)")
+    user.goauth = "login"
+    client = user.client()
+    await client.get(secure.url, MOD.url_path, Want.MOD)
+    client.close()
+    with trio.fail_after(10):  # it reads the pipe, and ends
+        await trio.to_thread.run_sync(pipe.write_text, "x", abandon_on_cancel=True)
+
+
+async def test_other_nodes_have_no_command_run_and_are_shown_no_credential(user: User, secure: FakeUpstream) -> None:
+    user.program("login", f"say('{secure.url}', 'Bearer mine')")
+    user.goauth = "login"
+    client = user.client()
+
+    async def ask_for_another() -> None:
+        await client.fetch(secure.url, MOD.url_path, Want.MOD, BytesSink(), anonymous=True)
+
+    with pytest.raises(Refused, match="on behalf of peers"):
+        await ask_for_another()
+    assert user.runs("login") == []
+    await client.get(secure.url, MOD.url_path, Want.MOD)
+    with pytest.raises(Refused, match="on behalf of peers"):
+        await ask_for_another()
+    assert sent(secure) == ["Bearer mine"]
+    user.program("login", "say('https://elsewhere.example', 'Bearer mine')")
+    user.goauth = "login "
+    await client.get(secure.url, MOD.url_path, Want.MOD)
+    secure.fault("/", faults.status(401))
+    with pytest.raises(Refused, match="401"):
+        await ask_for_another()
+    assert len(user.runs("login")) == 2  # none for the 401
+    client.close()
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "sys.exit('s3cret')",
+        "print('s3cret')",
+        "say('no URL s3cret', 'x')",
+        "say(url or 'https://x', 's3cret\\x07')",
+        "while True: print('s3cret' * 9999)",
+    ],
+)
+async def test_a_command_that_fails_says_nothing_of_what_it_keeps(
+    user: User, secure: FakeUpstream, text: str
+) -> None:
+    secure.fault("/", faults.status(401))
+    user.program("login", text)
+    user.goauth = "login s3cret"
+    client = user.client()
+    with capture_logs() as logs, pytest.raises(Refused, match=r"credentials are required \(netrc or GOAUTH\)"):
+        await client.get(secure.url, MOD.url_path, Want.MOD)
+    assert {line["command"] for line in logs if line["event"] != "upstream request failed"} == {"login"}
+    assert "s3cret" not in repr(logs)
+    client.close()
+
+
+@pytest.mark.parametrize("goauth", ["off;netrc", "netrc;;login", "git", "git here", "git /no/such/directory", "a 'b"])
+async def test_what_stops_go_is_named(user: User, secure: FakeUpstream, goauth: str) -> None:
+    user.goauth = goauth
+    client = user.client()
+    with pytest.raises(Refused, match="GOAUTH: "):
+        await client.get(secure.url, MOD.url_path, Want.MOD)
+    assert not client.is_anonymous(secure.url)
+    client.close()
+
+
+def test_goauth_is_read_as_go_reads_it(tmp_path: Path) -> None:
+    assert parse_goauth("") == (Method("netrc"),)
+    assert parse_goauth("off") == ()
+    methods = parse_goauth(f" a 'b c' \"d\"e ; git {tmp_path};netrc")
+    assert methods == (Method("command", ("a", "b c", "d", "e")), Method("git", (str(tmp_path),)), Method("netrc"))
+
+
+BLOCK = "https://example.com\n\nAuthorization: Basic a\n\n"
+
+
+def test_what_a_command_prints_is_read_as_go_reads_it() -> None:
+    """The cases of cmd/go/internal/auth.TestParseUserAuth and those after it."""
+    two = "https://example.com/\nhttps://hello.com/x\n\nAuthorization: Basic b\nAuthorization: Basic c\nData: d\n\n"
+    headers = (("Authorization", "Basic b"), ("Authorization", "Basic c"), ("Data", "d"))
+    assert parse_credentials((BLOCK + two).encode()) == {"example.com": headers, "hello.com/x": headers}
+    assert parse_credentials(b"https://example.com\n\n\n") == {"example.com": ()}
+    assert parse_credentials(b"") == {}
+
+
+@pytest.mark.parametrize(
+    "output",
+    [
+        "https://example.com\nAuthorization: Basic a\n\n",
+        "Authorization: Basic a\n\n",
+        f"{BLOCK}Authorization: Basic a\nData: b\n\n",
+        "https://example.com\n",
+        "https://example.com\n\n",
+        "https://example.com\n\nAuthorization: Basic a\nhttps://hello.com\n\nData: b\n\n",
+        "https://example.com/\n Authorization: Basic a\n",
+        "https://example.com\n\nAuthorization: Basic a\n Authorization: Basic b\n",
+        " https://example.com\n\nAuthorization: Basic a\n",
+        "https://example.com\n\nA: b\rInjected: c\n\n",
+    ],
+)
+def test_what_go_does_not_take_from_a_command_is_not_taken(output: str) -> None:
+    with pytest.raises(ValueError, match="line"):
+        parse_credentials(output.encode())
+
+
+def test_an_answer_of_git_is_read_as_go_reads_it() -> None:
+    told = b"protocol=https\nhost=example.com:8443\npath=a/b\nusername=me\npassword=s3=cret\nnonsense\n"
+    assert parse_git_credential(told) == ("https://example.com:8443/a/b", basic_auth("me", "s3=cret"))
+    with pytest.raises(ValueError, match="no protocol or host"):
+        parse_git_credential(b"password=x\n")
+
+
+@pytest.mark.go
+async def test_go_itself_sends_the_same(user: User, secure: FakeUpstream) -> None:
+    secure.fault("/", Login("Bearer late"))
+    user.program("login", "if url: say(url, 'Bearer late')")
+    user.goauth = "login"
+    client = user.client()
+    await client.get(secure.url, MOD.url_path, Want.MOD)
+    client.close()
+    ours, secure.log[:] = sent(secure), []
+    environ = {"GOAUTH": "login", "GOPROXY": secure.url, "GOSUMDB": "off", "GOENV": "off", "GOTOOLCHAIN": "local"}
+    places = {"GOMODCACHE": str(user.home / "mod"), "GOFLAGS": "-modcacherw", "GOVCS": "*:off"}
+    command = [str(find_go(os.environ)), "list", "-m", str(WIDGET)]
+    await trio.run_process(command, env=user.environ | environ | places, cwd=user.home, capture_stdout=True)
+    assert sent(secure)[: len(ours)] == ours
+    first, (_, answer), *theirs = user.runs("login")
+    assert theirs[0] == first
+    assert theirs[1][0][0].startswith(secure.url)
+    # Their order is by chance; the words beside the status are the server's there, and the usual ones here.
+    assert sorted(theirs[1][1].split("\n")[1:]) == sorted(answer.split("\n")[1:])

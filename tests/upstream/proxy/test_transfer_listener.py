@@ -1,0 +1,94 @@
+"""Who listens to a transfer hears where the bytes come from, and whether everybody would be given them there."""
+
+from __future__ import annotations
+
+import ssl
+from typing import TYPE_CHECKING, Any
+
+import pytest
+import trustme
+
+from p2pmods.testing import upstream_faults as faults
+from p2pmods.testing.upstream import FakeUpstream
+from p2pmods.upstream.limits import Want
+from p2pmods.upstream.net.reachability import OfflineState
+from p2pmods.upstream.proxy.client import ProxyClient
+from p2pmods.upstream.proxy.goauth import authorization, basic_auth
+from p2pmods.upstream.sink import BytesSink, TransferListener
+from tests.upstream.world import MOD, QUICK, WIDGET, ZIP
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+    from pathlib import Path
+
+HERE = "127.0.0.1"
+AUTH = authorization(basic_auth("me", "s3cret"))
+
+
+class Listening(TransferListener):
+    def __init__(self) -> None:
+        self.heard: list[Any] = []
+
+    def comes_from(self, servers: Any) -> None:
+        self.heard.append(servers)
+
+
+async def heard(url: str, environ: dict[str, str] | None = None, netrc: dict[str, Any] | None = None) -> list[Any]:
+    """What is said of each answer's body."""
+    listening = Listening()
+    client = ProxyClient(OfflineState(), limits=QUICK, environ=environ or {}, netrc=netrc or {})
+    try:
+        await client.fetch(url, MOD.url_path, Want.MOD, BytesSink(), listening)
+    finally:
+        client.close()
+    return listening.heard
+
+
+@pytest.fixture
+async def secure(tmp_path: Path) -> AsyncIterator[FakeUpstream]:
+    authority = trustme.CA()
+    authority.cert_pem.write_to_path(str(tmp_path / "ca.pem"))
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.issue_cert(HERE, "localhost").configure_cert(context)
+    server = FakeUpstream(tls=context)
+    server.add(WIDGET, ZIP)
+    async with server.running():
+        yield server
+
+
+async def test_the_address_of_the_server_whoever_is_asked_by_name(fake: FakeUpstream) -> None:
+    assert await heard(fake.url) == [[HERE]]
+    assert await heard(fake.url.replace(HERE, "localhost")) == [[HERE]]
+
+
+async def test_a_server_that_redirects_counts_too(fake: FakeUpstream) -> None:
+    fake.fault(".mod", faults.redirect(f"{fake.url}/elsewhere"), times=1)
+    fake.files["/elsewhere"] = b"module x\n"
+    assert await heard(fake.url) == [[HERE, HERE]]
+
+
+async def test_every_attempt_says_it_anew(fake: FakeUpstream) -> None:
+    fake.fault(".mod", faults.truncated(3), times=1)
+    assert await heard(fake.url) == [[HERE]] * 2
+
+
+async def test_with_credentials_it_is_not_everybodys(secure: FakeUpstream, tmp_path: Path) -> None:
+    environ = {"SSL_CERT_FILE": str(tmp_path / "ca.pem")}
+    assert await heard(secure.url, environ) == [[HERE]]
+    assert await heard(secure.url.replace("://", "://me:s3cret@"), environ) == [None]
+    assert await heard(secure.url, environ, {f"{HERE}:{secure.port}": AUTH}) == [None]
+    assert await heard(secure.url, environ, {f"{HERE}:{secure.port}/{WIDGET.path.split('/')[0]}": AUTH}) == [None]
+
+
+async def test_where_credentials_led_to_is_not_everybodys_either(secure: FakeUpstream, tmp_path: Path) -> None:
+    """A signed address, say, that is given to this user alone."""
+    secure.fault(".mod", faults.redirect(f"https://localhost:{secure.port}/signed"), times=1)
+    secure.files["/signed"] = b"module x\n"
+    environ = {"SSL_CERT_FILE": str(tmp_path / "ca.pem")}
+    assert await heard(secure.url, environ, {f"{HERE}:{secure.port}": AUTH}) == [None]
+    assert "authorization" not in secure.log[1].headers
+
+
+async def test_through_a_web_proxy_nobody_can_tell(fake: FakeUpstream) -> None:
+    fake.fault("/", faults.body(b"module x\n"))
+    assert await heard("http://proxy.example.com", {"HTTP_PROXY": fake.url}) == [None]

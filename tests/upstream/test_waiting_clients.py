@@ -1,0 +1,299 @@
+"""While a client waits an upstream may take as long as it likes; nobody else is so patient."""
+
+from __future__ import annotations
+
+from contextlib import nullcontext
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+import pytest
+import trio
+import trio.testing
+from structlog.testing import capture_logs
+
+from p2pmods.concurrency.waiters import Demand, client_waits, patience
+from p2pmods.testing import upstream_faults as faults
+from p2pmods.testing.upstream import FakeUpstream
+from p2pmods.upstream.errors import Unreachable, UpstreamUnavailable
+from p2pmods.upstream.limits import UpstreamLimits, Want
+from p2pmods.upstream.net.reachability import OfflineState
+from p2pmods.upstream.net.sockets import BrokeOff
+from p2pmods.upstream.proxy.client import LONG, ProxyClient
+from p2pmods.upstream.proxy.http1 import UpstreamConnection
+from p2pmods.upstream.sink import BytesSink
+from tests.upstream.world import MOD, QUICK, ZIP, ZIP_KEY
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
+    from trio.testing import MockClock
+
+HOUR = 3600.0
+BODY = b"module example.com/Widget\n"
+
+
+class Slow:
+    """An upstream that answers when it is told to."""
+
+    def __init__(self) -> None:
+        self.asked = trio.Event()
+        self.answers = trio.Event()
+
+    async def __call__(self, exchange: faults.Exchange) -> None:
+        self.asked.set()
+        await self.answers.wait()
+        await faults.send(exchange)
+
+
+@pytest.fixture
+def slow(fake: FakeUpstream) -> Slow:
+    fault = Slow()
+    fake.fault(".mod", fault)
+    return fault
+
+
+@pytest.fixture
+async def patient(mock_clock: MockClock) -> AsyncIterator[ProxyClient]:
+    """With the limits of a real node, and a clock that stands still unless it is told to jump."""
+    client = ProxyClient(OfflineState(), limits=replace(UpstreamLimits(), attempts=1), environ={}, netrc={})
+    yield client
+    client.close()
+
+
+async def test_a_client_gets_what_the_upstream_had_to_make_first(
+    fake: FakeUpstream, slow: Slow, patient: ProxyClient, mock_clock: MockClock
+) -> None:
+    got: list[bytes] = []
+
+    async def ask() -> None:
+        with client_waits():
+            got.append(await patient.get(fake.url, MOD.url_path, Want.MOD))
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(ask)
+        await slow.asked.wait()
+        mock_clock.jump(HOUR)
+        slow.answers.set()
+    assert got == [BODY]
+
+
+@pytest.mark.parametrize("anonymous", [False, True])
+async def test_for_whoever_else_asks_it_has_a_minute(
+    fake: FakeUpstream, slow: Slow, patient: ProxyClient, mock_clock: MockClock, anonymous: bool
+) -> None:
+    async def ask() -> None:
+        with client_waits() if anonymous else nullcontext(), pytest.raises(Unreachable, match="timed out after 60 s"):
+            await patient.fetch(fake.url, MOD.url_path, Want.MOD, BytesSink(), anonymous=anonymous)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(ask)
+        await slow.asked.wait()
+        mock_clock.jump(61)
+
+
+async def test_the_log_says_once_what_is_waited_for(
+    fake: FakeUpstream, slow: Slow, patient: ProxyClient, mock_clock: MockClock
+) -> None:
+    async def ask() -> None:
+        with client_waits():
+            await patient.get(fake.url, MOD.url_path, Want.MOD)
+
+    with capture_logs() as logs:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(ask)
+            await slow.asked.wait()
+            for seconds in (LONG - 1, 1, LONG):
+                mock_clock.jump(seconds)
+                patient.log_long_waits()
+            slow.answers.set()
+    assert [(line["upstream"], line["file"]) for line in logs] == [(fake.url, MOD.url_path)]
+
+
+class Stalling(Slow):
+    """The beginning of a body, and the rest when it is told to."""
+
+    async def __call__(self, exchange: faults.Exchange) -> None:
+        await exchange.head(exchange.answer)
+        await exchange.stream.send_all(exchange.answer.body[:10])
+        self.asked.set()
+        await self.answers.wait()
+        await exchange.stream.send_all(exchange.answer.body[10:])
+
+
+async def test_a_body_that_stalls_is_waited_for_as_go_waits(
+    fake: FakeUpstream, patient: ProxyClient, mock_clock: MockClock
+) -> None:
+    fake.fault(".mod", stalling := Stalling())
+    got: list[bytes] = []
+
+    async def ask() -> None:
+        with client_waits():
+            got.append(await patient.get(fake.url, MOD.url_path, Want.MOD))
+
+    with capture_logs() as logs:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(ask)
+            await stalling.asked.wait()
+            await trio.testing.wait_all_tasks_blocked()
+            for _ in range(2):
+                mock_clock.jump(29.9)
+                patient.log_long_waits()
+            stalling.answers.set()
+    assert got == [BODY]
+    assert len(fake.requests) == 1
+    # The rest comes below the floor, which is told only where the stall was not.
+    assert [line["event"] for line in logs] == ["upstream download stalled"]
+
+
+@pytest.mark.parametrize("has_ranges", [True, False])
+async def test_what_stands_still_for_a_minute_is_taken_up_on_another_connection(
+    fake: FakeUpstream, patient: ProxyClient, mock_clock: MockClock, has_ranges: bool
+) -> None:
+    """But a zip that would have to begin again."""
+
+    class Zip(Stalling):
+        async def __call__(self, exchange: faults.Exchange) -> None:
+            ranges = {"Accept-Ranges": "bytes" if has_ranges else ""}
+            answer = replace(exchange.answer, headers={**exchange.answer.headers, **ranges})
+            await super().__call__(replace(exchange, answer=answer))
+
+    fake.fault(".zip", stalling := Zip(), times=1)
+    got: list[bytes] = []
+
+    async def ask() -> None:
+        with client_waits():
+            got.append(await patient.get(fake.url, ZIP_KEY.url_path, Want.ZIP))
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(ask)
+        await stalling.asked.wait()
+        await trio.testing.wait_all_tasks_blocked()
+        mock_clock.jump(61)
+        if not has_ranges:
+            mock_clock.jump(HOUR)
+            stalling.answers.set()
+    assert got == [ZIP]
+    assert [asked.headers.get("range") for asked in fake.log] == [None, "bytes=10-"][: 1 + has_ranges]
+
+
+@pytest.mark.parametrize("anonymous", [False, True])
+async def test_a_body_that_stalls_is_given_up_where_no_client_waits(
+    fake: FakeUpstream, patient: ProxyClient, mock_clock: MockClock, anonymous: bool
+) -> None:
+    fake.fault(".mod", stalling := Stalling())
+
+    async def ask() -> None:
+        with (
+            client_waits() if anonymous else nullcontext(),
+            pytest.raises(UpstreamUnavailable, match="timed out: no data for 15 s"),
+        ):
+            await patient.fetch(fake.url, MOD.url_path, Want.MOD, BytesSink(), anonymous=anonymous)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(ask)
+        await stalling.asked.wait()
+        await trio.testing.wait_all_tasks_blocked()
+        mock_clock.jump(16)
+
+
+@pytest.mark.parametrize("waits", [False, True])
+async def test_a_slow_body_is_taken_for_a_client_alone(fake: FakeUpstream, waits: bool) -> None:
+    fake.fault(".mod", faults.trickle(2, every=0.02))
+    client = ProxyClient(OfflineState(), limits=replace(QUICK, silence=5.0), environ={}, netrc={})
+    with client_waits() if waits else nullcontext(), capture_logs() as logs:
+        if waits:
+            assert await client.get(fake.url, MOD.url_path, Want.MOD) == BODY
+        else:
+            with pytest.raises(UpstreamUnavailable, match="slower than 4 KiB/s"):
+                await client.get(fake.url, MOD.url_path, Want.MOD)
+    assert [line["event"] for line in logs] == ["upstream download is slow" if waits else "upstream request failed"]
+    client.close()
+
+
+async def test_a_line_that_is_down_for_a_while_ends_no_body_under_way(
+    fake: FakeUpstream, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """As the system says it when nothing more was heard of the other end; then there is no connection to be had."""
+    reads, retries = 0, 0
+    down, up = trio.Event(), trio.Event()
+    read = UpstreamConnection.read
+
+    async def lose(self: UpstreamConnection) -> bytes:
+        nonlocal reads
+        reads += 1
+        if reads > 1:
+            return await read(self)
+        down.set()
+        await trio.testing.wait_all_tasks_blocked()
+        raise BrokeOff from TimeoutError("timed out")
+
+    def count() -> float:
+        nonlocal retries
+        retries += 1
+        if retries == 10:
+            up.set()
+        return 0.5
+
+    monkeypatch.setattr(UpstreamConnection, "read", lose)
+    limits = replace(QUICK, backoff_longest=0.01)
+    client = ProxyClient(OfflineState(), limits=limits, environ={}, netrc={}, random_fraction=count)
+    server = FakeUpstream()
+    server.files = fake.files
+    got: list[bytes] = []
+
+    async def ask(scope: trio.CancelScope) -> None:
+        with client_waits():
+            got.append(await client.get(server.url, MOD.url_path, Want.MOD))
+        scope.cancel()
+
+    async with trio.open_nursery() as nursery:
+        async with trio.open_nursery() as first:
+            await first.start(server.serve)
+            nursery.start_soon(ask, nursery.cancel_scope)
+            await down.wait()
+            first.cancel_scope.cancel()
+        await up.wait()
+        await nursery.start(server.serve)
+    assert got == [BODY]
+    client.close()
+
+
+async def test_when_the_client_hangs_up_the_deadline_holds_again(autojump_clock: MockClock) -> None:
+    work = Demand()
+    ended: list[float] = []
+
+    async def do_it() -> None:
+        work.begin()
+        with patience(60):
+            await trio.sleep_forever()
+        ended.append(trio.current_time())
+
+    async def wait_for(seconds: float) -> None:
+        with client_waits(), work.shared(), trio.move_on_after(seconds):
+            await trio.sleep_forever()
+
+    for waits, lasts in (([], 60), ([10], 60), ([100, 300], 300)):
+        start = trio.current_time()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(do_it)
+            for seconds in waits:
+                nursery.start_soon(wait_for, seconds)
+        assert ended.pop() - start == pytest.approx(lasts)
+
+
+async def test_what_work_waits_for_is_waited_for_by_its_clients(autojump_clock: MockClock) -> None:
+    outer, inner = Demand(), Demand()
+
+    async def wait_for_inner() -> None:
+        outer.begin()
+        with inner.shared():
+            await trio.sleep_forever()
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(wait_for_inner)
+        await trio.testing.wait_all_tasks_blocked()
+        assert not inner.is_there
+        with client_waits(), outer.shared():
+            assert inner.is_there
+        assert not inner.is_there
+        nursery.cancel_scope.cancel()

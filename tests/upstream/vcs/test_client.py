@@ -1,0 +1,659 @@
+"""Modules straight from their repositories: only what was asked for, nothing of the user's, nothing left behind."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import platform
+import shutil
+import stat
+import sys
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import pytest
+import trio
+import trio.testing
+from structlog.testing import capture_logs
+
+from p2pmods.concurrency.waiters import client_waits
+from p2pmods.errors import InvalidPath, NotFound, Refused, Unavailable
+from p2pmods.gomod.h1 import hash1, hash_go_mod
+from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.gomod.patterns import Patterns
+from p2pmods.ingest.outcome import FailureVerdict, FetchFailed
+from p2pmods.testing import upstream_faults as faults
+from p2pmods.testing.modzips import make_module_zip
+from p2pmods.testing.sumdb import ForkableLog
+from p2pmods.testing.upstream import FakeUpstream
+from p2pmods.trust.evidence import SourceKind
+from p2pmods.upstream.errors import ProxiesLackIt, StepFailures, Unreachable, UpstreamNotFound
+from p2pmods.upstream.limits import Want
+from p2pmods.upstream.net.reachability import OfflineState
+from p2pmods.upstream.proxy.client import ProxyClient
+from p2pmods.upstream.sink import BytesSink
+from p2pmods.upstream.vcs.client import VcsLimits, VersionControl
+from p2pmods.upstream.vcs.env import go_environment, read_git_http_config
+from p2pmods.upstream.vcs.errors import HostRule, NeedsNewerGo, explain
+from simulations.virtual.git_repos import GitHost, git
+from tests.scripts import need_git
+from tests.upstream.world import QUICK, delivered, upstream
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Mapping
+
+    from trio.testing import MockClock
+
+
+WIDGET = "github.com/acme/widget"
+V1 = ModuleVersion(WIDGET, "v1.0.0")
+
+
+posix = pytest.mark.posix("a script with a #! line")
+
+
+async def nowhere(host: str) -> list[str]:
+    return []
+
+
+@pytest.fixture
+def host(tmp_path: Path) -> GitHost:
+    need_git()
+    host = GitHost(tmp_path / "host")
+    files = {"go.mod": f"module {WIDGET}\n", "widget.go": "package widget\n"}
+    files |= {"sub/go.mod": f"module {WIDGET}/sub\n", "sub/sub.go": "package sub\n"}
+    host.commit(WIDGET, files, "v1.0.0", "sub/v0.1.0")
+    return host
+
+
+@pytest.fixture
+def temp(tmp_path: Path) -> Path:
+    return tmp_path / "checkouts"
+
+
+@pytest.fixture
+async def vcs(host: GitHost, temp: Path) -> AsyncIterator[VersionControl]:
+    control = control_with(temp, host.extra_env)
+    yield control
+    await control.aclose()
+    assert list(temp.glob("*")) == []
+
+
+def control_with(
+    temp: Path,
+    extra_env: Mapping[str, str],
+    *,
+    go: str | None = None,
+    limits: VcsLimits | None = None,
+    hosts: HostRule | None = None,
+    settings: Mapping[str, str] | None = None,
+    node: str = "",
+) -> VersionControl:
+    found = go or shutil.which("go")
+    if found is None:
+        pytest.skip("no go command")
+    rule = hosts or HostRule(environ={}, resolve=nowhere)
+    return VersionControl(
+        temp.__class__(found),
+        temp,
+        offline=OfflineState(),
+        limits=limits,
+        hosts=rule,
+        extra_env=extra_env,
+        settings=lambda _environ: settings or {},
+        node=lambda: node,
+    )
+
+
+async def fetch(vcs: VersionControl, kind: FileKind, module: ModuleVersion = V1) -> bytes:
+    sink = BytesSink()
+    await vcs.fetch_file(FileKey(module, kind), sink)
+    return sink.getvalue()
+
+
+@pytest.mark.go
+async def test_the_three_files_of_a_tag_cost_two_runs_and_the_mod_no_zip(vcs: VersionControl, temp: Path) -> None:
+    assert await fetch(vcs, FileKind.MOD) == f"module {WIDGET}\n".encode()
+    assert json.loads(await fetch(vcs, FileKind.INFO))["Version"] == "v1.0.0"
+    assert vcs.runs == 1
+    assert list(temp.rglob("*.zip")) == []
+    assert (await fetch(vcs, FileKind.ZIP)).startswith(b"PK\x03\x04")
+    assert vcs.runs == 2
+
+
+@pytest.mark.go
+async def test_many_who_want_the_same_share_one_run(vcs: VersionControl) -> None:
+    async with trio.open_nursery() as nursery:
+        for _ in range(4):
+            nursery.start_soon(fetch, vcs, FileKind.MOD)
+    assert vcs.runs == 1
+
+
+@pytest.mark.go
+async def test_a_module_in_a_subdirectory_has_tags_of_its_own(vcs: VersionControl) -> None:
+    sub = ModuleVersion(f"{WIDGET}/sub", "v0.1.0")
+    assert hash_go_mod(await fetch(vcs, FileKind.MOD, sub)) == hash_go_mod(f"module {WIDGET}/sub\n".encode())
+    assert await vcs.versions(sub.path) == b"v0.1.0\n"
+
+
+@pytest.mark.go
+async def test_list_latest_and_branches_come_from_the_tags(vcs: VersionControl, host: GitHost) -> None:
+    host.commit(WIDGET, {"go.mod": f"module {WIDGET}\n\nretract v1.0.0\n"}, "v1.1.0")
+    assert await vcs.versions(WIDGET) == b"v1.0.0\nv1.1.0\n"
+    latest = json.loads(await vcs.query(WIDGET, "latest"))
+    assert latest["Version"] == "v1.1.0"
+    assert latest["Time"].endswith("Z")
+    host.commit(WIDGET, {"more.go": "package widget\n"})
+    assert json.loads(await vcs.query(WIDGET, "main"))["Version"].startswith("v1.1.1-0.")
+
+
+@pytest.mark.go
+async def test_a_repository_without_tags_has_an_empty_list(vcs: VersionControl, host: GitHost) -> None:
+    host.commit("github.com/acme/new", {"go.mod": "module github.com/acme/new\n"})
+    assert await vcs.versions("github.com/acme/new") == b""
+
+
+@pytest.mark.go
+async def test_a_deleted_tag_is_not_found(vcs: VersionControl, host: GitHost) -> None:
+    git(host.root / WIDGET, "tag", "-d", "v1.0.0")
+    for kind in FileKind:
+        with pytest.raises(NotFound, match=r"unknown revision v1\.0\.0"):
+            await fetch(vcs, kind)
+
+
+@pytest.mark.go
+async def test_a_deleted_repository_is_not_found(vcs: VersionControl, host: GitHost, temp: Path) -> None:
+    (host.root / WIDGET).rename(host.root / "elsewhere")
+    with pytest.raises(NotFound, match="does not appear to be a git repository") as caught:
+        await fetch(vcs, FileKind.ZIP)
+    assert str(temp) not in str(caught.value)
+
+
+@pytest.mark.go
+@pytest.mark.parametrize(
+    ("private", "cure"),
+    [
+        ("", "go env -w GOPRIVATE=github.com/acme`"),
+        ("corp.example", "go env -w GOPRIVATE=corp.example,github.com/acme`"),
+        ("github.com/acme", "`p2pmods run -- go ...` or enable vcs_credentials"),
+    ],
+)
+@pytest.mark.skipif(shutil.which("git") is None, reason="no git command")
+async def test_a_repository_that_wants_a_login_says_how_to_let_git_use_it(
+    temp: Path, private: str, cure: str
+) -> None:
+    async def refuse(stream: trio.SocketStream) -> None:
+        await stream.receive_some()
+        await stream.send_all(
+            b'HTTP/1.1 401 Unauthorized\r\nWWW-Authenticate: Basic realm="x"\r\nContent-Length: 0\r\n\r\n'
+        )
+
+    async with trio.open_nursery() as nursery:
+        [listener] = await nursery.start(partial(trio.serve_tcp, refuse, 0, host="127.0.0.1"))
+        port = listener.socket.getsockname()[1]
+        env = {
+            "GIT_CONFIG_COUNT": "1",
+            "GIT_CONFIG_KEY_0": f"url.http://127.0.0.1:{port}/.insteadOf",
+            "GIT_CONFIG_VALUE_0": "https://",
+            "GIT_ALLOW_PROTOCOL": "http",
+        }
+        hosts = HostRule(Patterns(private), environ={}, resolve=nowhere)
+        vcs = control_with(temp, env, settings={"GOPRIVATE": private}, hosts=hosts)
+        with pytest.raises(
+            UpstreamNotFound, match=r"cannot access the repository: .*could not read Username"
+        ) as caught:
+            await fetch(vcs, FileKind.MOD)
+        failures = StepFailures()
+        failures.add(caught.value, direct=True)
+        assert cure in FetchFailed("m", FailureVerdict.NOT_FOUND, [failures.error()]).text().partition("\nhint: ")[2]
+        await vcs.aclose()
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.go
+async def test_a_host_that_is_down_is_out_of_reach_and_soon_left_alone(temp: Path, host: GitHost) -> None:
+    env = {**host.extra_env, "GIT_CONFIG_KEY_0": "url.https://127.0.0.1:1/.insteadOf"}
+    vcs = control_with(temp, env)
+    with pytest.raises(Unreachable, match=r"Failed to connect|Couldn't connect|onnection refused"):
+        await fetch(vcs, FileKind.MOD)
+    with pytest.raises(Unreachable, match=r"github\.com is unreachable \(next attempt in"):
+        await fetch(vcs, FileKind.ZIP)
+    assert vcs.runs == 1
+    await vcs.aclose()
+
+
+@pytest.mark.go
+async def test_a_module_for_a_newer_go_says_which(vcs: VersionControl, host: GitHost) -> None:
+    host.commit(WIDGET, {"go.mod": f"module {WIDGET}\n\ngo 1.99\n"}, "v1.5.0")
+    newer = ModuleVersion(WIDGET, "v1.5.0")
+    assert b"go 1.99" in await fetch(vcs, FileKind.MOD, newer)
+    with pytest.raises(NeedsNewerGo) as caught:
+        await fetch(vcs, FileKind.ZIP, newer)
+    assert caught.value.needed == "1.99"
+    assert await vcs.versions(WIDGET) == b"v1.0.0\nv1.5.0\n"
+    assert json.loads(await vcs.query(WIDGET, "latest"))["Version"] == "v1.5.0"
+
+
+# A go command of Go 1.99, which makes a zip of its own.
+NEWER = f"""#!{sys.executable}
+import os
+print(end='{{}}')
+file = os.environ['GOMODCACHE'] + '/cache/download/{WIDGET}/@v/v1.5.0.zip'
+open(file, 'w').write('PK of 1.99')
+"""
+TOOLCHAIN = ModuleVersion("golang.org/toolchain", "v0.0.1-go1.99.0.linux-amd64")
+
+
+def commit_newer(host: GitHost) -> ModuleVersion:
+    host.commit(WIDGET, {"go.mod": f"module {WIDGET}\n\ngo 1.99\n"}, "v1.5.0")
+    return ModuleVersion(WIDGET, "v1.5.0")
+
+
+@posix
+@pytest.mark.go
+async def test_a_toolchain_that_the_users_go_has_makes_what_needs_it(
+    temp: Path, host: GitHost, tmp_path: Path
+) -> None:
+    for version, text in (("1.99.0", NEWER), ("1.98.5", "#!/bin/false\n")):
+        programs = tmp_path / "golang.org" / f"toolchain@v0.0.1-go{version}.linux-amd64" / "bin"
+        programs.mkdir(parents=True)
+        (programs / "go").write_text(text)
+        (programs / "go").chmod(0o700)
+    vcs = control_with(temp, host.extra_env, settings={"GOMODCACHE": str(tmp_path), "GOTOOLCHAIN": "local"})
+    assert await fetch(vcs, FileKind.ZIP, commit_newer(host)) == b"PK of 1.99"
+    await vcs.aclose()
+
+
+@pytest.mark.go
+@pytest.mark.skipif(sys.platform != "linux" or platform.machine() != "x86_64", reason="the toolchain is for that")
+@pytest.mark.parametrize("setting", ["auto", "local"])
+async def test_go_gets_itself_a_toolchain_from_the_node_where_it_may(temp: Path, host: GitHost, setting: str) -> None:
+    files = {"bin/go": NEWER.encode(), "bin/gofmt": b"", "pkg/tool/linux_amd64/any": b"", "lib/any": b""}
+    log, archive = ForkableLog(), make_module_zip(TOOLCHAIN, files)
+    h1 = hash1((f"{TOOLCHAIN}/{name}".encode(), hashlib.sha256(data).digest()) for name, data in files.items())
+    log.add(TOOLCHAIN, h1, None)
+    node = FakeUpstream(sumdb=log.answer)
+    node.add(TOOLCHAIN, archive)
+    newer, settings = commit_newer(host), {"GOTOOLCHAIN": setting, "GOSUMDB": log.verifier_key}
+    async with node.running():
+        vcs = control_with(temp, host.extra_env, settings=settings, node=node.url)
+        if setting == "local":
+            with pytest.raises(NeedsNewerGo):
+                await fetch(vcs, FileKind.ZIP, newer)
+            assert node.requests == []
+        else:
+            assert await fetch(vcs, FileKind.ZIP, newer) == b"PK of 1.99"
+            assert not any(WIDGET in path for path in node.requests)
+        await vcs.aclose()
+
+
+@pytest.mark.go
+async def test_protocols_that_run_programs_are_not_followed(temp: Path, host: GitHost, tmp_path: Path) -> None:
+    mark = tmp_path / "mark"
+    env = {**host.extra_env, "GIT_CONFIG_KEY_0": f"url.ext::touch {mark} #.insteadOf"}
+    vcs = control_with(temp, env)
+    with pytest.raises(Refused, match="not allowed"):
+        await fetch(vcs, FileKind.MOD)
+    assert not mark.exists()
+    await vcs.aclose()
+
+
+async def test_an_option_is_no_module_path(vcs: VersionControl) -> None:
+    with pytest.raises(InvalidPath):
+        await vcs.versions("-modfile=/etc/passwd")
+
+
+@pytest.mark.parametrize("path", ["127.0.0.1/x", "10.1.2.3/x", "169.254.169.254/latest", "db.internal/x"])
+async def test_hosts_inside_are_not_asked(temp: Path, path: str) -> None:
+    vcs = control_with(temp, {}, go="go-is-not-needed")
+    with pytest.raises(Refused, match=r"internal (host|address)"):
+        await vcs.versions(path)
+    assert vcs.runs == 0
+
+
+async def inside(host: str) -> list[str]:
+    """Public names but one, and an old spelling of a loopback address."""
+    return {"intranet.example": ["93.184.216.34", "192.168.1.7"], "2130706433": ["127.0.0.1"]}.get(host, [])
+
+
+async def test_a_name_that_leads_inside_is_not_asked_unless_a_private_pattern_names_it() -> None:
+    rule = HostRule(Patterns("intranet.example/ours"), environ={}, resolve=inside)
+    with pytest.raises(Refused, match=r"192\.168\.1\.7"):
+        await rule.check("intranet.example/x")
+    await rule.check("intranet.example/ours")
+    await rule.check_url("https://10.0.0.1/repo", "intranet.example/ours")
+
+
+async def test_an_address_that_a_local_proxy_made_up_is_not_inside() -> None:
+    async def fake(host: str) -> list[str]:
+        return ["198.18.0.7"]
+
+    rule = HostRule(environ={}, resolve=fake)
+    await rule.check("git.example.com/x")
+    with pytest.raises(Refused, match=r"internal (host|address)"):
+        await rule.check("198.18.0.7/x")
+
+
+async def test_a_shared_address_is_inside_and_the_refusal_says_what_lets_it_pass() -> None:
+    async def shared(host: str) -> list[str]:
+        return ["100.64.1.2"]
+
+    with pytest.raises(Refused, match="GOPRIVATE or GONOPROXY"):
+        await HostRule(environ={}, resolve=shared).check("git.example.com/x")
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "https://10.0.0.1:8443/repo",
+        "git@[::1]:repo",
+        "https://a@b@10.0.0.1/repo",
+        "https://[64:ff9b::10.0.0.1]/repo",
+        "https://[2002:a00:1::]/repo",
+        "https://LOCALHOST./repo",
+        "https://2130706433/repo",
+        "https://Intranet.example/repo",
+        "ssh://git@intranet.example/repo",
+    ],
+)
+async def test_a_repository_inside_is_refused_however_its_url_says_it(url: str) -> None:
+    rule = HostRule(environ={}, resolve=inside)
+    with pytest.raises(Refused, match=r"internal (host|address)"):
+        await rule.check_url(url, "git.example.com/x")
+    await rule.check_url("https://github.com/x/y", "git.example.com/x")
+
+
+def program(tmp_path: Path, text: str) -> str:
+    """A go command of our own making."""
+    file = tmp_path / "go"
+    file.write_text(f"#!{sys.executable}\nimport json, os, sys, time, subprocess\n{text}\n")
+    file.chmod(0o700)
+    return str(file)
+
+
+@posix
+async def test_a_code_host_that_answers_nothing_is_not_waited_for(
+    tmp_path: Path, temp: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def getaddrinfo(*_: Any, **__: Any) -> None:
+        await trio.sleep_forever()
+
+    monkeypatch.setattr(trio.socket, "getaddrinfo", getaddrinfo)
+    client = ProxyClient(OfflineState(), limits=replace(QUICK, unanswered=0.1, connect=1.0), environ={}, netrc={})
+    go, rule = Path(program(tmp_path, "time.sleep(600)")), HostRule(environ={}, resolve=nowhere)
+    vcs = VersionControl(
+        go, temp, offline=client.offline, hosts=rule, environ={}, settings=lambda _environ: {}, reach=client.reach
+    )
+    for seconds in (10, 0.5):
+        with trio.fail_after(seconds), pytest.raises(Unreachable), client_waits():
+            await fetch(vcs, FileKind.MOD)
+    await vcs.aclose()
+    client.close()
+
+
+def test_a_name_server_that_does_not_answer_says_nothing_of_the_module() -> None:
+    lookup = "dial tcp: lookup rsc.io on 192.0.2.4:53: read udp 192.0.2.1:41454->192.0.2.4:53: i/o timeout"
+    text = f'unrecognized import path "rsc.io/x": https fetch: Get "https://rsc.io/x?go-get=1": {lookup}'
+    assert isinstance(explain(text, "/nowhere"), Unreachable)
+
+
+@posix
+async def test_a_deadline_kills_the_whole_tree_and_leaves_nothing(tmp_path: Path, temp: Path) -> None:
+    pids = tmp_path / "pids"
+    go = program(
+        tmp_path,
+        f"child = subprocess.Popen([sys.executable, '-c', 'import time; time.sleep(600)'])\n"
+        f"os.mkdir(os.environ['GOMODCACHE'] + '/ro', 0o500)\n"
+        f"open({str(pids)!r}, 'w').write(f'{{os.getpid()}} {{child.pid}}')\n"
+        f"time.sleep(600)",
+    )
+    vcs = control_with(temp, {}, go=go, limits=VcsLimits(deadline=2.0))
+    with pytest.raises(Unavailable, match="killed: timed out after 2 s"):
+        await fetch(vcs, FileKind.MOD)
+    for pid in map(int, pids.read_text().split()):
+        await wait_ended(pid)
+    assert list(temp.iterdir()) == []
+
+
+async def wait_ended(pid: int) -> None:
+    """Return when the process has ended; a killed orphan may be a zombie until init looks."""
+    with trio.fail_after(10):
+        while True:
+            try:
+                state = trio.Path("/proc") / str(pid) / "stat"
+                if (await state.read_text()).rpartition(")")[2].split()[0] == "Z":
+                    return
+            except FileNotFoundError:
+                return
+            await trio.lowlevel.checkpoint()
+
+
+@posix
+async def test_the_log_says_once_that_a_repository_takes_long(
+    tmp_path: Path, temp: Path, mock_clock: MockClock
+) -> None:
+    os.mkfifo(tmp_path / "started")
+    go = program(tmp_path, f"open({str(tmp_path / 'started')!r}, 'w').close()\ntime.sleep(600)")
+    vcs = control_with(temp, {}, go=go)
+    with capture_logs() as logs:
+        async with trio.open_nursery() as nursery:
+            await nursery.start(vcs.run)
+            nursery.start_soon(fetch, vcs, FileKind.MOD)
+            await trio.to_thread.run_sync((tmp_path / "started").read_bytes)
+            for _ in range(3):
+                mock_clock.jump(61)
+                await trio.testing.wait_all_tasks_blocked()
+            nursery.cancel_scope.cancel()
+    assert logs == [{"event": "version control download is slow", "module": WIDGET, "log_level": "info"}]
+
+
+@posix
+async def test_a_cancelled_request_leaves_nothing(tmp_path: Path, temp: Path) -> None:
+    started = tmp_path / "started"
+    os.mkfifo(started)
+    vcs = control_with(temp, {}, go=program(tmp_path, f"open({str(started)!r}, 'w').close()\ntime.sleep(600)"))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(fetch, vcs, FileKind.MOD)
+        await trio.to_thread.run_sync(started.read_bytes)
+        nursery.cancel_scope.cancel()
+    assert list(temp.iterdir()) == []
+
+
+@posix
+async def test_a_program_that_never_stops_talking_is_killed(tmp_path: Path, temp: Path) -> None:
+    go = program(tmp_path, "while True: sys.stdout.write('x' * 65536)")
+    vcs = control_with(temp, {}, go=go)
+    with pytest.raises(Unavailable, match="output exceeds"):
+        await vcs.versions(WIDGET)
+    assert list(temp.iterdir()) == []
+
+
+@posix
+@pytest.mark.parametrize("output", ["", "[]", "{", '{"Versions": 5}', '{"Versions": [5]}'])
+async def test_nonsense_from_the_go_command_is_unavailable(tmp_path: Path, temp: Path, output: str) -> None:
+    vcs = control_with(temp, {}, go=program(tmp_path, f"print({output!r})"))
+    with pytest.raises(Unavailable):
+        await vcs.versions(WIDGET)
+    await vcs.aclose()
+
+
+@posix
+async def test_a_file_that_is_larger_than_its_kind_may_be_is_not_delivered(tmp_path: Path, temp: Path) -> None:
+    go = program(
+        tmp_path,
+        f"file = os.environ['GOMODCACHE'] + '/cache/download/{FileKey(V1, FileKind.MOD).url_path}'\n"
+        "os.makedirs(os.path.dirname(file))\n"
+        f"open(file, 'wb').truncate({Want.MOD.cap + 1})\n"
+        "print('{}')",
+    )
+    vcs = control_with(temp, {}, go=go)
+    with pytest.raises(Refused, match="too large"):
+        await fetch(vcs, FileKind.MOD)
+    await vcs.aclose()
+
+
+@posix
+async def test_nothing_is_delivered_of_a_repository_inside_however_often_it_is_asked_for(
+    tmp_path: Path, temp: Path
+) -> None:
+    """The host of the module path is outside; its `go-import` answer led go to a repository that is not."""
+    go = program(
+        tmp_path,
+        f"file = os.environ['GOMODCACHE'] + '/cache/download/{FileKey(V1, FileKind.MOD).url_path}'\n"
+        "os.makedirs(os.path.dirname(file))\n"
+        "open(file, 'w').write('secret')\n"
+        "print(json.dumps({'Origin': {'VCS': 'git', 'URL': 'https://intranet.example/repo'}}))",
+    )
+    vcs = control_with(temp, {}, go=go, hosts=HostRule(environ={}, resolve=inside))
+    for _ in range(2):
+        with pytest.raises(Refused, match=r"internal (host|address)"):
+            await fetch(vcs, FileKind.MOD)
+    await vcs.aclose()
+
+
+async def test_a_missing_go_command_is_said_so(temp: Path) -> None:
+    vcs = control_with(temp, {}, go="/nowhere/go")
+    with pytest.raises(Unavailable, match=r"cannot start .nowhere.go"):
+        await vcs.versions(WIDGET)
+    await vcs.aclose()
+
+
+@posix
+async def test_the_go_command_sees_nothing_of_the_users_environment(
+    tmp_path: Path, temp: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("GOFLAGS", "GOPRIVATE", "GITHUB_TOKEN", "SSH_AUTH_SOCK", "GOPROXY"):
+        monkeypatch.setenv(name, "secret")
+    go = program(
+        tmp_path, "print(json.dumps({'Version': 'v1.0.0', 'Origin': {'Ref': json.dumps(dict(os.environ))}}))"
+    )
+    vcs = control_with(temp, {}, go=go)
+    env = json.loads(json.loads(await vcs.query(WIDGET, "main"))["Origin"]["Ref"])
+    assert "secret" not in env.values()
+    assert env["GOPROXY"] == "direct"
+    assert env["GOFLAGS"] == "-modcacherw"
+    assert "GOVCS" not in env  # go's default: git and hg, and for private modules all
+    assert env["GIT_ALLOW_PROTOCOL"] == "https:ssh"
+    assert env["HOME"].startswith(str(temp))
+    await vcs.aclose()
+
+
+@posix
+@pytest.mark.parametrize(("insecure", "protocols"), [(WIDGET, "https:ssh:http"), ("github.com/other", "https:ssh")])
+async def test_govcs_and_goinsecure_mean_what_they_mean_to_go(
+    tmp_path: Path, temp: Path, insecure: str, protocols: str
+) -> None:
+    go = program(
+        tmp_path, "print(json.dumps({'Version': 'v1.0.0', 'Origin': {'Ref': json.dumps(dict(os.environ))}}))"
+    )
+    settings = {"GOVCS": "private:all,public:off", "GOINSECURE": insecure, "GOPRIVATE": "corp.example"}
+    vcs = control_with(temp, {}, go=go, settings=settings)
+    env = json.loads(json.loads(await vcs.query(WIDGET, "main"))["Origin"]["Ref"])
+    assert settings.items() <= env.items()
+    assert (env["GONOPROXY"], env["GOSUMDB"], env["GIT_ALLOW_PROTOCOL"]) == ("none", "off", protocols)
+    await vcs.aclose()
+
+
+@pytest.mark.parametrize(
+    ("credentials", "settings", "used"),
+    [
+        (False, {"GOAUTH": "git /home/me"}, "off"),
+        (True, {"GOAUTH": "git /home/me"}, "git /home/me"),
+        (True, {"GOAUTH": "off"}, "off"),
+        (True, {}, "netrc"),
+    ],
+)
+def test_goauth_counts_where_the_users_credentials_may_be_used(
+    tmp_path: Path, credentials: bool, settings: dict[str, str], used: str
+) -> None:
+    assert go_environment(tmp_path, {}, settings=settings, credentials=credentials)["GOAUTH"] == used
+
+
+@pytest.mark.skipif(shutil.which("git") is None, reason="no git command")
+def test_the_users_git_says_how_repositories_are_reached_and_nothing_else(tmp_path: Path) -> None:
+    (tmp_path / ".gitconfig").write_text(
+        "[user]\n\tname = me\n"
+        "[http]\n\tproxy = http://proxy.example:3128\n\tsslCAInfo = ~/corp.pem\n\textraHeader = X: s3cret\n"
+        '[http "https://git.example/"]\n\tsslVerify = false\n\tsslKey = /home/me/key\n'
+    )
+    ways = read_git_http_config({"HOME": str(tmp_path), "PATH": os.environ["PATH"], "GIT_CONFIG_NOSYSTEM": "1"})
+    assert dict(ways) == {
+        "http.proxy": "http://proxy.example:3128",
+        "http.sslcainfo": f"{tmp_path}/corp.pem",
+        "http.https://git.example/.sslverify": "false",
+    }
+    env = go_environment(tmp_path, {}, settings={}, git_http=ways)
+    assert set(ways) <= {
+        (env[f"GIT_CONFIG_KEY_{i}"], env[f"GIT_CONFIG_VALUE_{i}"]) for i in range(int(env["GIT_CONFIG_COUNT"]))
+    }
+    assert read_git_http_config({"PATH": "/nowhere"}) == ()
+
+
+@pytest.mark.go
+async def test_go_refuses_what_govcs_forbids(host: GitHost, temp: Path) -> None:
+    vcs = control_with(temp, host.extra_env, settings={"GOVCS": "*:off"})
+    with pytest.raises(Refused, match="GOVCS disallows"):
+        await fetch(vcs, FileKind.MOD)
+    await vcs.aclose()
+
+
+async def test_what_a_killed_node_left_behind_is_swept(temp: Path) -> None:
+    old = temp / "vcs-old" / "mod"
+    old.mkdir(parents=True)
+    (old / "file").write_text("x")
+    old.chmod(stat.S_IRUSR | stat.S_IXUSR)
+    vcs = control_with(temp, {}, go="/nowhere/go")
+    with pytest.raises(Unavailable):
+        await vcs.versions(WIDGET)
+    assert not old.exists()
+    await vcs.aclose()
+
+
+@pytest.mark.go
+async def test_checkouts_are_removed_when_their_time_has_come(host: GitHost, temp: Path) -> None:
+    vcs = control_with(temp, host.extra_env, limits=VcsLimits(keep=0.0))
+    await fetch(vcs, FileKind.MOD)
+    assert list(temp.iterdir()) == []
+
+
+@pytest.mark.go
+async def test_direct_in_the_list_is_version_control(vcs: VersionControl, client: ProxyClient) -> None:
+    walk = upstream("direct", client, vcs=vcs)
+    sink = BytesSink()
+    source = await walk.fetch_file(FileKey(V1, FileKind.MOD), sink, delivered)
+    assert source.kind is SourceKind.VCS
+    assert (await walk.fetch_list(WIDGET))[0] == b"v1.0.0\n"
+    assert json.loads((await walk.fetch_latest(WIDGET))[0])["Version"] == "v1.0.0"
+    assert json.loads((await walk.fetch_query(WIDGET, "main"))[0])["Version"] == "v1.0.0"
+
+
+@pytest.mark.go
+@pytest.mark.parametrize(
+    ("goproxy", "status", "is_lacking"),
+    [("{0},direct", 404, True), ("{0}|direct", 500, False), ("direct", 404, False)],
+)
+async def test_what_no_proxy_has_does_not_exist_although_its_repository_cannot_be_looked_for(
+    fake: FakeUpstream, temp: Path, client: ProxyClient, goproxy: str, status: int, *, is_lacking: bool
+) -> None:
+    fake.fault("/", faults.status(status))
+    vcs = control_with(temp, {"HTTPS_PROXY": "http://127.0.0.1:9"})
+    walk = upstream(goproxy.format(fake.url), client, vcs=vcs)
+    for _ in range(2):  # the second finds the host in an outage
+        with pytest.raises(Unreachable) as caught:
+            await walk.fetch_latest("vanity.example/widget")
+        assert isinstance(caught.value, ProxiesLackIt) is is_lacking
+    await vcs.aclose()
+
+
+@posix
+async def test_a_version_managers_go_is_not_run_in_a_checkout(tmp_path: Path, temp: Path) -> None:
+    """It would find no version there; what it stands for lies in GOROOT."""
+    (tmp_path / "bin").mkdir()
+    program(tmp_path / "bin", "print(json.dumps({'Version': 'v1.0.0'}))")
+    shim = program(tmp_path, "sys.exit('No version is set for command go')")
+    vcs = control_with(temp, {}, go=shim, settings={"GOROOT": str(tmp_path)})
+    assert json.loads(await vcs.query(WIDGET, "main"))["Version"] == "v1.0.0"
+    await vcs.aclose()

@@ -1,0 +1,98 @@
+"""No password and no signature in a URL is shown, however it is written; other texts stay as they are."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from p2pmods.cli.terminal.output import note, say, say_json
+from p2pmods.errors import printable
+from p2pmods.gomod.goproxy import shown_goproxy
+from p2pmods.httpd.message import text
+from p2pmods.logs import escape_values
+from p2pmods.util.redact import without_secrets
+
+URLS = (
+    "https://ada:{}@modules.corp.example/",
+    "https://ada:{}@modules.corp.example/go?sig=abc123,direct",
+    "http://127.0.0.1:3070|https://ada:{}@modules.corp.example|https://proxy.example,off",
+    "https://{}@athens:3000/go",
+)
+TEXTS = (
+    *URLS,
+    "sum.golang.org https://ada:{}@mirror.example/sumdb?sig=abc123",
+    "see 'https://ada:{}@athens:3000/go?sig=abc123' (no space)",
+    "socks5://ada:{}@proxy.corp.example:1080: connection refused",
+)
+PRINTED = st.characters(codec="utf-8", exclude_categories=("C", "Z"))
+
+
+@pytest.mark.parametrize("text", TEXTS)
+@given(password=st.text(PRINTED).filter(lambda text: not set("/?#").intersection(text)))
+def test_no_text_shows_a_password(text: str, password: str) -> None:
+    shown = without_secrets(text.format(f"Zq7{password}Zq8"))
+    assert "Zq" not in shown
+    assert "abc123" not in shown
+    assert without_secrets(shown) == shown
+
+
+@pytest.mark.parametrize("text", [*URLS[:2], "ada:{}@modules.corp.example,direct"])
+@given(password=st.text(PRINTED | st.just(" ")))
+def test_nor_does_a_setting_even_if_no_url_may_hold_it(text: str, password: str) -> None:
+    shown = shown_goproxy(text.format(f"Zq7{password}Zq8"))
+    assert "Zq" not in shown
+    assert "abc123" not in shown
+
+
+def test_a_list_is_readable_without_its_secrets() -> None:
+    text = "token@one.example,https://u:p@two.example/go|https://three.example/?sig=x,direct"
+    assert shown_goproxy(text) == "https://…@one.example,https://…@two.example/go|https://three.example/?…,direct"
+    assert (
+        shown_goproxy("https://proxy.example|mirror.example,direct") == "https://proxy.example|mirror.example,direct"
+    )
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "ready http://127.0.0.1:3070",
+        "the node (process 3, http://127.0.0.1:3070) does not answer",
+        "http://[::1]:3070: refused",
+        "'http://athens:3000/example.org/x/@v/list': 404 Not Found",
+        "http://127.0.0.1:3070/#key-of-the-page",
+        "https://proxy.example/example.org/x/@v/v1.0.0.zip: 410 Gone",
+        "https://git.corp.example/lib@v1.2.3 and https://git.corp.example/lib@latest",
+        "example.org/x@v1.2.3: hash is h1:abc=, but /home/ada/go.sum says h1:def=",
+        "poisoned:example.org@v1.0.0",
+        "git@github.com: Permission denied (publickey)",
+        "is it at https://docs.example/x?",
+    ],
+)
+def test_what_is_no_secret_stays(text: str) -> None:
+    assert without_secrets(text) == text
+
+
+def test_the_sentence_goes_on_after_a_hidden_query() -> None:
+    shown = without_secrets("see https://ada@one.example/?sig=abc; then (https://two.example/a?b=c).")
+    assert shown == "see https://…@one.example/?…; then (https://two.example/a?…)."
+    assert without_secrets(shown) == shown
+
+
+def test_whoever_tells_a_text_needs_not_think_of_its_secrets(capsys: pytest.CaptureFixture[str]) -> None:
+    told = "asked https://ada:hunter2@corp.example/?sig=abc123"
+    shown = "asked https://…@corp.example/?…"
+    say(told)
+    note(told)
+    say_json({"told": [told], "to": {"nobody": None}})
+    out, err = capsys.readouterr()
+    assert (out.splitlines()[0], err) == (shown, f"{shown}\n")
+    assert json.loads(out.partition("\n")[2]) == {"told": [shown], "to": {"nobody": None}}
+    assert text(404, told).body == f"{shown}\n".encode()
+    assert escape_values(None, "", {"event": told}) == {"event": shown}
+
+
+def test_a_password_is_hidden_before_a_long_text_is_cut() -> None:
+    assert printable("see https://ada:hunter2@corp.example", 20) == "see https://…@corp.…"

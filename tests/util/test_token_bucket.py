@@ -1,0 +1,37 @@
+"""How often something may happen."""
+
+from __future__ import annotations
+
+import math
+
+from p2pmods.util.token_bucket import TokenBucket
+
+
+def test_some_at_once_and_then_at_its_rate() -> None:
+    bucket = TokenBucket(rate=2, burst=3)
+    assert [bucket.take(now=10) for _ in range(5)] == [True, True, True, False, False]
+    assert [bucket.take(now=10.5) for _ in range(2)] == [True, False]
+    assert sum(bucket.take(now=now) for now in range(11, 21)) == 10
+
+
+def test_a_long_pause_saves_up_no_more_than_a_burst() -> None:
+    bucket = TokenBucket(rate=2, burst=3)
+    assert bucket.take(now=0)
+    assert [bucket.take(now=3600) for _ in range(4)] == [True, True, True, False]
+
+
+def test_a_clock_that_goes_back_gives_nothing() -> None:
+    bucket = TokenBucket(rate=2, burst=1)
+    assert bucket.take(now=100)
+    assert not bucket.is_left(now=0)
+    assert bucket.is_left(now=0.5)
+
+
+def test_it_says_when_the_next_is_allowed() -> None:
+    bucket = TokenBucket(rate=2, burst=2)
+    assert bucket.next_at() == -math.inf
+    assert bucket.take(now=10)
+    assert bucket.next_at() == -math.inf
+    assert bucket.take(now=10)
+    assert bucket.next_at() == 10.5
+    assert bucket.take(now=10.5)
