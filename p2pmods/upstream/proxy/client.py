@@ -7,7 +7,7 @@ import os
 import random
 import time
 from contextlib import contextmanager, suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
@@ -34,9 +34,7 @@ from p2pmods.upstream.proxy.anonymity import Anonymity, credentials_refusal, has
 from p2pmods.upstream.proxy.goauth import GoAuth, Headers
 from p2pmods.upstream.proxy.host_check import Reach, silent
 from p2pmods.upstream.proxy.hosts import HostStatistics, UpstreamHost
-from p2pmods.upstream.proxy.pool import Connections
-from p2pmods.upstream.proxy.range_probe import BodyStarted, Probe
-from p2pmods.upstream.proxy.request import Request
+from p2pmods.upstream.proxy.pool import Connections, proxy_authorization
 from p2pmods.upstream.proxy.response import (
     MAX_ERROR_BODY,
     REDIRECTS,
@@ -47,12 +45,12 @@ from p2pmods.upstream.proxy.response import (
     refusal_type,
 )
 from p2pmods.upstream.proxy.retries import Retries
-from p2pmods.upstream.proxy.transfer import Transfer
+from p2pmods.upstream.proxy.transfer import BodyStarted, Probe, Transfer
 from p2pmods.upstream.proxy.url import Origin, parse_origin, redirected
 from p2pmods.upstream.sink import SILENT, BytesSink, Sink, TransferListener
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator, Mapping
+    from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 
     from p2pmods.upstream.net.connect_watchdog import Contact
     from p2pmods.upstream.net.reachability import OfflineState
@@ -66,6 +64,52 @@ LONG: Final = 30.0  # seconds without an answer after which a waiting request is
 T = TypeVar("T")
 
 log = structlog.get_logger()
+
+
+@dataclass(slots=True, eq=False)
+class Request:
+    """The state of one file requested from one upstream, over all attempts."""
+
+    path: str
+    origin: Origin
+    want: Want
+    transfer: Transfer
+    host: UpstreamHost
+    deadline: float
+    goauth: GoAuth
+    anonymous: bool = False
+    has_next: bool = False
+    is_public: bool = False  # whether the upstream serves it without credentials
+    servers: Sequence[str] | None = None  # see TransferListener.comes_from
+    is_signed: bool = False  # whether a query was sent, which the server may quote in an error text
+    redirect_target: str | None = None  # the path and query of the last redirect of this attempt
+    head: ResponseHead | None = None  # of this attempt's answer, once it has arrived
+    takes_goauth: bool = False  # whether GOAUTH may still be asked for other credentials
+    is_logged: bool = False  # whether it was logged that a client waits for it
+    lost_until: float = -math.inf  # see UpstreamLimits.outage
+    stalls: int = 0  # see UpstreamLimits.stall
+
+    def is_refused(self, error: UpstreamFailed) -> bool:
+        """Whether the host took no more requests: by a status, or by breaking off before any answer."""
+        return self.head is None or error.attempts[-1].status in TOO_MANY
+
+    def is_hosts_fault(self, error: UpstreamFailed) -> bool:
+        """Whether the host failed (no connection, or a status such as 503), not just a body or its resumption."""
+        return isinstance(error, Unreachable) or error.attempts[-1].status not in (None, 206, 416)
+
+    def encode(self, origin: Origin, via: str | None) -> bytes:
+        """Return the HTTP request for `origin`, which may be a redirect's target, to send through the proxy `via`."""
+        host = origin.host_header.encode("ascii")
+        target = origin.target.encode("ascii")
+        lines = [b"Host: %b\r\nAccept-Encoding: identity\r\n" % host]
+        lines += [b"%b: %b\r\n" % header for header in self.transfer.request_headers()]
+        lines += [f"{name}: {value}\r\n".encode("latin-1") for name, value in origin.credentials]
+        if all(name.lower() != "user-agent" for name, _ in origin.credentials):
+            lines.append(b"User-Agent: p2pmods\r\n")
+        if via is not None:
+            target = b"http://%b%b" % (host, target)
+            lines.append(proxy_authorization(via))
+        return b"%b %b HTTP/1.1\r\n%b\r\n" % (self.transfer.method, target, b"".join(lines))
 
 
 class _Stalled(Exception):
