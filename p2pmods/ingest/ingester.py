@@ -1,4 +1,26 @@
-"""Verifies received bytes and hands them to the store: check, compare with the checksum database, admit, commit."""
+"""The ingest pipeline, which turns downloaded bytes into a file that may be served and cached.
+
+Bytes from a peer may be forged, and bytes from the upstream or from Go's module cache may be damaged. Whatever its
+source, a file therefore goes through the same steps:
+
+1. Check. Parse the metadata file or read the whole zip, and compute its hashes. The result is a `CheckedFile`.
+2. Look up. Get the expected hash from the checksum database (`prover.py`).
+3. Admit. Compare the hashes with `trust.files.admit`. The result is a `VerifiedFile`, the only type that the store
+   accepts. A file that has no expected hash must also agree with the version's stored manifest, if there is one
+   (`manifests.py`).
+4. Commit. Queue the file for the store (`write_behind.py`) and return it to the caller at once.
+
+`ingest_pinned` and `ingest_signed` skip step 2, because their caller supplies the expected hash from a go.sum or from
+a signed manifest.
+
+Invariants:
+
+- No client gets a byte of a zip before all of it has been hashed.
+- A `.mod` or zip from a peer is never admitted without an expected hash, and a toolchain never without a proof. Any
+  other file may be admitted unverified, because the `go` command checks it too. The prover verifies it later.
+- A mismatch with the checksum database raises an alarm unless the bytes came from a peer. Otherwise any peer could
+  raise alarms at will.
+"""
 
 from __future__ import annotations
 
@@ -60,21 +82,28 @@ if TYPE_CHECKING:
 
 log = structlog.get_logger()
 
-SMALL: Final = 256 << 10  # bytes; a `.mod` or `.info` up to this size is answered from memory
-VERIFIERS: Final = 2  # worker threads that hash zips: one a core of a small machine
+SMALL: Final = 256 << 10  # Bytes. A `.mod` or `.info` up to this size is served from memory.
+VERIFIERS: Final = 2  # Worker threads that hash zips: one per core on a small machine.
 
 Content = TempFile | bytes | Path
 
 
 class Statements(Protocol):
-    """Looks up what the checksum database states about a file."""
+    """Looks up the hashes that the checksum database lists for a file."""
 
     async def statements(self, key: FileKey, *, is_needed: bool = False) -> list[Statement]:
-        """`is_needed`: the file cannot be served without a statement, so wait longer for it."""
+        """Return the expected hashes of `key`, or an empty list if none is found in time.
+
+        If `is_required` is true, the file cannot be served without one, so the lookup waits longer.
+        """
 
 
 class Intake:
-    """The only way into the store. Every method raises a SourceError that says why the bytes were not let in."""
+    """Verifies downloaded files and queues them for the store. This is the only way into the store.
+
+    Every `ingest_*` method raises a SourceError that explains why it rejected the file. If the content is a TempFile,
+    the method takes ownership of it when it returns. The caller still owns it when the method raises.
+    """
 
     def __init__(
         self,
@@ -92,46 +121,44 @@ class Intake:
         self._verifiers = trio.CapacityLimiter(VERIFIERS)
 
     def spool(self) -> Spool:
-        """Something to receive a file into; `content()` is for the methods below."""
+        """Return a new buffer to download a file into. Pass its `content()` to one of the `ingest_*` methods."""
         return Spool(self._store.temp)
 
     async def take_small(self, key: FileKey, data: bytes, source: Source, h1: str | None = None) -> Served:
-        """An `.info` or `.mod` that `source` delivered; `h1` is what the asker's go.sum names."""
+        """Verify and store an `.info` or `.mod` file. `h1` is its hash in the requesting command's go.sum, if
+        known.
+        """
         return await self._keep(self._check_small(key, data, source), source, data, h1)
 
     async def take_zip(
         self, key: FileKey, content: TempFile | bytes, source: Source, h1: str | None = None
     ) -> Served:
-        """A zip that `source` delivered, hashed completely before anyone gets a byte.
-
-        The caller still owns a TempFile when this raises, but not when it returns.
-        """
+        """Verify and store a zip. `h1` is its hash in the requesting command's go.sum, if known."""
         return await self._keep(await self._check_zip(key, content, source), source, content, h1)
 
     async def take_pinned(
         self, key: FileKey, content: TempFile | bytes, source: Source, h1: str | None = None
     ) -> Served:
-        """A `.mod` or zip without a proof, which a peer sent because the go.sum of a command here names this hash.
+        """Verify and store a `.mod` or zip that has no proof but whose hash is in a local command's go.sum.
 
-        It is kept apart, for commands whose go.sum names it too; without `h1` that is the hash which it has. The
-        caller still owns a TempFile when this raises, but not when it returns.
+        The file is stored apart from verified files, and is served only to commands whose go.sum has the same hash.
+        If `h1` is None, the file is pinned under its own hash.
         """
         verified = await self._admit_stated(key, content, source, h1, Pin("go.sum"))
-        served = served_from(verified, content)
+        result = served_from(verified, content)
         try:
             await trio.to_thread.run_sync(self._store.pinned.keep, verified, content)
         except (StoreError, OSError) as error:
             self._write_behind.record_unstored(key, str(error))
             if isinstance(content, TempFile):
                 content.discard()
-        return replace(served, lasting=False)
+        return replace(result, lasting=False)
 
     async def take_signed(
         self, key: FileKey, content: TempFile | bytes, source: Source, statement: Statement
     ) -> Served:
-        """A `.mod` or zip of a private module, which a member of the swarm sent and others vouch for.
-
-        The caller still owns a TempFile when this raises, but not when it returns.
+        """Verify and store a private module's `.mod` or zip from a teammate, against the hash in a signed
+        manifest.
         """
         verified = await self._admit_stated(key, content, source, statement.h1, statement.evidence)
         return await self._into_store(verified, content)
@@ -139,15 +166,15 @@ class Intake:
     async def _admit_stated(
         self, key: FileKey, content: TempFile | bytes, source: Source, h1: str | None, evidence: Evidence
     ) -> VerifiedFile:
-        """Check a stranger's `.mod` or zip against the hash that it was asked for, if it was for one."""
+        """Check an untrusted `.mod` or zip and compare it with `h1`, the hash by which it was requested, if any."""
         if key.kind is FileKind.ZIP:
             checked = await self._check_zip(key, content, source)
         else:
             data = content if isinstance(content, bytes) else content.pread(0, content.size)
             checked = self._check_small(key, data, source)
         try:
-            statement = Statement(h1 or checked.h1 or "", evidence)
-            return admit(checked, source, [statement], require_proof=is_toolchain(key.module.path))
+            expected = Statement(h1 or checked.h1 or "", evidence)
+            return admit(checked, source, [expected], require_proof=is_toolchain(key.module.path))
         except HashMismatch as error:
             raise Refused(source.id, f"checksum mismatch: got {error.got}, want {error.want}") from error
         except NeedsProof as error:
@@ -161,15 +188,15 @@ class Intake:
 
     async def _check_zip(self, key: FileKey, content: TempFile | bytes, source: Source) -> CheckedFile:
         try:
-            is_strange = source.kind.is_stranger
-            return await trio.to_thread.run_sync(_check_received, key, content, is_strange, limiter=self._verifiers)
+            is_untrusted = source.kind.is_stranger
+            return await trio.to_thread.run_sync(_check_received, key, content, is_untrusted, limiter=self._verifiers)
         except ZipRefused as error:
             raise self._refused(key, source, error) from error
         except StoreError as error:
             raise Unavailable("cache", str(error)) from error
 
     async def take_external(self, key: FileKey, path: Path, source: Source) -> Served:
-        """A file of the user's module cache, linked into the store if it passes the checks."""
+        """Verify a file in Go's module cache and link it into the store."""
         try:
             check = self._store.pinned.check
             checked, _ = await trio.to_thread.run_sync(check, key, path, limiter=self._verifiers)
@@ -180,7 +207,10 @@ class Intake:
         return await self._keep(checked, source, path)
 
     def from_store(self, stored: StoredFile, source: SourceKind = SourceKind.STORE) -> Served:
-        """A stored file as an answer. Raises StoreChanged when it has changed since, StoreError."""
+        """Return a stored file as a FetchResult.
+
+        Raises StoreChanged if the file has changed since it was looked up, and StoreError if it cannot be read.
+        """
         body, opener = None, None
         if stored.key.kind is not FileKind.ZIP and stored.size <= SMALL:
             body = self._read(stored)
@@ -199,21 +229,21 @@ class Intake:
 
     async def _keep(self, checked: CheckedFile, source: Source, content: Content, h1: str | None = None) -> Served:
         key = checked.key
-        is_from_stranger = source.kind.is_stranger
-        statements = await self._proofs.statements(key, is_needed=is_from_stranger)
+        is_untrusted = source.kind.is_stranger
+        expected_hashes = await self._proofs.statements(key, is_needed=is_untrusted)
         try:
-            verified = admit(checked, source, statements, require_proof=is_toolchain(key.module.path))
+            verified = admit(checked, source, expected_hashes, require_proof=is_toolchain(key.module.path))
         except HashMismatch as error:
             reason = f"checksum mismatch: got {error.got}, but the checksum database has {error.want}"
-            if is_from_stranger:  # no alarm: anybody could raise one by giving wrong bytes
+            if is_untrusted:  # Raise no alarm, or any peer could trigger one by sending wrong bytes.
                 self._store.refuse(key, source, reason)
             else:
-                await trio.to_thread.run_sync(self._contradicted, checked, source, statements, content)
+                await trio.to_thread.run_sync(self._contradicted, checked, source, expected_hashes, content)
             raise Refused(source.id, reason) from error
         except NeedsProof as error:
             what = "the toolchain" if is_toolchain(key.module.path) else "the peer's file"
             raise Unavailable(source.id, f"cannot verify {what} against the checksum database") from error
-        if not statements and self._manifests is not None and self._manifests.has(key.module):
+        if not expected_hashes and self._manifests is not None and self._manifests.has(key.module):
             refusal = await trio.to_thread.run_sync(self._manifests.refusal, checked, source.id, content)
             if refusal is not None and h1 == checked.h1 and not isinstance(content, Path):
                 return await self.take_pinned(key, content, source, h1)
@@ -227,11 +257,12 @@ class Intake:
         return await self._into_store(verified, content)
 
     async def _into_store(self, verified: VerifiedFile, content: Content) -> Served:
-        served = await self._write_behind.put(verified, content)
+        result = await self._write_behind.put(verified, content)
         if not isinstance(content, Path):
-            return served
+            return result
         try:
-            stored = await self._store.get(verified.key)  # the file in the module cache may have changed since
+            # The file in the module cache may have changed after it was checked, so compare the stored copy.
+            stored = await self._store.get(verified.key)
             if stored is not None and stored.sha256 == verified.file.sha256:
                 return self.from_store(stored, verified.source.kind)
         except (Poisoned, Tombstoned) as error:
@@ -242,17 +273,17 @@ class Intake:
 
     def _refused(self, key: FileKey, source: Source, error: MalformedData | ZipRefused) -> SourceError:
         self._store.refuse(key, source, str(error))
-        # An upstream's damaged answer may be whole the next time; one that is too large stays too large.
+        # A retry may fix a damaged response from the upstream, but not a zip that is too large.
         is_final = source.kind.is_stranger or isinstance(error, ZipTooLarge)
         return (Refused if is_final else Unavailable)(source.id, str(error))
 
     def _contradicted(
         self, checked: CheckedFile, source: Source, statements: list[Statement], content: Content
     ) -> None:
-        for statement in statements:
-            if isinstance(statement.evidence, SumdbProof) and checked.h1 is not None:
-                found = Contradiction(checked.key, statement.h1, checked.h1, statement.evidence, source)
-                self._alarms.contradicted(found, _blob(content))
+        for expected in statements:
+            if isinstance(expected.evidence, SumdbProof) and checked.h1 is not None:
+                mismatch = Contradiction(checked.key, expected.h1, checked.h1, expected.evidence, source)
+                self._alarms.contradicted(mismatch, _blob(content))
 
 
 def _check_received(key: FileKey, content: TempFile | bytes, from_stranger: bool) -> CheckedFile:
@@ -262,7 +293,10 @@ def _check_received(key: FileKey, content: TempFile | bytes, from_stranger: bool
 
 
 def _blob(content: Content) -> bytes | Path | None:
-    """`content` as evidence to keep; None when the disk was too full to receive it into the store."""
+    """Return `content` in the form that an alarm saves as evidence.
+
+    Returns None if the disk was too full to receive the file into the store.
+    """
     if isinstance(content, TempFile):
         return content.path if content.trouble is None else None
     return content
@@ -278,9 +312,10 @@ async def take_peer_small(
     *,
     at: float,
 ) -> Served | None:
-    """Take the file `key` out of what `node` sent at time `at`; None when it is not in there.
+    """Ingest the file `key` from the metadata response that peer `node` sent at time `at`.
 
-    Raises PeerError when it was not accepted.
+    Returns None if the response does not contain the file. Raises PeerError if the file is rejected, and bans the
+    peer if its data was invalid.
     """
     data = small.files.info if key.kind is FileKind.INFO else small.files.mod
     if data is None:
@@ -301,9 +336,10 @@ async def take_peer_small(
 async def take_peer_zip(
     intake: Intake, blame: Penalties, key: FileKey, content: TempFile | bytes, *, giver: str, culprit: str, at: float
 ) -> Served:
-    """Take the zip that `giver` sent, received at time `at`. The caller still owns a TempFile when this raises.
+    """Ingest a zip that was received from `provider` at time `at`.
 
-    Raises PeerError when it is wrong, and gives `culprit` a strike; SourceError when it cannot be verified now.
+    If the zip is invalid, bans `culprit` and raises PeerError. Raises SourceError if the zip cannot be verified now.
+    In both cases the caller still owns a TempFile.
     """
     try:
         return await intake.take_zip(key, content, Source(SourceKind.PEER, giver, at))

@@ -7,39 +7,46 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProofLimits:
-    """The queue of proofs. More at once has files offered to peers sooner, and takes the line from builds."""
+    """Limits for looking up proofs in the checksum database.
 
-    answer: float = 0.25  # that an answer to go waits at most for the proof of its bytes
-    home: float = 1.0  # for a record from a near node
-    under_way: int = 16  # proofs; a build's take about its modules / this round trips
-    batch: int = 256  # module versions taken from the queue at once
-    pause: float = 30.0  # between two looks at the queue when nothing wakes it
-    no_record: float = 24 * 3600.0  # until the next try when the database has no record
-    unreached: float = 60.0  # the same after the first failed lookup; the delay doubles with each further one
-    max_failures: int = 8  # consecutive failed lookups after which the whole queue backs off
+    Higher concurrency makes files available to peers sooner, but takes bandwidth from builds.
+    """
+
+    answer: float = 0.25  # Longest time that a response to `go` waits for the file's proof.
+    home: float = 1.0  # Timeout for getting a record from the version's home.
+    under_way: int = 16  # Concurrent lookups. Verifying a build takes about (modules / this) round trips.
+    batch: int = 256  # Module versions read from the queue at a time.
+    pause: float = 30.0  # Time between checks of the queue when nothing wakes the prover.
+    no_record: float = 24 * 3600.0  # Delay before a retry when the database has no record.
+    unreached: float = 60.0  # Delay before a retry after the first failed lookup. It doubles with each failure.
+    max_failures: int = 8  # Consecutive failed lookups after which the whole queue backs off.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ForPeersLimits:
-    """What other nodes can have this one fetch. They choose it, so it stays in memory."""
+    """Limits for fetches on behalf of peers. Peers choose what is fetched, so the results stay in memory."""
 
-    memory: int = 16 << 20  # bytes of small files, and as many of records and tiles: those of 1,500 versions
-    under_way: int = 512  # fetches, and as many look-ups; most of them wait for their turn, any more fail at once
-    heads: int = 64  # tree heads, after which the checksum client for peers is begun anew
-    proof: float = 15.0  # that a peer's request waits for the proof of a file
-    not_found: float = 60.0  # until the upstream is asked again, as the public mirror and go expect of a 404
+    memory: int = 16 << 20  # Bytes of metadata, and separately of records and tiles. Enough for 1,500 versions.
+    # Concurrent fetches, and separately lookups. Most of them are queued; further ones fail at once.
+    under_way: int = 512
+    heads: int = 64  # Tree heads after which the checksum database client for peers is replaced.
+    proof: float = 15.0  # Longest time that a peer's request waits for a file's proof.
+    not_found: float = 60.0  # How long a 404 is cached, matching the public mirror and the `go` command.
+    # Number of 404 responses that are cached.
     not_found_files: int = 4096
-    relayed: tuple[float, int] = (1 / 10, 2000)  # zips a second, and at once: a large build
+    # Rate limit for relayed zips: per second, and a burst of one large build.
+    relayed: tuple[float, int] = (1 / 10, 2000)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CommitLimits:
-    """What is served and not yet stored, and so lost by a kill.
+    """Limits on the files that have been served but not yet stored, and that are lost if the node is killed.
 
-    At half of a bound commits no longer wait for a burst to end; at the whole, answers wait.
+    When the queue reaches half of any limit, commits stop waiting for a burst to end. At the full limit, responses
+    wait for commits (backpressure).
     """
 
-    files: int = 2048  # some 700 modules, three files each
-    in_memory: int = 32 << 20  # bytes
-    temporary: int = 96  # files, each with two descriptors; fewer where the system allows few
-    writers: int = 4  # threads that wait for the disk
+    files: int = 2048  # Queued files: about 700 modules, with three files each.
+    in_memory: int = 32 << 20  # Bytes of queued files that are in memory.
+    temporary: int = 96  # Queued temporary files, each using two descriptors. Lowered if the system allows few.
+    writers: int = 4  # Threads that write to the disk.

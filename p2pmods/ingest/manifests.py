@@ -1,8 +1,21 @@
-"""Decides which hashes of a private module version are believed, by the manifests that members of a swarm signed.
+"""Verification of private modules against the manifests that teammates have signed.
 
-What this node took of a version first stays: its manifest is kept, and other bytes are refused, wherever they come
-from. Where two differ and nothing was taken before, neither is believed: a go.sum decides for its project, and the
-origin while it answers.
+Private modules are not in the checksum database, so no public record says what their hashes are. Instead, a node that
+downloads a version from its origin signs a *manifest*, which lists the hashes of the version's `.mod` and zip.
+Another node accepts the files from a teammate if enough trusted nodes have signed their hash. The team's `signers`
+and `need` settings say which nodes are trusted and how many are enough. A manifest that has enough such signatures is
+called *trusted* here.
+
+Manifests can disagree, for example after a tag was moved. The rules are:
+
+- Trust on first use. The first trusted manifest that this node accepts for a version is stored, and files that
+  contradict it are rejected, whatever their source.
+- If two trusted manifests conflict and none is stored yet, neither is accepted. A go.sum hash then decides for its
+  own project, and the origin decides for as long as it is reachable.
+- A conflict between trusted manifests raises an alarm, and the node that finds it notifies its teammates.
+
+`trust/manifest.py` defines the format and the signature policy, and `sharing/manifest_signer.py` creates this node's
+manifests.
 """
 
 from __future__ import annotations
@@ -44,17 +57,17 @@ if TYPE_CHECKING:
 
 COLLEAGUES: Final = "teammates"
 _USE_GO_SUM: Final = "ask the module's author which hash is correct, then add it to go.sum"
-SHOWN: Final = 8  # characters of a node id in an error text
-_REMEMBERED: Final = 1000  # versions
+SHOWN: Final = 8  # Characters of a node ID shown in an error message.
+_REMEMBERED: Final = 1000  # Versions for which teammates' replies are kept in memory.
 
 log = structlog.get_logger()
 
 
 class Manifests:
-    """The manifests that this node keeps, and those that members have.
+    """Decides which hashes of a private module to trust, from stored manifests and those of teammates.
 
-    `held` returns the hash of a file that this node or go has already, and where it came from; `sign` signs what this
-    node got of a version from its origin.
+    The owner assigns two callbacks. `local_hash` returns the hash and the source of a file that is already in the
+    store or in Go's module cache. `sign` signs a version that this node downloaded from its origin.
     """
 
     def __init__(self, files: ManifestFiles, signers: Signers, alarms: Alarms, nursery: Tasks) -> None:
@@ -69,94 +82,105 @@ class Manifests:
         self._signing: Singleflight[SignedManifest | None] = Singleflight(nursery, ())
 
     async def statement(self, mesh: Mesh, key: FileKey, *, is_wanted: bool = True) -> Statement | None:
-        """What the members of `mesh` vouch for; None when nobody has signed this file.
+        """Return the hash of `key` that enough teammates in `mesh` have signed, or None if nobody has signed one.
 
-        Raises Refused when too few signed it, or two contents, or another one than was taken here first. There is no
-        alarm about a version that nobody wants: a member may have made it up for a list.
+        Raises Refused if there are too few signatures, if two different hashes are signed, or if the signed hash
+        contradicts what this node accepted first.
+
+        Pass `is_requested=False` if no client has requested the version. Conflicts between the teammates' replies
+        then raise no alarm, because a teammate may have invented the version for a version list.
         """
-        kept = self._files.read(key.module)
-        first = kept if kept is not None and self._counts(kept) else None
-        believed = self._believed(key.kind, [] if first is None else [first])
-        if not believed:
-            answers = [*([] if kept is None else [kept]), *await self._asked(mesh, key.module, is_wanted)]
-            fitting = [one for one in answers if await self._fits(one, first, but=key.kind)]
-            believed = self._believed(key.kind, fitting)
-            if not believed:
-                self._complain(key, answers, fitting)
+        stored = self._files.read(key.module)
+        first = stored if stored is not None and self._counts(stored) else None
+        trusted = self._believed(key.kind, [] if first is None else [first])
+        if not trusted:
+            replies = [*([] if stored is None else [stored]), *await self._asked(mesh, key.module, is_wanted)]
+            consistent = [reply for reply in replies if await self._fits(reply, first, but=key.kind)]
+            trusted = self._believed(key.kind, consistent)
+            if not trusted:
+                self._complain(key, replies, consistent)
                 return None
-        if len(believed) > 1:
-            said = " and ".join(f"{h1} by {_names(nodes)}" for h1, nodes in believed.items())
-            raise Refused(COLLEAGUES, f"conflicting signed hashes for {key.module}: {said}", advice=_USE_GO_SUM)
-        ((h1, nodes),) = believed.items()
+        if len(trusted) > 1:
+            details = " and ".join(f"{h1} by {_names(nodes)}" for h1, nodes in trusted.items())
+            raise Refused(COLLEAGUES, f"conflicting signed hashes for {key.module}: {details}", advice=_USE_GO_SUM)
+        ((h1, nodes),) = trusted.items()
         return Statement(h1, Signed(tuple(sorted(nodes))))
 
     async def took(self, key: FileKey, h1: str) -> None:
-        """A file with this hash was taken from a member: what vouches for it stays, for the other files too."""
+        """Store the manifest that lists `h1`, after a file with that hash was accepted from a teammate.
+
+        The manifest then applies to the version's other files too.
+        """
         first = self._first(key.module)
         known = [*([] if first is None else [first]), *self._heard.get(key.module, ())]
-        right = [one for one in known if one.manifest.h1(key.kind) == h1 and self._counts(one)]
-        if not any(one.manifest.contradicts(other.manifest) for one, other in combinations(right, 2)):
-            await self._keep_best(key.module, right)
+        matching = [signed for signed in known if signed.manifest.h1(key.kind) == h1 and self._counts(signed)]
+        if not any(signed.manifest.contradicts(other.manifest) for signed, other in combinations(matching, 2)):
+            await self._keep_best(key.module, matching)
 
     def took_from_origin(self, module: ModuleVersion) -> None:
-        """The same for what came from where the version was made, on this node's own word. Nobody waits for it."""
+        """Start signing a manifest for a version that was downloaded from its origin, without waiting for it."""
         self._signing.start(module, partial(self.sign, module))
 
     def has(self, module: ModuleVersion) -> bool:
-        """Whether there may be a manifest here."""
+        """Return whether a manifest may be stored for `module`."""
         return self._files.has(module)
 
     def refusal(self, checked: CheckedFile, source: str, content: Content) -> str | None:
-        """Blocks. Why these bytes of a private version do not belong to what was taken of it first, after an alarm.
+        """Compare a private module's file with the stored manifest. Blocks.
 
-        A go.mod may be all that was taken: then the one in the zip has to be the same.
+        If they conflict, raises an alarm and returns the reason to reject the file. Otherwise returns None. If the
+        manifest lists only the `.mod`, the go.mod inside a zip must match that.
         """
-        key, found, first = checked.key, checked.h1, self._first(checked.key.module)
-        stated = None if first is None else first.manifest.h1(key.kind)
-        if first is not None and stated is None and key.kind is FileKind.ZIP:
-            key, stated = FileKey(key.module, FileKind.MOD), first.manifest.mod_h1
-            found = mod_h1_by_zip(key.module, opened(content))
-        if first is None or None in (stated, found) or stated == found:
+        key, actual_h1, first = checked.key, checked.h1, self._first(checked.key.module)
+        signed_h1 = None if first is None else first.manifest.h1(key.kind)
+        if first is not None and signed_h1 is None and key.kind is FileKind.ZIP:
+            key, signed_h1 = FileKey(key.module, FileKind.MOD), first.manifest.mod_h1
+            actual_h1 = mod_h1_by_zip(key.module, opened(content))
+        if first is None or None in (signed_h1, actual_h1) or signed_h1 == actual_h1:
             return None
-        self._alarms.signed_otherwise(first, key, str(found), source)
-        earlier = f"it was first cached as {stated} (signed by {self._who(first)})"
-        return f"checksum mismatch for {key}: {earlier}, but is now {found}"
+        self._alarms.signed_otherwise(first, key, str(actual_h1), source)
+        earlier = f"it was first cached as {signed_h1} (signed by {self._who(first)})"
+        return f"checksum mismatch for {key}: {earlier}, but is now {actual_h1}"
 
     async def info(self, mesh: Mesh, module: ModuleVersion) -> tuple[str, bytes]:
-        """A member, and the unchecked `.info` that it has."""
+        """Return a teammate's node ID and its unverified `.info` for `module`, or empty values if none has one."""
         if module not in self._infos:
             await self._asked(mesh, module)
         return self._infos.get(module, ("", b""))
 
     async def have_other(self, mesh: Mesh | None, manifest: Manifest) -> bool:
-        """Whether this node, or a member of `mesh` whose word counts, knows other content of this version."""
-        kept = self._files.read(manifest.module)
+        """Return whether a trusted signer has signed different content for this version, here or in `mesh`."""
+        stored = self._files.read(manifest.module)
         known = [
-            *([] if kept is None else [kept]),
+            *([] if stored is None else [stored]),
             *([] if mesh is None else await self._asked(mesh, manifest.module)),
         ]
-        return any(one.manifest.contradicts(manifest) and self._signers.counted(one.signatures) for one in known)
+        return any(
+            signed.manifest.contradicts(manifest) and self._signers.counted(signed.signatures) for signed in known
+        )
 
     async def add(self, own: SignedManifest) -> SignedManifest:
-        """Keep what this node signed, with the signatures of others if they signed the same text, and return it.
+        """Store a manifest that this node has signed, and return the manifest that is now in effect.
 
-        One that says more than that stays. An alarm tells of one that it replaces and contradicts.
+        If the stored manifest has the same text, the signatures are merged. A stored, trusted manifest that agrees
+        with the new one and lists the zip is kept instead. Replacing a conflicting manifest raises an alarm.
         """
-        kept = self._files.read(own.manifest.module)
-        if kept is not None:
-            await self.differ(kept, own)
-            if kept.manifest == own.manifest:
-                own = own.with_signatures_of(kept, self._signers)
-            elif self._counts(kept) and kept.manifest.zip_h1 and not kept.manifest.contradicts(own.manifest):
-                return kept
-        if own != kept:
+        stored = self._files.read(own.manifest.module)
+        if stored is not None:
+            await self.differ(stored, own)
+            if stored.manifest == own.manifest:
+                own = own.with_signatures_of(stored, self._signers)
+            elif self._counts(stored) and stored.manifest.zip_h1 and not stored.manifest.contradicts(own.manifest):
+                return stored
+        if own != stored:
             await self._keep(own)
         return own
 
     async def take(self, manifest: SignedManifest) -> bool:
-        """Keep a manifest that no member of a swarm sent, if it counts and contradicts nothing that was taken first.
+        """Store a manifest that did not come from a teammate, and return whether it was accepted.
 
-        Anybody can make a key and sign with it, so only nodes that the setting `signers` names count.
+        It must be trusted and must not contradict anything that was accepted earlier. Anyone can generate a key and
+        sign with it, so only the nodes listed in the `signers` setting count here.
         """
         module = manifest.manifest.module
         first = self._first(module)
@@ -166,11 +190,11 @@ class Manifests:
         return True
 
     def read(self, module: ModuleVersion) -> SignedManifest | None:
-        """The manifest that is kept here."""
+        """Return the stored manifest of `module`, if any."""
         return self._files.read(module)
 
     async def differ(self, first: SignedManifest, second: SignedManifest) -> bool:
-        """Raise an alarm if these two contradict each other and both count; False when there was one already."""
+        """Raise an alarm if two trusted manifests conflict. Return whether a new alarm was raised."""
         if not first.manifest.contradicts(second.manifest) or not (self._counts(first) and self._counts(second)):
             return False
         return await trio.to_thread.run_sync(self._alarms.signed_twice, first, second)
@@ -182,28 +206,31 @@ class Manifests:
         return "this node" if self._signers.own in manifest.signatures else _names(manifest.signatures)
 
     def _first(self, module: ModuleVersion) -> SignedManifest | None:
-        """What this node believed first, if that counts today."""
-        kept = self._files.read(module)
-        return kept if kept is not None and self._counts(kept) else None
+        """Return the manifest that this node accepted first, if it is still trusted under the current settings."""
+        stored = self._files.read(module)
+        return stored if stored is not None and self._counts(stored) else None
 
     async def _fits(
         self, manifest: SignedManifest, first: SignedManifest | None, but: FileKind | None = None
     ) -> bool:
-        """Whether it can be true beside what this node has already; `but` is the kind of a file that it has not."""
+        """Return whether `manifest` agrees with `first` or, if that is None, with the files already on this machine.
+
+        `skip_kind` is a kind of file that is known to be missing, and is not compared.
+        """
         if first is not None:
             await self.differ(first, manifest)
             return not first.manifest.contradicts(manifest.manifest)
         for kind in {FileKind.MOD, FileKind.ZIP} - {but}:
-            key, stated = FileKey(manifest.manifest.module, kind), manifest.manifest.h1(kind)
-            held = None if stated is None else self.held(key)
-            if held is not None and held[0] != stated:
+            key, signed_h1 = FileKey(manifest.manifest.module, kind), manifest.manifest.h1(kind)
+            local = None if signed_h1 is None else self.held(key)
+            if local is not None and local[0] != signed_h1:
                 if self._counts(manifest):
-                    await trio.to_thread.run_sync(self._alarms.signed_otherwise, manifest, key, *held)
+                    await trio.to_thread.run_sync(self._alarms.signed_otherwise, manifest, key, *local)
                 return False
         return True
 
     def _believed(self, kind: FileKind, manifests: Iterable[SignedManifest]) -> dict[str, frozenset[str]]:
-        """The hashes that enough nodes signed, with these nodes."""
+        """Return the hashes that enough trusted nodes have signed, each with its signers."""
         signers: dict[str, set[str]] = {}
         for signed in manifests:
             h1 = signed.manifest.h1(kind)
@@ -212,8 +239,8 @@ class Manifests:
         return {h1: self._signers.counted(nodes) for h1, nodes in signers.items() if self._signers.suffice(nodes)}
 
     def _complain(self, key: FileKey, answers: Sequence[SignedManifest], fitting: Sequence[SignedManifest]) -> None:
-        """Raises Refused if somebody signed it at all."""
-        nodes = {node for one in answers if one.manifest.h1(key.kind) is not None for node in one.signatures}
+        """Raise Refused, explaining why no hash was accepted, if anyone has signed the file at all."""
+        nodes = {node for reply in answers if reply.manifest.h1(key.kind) is not None for node in reply.signatures}
         if nodes and self._believed(key.kind, answers):
             raise Refused(
                 COLLEAGUES,
@@ -234,8 +261,10 @@ class Manifests:
     async def _ask(self, mesh: Mesh, module: ModuleVersion, warns: bool) -> tuple[SignedManifest, ...]:
         manifests: dict[Manifest, SignedManifest] = {}
 
-        def take(node: str, vouched: Vouched) -> bool:
-            """Whether enough is known: a member whose word does not count may be the first to answer."""
+        def on_reply(node: str, vouched: Vouched) -> bool:
+            """Record one reply and return whether to stop waiting. The first reply may be from an untrusted
+            signer.
+            """
             try:
                 signed = open_manifest(vouched.manifest, module)
             except MalformedData as error:
@@ -248,25 +277,25 @@ class Manifests:
                 self._infos[module] = node, vouched.info
             return bool(self._believed(FileKind.MOD, manifests.values()))
 
-        await mesh.manifests.ask(module, take)
-        answers = self._heard[module] = tuple(manifests.values())
+        await mesh.manifests.ask(module, on_reply)
+        replies = self._heard[module] = tuple(manifests.values())
         if warns:
-            await self._warn(mesh, module, answers)
-        return answers
+            await self._warn(mesh, module, replies)
+        return replies
 
     async def _warn(self, mesh: Mesh, module: ModuleVersion, answers: Sequence[SignedManifest]) -> None:
-        """Tell all members of two that differ."""
-        kept = self._files.read(module)
-        for first, second in combinations([*([] if kept is None else [kept]), *answers], 2):
+        """Notify all teammates if two of the known manifests conflict."""
+        stored = self._files.read(module)
+        for first, second in combinations([*([] if stored is None else [stored]), *answers], 2):
             if await self.differ(first, second):
                 await mesh.manifests.warn(module, first.note, second.note)
                 return
 
     async def _keep_best(self, module: ModuleVersion, manifests: Sequence[SignedManifest]) -> None:
-        """Keep the one that says most, of these that agree, with all signatures on its text."""
+        """Store the most complete of `manifests`, which must agree, with all the signatures on the same text."""
         if not manifests:
             return
-        best = max(manifests, key=lambda one: (one.manifest.zip_h1 is not None, len(one.signatures)))
+        best = max(manifests, key=lambda signed: (signed.manifest.zip_h1 is not None, len(signed.signatures)))
         for other in manifests:
             if other.manifest == best.manifest:
                 best = best.with_signatures_of(other, self._signers)
@@ -285,14 +314,14 @@ def _names(nodes: Iterable[str]) -> str:
 
 
 def opened(content: Content) -> IO[bytes]:
-    """The bytes of a zip, to read them anywhere."""
+    """Return a seekable file object for the content of a zip."""
     if isinstance(content, bytes):
         return io.BytesIO(content)
     return os.fdopen(content.open(), "rb") if isinstance(content, TempFile) else reading(content)
 
 
 def read_go_mod(module: ModuleVersion, file: IO[bytes]) -> bytes | None:
-    """Blocks. The go.mod in a zip that was checked, which is closed then; None when there is none."""
+    """Return the go.mod in a checked zip, or None if it has none. Closes `file`. Blocks."""
     with file, zipfile.ZipFile(file) as archive:
         try:
             return archive.read(f"{module}/go.mod")
@@ -301,9 +330,10 @@ def read_go_mod(module: ModuleVersion, file: IO[bytes]) -> bytes | None:
 
 
 def mod_h1_by_zip(module: ModuleVersion, file: IO[bytes]) -> str | None:
-    """Blocks. What the hash of the `.mod` must be by the zip in `file`; None when that cannot be told.
+    """Return the hash that the `.mod` must have according to the zip in `file`. Blocks.
 
-    A module need not have a go.mod, and git may give it other line ends in an archive.
+    Returns None if the zip does not determine it: a module need not have a go.mod, and Git may change its line
+    endings in an archive.
     """
     text = read_go_mod(module, file)
     return None if text is None or b"\r" in text else hash_go_mod(text)

@@ -1,4 +1,4 @@
-"""The result of a fetch: a file and where it was found, or each source that was tried and why it failed."""
+"""The outcome of a fetch: a file and its source, or the reason why each source failed."""
 
 from __future__ import annotations
 
@@ -16,35 +16,37 @@ if TYPE_CHECKING:
     from p2pmods.gomod.module import FileKey
     from p2pmods.trust.evidence import SourceKind
 
-MAX_ERROR_LINES: Final = 8  # cmd/go/internal/web: go prints at most this many lines of a text/plain error …
-MAX_ERROR_BYTES: Final = 640  # … and about this many bytes of them
-MAX_NAME: Final = 240  # bytes of these for the name, and as many for the hint
-MIN_REASON: Final = 40  # bytes for each source's reason, at least
+MAX_ERROR_LINES: Final = 8  # Lines of a text/plain error that the `go` command prints (see cmd/go/internal/web).
+MAX_ERROR_BYTES: Final = 640  # Approximate number of bytes of such an error that the `go` command prints.
+MAX_NAME: Final = 240  # Bytes of an error text for the file name, and separately for the summary.
+MIN_REASON: Final = 40  # Minimum bytes of an error text for each source's reason.
 CACHED_ONLY_MISS: Final = "not cached, and the request is for cached files only"
 
 
 @dataclass(frozen=True, slots=True)
 class Served:
-    """A file to answer with: `body` has a small file, `open` returns a new descriptor of a large one.
-
-    `source` is where *this request's* bytes were found, and `giver` the peer that gave them; `sha256` is hex; `h1` is
-    None for an `.info`. A synthesised `.info` is not `lasting`: the next request may find the real one.
-    """
+    """A file that is ready to be served. Its content is in `body` if it is small; otherwise call `open`."""
 
     key: FileKey
+    # Where the bytes for this request were found.
     source: SourceKind
     size: int
+    # Hexadecimal.
     sha256: str
+    # None for an `.info`.
     h1: str | None
     proven: bool
+    # False if the next request may get another result, as after a synthesized `.info`.
     lasting: bool
     body: bytes | None
+    # Returns a new file descriptor.
     open: Callable[[], int] | None
+    # Node ID of the peer that sent the file, if any.
     giver: str = ""
 
 
 class FailureVerdict(StrEnum):
-    """How a request failed, in the terms that the go command tells apart by status."""
+    """The three kinds of failure that the `go` command distinguishes by HTTP status."""
 
     NOT_FOUND = "not found"
     REFUSED = "refused"
@@ -52,10 +54,11 @@ class FailureVerdict(StrEnum):
 
 
 class FetchFailed(P2pmodsError):
-    """No source delivered `name`. `tried` holds each source's error, in the order they were asked.
+    """No source delivered the file `name`.
 
-    `hint` is a reason that says more than theirs, `advice` what the user can do. It is an imperative without
-    the `hint: ` prefix, and defaults to the advice of a source.
+    `tried` lists each source's error, in the order in which they were tried. `hint` is a summary that explains more
+    than those errors do. `advice` tells the user what to do: it is an imperative without the `hint: ` prefix, and
+    defaults to the first advice from a source.
     """
 
     def __init__(
@@ -74,39 +77,39 @@ class FetchFailed(P2pmodsError):
         return [error for error in self.tried if error.reason != self.hint]
 
     def text(self) -> str:
-        """The answer's body: the verdict, then one line for each source, as much as go prints.
+        """Return the response body: the verdict, then one line per source, cut to what the `go` command prints.
 
-        A `hint:` line comes last, if there is room for it beside all reasons.
+        A `hint:` line comes last, if it fits along with all the reasons.
         """
         name = printable(self.name.encode("ascii", "backslashreplace"), MAX_NAME)
         lines = [f"p2pmods: {name}: {self.verdict.value}"]
         if self.hint:
             lines.append(printable(self.hint, MAX_NAME))
-        room = MAX_ERROR_BYTES - sum(len(line.encode()) + 1 for line in lines)
+        free_bytes = MAX_ERROR_BYTES - sum(len(line.encode()) + 1 for line in lines)
         reasons = [printable(f"{error.source}: {error.reason}", MAX_ERROR_BYTES) for error in self.reasons]
         advice = self.advice or self._default_advice()
-        last = printable(f"hint: {advice}", MAX_ERROR_BYTES)
-        needed = sum(len(line.encode()) + 1 for line in (*reasons, last))
-        if advice and needed <= room and len(lines) + len(reasons) < MAX_ERROR_LINES:
-            return "\n".join([*lines, *reasons, last]) + "\n"
-        sources = self.reasons[: min(MAX_ERROR_LINES - len(lines), max(1, room // MIN_REASON))]
+        hint_line = printable(f"hint: {advice}", MAX_ERROR_BYTES)
+        needed = sum(len(line.encode()) + 1 for line in (*reasons, hint_line))
+        if advice and needed <= free_bytes and len(lines) + len(reasons) < MAX_ERROR_LINES:
+            return "\n".join([*lines, *reasons, hint_line]) + "\n"
+        sources = self.reasons[: min(MAX_ERROR_LINES - len(lines), max(1, free_bytes // MIN_REASON))]
         for error in sources:
-            each = max(MIN_REASON, room // len(sources)) - 1
-            lines.append(printable(f"{error.source}: {error.reason}", each))
+            bytes_per_reason = max(MIN_REASON, free_bytes // len(sources)) - 1
+            lines.append(printable(f"{error.source}: {error.reason}", bytes_per_reason))
         return "\n".join(lines) + "\n"
 
     def _default_advice(self) -> str:
         if self.verdict is not FailureVerdict.UNAVAILABLE or any(
-            one.reason == CACHED_ONLY_MISS for one in self.tried
+            error.reason == CACHED_ONLY_MISS for error in self.tried
         ):
             return ""
         return f"try again, or run `{command_hint('doctor')}` to diagnose the problem"
 
 
 def verdict_of(errors: Sequence[SourceError]) -> FailureVerdict:
-    """The verdict is that of the last source asked.
+    """Return the verdict for a failed fetch, which is decided by the last source that was tried.
 
-    ProxiesLackIt counts as "not found" for go, although peers may still be asked.
+    ProxiesLackIt counts as "not found" for the `go` command, although peers may still be asked.
     """
     last = errors[-1] if errors else None
     match last:

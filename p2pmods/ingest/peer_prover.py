@@ -1,8 +1,9 @@
-"""Looks up checksum-database records for other nodes: anonymously, and kept in memory only.
+"""Checksum database lookups on behalf of peers, sent without credentials and cached only in memory.
 
-Other nodes choose what is looked up for them, and the database has gigabytes of tiles. So there is a second client of
-the same database. It reads what this node holds on disk, and keeps what it fetches in a bounded cache. The node's own
-client reads that cache too, verifies it as it does go's own cache, and stores what the user's builds need.
+Peers choose what is looked up for them, and the database has gigabytes of tiles, so their lookups must not fill the
+disk. They use a second client of the same database, which reads this node's files but writes to a bounded in-memory
+cache. The node's main client reads that cache too. It verifies the entries just as it does those in Go's module
+cache, and stores the ones that local builds need.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ if TYPE_CHECKING:
 
 
 class FetchedFiles(SumdbDirectory):
-    """Files below `root` that exist in memory only, in an LRU cache. Thread-safe."""
+    """An in-memory LRU cache of checksum database files, keyed by their paths below `root`. Thread-safe."""
 
     def __init__(self, root: Path, most: int) -> None:
         super().__init__(root)
@@ -68,7 +69,10 @@ class FetchedFiles(SumdbDirectory):
 
 
 class _MemoryFiles(ChecksumFiles):
-    """This node's files on disk, but writes go to `fetched`. Only evidence is written to disk, as it must last."""
+    """Reads this node's checksum database files, but writes to an in-memory cache.
+
+    Only the evidence for an alarm is written to disk, because it must survive a restart.
+    """
 
     def __init__(self, data: Path, name: str, fetched: FetchedFiles) -> None:
         super().__init__(data, name)
@@ -80,7 +84,7 @@ class _MemoryFiles(ChecksumFiles):
         return self._disk.read(path, limit) if found is None else found
 
     def load_heads(self, _verifier: object) -> list[TreeHead]:
-        return []  # the second client starts with the head of the node's own
+        return []  # The second client starts from the main client's tree head instead.
 
     def freeze(self, error: SumdbSecurityError, tiles: Mapping[Tile, bytes]) -> DatabaseAlarm:
         return self._disk.freeze(error, tiles)
@@ -91,7 +95,7 @@ class _MemoryFiles(ChecksumFiles):
 
 
 class _OwnHead(LocalClients):
-    """Stands in for the local go commands: its head is that of the node's own client."""
+    """Presents the main client's tree head to the second client as if it were the `go` command's."""
 
     def __init__(self, checksums: Checksums, key: str) -> None:
         self.directory = None
@@ -111,7 +115,7 @@ class _OwnHead(LocalClients):
 
 
 class AnonymousUpstream:
-    """The upstream without this user's credentials and private sources."""
+    """Wraps the upstream so that requests use neither this user's credentials nor private sources."""
 
     def __init__(self, upstream: Upstream) -> None:
         self._upstream = upstream
@@ -121,8 +125,10 @@ class AnonymousUpstream:
 
 
 class ChecksumsForPeers:
-    """Answers other nodes from the database `checksums`, and looks up records for them. The other arguments are those
-    of DatabaseChecksums."""
+    """Answers peers' checksum database requests, and looks up missing records for them.
+
+    `sumdb` is the node's main client. The other arguments are passed to the second CachingSumdbClient.
+    """
 
     def __init__(
         self,
@@ -144,38 +150,38 @@ class ChecksumsForPeers:
         self._checksums = checksums
         self._singleflight: Singleflight[Proof] = Singleflight(nursery, (SourceError, SumdbError))
 
-        def caught(alarm: DatabaseAlarm) -> None:
+        def freeze_both(alarm: DatabaseAlarm) -> None:
             checksums.freeze(alarm)
             on_alarm(alarm)
 
-        clients = _OwnHead(checksums, key)
+        go_state = _OwnHead(checksums, key)
         self._new_client: Callable[[], DatabaseChecksums] = lambda: DatabaseChecksums(
             key,
             data=data,
             source=AnonymousUpstream(upstream),
             url=url,
             nursery=nursery,
-            on_alarm=caught,
+            on_alarm=freeze_both,
             peers=peers,
             may_name=may_name,
             files=_MemoryFiles(data, checksums.name, fetched),
-            clients=clients,
+            clients=go_state,
             limits=checksums.limits,
         )
         self._client: DatabaseChecksums | None = None
 
     def held_proof(self, module: ModuleVersion) -> Proof | None:
-        """The proof that is held, whoever it was fetched for."""
+        """Return the proof for `module` if either client has it cached."""
         found = self._checksums.held_proof(module)
         return found if found is not None or self._client is None else self._client.held_proof(module)
 
     def reply(self, question: Question) -> Reply:
-        """As `Checksums.reply`."""
+        """Answer a peer's request from the cache of either client. See `SumdbClient.reply`."""
         reply = self._checksums.reply(question)
         return self._client.reply(question) if isinstance(reply, NotHeld) and self._client is not None else reply
 
     def start(self, module: ModuleVersion) -> SharedWork[Proof]:
-        """Start or join the lookup of this module version's record. One too many fails at once."""
+        """Start or join the lookup of a version's record. The lookup fails at once if too many are in flight."""
         if len(self._singleflight) < self.limits.under_way:
             return self._singleflight.start(module, partial(self._prove, module))
         refused: SharedWork[Proof] = SharedWork()
@@ -183,19 +189,22 @@ class ChecksumsForPeers:
         return refused
 
     async def tile(self, path: str) -> bytes:
-        """As `Checksums.tile`, but asked for anonymously and kept in memory."""
+        """Return a tile like `SumdbClient.tile`, but request it anonymously and cache it only in memory."""
         return await (await self._current()).tile(path)
 
     async def receive(self, module: ModuleVersion, bundle: RecordBundle | None, node_id: str) -> Proof:
-        """As `Checksums.receive`, but kept in memory."""
+        """Verify a peer's record like `SumdbClient.receive`, but cache it only in memory."""
         return self.held_proof(module) or await (await self._current()).receive(module, bundle, node_id)
 
     async def statements(self, key: FileKey, *, is_needed: bool = False) -> list[Statement]:
-        """As `Proofs.statements`, for a file that another node is to get: always wait for the proof."""
+        """Return the expected hashes of a file that will be sent to a peer.
+
+        Unlike `Prover.expected_hashes`, this always waits for the proof.
+        """
         try:
             with trio.move_on_after(NEEDED_WAIT):
-                statement = statement_for(key, await self.start(key.module).wait())
-                return [] if statement is None else [statement]
+                expected = statement_for(key, await self.start(key.module).wait())
+                return [] if expected is None else [expected]
         except (SourceError, SumdbError):
             pass
         return []
@@ -204,11 +213,11 @@ class ChecksumsForPeers:
         return self.held_proof(module) or await (await self._current()).prove(module)
 
     async def _current(self) -> DatabaseChecksums:
-        """The second client, with a tree head no older than the node's own. Raises SumdbError."""
+        """Return the second client, with a tree head at least as new as the main client's. Raises SumdbError."""
         if self._checksums.statistics().alarm is not None:
             raise SumdbError(f"{self.name} is frozen, so no new records are accepted")
         if self._client is None or self._client.statistics().heads > self.limits.heads:
             self._client = self._new_client()
-        view = self._client
-        await view.follow_clients()
-        return view
+        client = self._client
+        await client.follow_clients()
+        return client

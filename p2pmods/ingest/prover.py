@@ -1,8 +1,9 @@
-"""Fetches a checksum-database proof for every public `.mod` and zip that is held, though no client asks for it.
+"""Verification of every cached public `.mod` and zip against the checksum database.
 
-go does not ask the database for what go.sum lists. So the node looks up each record itself: while the file is being
-fetched, or later from the store's durable queue, which survives a restart and waits while a build fetches hundreds of
-files. When a proof contradicts the bytes, even a late one, they are removed from the store and an alarm is raised.
+The `go` command does not query the database for files that go.sum lists, so the node looks up each record itself. It
+does so while the file is downloading, or later from a queue in the store. The queue survives a restart, and pauses
+while a build is downloading hundreds of files. If a proof contradicts a cached file, however late it arrives, the
+file is removed from the store and an alarm is raised.
 
 Failed lookups back off at two levels. Each module version waits longer after each of its own failures, and the whole
 queue waits when several lookups in a row have failed, because the remaining ones would most likely fail too.
@@ -53,22 +54,23 @@ if TYPE_CHECKING:
     from p2pmods.sumdb_client.interface import Checksums, Proof
     from p2pmods.trust.files import VerifiedFile
 
-NEEDED_WAIT: Final = 60.0  # seconds for toolchains and files from peers, which are never served without a proof
-MAX_TRACKED_FAILURES: Final = 10_000  # module versions whose failed lookups are counted
+# Seconds to wait for the proof of a toolchain or a peer's file, which cannot be served without.
+NEEDED_WAIT: Final = 60.0
+MAX_TRACKED_FAILURES: Final = 10_000  # Module versions whose failed lookups are counted.
 _EXPECTED: Final = (SourceError, SumdbError)
 
 log = structlog.get_logger()
 
 
 def statement_for(key: FileKey, proof: Proof) -> Statement | None:
-    """The h1 that `proof` states for this file; None for an `.info`, or when the record has no such line."""
+    """Return the hash that `proof` lists for this file, or None for an `.info` or if the record lacks that line."""
     h1 = {FileKind.MOD: proof.mod_h1, FileKind.ZIP: proof.zip_h1}.get(key.kind)
     return None if h1 is None else Statement(h1, SumdbProof(proof.database, proof.record_id, proof.tree))
 
 
 def _as_list(key: FileKey, proof: Proof | None) -> list[Statement]:
-    statement = None if proof is None else statement_for(key, proof)
-    return [] if statement is None else [statement]
+    expected = None if proof is None else statement_for(key, proof)
+    return [] if expected is None else [expected]
 
 
 @dataclass(slots=True)
@@ -76,13 +78,16 @@ class _Round:
     """The state of one pass over the queue."""
 
     limiter: trio.CapacityLimiter
-    delays: dict[ModuleVersion, float] = field(default_factory=dict)  # seconds until each version is tried again
+    delays: dict[ModuleVersion, float] = field(default_factory=dict)  # Seconds until each version is retried.
     failures_in_a_row: int = 0
     last_error: str = ""
 
 
 class Proofs:
-    """Fetches proofs, one at a time for each module version, and compares them with the held files."""
+    """Looks up proofs in the checksum database and compares them with the cached files.
+
+    Concurrent lookups of the same module version are merged.
+    """
 
     def __init__(
         self,
@@ -107,37 +112,39 @@ class Proofs:
         self._woken = trio.Event()
         self._burst = burst
         self._off = checksums.statistics().state == "off"
-        # The near node that is asked first for a record that nobody waits for, so that a room gets most of them once.
+        # Returns the nearby node to ask first for a record that no client is waiting for, so that a LAN downloads
+        # most records only once.
         self.record_home: Callable[[ModuleVersion], str | None] = lambda _module: None
-        self._pinned_due: dict[ModuleVersion, float] = {}  # when to look again for the proof of a pinned file
+        self._pinned_due: dict[ModuleVersion, float] = {}  # When to retry the lookup for each pinned file.
         self._backoff = Backoff(self._limits.unreached)
         self._queue_retry = Retry("verify cached modules against the checksum database", self._backoff)
         self._lookup_failures: BoundedDict[ModuleVersion, int] = BoundedDict(MAX_TRACKED_FAILURES)
         self._lookup_log = FailureLog("checksum database lookup failed; will retry")
 
     def is_public(self, path: str) -> bool:
-        """Whether the database may be asked about this module path."""
+        """Return whether this module path may be sent to the checksum database."""
         return self._is_public(path)
 
     def is_wanted(self, key: FileKey) -> bool:
-        """Whether the database is asked about this file: a `.mod` or zip whose path is public."""
+        """Return whether this file is verified against the database, as a public module's `.mod` and zip are."""
         return not self._off and key.kind is not FileKind.INFO and self._is_public(key.module.path)
 
     def start(self, module: ModuleVersion) -> SharedWork[Proof]:
-        """Start or join the lookup of this version's record, with which the held files are then compared."""
-        with in_haste(math.inf):  # the database's client knows whom else to ask
+        """Start or join the lookup of a version's record. The cached files are compared with it when it arrives."""
+        with in_haste(math.inf):  # The checksum database client chooses its own fallbacks.
             return self._singleflight.start(module, partial(self._prove, module))
 
     def known(self, key: FileKey) -> list[Statement]:
-        """What the database states about `key`, as far as a proof is held."""
+        """Return the expected hashes of `key` if its proof is cached, without a lookup."""
         proof = self._checksums.held_proof(key.module) if self.is_wanted(key) else None
         return _as_list(key, proof)
 
     async def statements(self, key: FileKey, *, is_needed: bool = False) -> list[Statement]:
-        """The same, if it is known within the time that an answer may wait.
+        """Return the expected hashes of `key`, or an empty list if the proof does not arrive in time.
 
-        In a burst an answer does not wait, as go checks the file itself: the queue gets the proof soon after.
-        `is_needed`: the file cannot be served without its proof, as no toolchain can.
+        A response waits only briefly for the proof, and not at all during a burst: the `go` command checks the file
+        itself, and the queue verifies it soon afterward. It waits up to REQUIRED_PROOF_TIMEOUT for a toolchain, or if
+        `is_required` says that the file cannot be served without a proof.
         """
         if not self.is_wanted(key):
             return []
@@ -152,19 +159,24 @@ class Proofs:
         return _as_list(key, proof)
 
     def begin(self, key: FileKey) -> None:
-        """`key` is about to be fetched from outside: fetch its proof at the same time, unless in a burst."""
+        """Record that a download of `key` is starting, and look up its proof in parallel except during a burst."""
         now = trio.current_time()
         self._burst.note(now=now)
         if self.is_wanted(key) and not self._burst.is_on(now=now):
             self.start(key.module)
 
     def keep_record(self, key: FileKey) -> None:
-        """A client wants a file that may have come for others: store its record too, for lookups."""
+        """Make sure that the record for `key` is stored, so that later lookups find it.
+
+        Call this when a client requests a file that may have been fetched for a peer, whose record is only in memory.
+        """
         if self.is_wanted(key) and self._checksums.held_proof(key.module) is None:
             self.start(key.module)
 
     def committed(self, verified: VerifiedFile) -> None:
-        """Queue a file that was committed without its proof; compare it now with a proof that came meanwhile."""
+        """Wake the queue for a file that was committed unverified, or verify it now if its proof has since
+        arrived.
+        """
         key = verified.key
         if verified.proven or not self.is_wanted(key):
             return
@@ -173,11 +185,11 @@ class Proofs:
             self._singleflight.start(key, partial(self._prove, key.module))
 
     def wake(self) -> None:
-        """Look at the queue now: files without a proof may have been added."""
+        """Check the queue now, because unverified files may have been added."""
         self._woken.set()
 
     async def prove_all(self, modules: Iterable[ModuleVersion], *, within: float) -> int:
-        """Fetch proofs for the held files of `modules` within `within` seconds; return how many files lack one then.
+        """Verify the cached files of `modules` within `timeout` seconds, and return how many remain unverified.
 
         Raises StoreError.
         """
@@ -196,11 +208,11 @@ class Proofs:
         return len(await trio.to_thread.run_sync(self._unproven, {key.module for key in unproven}))
 
     def _unproven(self, modules: Iterable[ModuleVersion]) -> list[FileKey]:
-        """The held public `.mod`s and zips of `modules` that have no proof."""
+        """Return the cached public `.mod` files and zips of `modules` that have no proof."""
         return sorted(filter(self.is_wanted, self._store.which_unproven(modules)))
 
     async def _prove(self, module: ModuleVersion) -> Proof:
-        if not self._is_public(module.path):  # it may have become private while it was queued
+        if not self._is_public(module.path):  # The path may have become private while it was queued.
             raise Refused(self._checksums.name, f"{module.path} is private, so it is not looked up")
         proof = await self._checksums.prove(module)
         await self.attach_proof(module, proof)
@@ -210,22 +222,22 @@ class Proofs:
         return proof
 
     async def attach_proof(self, module: ModuleVersion, proof: Proof) -> None:
-        """Attach `proof` to the held files of `module`, and take those that it contradicts out of service."""
+        """Attach `proof` to the cached files of `module`, and stop serving those that it contradicts."""
         for key in await trio.to_thread.run_sync(self._attach_proof, module, proof):
             self._receivers.forget(key)
 
     def _attach_proof(self, module: ModuleVersion, proof: Proof) -> list[FileKey]:
-        """Blocks. Returns the files that are proven now, and were not before."""
+        """Compare the cached files with `proof` and return those that became verified. Blocks."""
         proven = []
         for kind in (FileKind.MOD, FileKind.ZIP):
             key = FileKey(module, kind)
-            statement = statement_for(key, proof)
-            if statement is None:
+            expected = statement_for(key, proof)
+            if expected is None:
                 continue
             try:
-                proven += [key for held in self._store.held(key) if self._judge_stored(held, statement)]
-                kept = [file for file in self._store.pinned.of(module) if file.key == key]
-                proven += [key for file in kept if self._judge_pinned(file, statement)]
+                proven += [key for stored in self._store.held(key) if self._judge_stored(stored, expected)]
+                pinned_files = [file for file in self._store.pinned.of(module) if file.key == key]
+                proven += [key for file in pinned_files if self._judge_pinned(file, expected)]
             except StoreError as error:
                 log.warning(
                     "failed to verify a cached file against its checksum database record",
@@ -235,7 +247,7 @@ class Proofs:
         return proven
 
     def _judge_stored(self, held: StoredFile, statement: Statement) -> bool:
-        """Whether the file got its proof now. Raises StoreError."""
+        """Compare a stored file with its expected hash and return whether it became verified. Raises StoreError."""
         assert isinstance(statement.evidence, SumdbProof)
         if held.h1 is None or (held.h1 == statement.h1 and held.proven):
             return False
@@ -246,18 +258,21 @@ class Proofs:
         return False
 
     def _judge_pinned(self, kept: StoredFile, statement: Statement) -> bool:
-        """The same for a file that only a go.sum vouched for: it serves everybody from now on, or nobody."""
+        """Compare a file that only a go.sum pins with its expected hash, and return whether it became verified.
+
+        A matching file moves into the store, where every client can get it. A mismatching file is deleted.
+        """
         assert isinstance(statement.evidence, SumdbProof)
         assert kept.h1 is not None
         if kept.h1 == statement.h1:
             if self._store.pinned.gives_way(kept.path):
-                return False  # others must not choose what is in the store
+                return False  # It was fetched for peers, which must not choose what enters the store.
             with suppress(Poisoned, Tombstoned):
                 self._store.adopt_pinned(kept, statement)
             return True
         if self._receivers.of(kept.key):
-            found = Contradiction(kept.key, statement.h1, kept.h1, statement.evidence, kept.source)
-            self._alarms.contradicted(found, kept.path)
+            mismatch = Contradiction(kept.key, statement.h1, kept.h1, statement.evidence, kept.source)
+            self._alarms.contradicted(mismatch, kept.path)
         fs.remove(kept.path)
         return False
 
@@ -265,16 +280,16 @@ class Proofs:
         self._alarms.contradicted(found, held.path)
         if held.proven:
             self._store.poison(held.key, "the checksum database returned two different hashes for it")
-        elif not held.in_module_cache:  # go owns that file: it is refused at each request instead
+        elif not held.in_module_cache:  # A file in Go's module cache is not ours to move, so each request rejects it.
             self._store.quarantine(held.key, "does not match the checksum database")
 
     async def wait_calm(self) -> None:
-        """Wait while a burst of fetches lasts, so that the build goes first; BurstDetector bounds the wait."""
-        while pause := self._burst.wait(now=trio.current_time()):  # noqa: ASYNC110 - it waits for silence
+        """Wait for a burst of fetches to end, so that the build goes first. BurstDetector bounds the wait."""
+        while pause := self._burst.wait(now=trio.current_time()):  # noqa: ASYNC110 - no event marks the end
             await trio.sleep(pause)
 
     async def run(self) -> None:
-        """Work through the durable queue until cancelled."""
+        """Process the store's queue of unverified files until canceled."""
         while not self._off:
             self._woken = trio.Event()
             problem = None
@@ -284,14 +299,15 @@ class Proofs:
                 problem = str(errors.exceptions[0])
             delay = self._limits.pause
             if problem is not None:
-                # New files end the back-off early, but a build adds hundreds, so they cannot shorten the first part.
+                # New files end the backoff early. A build adds hundreds of them, so they must not shorten its first
+                # part.
                 delay = self._queue_retry.failed(problem) - self._limits.pause
                 await trio.sleep(self._limits.pause)
             with trio.move_on_after(max(delay, 0)):
                 await self._woken.wait()
 
     async def _round(self) -> str | None:
-        """Look up everything that is due. Return the last error if too many lookups in a row failed, else None."""
+        """Look up every version that is due. Return the last error if too many lookups in a row failed, else None."""
         # After a failed round, send one lookup at a time until the database answers.
         state = _Round(trio.CapacityLimiter(1 if self._queue_retry.failures else self._limits.under_way))
         await self._prove_pinned(state)
@@ -299,8 +315,9 @@ class Proofs:
         while not self._has_failed(state) and (modules := await trio.to_thread.run_sync(due)):
             state.delays = {}
             with_home = {module for module in modules if self.record_home(module) is not None}
-            for share in (set(modules) - with_home, with_home):  # first what others will ask here
-                await self._prove_each(share, state)
+            # Start with the records that peers will request from us.
+            for group in (set(modules) - with_home, with_home):
+                await self._prove_each(group, state)
             await trio.to_thread.run_sync(self._store.postpone_proofs, state.delays)
         if self._has_failed(state):
             return state.last_error
@@ -312,7 +329,7 @@ class Proofs:
         return state.failures_in_a_row >= self._limits.max_failures
 
     async def _prove_pinned(self, state: _Round) -> None:
-        """Look up the files that only a go.sum vouches for, which are not in the store's queue."""
+        """Look up the files that only a go.sum pins. They are not in the store's queue."""
         modules, now = await trio.to_thread.run_sync(self._store.pinned.modules), trio.current_time()
         due = [one for one in modules if self._is_public(one.path) and self._pinned_due.get(one, now) <= now]
         for start in range(0, len(due), self._limits.batch):
@@ -325,7 +342,7 @@ class Proofs:
                 nursery.start_soon(self._prove_queued, module, state)
 
     async def _ask_home(self, module: ModuleVersion) -> None:
-        """Get the record from the near node that looks it up for all, if it has it already."""
+        """Get the record from the nearby node that looks it up for the whole LAN, if that node already has it."""
         home = self.record_home(module)
         if home is not None and self._checksums.held_proof(module) is None:
             with suppress(*_EXPECTED, PeerError), waiting(self._limits.home):
@@ -343,7 +360,7 @@ class Proofs:
                     await self.start(module).wait()
             except StoreError:
                 raise
-            except Exception as error:  # even a bug, which was logged, must not block the queue
+            except Exception as error:  # Not even a bug, which has been logged, may block the queue.
                 failures = self._lookup_failures[module] = self._lookup_failures.get(module, 0) + 1
                 state.delays[module] = self._backoff.delay(failures)
                 state.failures_in_a_row += 1

@@ -1,4 +1,4 @@
-"""Receives a zip: in memory while it is small, as most are, and beyond that in a temporary file of the store."""
+"""A download buffer that starts in memory and spills to a temporary file in the store when it grows."""
 
 from __future__ import annotations
 
@@ -11,11 +11,14 @@ if TYPE_CHECKING:
 
     from p2pmods.store.files.temp import TempFile
 
-IN_MEMORY: Final = 256 << 10  # bytes; four of five module zips are smaller
+IN_MEMORY: Final = 256 << 10  # Bytes. Four out of five module zips are smaller.
 
 
 class Spool:
-    """A Sink that calls `make_temp` when the bytes exceed IN_MEMORY; `write` raises what that raises."""
+    """A Sink that buffers up to MAX_IN_MEMORY bytes in memory, then moves them to a file from `make_temp`.
+
+    Exceptions from `make_temp` propagate from `write`.
+    """
 
     def __init__(self, make_temp: Callable[[], TempFile]) -> None:
         self._make_temp = make_temp
@@ -27,18 +30,18 @@ class Spool:
         return self._memory.size if self._temp is None else self._temp.size
 
     def write(self, data: bytes, /) -> None:
-        """Append. Raises StoreError when the bytes cannot be written to any disk."""
+        """Append `data`. Raises StoreError if it cannot be written to any disk."""
         if self._temp is None and self._memory.size + len(data) <= IN_MEMORY:
             self._memory.write(data)
         else:
             self._file().write(data)
 
     def write_at(self, offset: int, data: bytes) -> None:
-        """Write at any offset, always to a file. Raises StoreError."""
+        """Write `data` at `offset`. This always moves the content to a file. Raises StoreError."""
         self._file().write_at(offset, data)
 
     def read(self, offset: int, length: int) -> bytes:
-        """Up to `length` bytes from `offset`. Raises StoreError."""
+        """Return up to `length` bytes from `offset`. Raises StoreError."""
         return self.read_memory(offset, length) if self._temp is None else self._temp.pread(offset, length)
 
     def cut(self, size: int) -> None:
@@ -47,22 +50,22 @@ class Spool:
             self._file().cut(size)
 
     def restart(self) -> None:
-        """Truncate to nothing. Raises StoreError."""
+        """Discard the content so that the download can start again. Raises StoreError."""
         if self._temp is None:
             self._memory.restart()
         else:
             self._temp.restart()
 
     def read_memory(self, offset: int, length: int) -> bytes:
-        """Up to `length` bytes from `offset`, from memory only."""
+        """Return up to `length` bytes from `offset`, reading only the in-memory buffer."""
         return self._memory.getvalue()[offset : offset + length]
 
     def open(self) -> int | None:
-        """A new descriptor of the file; None while all is in memory. Raises StoreError."""
+        """Return a new descriptor for the file, or None while the content is in memory. Raises StoreError."""
         return None if self._temp is None else self._temp.open()
 
     def content(self) -> TempFile | bytes:
-        """What was received. A file is still to be committed, or discarded here."""
+        """Return the received content. A TempFile must still be committed, or removed with `discard`."""
         return self._memory.getvalue() if self._temp is None else self._temp
 
     def _file(self) -> TempFile:
@@ -73,6 +76,6 @@ class Spool:
         return self._temp
 
     def discard(self) -> None:
-        """Remove the file, if any; harmless after a commit."""
+        """Remove the temporary file, if any. Safe to call after a commit."""
         if self._temp is not None:
             self._temp.discard()

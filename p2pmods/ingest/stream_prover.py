@@ -1,4 +1,8 @@
-"""Lets peers read a zip while it still arrives, once the checksum database's record of it is proven."""
+"""Lookups that allow a zip to be streamed to peers while it is still downloading.
+
+Each download has a StreamingGate, which keeps peers waiting until the zip's record in the checksum database has been
+verified.
+"""
 
 from __future__ import annotations
 
@@ -24,13 +28,16 @@ if TYPE_CHECKING:
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.sumdb_client.interface import Checksums, Proof
 
-GIVERS_TIME: Final = 2.0  # seconds for the record from the peer that gives the zip
+GIVERS_TIME: Final = 2.0  # Seconds to wait for the record from the peer that sends the zip.
 
 log = structlog.get_logger()
 
 
 class GiversRecord:
-    """The record of a zip, from the peer that gives it: it has one. So the upstream is not asked by every machine."""
+    """Requests a zip's record from the peer that is sending the zip.
+
+    That peer must have the record, and asking it saves every machine a request to the upstream.
+    """
 
     def __init__(self, checksums: Checksums, mesh: Mesh, module: ModuleVersion, giver: str) -> None:
         self._checksums = checksums
@@ -41,11 +48,11 @@ class GiversRecord:
         self._is_done = trio.Event()
 
     def given(self) -> None:
-        """The peer has begun to give the zip, or failed."""
+        """Signal that the peer has started to send the zip, or has failed."""
         self._is_given.set()
 
     async def get(self) -> None:
-        """Ask for the record once the zip is given; without success somebody else is to be asked."""
+        """Request the record once the transfer has started. Failures are ignored: the caller tries other sources."""
         await self._is_given.wait()
         try:
             if self._checksums.held_proof(self._module) is None and self._giver in self._mesh.links.linked():
@@ -55,7 +62,7 @@ class GiversRecord:
             self._is_done.set()
 
     async def wait(self) -> None:
-        """Wait until `get` is done."""
+        """Let `get` proceed, and wait until it has finished."""
         self.given()
         await self._is_done.wait()
 
@@ -67,7 +74,10 @@ class RecordFinder(Protocol):
 
 
 class GateProofs:
-    """Makes a Gate for each zip, and opens it when the record is found. `wait_calm` returns when a burst is over."""
+    """Creates a StreamingGate for each zip download, and opens it once the zip's record is verified.
+
+    `wait_idle` returns when the current burst of downloads is over.
+    """
 
     def __init__(
         self,
@@ -84,19 +94,25 @@ class GateProofs:
         self._turns = trio.CapacityLimiter(self._limits.under_way)
 
     def shut(self, mesh: Mesh, key: FileKey) -> Gate:
-        """A gate that nothing opens, for a zip that has no source yet."""
+        """Return a gate with no lookup behind it, for a zip that has no source yet."""
         return Gate(key.module.path, mesh.policy, lambda server: gates.is_for_all(server, mesh.presence, mesh.policy))
 
     def begin(self, mesh: Mesh, key: FileKey) -> Gate:
-        """A gate for a zip from upstream. Its record is looked up now; in a burst only when a peer waits for it."""
+        """Return a gate for a zip from the upstream, and start to look up its record.
+
+        During a burst, the lookup is deferred until a peer waits for the zip.
+        """
         gate = self.shut(mesh, key)
         self._nursery.start_soon(self._prove_in_turn, gate, key)
         return gate
 
     @contextmanager
     def from_peers(self, mesh: Mesh, key: FileKey, record: GiversRecord | None = None) -> Iterator[Gate]:
-        """A gate for a zip from peers, which is useless without its record. It closes when the block, which receives
-        and verifies the zip, fails. `record` may bring the record, so that the upstream need not be asked."""
+        """Yield a gate for a zip from peers, and look up its record at once, because the zip is unusable without it.
+
+        The `with` block downloads and verifies the zip. If it fails, the gate closes. `record`, if given, is tried
+        before the upstream.
+        """
         gate = self.shut(mesh, key)
         gate.comes_from_peer()
         self._nursery.start_soon(self._prove, gate, key, record)
@@ -107,9 +123,10 @@ class GateProofs:
             raise
 
     async def _prove_in_turn(self, gate: Gate, key: FileKey) -> None:
+        """Look up the record when the burst is over and a slot is free, or as soon as a peer waits for the zip."""
         is_done = False
 
-        async def wait_turn(scope: trio.CancelScope) -> None:
+        async def prove_in_background(scope: trio.CancelScope) -> None:
             nonlocal is_done
             await self._wait_calm()
             async with self._turns:
@@ -118,7 +135,7 @@ class GateProofs:
             scope.cancel()
 
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(wait_turn, nursery.cancel_scope)
+            nursery.start_soon(prove_in_background, nursery.cancel_scope)
             await gate.wait_wanted()
             nursery.cancel_scope.cancel()
         if not is_done:
@@ -129,7 +146,7 @@ class GateProofs:
             await record.get()
         try:
             proof = await self._records.start(key.module).wait()
-        except Exception as error:  # even a bug, which was logged, means that there is no proof
+        except Exception as error:  # Any failure means that there is no proof, even a bug (which has been logged).
             log.debug("cannot verify the download; not streaming it to peers", file=str(key), reason=str(error))
             gate.close("the checksum database is unreachable or has no record of it")
         else:

@@ -1,8 +1,21 @@
-"""A write-behind queue: a verified file is served at once, and committed to the store afterwards.
+"""The write-behind queue, which serves a verified file at once and commits it to the store afterward.
 
-Until then the file is found here, so it is not fetched twice. If a commit fails, only the stored copy is lost: the
-client got verified bytes. During a burst of fetches commits wait, until it ends or the queue is half full, to leave
-processor and disk to the build. While the disk is low on space, files are served without being queued.
+A cold build downloads hundreds of files. Committing each one before the response would make the build wait for the
+disk, and committing in parallel would take processor and disk time from it. So `put` returns a result that is backed
+by the received bytes, and worker threads commit the file later.
+
+During a burst of fetches, commits wait until the burst ends or the queue is half full. When the queue is full, `put`
+waits for commits to finish (backpressure). `CommitLimits` sets the size of the queue.
+
+Invariants:
+
+- Only verified files are queued. If a commit fails or the node is killed, only the cached copy is lost: the client
+  has received verified bytes.
+- `get` finds a file from the time it is queued until its commit has finished, so it is not downloaded twice.
+- Files of the same module path are committed one at a time, in order.
+
+Two kinds of file bypass the queue. A file from Go's module cache is committed immediately. While the disk is low on
+space, a downloaded file is served without being stored.
 """
 
 from __future__ import annotations
@@ -44,7 +57,7 @@ log = structlog.get_logger()
 
 @dataclass(frozen=True, slots=True)
 class _Item:
-    """One file that waits for its commit."""
+    """A file that is waiting to be committed."""
 
     verified: VerifiedFile
     content: TempFile | bytes
@@ -52,10 +65,10 @@ class _Item:
 
 
 class WriteBehind:
-    """The queue. `on_committed` is called for each file once it is in the store.
+    """A queue of files that have been served and are waiting to be committed to the store.
 
-    `on_shortage` is called when the disk has become too low on space to store files. `unstored` counts the files that
-    were served but not stored.
+    `on_committed` is called for each file once it is in the store. `on_shortage` is called when the disk becomes too
+    low on space to store files. `unstored` counts the files that were served but not stored.
     """
 
     def __init__(
@@ -78,7 +91,7 @@ class WriteBehind:
         self._burst = burst
         self._on_committed = on_committed
         self._pending: dict[FileKey, Served] = {}
-        self._pins: dict[FileKey, Pin] = {}  # for pending files
+        self._pins: dict[FileKey, Pin] = {}  # Pins to commit along with pending files.
         self._actions: dict[FileKey, list[Callable[[], object]]] = {}
         self._queue: list[_Item] = []
         self._is_working = False
@@ -91,18 +104,18 @@ class WriteBehind:
         return len(self._pending)
 
     def get(self, key: FileKey) -> Served | None:
-        """A verified file that is not committed yet."""
+        """Return the file `key` if it is waiting to be committed."""
         return self._pending.get(key)
 
     def after_commit(self, key: FileKey, action: Callable[[], object]) -> None:
-        """Call `action` once `key` is committed or its commit failed; at once when it is not in the queue."""
+        """Call `action` once the commit of `key` has succeeded or failed, or at once if `key` is not queued."""
         if key in self._pending:
             self._actions.setdefault(key, []).append(action)
         else:
             action()
 
     def pin(self, served: Served, pin: Pin) -> bool:
-        """Commit the file with `pin` as evidence; False when it is not in the queue."""
+        """Add `pin` as evidence to a queued file's commit. Return False if the file is not queued."""
         pending = self._pending.get(served.key)
         if pending is None or pending.h1 != served.h1:
             return False
@@ -110,39 +123,41 @@ class WriteBehind:
         return True
 
     async def put(self, verified: VerifiedFile, content: Content) -> Served:
-        """Queue the file and return it, ready to be served. A TempFile belongs to this object from now on.
+        """Queue a file and return it, ready to be served. Takes ownership of a TempFile.
 
-        A file of the module cache is committed before this returns, as go or the user may change it after it was
-        verified.
+        A file from Go's module cache is committed before this returns, because the `go` command or the user may
+        change it after it was verified.
         """
-        served = served_from(verified, content)
+        result = served_from(verified, content)
         if isinstance(content, Path):
             error = await trio.to_thread.run_sync(self._commit, verified, content, limiter=self._writers)
             self._report(verified, error)
-            return served
+            return result
         if (shortage := self._check_space()) is not None:
             if isinstance(content, TempFile):
                 content.discard()
             self._report(verified, StoreError(shortage))
-            return served
+            return result
         while self._is_filled(1):
             self._flush_wanted.set()
             await self._batch_done.wait()
         self._count(content, 1)
-        self._pending[verified.key] = served
-        self._queue.append(_Item(verified, content, served))
+        self._pending[verified.key] = result
+        self._queue.append(_Item(verified, content, result))
         if self._is_filled(2):
             self._flush_wanted.set()
         if not self._is_working:
             self._is_working = True
             self._nursery.start_soon(self._work)
-        return served
+        return result
 
     async def wait_empty(self) -> None:
-        """Wait until every file that is queued now is committed or has failed; later ones are not waited for."""
+        """Wait until every file that is queued now has been committed or has failed. Later files are not waited
+        for.
+        """
         self._flush_wanted.set()
-        now = set(self._pending)
-        while not now.isdisjoint(self._pending):
+        queued = set(self._pending)
+        while not queued.isdisjoint(self._pending):
             await self._batch_done.wait()
 
     def record_unstored(self, key: FileKey, reason: str) -> None:
@@ -159,13 +174,13 @@ class WriteBehind:
         return shortage
 
     def _is_filled(self, parts: int) -> bool:
-        """Whether the queue has reached 1/`parts` of one of its bounds."""
-        fillings = (
+        """Return whether the queue has reached 1/`divisor` of any of its limits."""
+        usage = (
             (self._files, self._limits.files),
             (self._bytes, self._limits.in_memory),
             (self._open, self._limits.temporary),
         )
-        return any(there * parts >= most for there, most in fillings)
+        return any(used * parts >= limit for used, limit in usage)
 
     def _count(self, content: TempFile | bytes, sign: int) -> None:
         self._files += sign
@@ -175,7 +190,9 @@ class WriteBehind:
             self._open += sign
 
     async def _work(self) -> None:
-        """Commit until the queue is empty. The files of one module path share a thread, one after the other."""
+        """Commit files until the queue is empty. Files of the same module path are committed in order, in one
+        thread.
+        """
         try:
             while self._queue:
                 await self._wait_for_calm()
@@ -200,23 +217,23 @@ class WriteBehind:
             return [self._commit(item.verified, item.content) for item in items]
 
         errors: list[Exception | None] = []
-        with border("a cache write") as run:
+        with border("a cache write") as boundary:
             errors = await trio.to_thread.run_sync(commit_each, limiter=self._writers)
-        if run.fault is not None:  # no thread could be had: nothing of this is kept, and nobody may wait for it
-            errors = [StoreError(words(run.fault))] * len(items)
+        if boundary.fault is not None:  # No thread was available. Fail the files so that nobody waits for them.
+            errors = [StoreError(words(boundary.fault))] * len(items)
         for item, error in zip(items, errors, strict=True):
             self._count(item.content, -1)
             self._report(item.verified, error)
         self._dequeue(items)
 
     def _commit(self, verified: VerifiedFile, content: Content) -> Exception | None:
-        """Commit and return the error, if any. Blocks. A TempFile is used up."""
+        """Commit one file and return the error, if any. Consumes a TempFile. Blocks."""
         pin = self._pins.pop(verified.key, None)
         try:
             self._store.commit(verified if pin is None else pinned(verified, pin), content)
         except StoreError as error:
             return StoreError(str(error))  # The original's traceback would keep the served file open.
-        except Exception as error:  # the border between one commit and the node
+        except Exception as error:  # Error boundary: one failed commit must not stop the node.
             return error
         finally:
             if isinstance(content, TempFile):
@@ -229,8 +246,8 @@ class WriteBehind:
                 self._failure_log.succeeded()
             try:
                 self._on_committed(verified)
-            except Exception as fault:  # the border between one commit and the node
-                error = fault
+            except Exception as callback_error:  # Error boundary: one failed callback must not stop the node.
+                error = callback_error
         if isinstance(error, StoreError):
             self.record_unstored(verified.key, str(error))
         elif isinstance(error, (HashMismatch, Poisoned, Tombstoned)):
@@ -244,10 +261,11 @@ class WriteBehind:
             key = item.verified.key
             if (
                 self._pending.get(key) is item.served
-            ):  # else the file arrived twice, and the later one is still queued
+            ):  # Otherwise the file arrived twice, and the later copy is still queued.
                 del self._pending[key]
                 actions += self._actions.pop(key, [])
-                if (pin := self._pins.pop(key, None)) is not None:  # it came while the file was being written
+                # The pin arrived while the file was being written.
+                if (pin := self._pins.pop(key, None)) is not None:
                     actions.append(partial(self._store.add_evidence, key, pin))
         self._batch_done.set()
         self._batch_done = trio.Event()
@@ -257,7 +275,7 @@ class WriteBehind:
 
 
 def served_from(verified: VerifiedFile, content: Content) -> Served:
-    """An answer made from the received bytes, independent of their commit."""
+    """Return a FetchResult that is backed by the received bytes, and so does not depend on their commit."""
     checked, source = verified.file, verified.source.kind
     body, opener = None, None
     match content:
@@ -267,6 +285,6 @@ def served_from(verified: VerifiedFile, content: Content) -> Served:
             opener = SharedDescriptor(content.open()).again
         case Path():
             opener = partial(open_file, content, os.O_RDONLY)
-    giver = verified.source.id if source is SourceKind.PEER else ""
+    provider = verified.source.id if source is SourceKind.PEER else ""
     size, sha256, h1 = checked.size, checked.sha256, checked.h1
-    return Served(checked.key, source, size, sha256, h1, verified.proven, True, body, opener, giver)
+    return Served(checked.key, source, size, sha256, h1, verified.proven, True, body, opener, provider)

@@ -1,7 +1,8 @@
-"""A client and cache of one checksum database: it answers lookups and tiles for go, and proves records.
+"""The caching client of one checksum database. It serves lookups and tiles to the `go` command, and proves records.
 
-Every answer is made of parts that were proven against one signed tree head S: a record comes with the note of S, and
-tiles are cut to the requested width. What is missing is fetched once for all requests, and proven before it is used.
+Every response is built from parts that were verified against one signed tree head, the current head: a record is
+served with that head's note, and tiles are cut to the requested width. Missing parts are fetched once for all
+concurrent requests, and verified before use.
 """
 
 from __future__ import annotations
@@ -45,15 +46,23 @@ if TYPE_CHECKING:
 
 
 class DatabaseChecksums:
-    """The database with the verifier key `key` (`name+hash+key`), kept below `data`, reached through `source`.
+    """The SumdbClient for a real checksum database. See SumdbClient for the methods.
 
-    With a `url`, which GOSUMDB may contain, it is asked there and nowhere else.
-    `gopath` and `module_cache` (GOMODCACHE) are those of the local go commands; `nursery` runs the shared fetches and
-    must outlive this object. `on_alarm` is called once when the database contradicts itself.
-    `peers` returns the mesh, which is asked for what the source cannot deliver, but only about module paths that
-    `may_name` allows. `source_for_heads`, if given, replaces `source` when heads of peers are connected. `fetched`
-    is a second cache, read and verified like go's. `files` and `clients` replace those made from the paths.
-    `is_dating`: see a tree head every day, as `growth` dates the records by them.
+    Arguments:
+
+    - `key`: the database's verifier key, `name+hash+key`.
+    - `data`: the node's data directory.
+    - `source`: the way to reach the database.
+    - `nursery`: runs the shared fetches, and must outlive this object.
+    - `url`: the URL from GOSUMDB, if it has one. No other URL is then used.
+    - `gopath`, `module_cache`: the local `go` command's GOPATH and GOMODCACHE.
+    - `on_alarm`: called once if the database contradicts itself.
+    - `peers`: returns the mesh, which is asked for whatever `source` cannot deliver.
+    - `may_share_path`: says whether a module path may be sent to peers.
+    - `files`, `go_state`: replace the objects that are otherwise built from the paths.
+    - `memory_cache`: an extra cache, which is read and verified like the `go` command's.
+    - `source_for_heads`: replaces `source` when a peer's tree head is checked.
+    - `track_growth`: fetch a tree head every day, so that `growth` can date records.
     """
 
     def __init__(
@@ -87,22 +96,24 @@ class DatabaseChecksums:
             verifier, files, cache, nursery=nursery, on_alarm=on_alarm, limits=limits or ChecksumLimits()
         )
         sources = LogSources(log, remote, peers, may_name, nursery)
-        for_heads = sources
+        head_sources = sources
         if source_for_heads is not None:
-            for_heads = LogSources(log, RemoteLog(verifier.name, source_for_heads, url), NoPeers, may_name, nursery)
-        seen = SeenHeads(verifier, log, sources, for_heads, nursery=nursery)
-        heads = TreeHeads(log, seen, sources, clients, nursery=nursery)
+            head_sources = LogSources(
+                log, RemoteLog(verifier.name, source_for_heads, url), NoPeers, may_name, nursery
+            )
+        checker = SeenHeads(verifier, log, sources, head_sources, nursery=nursery)
+        heads = TreeHeads(log, checker, sources, clients, nursery=nursery)
         self.name = verifier.name
         self._files = files
         self._is_dating = is_dating
         self._dating_log = FailureLog("failed to fetch today's tree head of the checksum database; will retry")
         self._remote = remote
         self._log = log
-        self._seen = seen
+        self._seen = checker
         self._heads = heads
         self._sources = sources
-        self._for_heads = for_heads
-        self._records = ChecksumRecords(verifier, files, sources, cache, log, seen, heads, nursery=nursery)
+        self._for_heads = head_sources
+        self._records = ChecksumRecords(verifier, files, sources, cache, log, checker, heads, nursery=nursery)
         self._replies = PeerReplies(log, self._records, may_name)
 
     @property
@@ -127,8 +138,8 @@ class DatabaseChecksums:
         return self._proof(await self._records.get(module))
 
     def held_proof(self, module: ModuleVersion) -> Proof | None:
-        held = self._records.held(module)
-        return None if held is None else self._proof(held)
+        cached = self._records.held(module)
+        return None if cached is None else self._proof(cached)
 
     async def prove_from(self, module: ModuleVersion, source: LogSource) -> Proof:
         return self._proof(await self._records.get_from(module, source))
@@ -168,11 +179,11 @@ class DatabaseChecksums:
         return await self._seen.meet(head, node_id)
 
     def freeze(self, alarm: DatabaseAlarm) -> None:
-        """Another client of the database raised an alarm: accept nothing new here either."""
+        """Stop accepting new data, because another client of the same database has raised an alarm."""
         self._log.alarm = self._log.alarm or alarm
 
     async def follow_clients(self) -> None:
-        """Connect with the head that a local go command holds now; if that fails, `statistics().problem` says why."""
+        """Merge the local `go` command's tree head into the log. On failure, `statistics().problem` says why."""
         await self._heads.follow_clients()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -181,15 +192,15 @@ class DatabaseChecksums:
         task_status.started()
         await trio.to_thread.run_sync(self._files.remove_replaced_tiles)
         backoff = Backoff(self.limits.again)
-        clients = Retry("check the local go command's tree head of the checksum database", backoff)
-        peers = Retry("check new tree heads of the checksum database", backoff)
+        go_retry = Retry("check the local go command's tree head of the checksum database", backoff)
+        peers_retry = Retry("check new tree heads of the checksum database", backoff)
         while True:
-            if clients.is_due or self._heads.problem is None:
+            if go_retry.is_due or self._heads.problem is None:
                 await self.follow_clients()
-                clients.record(self._heads.problem)
-            if peers.is_due or self._seen.problem is None:
+                go_retry.record(self._heads.problem)
+            if peers_retry.is_due or self._seen.problem is None:
                 await self._seen.try_again()
-                peers.record(self._seen.problem)
+                peers_retry.record(self._seen.problem)
             if self._is_dating:
                 await self._see_head_of_day()
             with contextlib.suppress(StoreError):
@@ -197,8 +208,9 @@ class DatabaseChecksums:
             await trio.sleep(self.limits.again)
 
     async def _see_head_of_day(self) -> None:
-        is_asked = trio.current_time() < self._seen.refreshed + self.limits.dating
-        if is_asked or self._files.today in self.growth.sizes:
+        """Fetch the latest tree head if none has been recorded today, at most once per `growth_interval`."""
+        is_recent = trio.current_time() < self._seen.refreshed + self.limits.dating
+        if is_recent or self._files.today in self.growth.sizes:
             return
         try:
             await self._sources.with_upstream(self._seen.refresh)
@@ -223,7 +235,7 @@ class DatabaseChecksums:
         return Proof(self.name, proven.record.id, head.size, proven.hashes.mod_h1, proven.hashes.zip_h1)
 
     async def _data_tile(self, tile: Tile, hashes: bytes) -> bytes:
-        """The texts of the records under `tile`, from upstream, verified against their hashes in the log."""
+        """Fetch the record texts under `tile` from the upstream, and verify them against their hashes in the log."""
         try:
             data = await self._remote.data_tile(tile)
         except MalformedData as error:

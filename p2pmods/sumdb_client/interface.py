@@ -1,6 +1,7 @@
-"""The interface of a checksum database to the rest of the node, and `NoChecksums` for GOSUMDB=off.
+"""The interface of a checksum database client, and its stand-in for GOSUMDB=off.
 
-The other files call the newest tree head that is held S, and all held heads H; see `log`.
+The *current head* is the newest signed tree head that the client has verified. The *stored heads* are the current
+head and the older ones that it keeps. `log.py` explains why it keeps them.
 """
 
 from __future__ import annotations
@@ -27,83 +28,101 @@ __all__ = ["ChecksumStatistics", "Checksums", "DatabaseAlarm", "NoChecksums", "P
 
 @dataclass(frozen=True, slots=True)
 class ChecksumStatistics:
-    """`state`: ok (a verified head is held), unreached (none yet), frozen (`alarm` says why, see DATA/evidence), off.
+    """A snapshot of a checksum database client, for status reports.
 
-    `tree_size` and `heads` are those of S and H, `records` the lookup answers on disk, `problem` what went wrong
-    last with the disk or the local clients' heads, or how many heads of others wait to be compared with S.
+    `state` is one of:
+
+    - "ok": the client has a verified tree head.
+    - "unreached": it has none yet.
+    - "frozen": the database contradicted itself. `alarm` says how, and DATA/evidence has the proof.
+    - "off": GOSUMDB=off.
     """
 
     name: str
     state: Literal["ok", "unreached", "frozen", "off"]
+    # Size of the current head.
     tree_size: int | None = None
+    # Number of lookup responses on disk.
     records: int = 0
+    # Number of stored heads.
     heads: int = 0
     alarm: DatabaseAlarm | None = None
+    # The last error with the disk or with the `go` command's head, or how many heads are still unchecked.
     problem: str | None = None
 
 
 class Checksums(Protocol):
-    """One checksum database. Errors: NotFound (it has no such thing), Unavailable (cannot answer now), SumdbError
-    (an answer that proves nothing), SumdbSecurityError (the database contradicts itself; it is frozen).
+    """A client of one checksum database.
+
+    Its methods raise:
+
+    - NotFound if the database has no such record or tile.
+    - Unavailable if it cannot answer now.
+    - SumdbError if a response fails verification.
+    - SumdbSecurityError if the database has contradicted itself. The client is then frozen.
     """
 
     @property
     def name(self) -> str: ...
     @property
     def growth(self) -> LogGrowth:
-        """How many records there were on which day, as far as this node saw it."""
+        """The size of the log on each day on which this node saw it."""
 
     async def supported(self) -> None:
-        """Return if go may be told to use this node for lookups: a verified tree head is held, or fetched now."""
+        """Return normally if the `go` command may use this node for lookups. Fetches a tree head if there is none."""
 
     async def lookup(self, module: ModuleVersion) -> bytes:
-        """The lookup answer: the record, and S as a signed note."""
+        """Return the lookup response for `module`: its record, followed by the current head's signed note."""
 
     async def tile(self, path: str) -> bytes:
-        """The tile at `8/<level>/<index>[.p/<width>]`, with exactly that width, or the data tile at `8/data/…`."""
+        """Return the tile at `8/<level>/<index>[.p/<width>]`, at exactly that width, or the data tile at
+        `8/data/…`.
+        """
 
     async def latest(self) -> bytes:
-        """S as a signed note."""
+        """Return the current head as a signed note."""
 
     async def prove(self, module: ModuleVersion) -> Proof:
-        """The proven record of `module`; fetched when it is not held."""
+        """Return the verified record of `module`, fetching it if it is not cached."""
 
     def held_proof(self, module: ModuleVersion) -> Proof | None:
-        """The same if it is held, without waiting."""
+        """Return the verified record of `module` if it is cached. Never waits."""
 
     async def prove_from(self, module: ModuleVersion, source: LogSource) -> Proof:
-        """As `prove`, but the record and its tiles come from `source`."""
+        """Return the verified record like `prove`, but fetch the record and its tiles from `source`."""
 
     async def receive(self, module: ModuleVersion, bundle: RecordBundle | None, node_id: str) -> Proof:
-        """As `prove`, from a peer's `bundle`; what is missing in it, or all, is requested from the same peer.
+        """Verify and store the record in a peer's `bundle`, so that local lookups succeed from now on.
 
-        PeerError when it proves nothing; Unavailable when the peer's tree cannot be connected with S.
-        The record is stored, so lookups by the local go succeed from then on.
+        Anything that the bundle lacks, or everything if it is None, is requested from the same peer. Raises PeerError
+        if the data fails verification, and Unavailable if the peer's tree cannot be proven consistent with the
+        current head.
         """
 
     def reply(self, question: Question) -> Reply:
-        """The answer to a peer, from what is held and proven, without waiting."""
+        """Answer a peer's request from verified, cached data. Never waits."""
 
     def oldest_head(self, record: int) -> bytes:
-        """The oldest held tree head that has `record`, as a signed note; empty when there is none."""
+        """Return the signed note of the oldest stored head that contains `record`, or b"" if there is none."""
 
     def tree_state(self) -> tuple[int, int]:
-        """For this node's AskRecord messages: the size of S, and how many levels of tiles may be missing here."""
+        """Return the current head's size and how many tile levels may be incomplete, for an AskRecord message."""
 
     async def note_peer_head(self, note: bytes, node_id: str) -> PeerHead:
-        """Compare a peer's tree head with S and, while there is an upstream, fetch the tiles that connect the two.
+        """Check a peer's tree head for consistency with the current head. Call this when a head is first seen.
 
-        PeerError when the database did not sign it. Call this when a head is first seen.
+        Fetches the tiles that connect the two if the upstream is reachable. Raises PeerError if the database did not
+        sign the head.
         """
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Watch the heads that local clients hold, until cancelled."""
+        """Follow the local `go` command's tree head and retry unchecked heads, until canceled."""
 
     def statistics(self) -> ChecksumStatistics: ...
 
 
 class NoChecksums:
-    """GOSUMDB=off: every request fails and says so."""
+    """The SumdbClient for GOSUMDB=off. Every request fails with an error that names the setting."""
 
     name = "off"
     growth = LogGrowth()

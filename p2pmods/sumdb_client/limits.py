@@ -1,4 +1,4 @@
-"""The limits of a client of the checksum database. Times are in seconds."""
+"""Limits for the checksum database client. Times are in seconds."""
 
 from __future__ import annotations
 
@@ -7,22 +7,26 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ChecksumLimits:
-    """An allowance is a TokenBucket's rate and burst. Each head that one admits costs some tiles of 8 KiB."""
+    """Limits for the checksum database client.
 
-    patience: float = 1.0  # for the upstream, before peers are asked too or a record's head is checked later
-    upstream: float = 60.0  # for a record and its proof, when no client waits for it
-    peer: float = 15.0  # for the same from one peer
-    peers: int = 4  # asked in turn: a record that none has fails after peers * peer at most
-    fresh: float = 5.0  # for which the newest head counts as such, when a client wants a tile beyond it
-    again: float = 60.0  # until any other head is tried again: a local client's, a peer's, one without a signature
-    dating: float = 3600.0  # between two requests for the day's head
-    checks: tuple[float, int] = (1 / 15, 32)  # allowance for heads that come with records
-    joins: tuple[float, int] = (1 / 900, 64)  # for older heads of peers
-    advances: tuple[float, int] = (1 / 600, 16)  # for newer ones
-    waiting: int = 8  # heads of peers, for their turn
-    turns: int = 1024  # peers whose last turn is remembered
-    unchecked: int = 256  # heads that are remembered until they can be checked; one for each peer
-    kept: int = 32  # heads on disk, from which on those that come with records are not added
-    records: int = 4096  # in memory; the others are read and verified again
-    tiles: int = 512  # the same, of 8 KiB each
-    trees: int = 1024  # older ones that the newest is known to contain
+    Each rate limit is a TokenBucket's rate per second and burst size. Every head that it admits costs a few tiles of
+    8 KiB.
+    """
+
+    patience: float = 1.0  # Wait for the upstream before peers are asked too, or a record's head check is deferred.
+    upstream: float = 60.0  # For a record and its proof from the upstream, if no client is waiting.
+    peer: float = 15.0  # For a record and its proof from one peer.
+    peers: int = 4  # Peers tried in turn. A lookup that none can answer fails within max_peers * peer_timeout.
+    fresh: float = 5.0  # How long the newest head is assumed current when a client requests a tile beyond it.
+    again: float = 60.0  # Before a head is retried: the `go` command's, a peer's, or one that lacks a signature.
+    dating: float = 3600.0  # Between requests for the daily tree head.
+    checks: tuple[float, int] = (1 / 15, 32)  # For heads that arrive with records.
+    joins: tuple[float, int] = (1 / 900, 64)  # For peers' heads that are older than ours.
+    advances: tuple[float, int] = (1 / 600, 16)  # For peers' heads that are newer than ours.
+    waiting: int = 8  # Peers' heads that may queue for a check.
+    turns: int = 1024  # Peers whose last check time is remembered.
+    unchecked: int = 256  # Heads remembered until they can be checked, at most one per peer.
+    kept: int = 32  # Heads on disk, beyond which heads that arrive with records are not stored.
+    records: int = 4096  # Records kept in memory. Others are read and verified again.
+    tiles: int = 512  # Tiles of 8 KiB kept in memory. Others are read and verified again.
+    trees: int = 1024  # Older trees remembered as consistent with the current head.

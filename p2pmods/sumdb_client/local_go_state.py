@@ -1,8 +1,8 @@
-"""Reads, and never writes, what this machine's go commands hold of a checksum database.
+"""Read-only access to the checksum database state of this machine's `go` command.
 
-A go command keeps the newest tree head it ever saw in `$GOPATH/pkg/sumdb/<name>/latest`, also after
-`go clean -modcache`, and never sends it to anyone. Tiles and lookup answers are in
-`$GOMODCACHE/cache/download/sumdb/<name>`, each answer with the head of its time.
+The `go` command keeps the newest tree head that it has seen in `$GOPATH/pkg/sumdb/<name>/latest`. That file survives
+`go clean -modcache`, and the head is never sent to a server. Tiles and lookup responses are in
+`$GOMODCACHE/cache/download/sumdb/<name>`, and each response includes the head that was current at the time.
 """
 
 from __future__ import annotations
@@ -23,11 +23,14 @@ if TYPE_CHECKING:
 
     from p2pmods.sumdb.note import Verifier
 
-MAX_LOOKUPS_READ: Final = 20_000  # cached answers that are read to find a first head
+MAX_LOOKUPS_READ: Final = 20_000  # Cached lookup responses to read when searching for a first head.
 
 
 class LocalClients:
-    """Reads the heads that go commands hold. `gopath` may be a list; go keeps its head below the first."""
+    """Reads the tree heads that the `go` command has saved.
+
+    `gopath` may be a list of directories. The `go` command keeps its head under the first.
+    """
 
     def __init__(self, verifier: Verifier, gopath: Path | None, module_cache: Path | None) -> None:
         self._verifier = verifier
@@ -37,18 +40,21 @@ class LocalClients:
         self.directory = SumdbDirectory(download / "sumdb" / verifier.name) if download else None
 
     def latest(self) -> TreeHead | None:
-        """The head in GOPATH, if there is one with a good signature."""
+        """Return the head saved in GOPATH, if there is one with a valid signature."""
         if self._latest is None:
             return None
         note = SumdbDirectory(self._latest.parent).read(self._latest, MAX_NOTE)
         return self._newest([note] if note else [])
 
     def newest_in_cache(self) -> TreeHead | None:
-        """The largest well-signed head in the cached lookup answers. Reads them all: call in a thread."""
+        """Return the newest validly signed head in the cached lookup responses.
+
+        This reads all of them, so call it in a thread.
+        """
         notes = set()
-        for answer in self.directory.lookups(MAX_LOOKUPS_READ) if self.directory else ():
+        for response in self.directory.lookups(MAX_LOOKUPS_READ) if self.directory else ():
             with contextlib.suppress(MalformedData):
-                notes.add(parse_lookup(answer)[1])
+                notes.add(parse_lookup(response)[1])
         return self._newest(notes)
 
     def _newest(self, notes: Iterable[bytes]) -> TreeHead | None:

@@ -1,12 +1,30 @@
-"""The held part of a checksum database's log: a signed tree head S, and tiles that are proven against it.
+"""The locally stored, verified part of a checksum database's log: signed tree heads and tiles.
 
-A full tile is proven by its hash in the tile above, and the partial tiles together by S's root hash. Tiles from disk
-are verified in the same way each time they are loaded, and damaged ones are fetched again.
+The log is a Merkle tree whose hashes are served in tiles. A full tile is verified by its hash in the tile above. The
+partial tiles along the tree's right edge are verified together, by the root hash in a signed tree head. Tiles from
+disk are verified in the same way each time they are loaded, and damaged ones are fetched again.
 
-The invariant: let chain(x, N) be the tiles on the path from record x to the root of the tree of size N, and H the
-tree heads that the go commands of this machine may hold. For every x among S, H and the ids of the held records, all
-of chain(x, S) is held. S advances to T only when chain(S, T) and chain(T, T) are verified and S's root was recomputed
-from them.
+The problem is that a cached record alone does not let the `go` command build offline. It also requests the tiles that
+prove the record, and those that prove that the tree head it saved earlier is consistent with the one that it is given
+now. Which tiles those are depends on both heads, and it never tells a proxy which head it has.
+
+So the node serves everything against a single head, remembers every head that a local `go` command may have, and
+stores the tiles that connect them. With this notation:
+
+- S is the *current head*, the newest one that has been verified.
+- H is the set of *stored heads*: S and the older heads that this machine's `go` commands may have.
+- chain(x, N) is the set of tiles on the path from record x to the root of the tree of size N.
+
+the invariants are:
+
+1. For every x among the sizes of the heads in H and the IDs of the stored records, all of chain(x, S) is stored.
+2. S advances to T only after chain(S, T) and chain(T, T) have been verified and S's root hash has been recomputed
+   from them. This proves that T extends S. It also preserves the first invariant, because a full tile never changes
+   and every tile that was partial in S lies on chain(S, T).
+3. Tiles are written before the heads that depend on them, so a crash cannot break the first invariant.
+
+If two signed heads turn out to be inconsistent, the database has forked its log. The log is then *frozen*: stored
+data is still served, but nothing new is accepted.
 """
 
 from __future__ import annotations
@@ -46,12 +64,13 @@ T = TypeVar("T")
 
 
 class CheckedLog:
-    """Reads, fetches and verifies tiles, and advances S, never back. `clients` is go's own cache, if known.
+    """Reads, fetches and verifies tiles, and advances the current head, which never moves back.
 
-    Missing tiles come from the `source` argument of each call, and are not stored or used before they are proven.
-    Errors: Unavailable or PeerError when the source does not deliver, SumdbError when its tiles are wrong,
-    SumdbSecurityError when the database signed two different logs. The log is then frozen: what is held is still
-    served, and nothing new is accepted.
+    `go_cache` is the `go` command's own tile cache, if its location is known. Missing tiles come from the `source`
+    argument of each call, and are neither stored nor used before they are verified.
+
+    Methods raise Unavailable or PeerError if the source does not deliver, and SumdbError if its tiles are wrong. If
+    the database has signed two different logs, they freeze the log and raise SumdbSecurityError.
     """
 
     def __init__(
@@ -80,23 +99,26 @@ class CheckedLog:
 
     @property
     def head(self) -> TreeHead | None:
-        """S."""
+        """The current head, or None before the first one is verified."""
         return self._heads[max(self._heads)] if self._heads else None
 
     @property
     def heads(self) -> list[TreeHead]:
-        """H, the smallest first; S is the last."""
+        """The stored heads, smallest first. The last is the current head."""
         return [self._heads[size] for size in sorted(self._heads)]
 
     def oldest_with(self, record: int) -> TreeHead | None:
-        """The smallest head in H whose tree has `record`, and that has all signatures; S when no other is left."""
+        """Return the smallest stored head that contains `record` and has all signatures, or else the current head."""
         for head in self.heads:
             if record < head.size and has_all_signatures(head.note, self.verifier):
                 return head
         return self.head
 
     def held_tile(self, position: Position) -> bytes | None:
-        """The proven tile at its width in S, from memory or this node's files; None when it must be fetched."""
+        """Return a verified tile at its width in the current head, or None if it must be fetched.
+
+        Only memory and this node's files are consulted.
+        """
         head = self.head
         if head is None or not width_in(position, head.size):
             return None
@@ -110,15 +132,15 @@ class CheckedLog:
         return None if above is None else self._proven_in(self._files, position, above)
 
     async def tile(self, position: Position, source: LogSource) -> bytes:
-        """The proven tile at its width in S. It and all tiles above it are held from now on."""
-        held = self.held_tile(position)
-        if held is not None:
-            return held
-        # The source is part of the key, so that none is blamed for the error of another.
+        """Return a verified tile at its width in the current head, fetching and storing it and the tiles above it."""
+        cached = self.held_tile(position)
+        if cached is not None:
+            return cached
+        # The source is part of the key so that one source is never blamed for another's error.
         return await self._singleflight.get((position, source), lambda: self._fetch_tile(position, source))
 
     async def merge(self, head: TreeHead, source: LogSource) -> None:
-        """Add `head` to H, and advance S to it if it is newer."""
+        """Verify and store `head`, and make it the current head if it is newer."""
         async with self._moving:
             self.refuse_when_frozen()
             current = self.head
@@ -132,39 +154,43 @@ class CheckedLog:
             self._edge = proven
 
     def compare(self, head: TreeHead) -> bool:
-        """Whether S is known to contain `head`. False when the held tiles cannot tell; `join` or `merge` then can.
+        """Return whether the stored tiles prove that the current head contains `head`.
 
-        Freezes the log, and raises SumdbSecurityError, when the two contradict each other.
+        False means that they are not enough to tell; `prove_contains` or `merge` can then decide. If the two heads
+        are inconsistent, freezes the log and raises SumdbSecurityError.
         """
-        ours = self._heads.get(head.size)
-        if ours is not None and ours.tree != head.tree:
+        stored = self._heads.get(head.size)
+        if stored is not None and stored.tree != head.tree:
             reason = f"two signed tree heads of size {head.size} have different root hashes"
-            raise self._freeze(SumdbSecurityError(self.name, ours.note, head.note, reason), {})
-        if ours is not None or not head.size or head.tree in self._contained:
+            raise self._freeze(SumdbSecurityError(self.name, stored.note, head.note, reason), {})
+        if stored is not None or not head.size or head.tree in self._contained:
             return True
         current = self.head
         if current is None or head.size > current.size:
             return False
         tiles = {tile: self.held_tile(tile.position) for tile in chain(head.size, current.size)}
-        held = {tile: data for tile, data in tiles.items() if data is not None}
-        if len(held) < len(tiles):
+        cached = {tile: data for tile, data in tiles.items() if data is not None}
+        if len(cached) < len(tiles):
             return False
-        self._check_contains(current, head, held)
+        self._check_contains(current, head, cached)
         return True
 
     def joins(self, head: TreeHead) -> bool:
-        """Whether all of `chain(head.size, S)` is held, so that S can be proven to a node with this head."""
+        """Return whether all the tiles are stored that prove the current head to a node that has `head`."""
         current = self.head
         return current is not None and all(
             self.held_tile(tile.position) is not None for tile in chain(head.size, current.size)
         )
 
     async def join(self, head: TreeHead, source: LogSource) -> dict[Position, bytes]:
-        """Fetch all of `chain(head.size, S)` for a head that is not newer than S, and verify that S contains it."""
+        """Verify that the current head contains `head`, which must not be newer.
+
+        Fetches and returns the tiles that connect the two.
+        """
         current = self.head
         assert current is not None
-        wanted = chain(head.size, current.size)
-        tiles = {tile: await self.tile(tile.position, source) for tile in reversed(wanted)}
+        needed = chain(head.size, current.size)
+        tiles = {tile: await self.tile(tile.position, source) for tile in reversed(needed)}
         if head.size:
             self._check_contains(current, head, tiles)
         return {tile.position: data for tile, data in tiles.items()}
@@ -195,23 +221,23 @@ class CheckedLog:
         return self._proven_in(self._clients, tile.position, await self.tile(parent(tile.position), source))
 
     async def _from_source(self, tile: Tile, source: LogSource) -> bytes:
-        """Fetch the tile and the one above, which proves it, together. After a wrong answer, try once more."""
-        got = await gather(
+        """Fetch a tile in parallel with its parent, which verifies it. Retry once if the tile is wrong."""
+        fetched = await gather(
             {
                 "tile": lambda: self._ask(source, tile),
                 "above": lambda: self.tile(parent(tile.position), source),
             }
         )
         try:
-            check_full_tile(tile.position, got["tile"], got["above"])
-            return got["tile"]
+            check_full_tile(tile.position, fetched["tile"], fetched["above"])
+            return fetched["tile"]
         except MalformedData:
-            again = await self._ask(source, tile)
+            retried = await self._ask(source, tile)
         try:
-            check_full_tile(tile.position, again, got["above"])
+            check_full_tile(tile.position, retried, fetched["above"])
         except MalformedData as error:
             raise SumdbError(f"{self.name}: {error}") from error
-        return again
+        return retried
 
     async def _ask(self, source: LogSource, tile: Tile) -> bytes:
         try:
@@ -220,7 +246,7 @@ class CheckedLog:
             raise SumdbError(f"{self.name}: {error}") from error
 
     async def _prove(self, step: Advance, source: LogSource) -> ProvenHead:
-        """Verify `step` with local tiles where possible; if that fails, once more with all tiles from `source`."""
+        """Verify `step`, using local tiles where possible. If that fails, retry with all tiles from `source`."""
         local = {tile: data for tile in step.tiles if (data := self._local(tile))}
         try:
             return self._check(step, local | await self._ask_all(source, set(step.tiles) - set(local)))
@@ -245,27 +271,28 @@ class CheckedLog:
         return next((data for directory in directories for data in directory.tiles(tile)), None)
 
     async def _add(self, head: TreeHead, current: TreeHead, source: LogSource) -> None:
+        """Verify and store a head that is not newer than `current`."""
         self.compare(head)
         if head.size in self._heads or not head.size:
             return
-        held = await self.join(head, source)
-        edge = {tile: held[tile.position][: tile.size] for tile in right_edge(head.size)}
+        cached = await self.join(head, source)
+        edge = {tile: cached[tile.position][: tile.size] for tile in right_edge(head.size)}
         heads = sorted([*self._heads.values(), head], key=lambda head: head.size)
         await self._write(lambda: self._commit(edge, heads))
         self._heads[head.size] = head
 
     def _check_contains(self, newer: TreeHead, older: TreeHead, tiles: Mapping[Tile, bytes]) -> None:
-        """`tiles` are `chain(older.size, newer.size)`, or wider versions of them."""
+        """Verify that `newer` contains `older`. `tiles` are `chain(older.size, newer.size)`, possibly wider."""
         try:
             check_contains(self.name, newer, older, {tile.position: data for tile, data in tiles.items()})
         except SumdbSecurityError as error:
-            edge = self._held_edge(newer)  # proves the other tiles to a reader of the evidence
-            shown = {tile: data[: tile.size] for tile, data in tiles.items()}
-            raise self._freeze(error, shown | dict(edge.tiles if edge else {})) from None
+            edge = self._held_edge(newer)  # Lets a reader of the evidence verify the other tiles.
+            evidence = {tile: data[: tile.size] for tile, data in tiles.items()}
+            raise self._freeze(error, evidence | dict(edge.tiles if edge else {})) from None
         self._contained[older.tree] = None
 
     def _commit(self, tiles: Mapping[Tile, bytes], heads: Sequence[TreeHead]) -> None:
-        """Tiles first, then the heads, whose file is the commit point."""
+        """Write the tiles, then the heads. Writing the heads file is the commit point."""
         self._files.save_tiles(tiles)
         self._files.save_heads(heads)
 
@@ -277,6 +304,7 @@ class CheckedLog:
         return error
 
     def _held_edge(self, head: TreeHead) -> ProvenHead | None:
+        """Return the verified right edge of `head` from memory or disk, or None if a tile is missing or damaged."""
         if self._edge is not None and self._edge.head == head:
             return self._edge
         step = Advance(self.name, None, head)
@@ -287,6 +315,7 @@ class CheckedLog:
         return self._edge
 
     def _proven_in(self, directory: SumdbDirectory, position: Position, above: bytes) -> bytes | None:
+        """Return the full tile at `position` in `directory` if it matches its hash in the parent tile `above`."""
         for data in directory.tiles(Tile(*position, FULL)):
             try:
                 check_full_tile(position, data, above)

@@ -1,13 +1,16 @@
-"""Checks that signed tree heads from others are consistent with ours (S), and raises an alarm when one is not.
+"""Consistency checks of other parties' signed tree heads against the current head, to detect a forked log.
 
-Heads come with lookup answers, as the newest head of a source, and from peers. If the held tiles cannot prove
-consistency, more are fetched from upstream. Until that succeeds the head is neither trusted nor blamed on anybody,
-and is tried again later.
+Heads arrive with lookup responses, as a source's latest head, and from peers. If the stored tiles cannot prove
+consistency, more are fetched from the upstream. Until that succeeds, the head is not trusted and nobody is blamed for
+it. It is retried later. An inconsistent head raises an alarm.
 
-Only the database can sign a head, but it has signed very many: caches may answer each lookup with another one, and a
-peer may send any of them. So their cost is bounded. Tiles are fetched once for all heads that end in the same tile,
-each peer gets one turn a minute, and token buckets limit the total. Of an older head only the full tiles above its
-last record are kept. They serve every later head too, and prove S to a node that has the older head.
+Only the database can sign a head, but it has signed very many: caches may answer each lookup with a different one,
+and a peer may send any of them. The cost of checking is therefore bounded:
+
+- Heads that end in the same tile share one fetch.
+- Each peer gets one check per minute, and token buckets limit the total rate.
+- For an older head, only the full tiles above its last record are stored. They remain valid for every later head, and
+  they prove the current head to a node that has the older one.
 """
 
 from __future__ import annotations
@@ -47,23 +50,23 @@ if TYPE_CHECKING:
 
 
 _FAILURES: Final = (SourceError, SumdbError, PeerError)
-_ATTEMPTS: Final = 3  # at one head, while S moves on
+_ATTEMPTS: Final = 3  # Attempts to check one head. The current head may advance during an attempt.
 
 
 class PeerHead(StrEnum):
     """The result of checking a peer's head."""
 
-    KNOWN = "known"  # the tiles that connect it with S were held already
-    JOINED = "joined"  # they are held now
-    ADVANCED = "advanced"  # it is S now
-    LATER = "later"  # no upstream, or too many heads: it is tried again in some minutes
-    FROZEN = "frozen"  # the database contradicts itself; the alarm was raised, now or earlier
+    KNOWN = "known"  # The tiles that connect it to the current head were already stored.
+    JOINED = "joined"  # The connecting tiles have now been fetched.
+    ADVANCED = "advanced"  # It is now the current head.
+    LATER = "later"  # The upstream is unreachable or a rate limit applies. It is retried in a few minutes.
+    FROZEN = "frozen"  # The database has contradicted itself. The alarm was raised, now or earlier.
 
 
 class SeenHeads:
-    """Compares the heads of others with S, and advances S to newer ones.
+    """Checks other parties' tree heads against the current head, and advances to newer ones.
 
-    `for_peers` are the sources that are asked because of a peer's head.
+    `peer_head_sources` is used instead of `sources` for fetches that a peer's head causes.
     """
 
     def __init__(
@@ -88,18 +91,18 @@ class SeenHeads:
         self._turns: BoundedDict[str, float] = BoundedDict(log.limits.turns)
         self._unchecked: OrderedDict[str | Tree, tuple[TreeHead, str | None]] = OrderedDict()
         self._slow_until = -math.inf
-        self.refreshed = -math.inf  # when a source was last asked for its newest head
+        self.refreshed = -math.inf  # When a source was last asked for its latest head.
 
     @property
     def problem(self) -> str | None:
-        """A text when some heads could not be compared yet; None when there are none or the log is frozen."""
+        """A message that counts the unchecked heads, or None if there are none or the log is frozen."""
         count = len(self._unchecked)
         if not count or self._log.alarm is not None:
             return None
         return f"{count} signed tree head{'s' * (count > 1)} could not be checked for consistency yet"
 
     async def refresh(self, source: LogSource) -> None:
-        """Advance S to the newest head of `source`; one that is not newer is only compared."""
+        """Fetch the latest head of `source`. Advance to it if it is newer, and otherwise only check it."""
         self._log.refuse_when_frozen()
         self.refreshed = trio.current_time()
         try:
@@ -114,24 +117,28 @@ class SeenHeads:
             await self.check(head, source.node_id)
 
     async def go_past(self, head: TreeHead, source: LogSource) -> None:
-        """Make S at least as new as `head`: advance to the newest head of `source`, which saves steps later."""
+        """Advance the current head at least as far as `head`.
+
+        Tries the latest head of `source` first, which saves further advances later.
+        """
         try:
             await self.refresh(source)
         except SumdbSecurityError:
             raise
         except _FAILURES:
-            pass  # advance to `head` itself
+            pass  # Fall back to `head` itself.
         if self._is_newer(head):
             await self._go_to(head, source)
 
     async def connect(self, head: TreeHead, source: LogSource) -> None:
-        """Add `head` to H, and advance S to it if it is newer. A head of a forked log raises SumdbSecurityError."""
+        """Store `head`, and advance to it if it is newer. Raises SumdbSecurityError if it is from a forked log."""
         try:
             await self._log.merge(head, source)
         except SumdbSecurityError:
             raise
         except SumdbError:
-            # The source's tiles do not match this signed head: compare with its newest head to find a fork.
+            # The source's tiles do not match this signed head. Compare it with the source's latest head to detect a
+            # fork.
             if self._is_newer(head):
                 await self.refresh(source)
             if self._is_newer(head):
@@ -139,28 +146,28 @@ class SeenHeads:
             await self._log.join(head, source)
 
     def begin(self, head: TreeHead, node_id: str | None) -> None:
-        """Start to fetch what `check` will need for the same head. Raises as it does."""
+        """Start fetching the tiles that `check` will need for the same head. Raises the same errors as `check`."""
         if not self._log.compare(head) and node_id is None:
             self._fetch(head)
 
     async def check(self, head: TreeHead, node_id: str | None) -> None:
-        """Check a head that came with a record, from this peer or (None) from another source.
+        """Check a head that arrived with a record from peer `node_id`, or from another source if that is None.
 
-        Raises SumdbSecurityError when it contradicts S. Returns when it does not, and also when that cannot be found
-        out now, or not soon.
+        Raises SumdbSecurityError if it is inconsistent with the current head. Returns normally if it is consistent,
+        and also if that cannot be determined quickly. The head is then checked later.
         """
         if self._log.compare(head):
             return
-        patience = self._log.limits.patience if trio.current_time() >= self._slow_until else 0.0
-        with trio.move_on_after(patience) as waiting:
+        timeout = self._log.limits.patience if trio.current_time() >= self._slow_until else 0.0
+        with trio.move_on_after(timeout) as scope:
             await self._check_contained(head, node_id)
-        if waiting.cancelled_caught and not self._log.compare(head):
+        if scope.cancelled_caught and not self._log.compare(head):
             self._remember(head, node_id)
-            if patience:
+            if timeout:
                 self._slow_until = trio.current_time() + self._log.limits.again
 
     async def meet(self, head: TreeHead, node_id: str) -> PeerHead:
-        """Check the tree head that a peer holds."""
+        """Check a peer's own tree head, and remember it for a retry if that is not possible now."""
         if self._log.alarm is not None:
             return PeerHead.FROZEN
         try:
@@ -176,8 +183,8 @@ class SeenHeads:
         return outcome
 
     async def try_again(self) -> None:
-        """Check the remembered heads again, until one still cannot be checked."""
-        with contextlib.suppress(SumdbSecurityError):  # the alarm was raised
+        """Retry the unchecked heads, stopping at the first that still cannot be checked."""
+        with contextlib.suppress(SumdbSecurityError):  # The alarm has already been raised.
             for key, (head, node_id) in list(self._unchecked.items()):
                 if not self._log.compare(head) and not await self._check_contained(head, node_id):
                     self._unchecked.move_to_end(key)
@@ -185,7 +192,7 @@ class SeenHeads:
                 self._unchecked.pop(key, None)
 
     async def _go_to(self, head: TreeHead, source: LogSource) -> None:
-        """Advance S to `head`. If its tiles are not available, remember it, to compare it with a later S."""
+        """Advance to `head`. If its tiles are unavailable, remember it so that it is checked later."""
         try:
             await self._log.merge(head, source)
         except SumdbSecurityError:
@@ -195,7 +202,7 @@ class SeenHeads:
             raise
 
     async def _check_contained(self, head: TreeHead, node_id: str | None) -> bool:
-        """Whether S was found to contain `head`; if that is not known yet, remember it."""
+        """Return whether the current head was proven to contain `head`. If not, remember it for a retry."""
         if node_id is not None:
             return await self._check_for_peer(head, node_id)
         for _ in range(_ATTEMPTS):
@@ -212,12 +219,12 @@ class SeenHeads:
         return False
 
     def _fetch(self, head: TreeHead) -> SharedWork[None]:
-        """Share one fetch among all newer heads, and one among all that end in the same tile."""
-        place = "newer" if self._is_newer(head) else head.size >> 8
-        return self._singleflight.start(place, partial(self._fetch_tiles, head))
+        """Start or join the fetch for `head`. All newer heads share one, as do all that end in the same tile."""
+        key = "newer" if self._is_newer(head) else head.size >> 8
+        return self._singleflight.start(key, partial(self._fetch_tiles, head))
 
     async def _fetch_tiles(self, head: TreeHead) -> None:
-        """Fetch the tiles that tell whether `head` and S are of one log."""
+        """Fetch the tiles that show whether `head` and the current head belong to the same log."""
         if not self._is_newer(head):
             with contextlib.suppress(Unavailable):
                 await self._log.join(head, self._no_source)
@@ -232,7 +239,7 @@ class SeenHeads:
         if outcome is PeerHead.FROZEN:
             self._log.refuse_when_frozen()
         if outcome is PeerHead.LATER:
-            self._turn_taken(node_id)  # or each of the many heads in its records would be tried
+            self._turn_taken(node_id)  # Otherwise each of the many heads in the peer's records would be tried.
         return outcome is not PeerHead.LATER
 
     async def _meet(self, head: TreeHead, node_id: str) -> PeerHead:
@@ -247,11 +254,11 @@ class SeenHeads:
             if self._is_known(head):
                 return PeerHead.KNOWN
             is_newer = self._is_newer(head)
-            allowance = self._advances if is_newer else self._joins
-            if not self._is_turn(node_id) or not allowance.is_left(now=trio.current_time()):
+            bucket = self._advances if is_newer else self._joins
+            if not self._is_turn(node_id) or not bucket.is_left(now=trio.current_time()):
                 return PeerHead.LATER
             outcome = await (self._advance(head) if is_newer else self._join(head))
-            allowance.take(now=trio.current_time())
+            bucket.take(now=trio.current_time())
             self._turn_taken(node_id)
             return outcome
 

@@ -1,4 +1,4 @@
-"""Answers peers' questions about the checksum database, at once and only from proven parts that are held."""
+"""Responses to peers' checksum database requests, built only from verified data that is already cached."""
 
 from __future__ import annotations
 
@@ -31,12 +31,15 @@ if TYPE_CHECKING:
     from p2pmods.sumdb_client.log import CheckedLog
     from p2pmods.sumdb_client.records import ChecksumRecords
 
-_FRAME: Final = 64  # bytes of a bundle beside text, note and tiles
-_TILE_FRAME: Final = 16  # bytes of a tile beside its hashes
+_FRAME: Final = 64  # Bytes in a bundle besides its text, note and tiles.
+_TILE_FRAME: Final = 16  # Bytes in an encoded tile besides its hashes.
 
 
 class PeerReplies:
-    """Module paths that `may_name` refuses are private: for them the answer is NotHeld."""
+    """Answers peers' requests for records, tiles and tree heads.
+
+    A module path that `may_share_path` rejects is private, and gets the same reply as a record that is not cached.
+    """
 
     def __init__(self, log: CheckedLog, records: ChecksumRecords, may_name: Callable[[str], bool]) -> None:
         self._log = log
@@ -44,7 +47,7 @@ class PeerReplies:
         self._may_name = may_name
 
     def reply(self, question: Question) -> Reply:
-        """Never fetches or waits; reads at most a few tiles from disk."""
+        """Return the reply to `request`. Never fetches or waits, and reads at most a few tiles from disk."""
         head = self._log.head
         if question.database != self._log.name or head is None or len(head.note) > MAX_NOTE:
             return NotHeld()
@@ -66,20 +69,20 @@ class PeerReplies:
     def _tile(self, tile: Tile, head: TreeHead) -> Reply:
         if width_in(tile.position, head.size) < tile.width:
             return NotHeld()
-        held = self._log.held_tile(tile.position)
-        return NotHeld() if held is None else TileBytes(held[: tile.size])
+        cached = self._log.held_tile(tile.position)
+        return NotHeld() if cached is None else TileBytes(cached[: tile.size])
 
     def _head(self, question: AskHead, head: TreeHead) -> Reply:
         wanted = () if question.size is None else tiles_for_head(head.size, question.size)
         return HeadBundle(head.note, self._held(wanted, MAX_MESSAGE - _FRAME - len(head.note)))
 
     def _held(self, wanted: Iterable[Tile], room: int) -> tuple[TileHashes, ...]:
-        """The held tiles among `wanted` that fit into the `room` bytes that a message has left."""
+        """Return the cached tiles among `tiles` that fit into `free_bytes` of a message."""
         found: list[TileHashes] = []
         for tile in wanted:
-            held = self._log.held_tile(tile.position)
-            if held is None or tile.size + _TILE_FRAME > room:
+            cached = self._log.held_tile(tile.position)
+            if cached is None or tile.size + _TILE_FRAME > room:
                 continue
             room -= tile.size + _TILE_FRAME
-            found.append(TileHashes(tile.level, tile.index, held[: tile.size]))
+            found.append(TileHashes(tile.level, tile.index, cached[: tile.size]))
         return tuple(found)

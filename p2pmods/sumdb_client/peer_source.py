@@ -1,4 +1,4 @@
-"""A peer as a source of the checksum database's log. Like the upstream's, its answers are used only once proven."""
+"""A peer as a source of the checksum database's log. Its responses are verified before use, like the upstream's."""
 
 from __future__ import annotations
 
@@ -25,26 +25,26 @@ if TYPE_CHECKING:
     from p2pmods.sumdb.tiles import Position, Tile
     from p2pmods.sumdb_client.log import CheckedLog
 
-_FEW: Final = 8  # tiles of one level that are looked up one by one; a level with more counts as incomplete
+_FEW: Final = 8  # A level with more tiles than this counts as incomplete, without checking each.
 
 T = TypeVar("T")
 
 
 class PeerChecksumSource(Protocol):
-    """The mesh, as far as the checksum database needs it."""
+    """The part of the mesh that the checksum database client uses."""
 
     async def candidates(self, module: ModuleVersion | None) -> Sequence[str]:
-        """Ids of the nodes to ask, the best first: for the record of `module`, or (None) for heads and tiles."""
+        """Return the peers to ask, best first, for the record of `module`, or for heads and tiles if it is None."""
 
     async def ask(self, node_id: str, question: Question) -> object:
-        """The peer's decoded answer. PeerSilent when there is none in time."""
+        """Send `request` to a peer and return its decoded reply. Raises PeerTimeout if none arrives in time."""
 
     def blame(self, error: PeerError) -> None:
-        """Give the peer in `error` a strike: its answer was wrong or late."""
+        """Ban the peer named in `error`, whose reply was invalid or late."""
 
 
 class NoPeers:
-    """For a node without a mesh."""
+    """The PeerSumdbSource of a node that has no mesh."""
 
     async def candidates(self, module: ModuleVersion | None) -> Sequence[str]:
         return ()
@@ -57,7 +57,7 @@ class NoPeers:
 
 
 class PeerLog:
-    """A LogSource for one lookup. It remembers the tiles that came with the peer's answers."""
+    """A LogSource that reads from one peer for one lookup. It caches the tiles that come with the peer's replies."""
 
     def __init__(
         self,
@@ -75,8 +75,8 @@ class PeerLog:
 
     async def latest(self) -> bytes:
         if self._note is None:
-            question = AskHead(self._log.name, _size(self._log))
-            return self._take(await self._ask(question, HeadBundle, "a tree head"))
+            request = AskHead(self._log.name, _size(self._log))
+            return self._take(await self._ask(request, HeadBundle, "a tree head"))
         return self._note
 
     async def lookup(self, module: ModuleVersion) -> bytes:
@@ -86,14 +86,14 @@ class PeerLog:
         return format_lookup(Record(bundle.id, bundle.text), self._take(bundle))
 
     async def tile(self, tile: Tile) -> bytes:
-        brought = self._brought.get(tile.position, b"")
-        if len(brought) >= tile.size:
-            return brought[: tile.size]
-        question = AskTile(self._log.name, tile.level, tile.index, tile.width)
-        answer = await self._ask(question, TileBytes, f"tile/{tile.path}")
-        if len(answer.hashes) != tile.size:
-            raise PeerError(self.node_id, f"sent {len(answer.hashes)} bytes for tile/{tile.path}")
-        return answer.hashes
+        bundled = self._brought.get(tile.position, b"")
+        if len(bundled) >= tile.size:
+            return bundled[: tile.size]
+        request = AskTile(self._log.name, tile.level, tile.index, tile.width)
+        reply = await self._ask(request, TileBytes, f"tile/{tile.path}")
+        if len(reply.hashes) != tile.size:
+            raise PeerError(self.node_id, f"sent {len(reply.hashes)} bytes for tile/{tile.path}")
+        return reply.hashes
 
     def _question(self, module: ModuleVersion) -> AskRecord:
         try:
@@ -108,18 +108,18 @@ class PeerLog:
         return self._note
 
     async def _ask(self, question: Question, wanted: type[T], what: str) -> T:
-        answer = await self._peers().ask(self.node_id, question)
-        if isinstance(answer, NotHeld):
+        reply = await self._peers().ask(self.node_id, question)
+        if isinstance(reply, NotHeld):
             raise Unavailable(self.node_id, f"does not have {what}")
-        if not isinstance(answer, wanted):
+        if not isinstance(reply, wanted):
             raise PeerError(
-                self.node_id, f"sent an unexpected {type(answer).__name__} in response to a request for {what}"
+                self.node_id, f"sent an unexpected {type(reply).__name__} in response to a request for {what}"
             )
-        return answer
+        return reply
 
 
 def levels_wanted(log: CheckedLog) -> int:
-    """How many of the lowest levels of tiles may be incomplete here; the levels above are held completely."""
+    """Return how many of the lowest tile levels may be incomplete locally. All higher levels are fully cached."""
     size = _size(log)
     if not size:
         return MAX_LEVELS

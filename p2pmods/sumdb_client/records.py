@@ -1,4 +1,4 @@
-"""Records of the checksum database: verified each time they are loaded, and fetched when missing."""
+"""The checksum database's records, which are verified each time they are loaded and fetched when missing."""
 
 from __future__ import annotations
 
@@ -28,19 +28,19 @@ if TYPE_CHECKING:
     from p2pmods.sumdb_client.tree_heads import TreeHeads
     from p2pmods.sumdb_client.upstream_source import LogSource
 
-ATTEMPTS: Final = 2  # when an answer proves nothing; the source itself retries failed requests
+ATTEMPTS: Final = 2  # Lookups if the response fails verification. The source itself retries failed requests.
 
 
 @dataclass(frozen=True, slots=True)
 class ProvenRecord:
-    """A record whose inclusion in S is proven, and the hashes that it states for the module version."""
+    """A record whose inclusion in the current head is proven, with the hashes that it lists."""
 
     record: Record
     hashes: RecordHashes
 
 
 class ChecksumRecords:
-    """The records of one database, each proven against the S of `log`."""
+    """Loads, fetches and stores the records of one database, verifying each against the current head of `log`."""
 
     def __init__(
         self,
@@ -66,48 +66,48 @@ class ChecksumRecords:
         self.count = 0
 
     def held(self, module: ModuleVersion) -> ProvenRecord | None:
-        """The record, if it and the tiles that prove it are held and undamaged."""
+        """Return the record if it and the tiles that prove it are stored and undamaged."""
         if module in self._proven:
             self._proven.move_to_end(module)
             return self._proven[module]
-        answer = self._files.lookup(module)
-        if answer is None:
+        response = self._files.lookup(module)
+        if response is None:
             return None
         try:
-            record, _ = parse_lookup(answer)
+            record, _ = parse_lookup(response)
             hashes = record_hashes(record, module)
             tile = self._log.held_tile((0, record.id >> 8))
             if tile is None:
                 return None
             check_record(record, tile)
         except MalformedData:
-            return None  # damaged: fetched again
+            return None  # The stored copy is damaged and will be fetched again.
         return self._remember(module, ProvenRecord(record, hashes))
 
     async def get(self, module: ModuleVersion) -> ProvenRecord:
-        """The record, fetched when it is not held. Errors as of Checksums.lookup."""
-        held = self.held(module)
-        if held is not None:
-            return held
+        """Return the record, fetching it if it is not cached. Raises the same errors as `SumdbClient.lookup`."""
+        cached = self.held(module)
+        if cached is not None:
+            return cached
         return await self._singleflight.get(module, lambda: self._fetch(module))
 
     async def get_from(self, module: ModuleVersion, source: LogSource) -> ProvenRecord:
-        """The record, from `source` when it is not held."""
-        held = self.held(module)
-        if held is not None:
-            return held
+        """Return the record, fetching it from `source` if it is not cached."""
+        cached = self.held(module)
+        if cached is not None:
+            return cached
         self._log.refuse_when_frozen()
         return await self._from_source(module, source)
 
     async def count_held(self) -> None:
-        """Count the lookup answers on disk, once, at start."""
+        """Count the lookup responses on disk. Called once, at startup."""
         self.count = await trio.to_thread.run_sync(self._files.count_lookups)
 
     async def receive(self, module: ModuleVersion, bundle: RecordBundle | None, node_id: str) -> ProvenRecord:
-        """The record, from a peer's bundle when it is not held. Errors as of Checksums.receive."""
-        held = self.held(module)
-        if held is not None:
-            return held
+        """Return the record, reading it from a peer's bundle if it is not cached. See `SumdbClient.receive`."""
+        cached = self.held(module)
+        if cached is not None:
+            return cached
         self._log.refuse_when_frozen()
         return await self._sources.with_peer(node_id, partial(self._from_source, module), bundle)
 
@@ -119,15 +119,15 @@ class ChecksumRecords:
         return await self._from_clients(module, source) or await self._from_source(module, source)
 
     async def _from_clients(self, module: ModuleVersion, source: LogSource) -> ProvenRecord | None:
-        answer = self._clients.lookup(module) if self._clients else None
-        if answer is None:
+        response = self._clients.lookup(module) if self._clients else None
+        if response is None:
             return None
         try:
-            return await self._accept(module, answer, source, local_only=True)
+            return await self._accept(module, response, source, local_only=True)
         except SumdbSecurityError:
             raise
         except (MalformedData, PeerError, SourceError, SumdbError):
-            return None  # stale or damaged: ask the source itself
+            return None  # The cached response is stale or damaged, so ask the source.
 
     async def _from_source(self, module: ModuleVersion, source: LogSource) -> ProvenRecord:
         for attempt in range(1, ATTEMPTS + 1):
@@ -141,7 +141,7 @@ class ChecksumRecords:
     async def _accept(
         self, module: ModuleVersion, answer: bytes, source: LogSource, *, local_only: bool
     ) -> ProvenRecord:
-        """Verify a lookup answer and store its record. MalformedData when it proves nothing."""
+        """Verify a lookup response and store its record. Raises MalformedData if verification fails."""
         record, note = parse_lookup(answer)
         hashes = record_hashes(record, module)
         head = open_head(note, self._verifier)
@@ -150,13 +150,13 @@ class ChecksumRecords:
         self._seen.begin(head, node_id)
         check_record(record, await self._log.tile((0, record.id >> 8), source))
         await self._seen.check(head, node_id)
-        if node_id is None:  # a peer could choose the heads that it sends
+        if node_id is None:  # A peer must not choose which heads are stored.
             await self._heads.keep(head, record.id)
         await self._keep(module, record)
         return self._remember(module, ProvenRecord(record, hashes))
 
     async def _keep(self, module: ModuleVersion, record: Record) -> None:
-        """Store the record with the note of S, which is in H. If the disk is full, the record is still used."""
+        """Store the record with the current head's note. If the disk is full, the record is still used."""
         head = self._log.head
         assert head is not None
         self.count += self._files.lookup(module) is None

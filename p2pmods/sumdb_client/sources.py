@@ -1,4 +1,4 @@
-"""Asks the upstream for missing parts of the checksum database and, if that fails or is slow, peers as well."""
+"""The choice of source for missing checksum database data: the upstream, then peers if it fails or is slow."""
 
 from __future__ import annotations
 
@@ -39,9 +39,9 @@ T = TypeVar("T")
 
 
 class LogSources:
-    """Runs an attempt with one source after the other, and blames the peer that sent wrong data.
+    """Runs an operation against one source after another, and bans a peer that sends invalid data.
 
-    `peers` returns the present mesh. `may_name` says whether peers may be told a module path.
+    `peers` returns the current mesh. `may_share_path` says whether a module path may be sent to peers.
     """
 
     def __init__(
@@ -60,18 +60,22 @@ class LogSources:
         self._nursery = nursery
 
     async def use(self, attempt: Callable[[LogSource], Awaitable[T]], module: ModuleVersion | None = None) -> T:
-        """The result of `attempt` with the first source that succeeds.
+        """Run `attempt` against the upstream and then against peers, and return the first successful result.
 
-        Peers are asked when the upstream has failed or used its head start, as a dead uplink may stay silent for
-        long. The upstream's "not found" is final, and so is a database that contradicts itself. When no peer helps
-        either, the upstream's error is raised; if it was only silent, a client's request waits for it now.
+        This is a hedged request. Peers are tried once the upstream has failed or used up its head start, because a
+        dead uplink can take a long time to fail. "Not found" from the upstream is final, and so is a database that
+        contradicts itself.
+
+        If no peer succeeds either, the upstream's error is raised. If the upstream was only unresponsive and a client
+        is waiting, it is tried again without failing fast.
         """
-        asked: list[str] = []
+        tried_peers: list[str] = []
         final = (NotFound, SumdbSecurityError)
         attempts = [
-            # It goes on when a peer is faster: later requests need to know whether the upstream is reachable.
+            # This attempt continues even if a peer wins, because later requests need to know whether the upstream is
+            # reachable.
             Attempt(partial(self.with_upstream, attempt), self._limits.patience, final, lasting=self._nursery),
-            Attempt(partial(self._with_peers, attempt, module, asked), final=Exception),
+            Attempt(partial(self._with_peers, attempt, module, tried_peers), final=Exception),
         ]
         try:
             return await race(attempts, losing=Exception)
@@ -80,10 +84,10 @@ class LogSources:
         except P2pmodsError as failure:
             if isinstance(failure, Silent) and is_awaited():
                 return await self.with_upstream(attempt, is_hasty=False)
-            if isinstance(failure, final) or not asked:
+            if isinstance(failure, final) or not tried_peers:
                 raise
             raise Unavailable(
-                self._log.name, f"{failure} (also tried {len(asked)} peer{'s' * (len(asked) > 1)})"
+                self._log.name, f"{failure} (also tried {len(tried_peers)} peer{'s' * (len(tried_peers) > 1)})"
             ) from failure
 
     async def _with_peers(
@@ -97,11 +101,14 @@ class LogSources:
             except PeerError as error:
                 self._peers().blame(error)
             except SourceError:
-                pass  # it cannot help
+                pass  # This peer cannot help; try the next.
         raise NoOffer
 
     async def with_upstream(self, attempt: Callable[[LogSource], Awaitable[T]], *, is_hasty: bool = True) -> T:
-        """Run `attempt` with the upstream alone. `is_hasty`: give up when it is silent, as others can be asked."""
+        """Run `attempt` against the upstream only.
+
+        With `fail_fast`, give up early on an unresponsive host so that peers can be tried.
+        """
         with in_haste(0.0 if is_hasty else math.inf), patience(self._limits.upstream):
             return await attempt(self._upstream)
         raise Unavailable(self._log.name, f"lookup timed out after {self._limits.upstream:.0f} seconds")
@@ -109,9 +116,10 @@ class LogSources:
     async def with_peer(
         self, node_id: str, attempt: Callable[[LogSource], Awaitable[T]], bundle: RecordBundle | None = None
     ) -> T:
-        """Run `attempt` with one peer, which may have sent `bundle` already. PeerError when its data proves nothing.
+        """Run `attempt` against one peer, which may already have sent `bundle`.
 
-        A time-out here is not blamed on the peer, as the attempt may wait for others; the mesh times each answer.
+        Raises PeerError if the peer's data fails verification. A timeout here is not the peer's fault, because the
+        attempt may be waiting for other work. The mesh times each of the peer's replies separately.
         """
         source = PeerLog(self._log, self._peers, node_id, bundle)
         try:

@@ -1,4 +1,4 @@
-"""Decides when a node advances to a newer signed tree head: rarely, and only with the tiles that prove it."""
+"""The policy for advancing to a newer signed tree head: rarely, and only with the tiles that prove it."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _FAILURES: Final = (SourceError, SumdbError)
 
 
 class TreeHeads:
-    """Finds the first head, follows the heads of local go commands, and advances when a record needs a newer one."""
+    """Finds the first tree head, follows the local `go` command's head, and advances when a record requires it."""
 
     def __init__(
         self,
@@ -51,22 +51,28 @@ class TreeHeads:
         self.problem: str | None = None
 
     async def need(self) -> TreeHead:
-        """S, with its right edge held. If there is no S yet, take a local client's head, or the database's newest."""
+        """Return the current head, after making sure that its right edge is stored.
+
+        If there is no head yet, uses the `go` command's, or else the database's latest.
+        """
         if self._log.head is None:
             await self._singleflight.get("first", self._find_first)
         await self._renew()
         head = self._log.head
         assert head is not None
-        for tile in right_edge(head.size)[:1]:  # the edge is proven as one
+        for tile in right_edge(head.size)[:1]:  # Fetching one tile fetches and verifies the whole edge.
             await self._sources.use(partial(self._log.tile, tile.position))
         return head
 
     async def find_first(self, sources: LogSources) -> None:
-        """Take the newest head of their upstream as S: once for all peers that are met meanwhile."""
+        """Fetch a first head from the upstream of `sources`. Concurrent callers share one request."""
         await self._singleflight.get(sources, partial(sources.with_upstream, self._seen.refresh))
 
     async def _renew(self) -> None:
-        """Replace an S that lacks a signature, as one from an earlier version does: newer go commands want all."""
+        """Replace a current head that lacks a signature, as one stored by an older p2pmods does.
+
+        Newer versions of the `go` command require all the signatures.
+        """
         head = self._log.head
         if head is None or has_all_signatures(head.note, self._log.verifier):
             return
@@ -75,9 +81,9 @@ class TreeHeads:
                 await self._singleflight.get("refresh", lambda: self._sources.use(self._seen.refresh))
 
     async def cover(self, record: int, head: TreeHead, source: LogSource, *, local_only: bool) -> None:
-        """Advance S until it contains `record`, which came with `head`; from local tiles if possible.
+        """Advance the current head until it contains `record`, which arrived with `head`.
 
-        MalformedData when no signed tree has that record.
+        With `local_only`, tries local tiles first. Raises MalformedData if no signed tree contains the record.
         """
         if self._covers(record):
             return
@@ -90,16 +96,20 @@ class TreeHeads:
                 raise MalformedData("lookup response", f"record {record} is outside its tree of size {head.size}")
 
     async def keep(self, head: TreeHead, record: int) -> None:
-        """Add `head`, which came with `record`, to H if no older one there has it. Fetches nothing.
+        """Store `head`, which arrived with `record`, unless an older stored head contains the record. Fetches
+        nothing.
 
-        `p2pmods share` needs old heads: see `Share._checksum`.
+        `p2pmods share` needs old heads; `p2pmods/api/share.py` explains why.
         """
         oldest = self._log.oldest_with(record)
         if oldest is not None and head.size < oldest.size and len(self._log.heads) < self._log.limits.kept:
             await self._merged_from_local_tiles(head)
 
     async def reach(self, tile: Tile) -> None:
-        """Advance S until it contains `tile`, for a client with a newer head. NotFound when no tree has it."""
+        """Advance the current head until it contains `tile`, for a client that has a newer head.
+
+        Raises NotFound if no known tree contains the tile.
+        """
         await self.need()
         if self._has(tile):
             return
@@ -107,14 +117,17 @@ class TreeHeads:
         if not self._has(tile) and trio.current_time() - self._seen.refreshed >= self._log.limits.fresh:
             await self._singleflight.get("refresh", lambda: self._sources.use(self._seen.refresh))
         if not self._has(tile):
-            theirs = self._clients.latest()
-            if theirs is not None and self.problem and width_in(tile.position, theirs.size) >= tile.width:
+            go_head = self._clients.latest()
+            if go_head is not None and self.problem and width_in(tile.position, go_head.size) >= tile.width:
                 raise Unavailable(self._log.name, self.problem)
             size = self._log.head.size if self._log.head else 0
             raise NotFound(self._log.name, f"tile/{tile.path} is not in the latest known tree (size {size})")
 
     async def follow_clients(self, *, local_only: bool = False) -> None:
-        """Add the head that a local go command holds to H, or advance S to it, perhaps from local tiles only."""
+        """Store the local `go` command's head, and advance to it if it is newer.
+
+        With `local_only`, uses only tiles that are already on this machine.
+        """
         head = self._clients.latest()
         if head is None or self._is_known(head):
             self.problem = None

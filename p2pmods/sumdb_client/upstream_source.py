@@ -1,4 +1,4 @@
-"""The interface of a source of the checksum database's log, and the upstream as one. Answers are not yet verified."""
+"""The LogSource interface, and its implementation for the upstream. Sources return unverified data."""
 
 from __future__ import annotations
 
@@ -16,37 +16,44 @@ if TYPE_CHECKING:
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.sumdb.tiles import Tile
 
-MAX_REQUESTS: Final = 24  # requests under way; a cold build needs some 1,600
-DEADLINE: Final = 45.0  # seconds for one answer that no client waits for, the upstream's own attempts included
-MAX_DATA_TILE: Final = 1 << 20  # bytes; 256 records of some 300
+MAX_REQUESTS: Final = 24  # Concurrent requests. A cold build makes about 1,600 in total.
+DEADLINE: Final = 45.0  # Seconds for a response that no client is waiting for, including retries.
+MAX_DATA_TILE: Final = 1 << 20  # Bytes. A data tile has 256 records of about 300 bytes each.
 
 
 class LogSource(Hashable, Protocol):
-    """Errors: NotFound, Refused, Unavailable (cannot answer now), MalformedData and, from a peer, PeerError."""
+    """A source of unverified tree heads, records and tiles.
+
+    Its methods raise NotFound, Refused, Unavailable (it cannot answer now) or MalformedData. A peer also raises
+    PeerError.
+    """
 
     @property
     def node_id(self) -> str | None:
-        """The id of the peer; None when the source is not a peer."""
+        """The peer's node ID, or None if the source is not a peer."""
 
     async def latest(self) -> bytes:
-        """The newest signed tree head."""
+        """Return the latest signed tree head."""
 
     async def lookup(self, module: ModuleVersion) -> bytes:
-        """The lookup answer for `module`. NotFound when there is none, with the reason."""
+        """Return the lookup response for `module`. Raises NotFound, with the reason, if there is none."""
 
     async def tile(self, tile: Tile) -> bytes:
-        """Exactly `tile.size` bytes."""
+        """Return the tile's hashes, exactly `tile.size` bytes."""
 
 
 class SumdbSource(Protocol):
-    """Reaches the database through proxies or directly, and retries where that helps."""
+    """Sends requests to a checksum database, through proxies or directly, and retries them where that helps."""
 
     async def fetch_sumdb(self, name: str, endpoint: str, *, url: str | None = None) -> bytes:
-        """The body at `/sumdb/<name>/<endpoint>`, or below `url` alone. Raises NotFound, Refused or Unavailable."""
+        """Return the body of `/sumdb/<name>/<endpoint>`, or of `endpoint` under `url` if that is given.
+
+        Raises NotFound, Refused or Unavailable.
+        """
 
 
 class RemoteLog:
-    """Reads the database `name` through `source`; with `url`, which GOSUMDB may give it, from there alone."""
+    """A LogSource that reads the database `name` through `source`, or only from `url` if GOSUMDB gives one."""
 
     node_id = None
 
@@ -63,7 +70,7 @@ class RemoteLog:
         return await self._read(f"lookup/{lookup_path(module)}", MAX_LOOKUP)
 
     async def tile(self, tile: Tile) -> bytes:
-        """When the partial tile is gone, ask for the full one, as go does."""
+        """Return a tile. If a partial tile no longer exists, request the full one, as the `go` command does."""
         try:
             return _exact(await self._read(f"tile/{tile.path}", tile.size), tile)
         except NotFound as error:
@@ -72,7 +79,7 @@ class RemoteLog:
         return _exact(await self.tile(tile.full), tile.full)[: tile.size]
 
     async def data_tile(self, tile: Tile) -> bytes:
-        """The texts of the records under the level-0 `tile`, one blank line between them."""
+        """Return the texts of the records under the level-0 `tile`, separated by blank lines."""
         return await self._read(f"tile/{tile.path.replace('8/0/', '8/data/', 1)}", MAX_DATA_TILE)
 
     async def _read(self, endpoint: str, limit: int) -> bytes:
@@ -88,7 +95,7 @@ class RemoteLog:
 
 
 class NoSource:
-    """A LogSource that has nothing: with it, only tiles that this machine holds are used."""
+    """A LogSource that has nothing. Pass it to restrict an operation to the tiles on this machine."""
 
     node_id = None
 
