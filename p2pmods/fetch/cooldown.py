@@ -20,7 +20,6 @@ import trio
 
 from p2pmods.concurrency.singleflight import gather
 from p2pmods.errors import MalformedData, SourceError, StoreError, SumdbError
-from p2pmods.fetch.limits import SearchLimits
 from p2pmods.gomod import semver
 from p2pmods.gomod.info import parse_info, parse_time
 from p2pmods.gomod.latest_version import INCOMPATIBLE, preferred, without_retracted
@@ -34,6 +33,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from p2pmods.fetch.fetcher import Fetcher
+    from p2pmods.fetch.limits import SearchLimits
     from p2pmods.sumdb_client.interface import Checksums
     from p2pmods.upstream.goproxy_list import Upstream
 
@@ -70,9 +70,9 @@ class Cooldown:
         *,
         is_private: Callable[[str], bool],
         clock: Callable[[], float],
-        limits: SearchLimits | None = None,
+        limits: SearchLimits,
     ) -> None:
-        self._limits = limits or SearchLimits()
+        self._limits = limits
         self._days = days
         self._checksums = checksums
         self._fetcher = fetcher

@@ -29,8 +29,7 @@ from p2pmods.errors import (
     Unavailable,
     Withdrawn,
 )
-from p2pmods.fetch.limits import SearchLimits
-from p2pmods.fetch.peers.by_hash import HeldByHash, named_from_upstream
+from p2pmods.fetch.peers.by_hash import named_from_upstream
 from p2pmods.fetch.sources import Search, Sources, synthesised
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.hints import hint
@@ -40,24 +39,12 @@ from p2pmods.trust.evidence import SourceKind
 from p2pmods.upstream.errors import PolicyRefusal
 from p2pmods.upstream.proxy.client_env import shell_for
 from p2pmods.util.bounded_dict import BoundedDict
-from p2pmods.util.moving_average import MovingAverage
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from p2pmods.concurrency.supervision import Tasks
     from p2pmods.fetch.local_files import HeldVersions
-    from p2pmods.fetch.peers.client import PeerFetching
-    from p2pmods.fetch.peers.metadata_cache import SmallFilesForPeers
-    from p2pmods.fetch.peers.private_modules import Colleagues
-    from p2pmods.fetch.policy_check import PolicyCheck
     from p2pmods.fetch.recent_failures import Failures
-    from p2pmods.ingest.ingester import Intake
-    from p2pmods.ingest.prover import Proofs
-    from p2pmods.ingest.write_behind import WriteBehind
-    from p2pmods.store.module_cache import ModuleCache
-    from p2pmods.store.store import Store
-    from p2pmods.upstream.goproxy_list import Upstream
 
 UNSERVED: Final = 10_000  # files whose source is remembered until a client gets them
 
@@ -118,60 +105,24 @@ def _not_allowed(key: FileKey, error: Poisoned | Tombstoned) -> FetchFailed:
 class Fetcher:
     """Gets one immutable file (`.info`, `.mod` or zip) of one module version."""
 
-    def __init__(
-        self,
-        store: Store,
-        module_cache: ModuleCache | None,
-        upstream: Upstream,
-        *,
-        holdings: HeldVersions,
-        proofs: Proofs,
-        intake: Intake,
-        policy_check: PolicyCheck,
-        failures: Failures,
-        write_behind: WriteBehind,
-        nursery: Tasks,
-        peer_fetching: PeerFetching | None,
-        colleagues: Colleagues | None,
-        kept_for_peers: SmallFilesForPeers | None,
-        clock: Callable[[], float],
-        monotonic: Callable[[], float],
-        limits: SearchLimits | None = None,
-    ) -> None:
-        self._limits = limits or SearchLimits()
-        self._store = store
-        self._upstream = upstream
+    def __init__(self, sources: Sources, holdings: HeldVersions, failures: Failures) -> None:
+        self.held = sources.held
+        self.get_uncommitted = sources.get_uncommitted
+        self.attach_proof = sources.proofs.attach_proof  # a proof that was fetched for others
+        self._sources = sources
+        self._store = sources.store
+        self._upstream = sources.upstream
+        self._peers = sources.peers
+        self._proofs = sources.proofs
+        self._intake = sources.intake
+        self._write_behind = sources.write_behind
+        self._policy_check = sources.policy_check
         self._holdings = holdings
-        self._proofs = proofs
-        self.attach_proof = proofs.attach_proof  # a proof that was fetched for others
-        self.held = HeldByHash(store, module_cache, upstream, intake, proofs, self.get_uncommitted)
-        self._intake = intake
         self._failures = failures
-        self._write_behind = write_behind
-        self._peer_fetching = peer_fetching
-        self._colleagues = colleagues
-        self._kept_for_peers = kept_for_peers
-        self._sources = Sources(
-            store,
-            module_cache,
-            self.held,
-            upstream,
-            peer_fetching,
-            colleagues,
-            kept_for_peers,
-            proofs,
-            intake,
-            policy_check,
-            nursery,
-            clock,
-            MovingAverage(monotonic),
-            self._limits,
-        )
         self._unasked: set[FileKey] = set()  # under way though no client has asked for them
         # What came before a client asked: from where, and from which peer.
         self._unserved: BoundedDict[FileKey, tuple[SourceKind, str]] = BoundedDict(UNSERVED)
-        self._policy_check = policy_check
-        self._singleflight: Singleflight[Served] = Singleflight(nursery, (FetchFailed, StoreError))
+        self._singleflight: Singleflight[Served] = Singleflight(sources.nursery, (FetchFailed, StoreError))
 
     async def get(self, key: FileKey, *, only_held: bool = False, h1: str | None = None) -> Served:
         """The file, from the first source that has it. Raises FetchFailed, and StoreError when the index is gone.
@@ -257,7 +208,7 @@ class Fetcher:
 
         A file that is already held is not fetched again, even if its proof is still missing.
         """
-        assert self._kept_for_peers is not None
+        assert self._peers is not None
         if (download := self._sources.downloads.get(key)) is not None:  # for a client of this node
             await download.wait()
         pending = self._pending(key)
@@ -269,15 +220,7 @@ class Fetcher:
             body = None if stored is None else self._intake.from_store(stored).body
             if stored is not None and body is not None:
                 held = (body, stored.source)
-        return await self._kept_for_peers.fetch(key, held)
-
-    def get_uncommitted(self, key: FileKey) -> Served | None:
-        """A verified file that is not in the store: it is being written there, or was fetched for other nodes."""
-        if self._store.marks(key):
-            return None
-        return self._write_behind.get(key) or (
-            None if self._kept_for_peers is None else self._kept_for_peers.get(key)
-        )
+        return await self._peers.metadata_cache.fetch(key, held)
 
     def _pending(self, key: FileKey) -> Served | None:
         pending = self._write_behind.get(key)
@@ -299,8 +242,8 @@ class Fetcher:
             try:
                 return await self._from_outside(key, h1)
             except SourceError as error:
-                if self._peer_fetching is not None:
-                    tried.append(self._peer_fetching.explain_miss(key))
+                if self._peers is not None:
+                    tried.append(self._peers.fetcher.explain_miss(key))
                 tried.append(error)  # last, as `verdict_of` goes by the last error
         if key.kind is FileKind.INFO:
             await self._write_behind.wait_empty()
@@ -322,7 +265,7 @@ class Fetcher:
         return served
 
     async def _search_outside(self, key: FileKey, h1: str | None) -> Served:
-        is_shared = self._colleagues is not None and self._colleagues.mesh_for(key.module.path) is not None
+        is_shared = self._peers is not None and self._peers.private_modules.mesh_for(key.module.path) is not None
         table = shared_in_a_swarm if is_shared else any_other
         search, served = Search(self._sources, key, h1), None
         try:
@@ -333,15 +276,15 @@ class Fetcher:
 
     def _advice(self, key: FileKey, h1: str | None) -> str:
         """What opens colleagues' caches, where only they could still have the file that a go.sum names."""
-        peers = self._peer_fetching
-        if h1 is None or peers is None or not self._upstream.is_offline or not peers.lacks_colleagues(key):
+        peers = self._peers
+        if h1 is None or peers is None or not self._upstream.is_offline or not peers.fetcher.lacks_colleagues(key):
             return ""
         return f"to get it from a peer's cache, run `{hint('swarm create NAME')}` and have the peer join the team"
 
     def with_run_advice(self, key: FileKey, failure: FetchFailed) -> FetchFailed:
         """`failure` for a client without a go.sum; where colleagues could help, with the command that brings it."""
-        peers, is_unavailable = self._peer_fetching, failure.verdict is FailureVerdict.UNAVAILABLE
-        if peers is None or not (is_unavailable and self._upstream.is_offline and peers.has_colleagues(key)):
+        peers, is_unavailable = self._peers, failure.verdict is FailureVerdict.UNAVAILABLE
+        if peers is None or not (is_unavailable and self._upstream.is_offline and peers.fetcher.has_colleagues(key)):
             return failure
         advice = f"build with `{hint('run -- go build ./...')}` to request it from teammates by its go.sum hash"
         return FetchFailed(failure.name, failure.verdict, failure.tried, failure.hint, advice)

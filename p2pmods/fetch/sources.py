@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import math
+import time
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Final
@@ -15,6 +16,7 @@ from p2pmods.concurrency.singleflight import SharedWork
 from p2pmods.concurrency.supervision import border
 from p2pmods.concurrency.waiters import current_demand, is_awaited
 from p2pmods.errors import NotFound, P2pmodsError, PeerError, Refused, SourceError, StoreError, Unavailable
+from p2pmods.fetch.peers.by_hash import HeldByHash
 from p2pmods.fetch.peers.client import unharmed
 from p2pmods.gomod.info import format_info, synthesise_info
 from p2pmods.gomod.module import FileKey, FileKind
@@ -25,51 +27,79 @@ from p2pmods.trust.evidence import Source, SourceKind
 from p2pmods.upstream.errors import PolicyRefusal, Silent
 from p2pmods.upstream.proxy.client_env import shell_for
 from p2pmods.upstream.sink import SILENT, BytesSink
+from p2pmods.util.moving_average import MovingAverage
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Hashable
+    from collections.abc import Hashable
 
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.fetch.limits import SearchLimits
-    from p2pmods.fetch.peers.by_hash import HeldByHash
     from p2pmods.fetch.peers.client import PeerFetching
     from p2pmods.fetch.peers.metadata_cache import SmallFilesForPeers
     from p2pmods.fetch.peers.private_modules import Colleagues
     from p2pmods.fetch.policy_check import PolicyCheck
     from p2pmods.ingest.ingester import Intake
     from p2pmods.ingest.prover import Proofs
+    from p2pmods.ingest.write_behind import WriteBehind
     from p2pmods.mesh.directory.zip_claim import ClaimDriver
     from p2pmods.mesh.transfer.incoming_files import IncomingFile
     from p2pmods.store.module_cache import ModuleCache
     from p2pmods.store.store import Store
     from p2pmods.upstream.goproxy_list import Upstream
-    from p2pmods.util.moving_average import MovingAverage
 
 MODULE_CACHE: Final = "module cache"
 
 
-@dataclass(slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Peers:
+    """The sources that are other nodes."""
+
+    fetcher: PeerFetching
+    private_modules: Colleagues
+    metadata_cache: SmallFilesForPeers
+
+
+@dataclass(slots=True, kw_only=True)
 class Sources:
-    """What the searches of a node share. `peers`, `colleagues` and `kept_for_peers` are None in no swarm."""
+    """The places from which a node gets files, and the state that all of its searches share."""
 
     store: Store
     module_cache: ModuleCache | None
-    held: HeldByHash
     upstream: Upstream
-    peers: PeerFetching | None
-    colleagues: Colleagues | None
-    kept_for_peers: SmallFilesForPeers | None
+    peers: Peers | None  # None if the node is in no swarm
     proofs: Proofs
     intake: Intake
+    write_behind: WriteBehind
     policy_check: PolicyCheck
     nursery: Tasks
-    clock: Callable[[], float]
-    small_usually: MovingAverage  # how long the upstream takes for an `.info` or `.mod`
     limits: SearchLimits
-    searches: dict[Hashable, SharedWork[Served | None]] = field(default_factory=dict)  # see `running_search`
-    downloads: dict[FileKey, SharedWork[Served | None]] = field(default_factory=dict)  # searches at the upstream
-    neighbour_helped: float = -math.inf  # when one last gave by its hash what the upstream did not
-    waited_in_vain: float = -math.inf  # when a wait for another node's fetch last brought nothing
+
+    held: HeldByHash = field(init=False)
+    # How long the upstream takes to send an `.info` or `.mod` file.
+    small_usually: MovingAverage = field(init=False, default_factory=lambda: MovingAverage(time.monotonic))
+    searches: dict[Hashable, SharedWork[Served | None]] = field(
+        init=False, default_factory=dict
+    )  # see `running_search`
+    downloads: dict[FileKey, SharedWork[Served | None]] = field(
+        init=False, default_factory=dict
+    )  # searches at the upstream
+    neighbour_helped: float = field(
+        init=False, default=-math.inf
+    )  # when one last gave by its hash what the upstream did not
+    waited_in_vain: float = field(
+        init=False, default=-math.inf
+    )  # when a wait for another node's fetch last brought nothing
+
+    def __post_init__(self) -> None:
+        self.held = HeldByHash(
+            self.store, self.module_cache, self.upstream, self.intake, self.proofs, self.get_uncommitted
+        )
+
+    def get_uncommitted(self, key: FileKey) -> Served | None:
+        """Return a verified file that is not in the store: it is queued for writing or was fetched for peers."""
+        if self.store.marks(key):
+            return None
+        return self.write_behind.get(key) or (None if self.peers is None else self.peers.metadata_cache.get(key))
 
 
 class Search:
@@ -102,7 +132,7 @@ class Search:
         with border("a read from Go's module cache", expected=P2pmodsError, file=str(key)):
             if (path := of.module_cache.find(key)) is None:
                 raise NotFound(MODULE_CACHE, "not cached")
-            source = Source(SourceKind.MODULE_CACHE, str(of.module_cache.directory), of.clock())
+            source = Source(SourceKind.MODULE_CACHE, str(of.module_cache.directory), time.time())
             try:
                 return await of.intake.take_external(key, path, source)
             except Refused:
@@ -113,8 +143,9 @@ class Search:
 
     async def kept_for_peers(self) -> Served | None:
         """It moves into the store now that it is wanted here. A prefetch also waits for one that is on its way."""
-        if (kept := self._of.kept_for_peers) is None:
+        if self._of.peers is None:
             return None
+        kept = self._of.peers.metadata_cache
         if not is_awaited():
             await kept.wait_for(self._key)
         if (found := kept.find(self._key)) is not None:
@@ -125,8 +156,9 @@ class Search:
     # A private module that the members of a swarm share
 
     async def colleagues(self) -> Served | None:
-        colleagues, key, h1 = self._of.colleagues, self._key, self._h1
-        if colleagues is None or (mesh := colleagues.mesh_for(key.module.path)) is None:
+        assert self._of.peers is not None
+        colleagues, key, h1 = self._of.peers.private_modules, self._key, self._h1
+        if (mesh := colleagues.mesh_for(key.module.path)) is None:
             return None
         self._of.policy_check.start(key)
         try:
@@ -140,14 +172,14 @@ class Search:
         return found
 
     async def origin(self) -> Served:
-        assert self._of.colleagues is not None
+        assert self._of.peers is not None
         try:
             served = await self._download(self._h1)
         except SourceError as error:
             if self._refusal is not None:
                 raise self._refusal from error
             raise
-        self._of.colleagues.took_from_origin(self._key)
+        self._of.peers.private_modules.took_from_origin(self._key)
         return served
 
     # Any other module
@@ -164,7 +196,7 @@ class Search:
         if self._h1 is None or of.peers is None or self._has_asked_neighbours:
             return None
         self._has_asked_neighbours = True
-        if not await of.peers.may_ask_by_hash(key.module.path):
+        if not await of.peers.fetcher.may_ask_by_hash(key.module.path):
             return None
         if key.kind is FileKind.INFO:
             return synthesised(key)
@@ -172,7 +204,7 @@ class Search:
         if not is_offline:
             of.proofs.begin(key)
         of.policy_check.start(key)
-        found = await unharmed(of.peers.by_hash(key, self._h1, is_offline=is_offline))
+        found = await unharmed(of.peers.fetcher.by_hash(key, self._h1, is_offline=is_offline))
         if found is not None:
             of.neighbour_helped = trio.current_time()
         return found
@@ -199,7 +231,7 @@ class Search:
     async def home(self) -> Served | None:
         """It gives a small file. For a zip it names peers, or has this node fetch it from the upstream."""
         if self._of.peers is not None:
-            await self._of.peers.mesh.zip_claims.settled()
+            await self._of.peers.fetcher.mesh.zip_claims.settled()
         if (peers := self._peers()) is None:
             return None
         if self._is_zip:
@@ -243,7 +275,8 @@ class Search:
 
     def _peers(self) -> PeerFetching | None:
         """None where the directory has nobody, or may not hear of this module."""
-        return self._of.peers if self._of.peers is not None and self._of.peers.may_ask(self._key) else None
+        peers = self._of.peers
+        return peers.fetcher if peers is not None and peers.fetcher.may_ask(self._key) else None
 
     async def _claim(self, peers: PeerFetching, *, task_status: trio.TaskStatus[Served]) -> None:
         """Started with the zip. It is a task, as a lease outlasts the answer to go: until the zip is advertised."""

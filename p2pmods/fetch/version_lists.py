@@ -42,15 +42,11 @@ from p2pmods.upstream.proxy.client_env import shell_for
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection
 
-    from p2pmods.concurrency.supervision import Tasks
     from p2pmods.fetch.fetcher import Fetcher
     from p2pmods.fetch.local_files import HeldVersions
-    from p2pmods.fetch.peers.private_modules import Colleagues
     from p2pmods.fetch.recent_failures import Failures
-    from p2pmods.ingest.write_behind import WriteBehind
-    from p2pmods.store.store import Store
+    from p2pmods.fetch.sources import Sources
     from p2pmods.trust.evidence import Source
-    from p2pmods.upstream.goproxy_list import Upstream
 
 SHORT: Final = 4 << 10  # bytes of an answer that is parsed without a thread: some ten milliseconds
 # Seconds for each answer that a silent upstream has before the versions that are held are listed. A connection by
@@ -93,29 +89,17 @@ class Listings:
     """Answers the requests of the module proxy protocol that name no exact version."""
 
     def __init__(
-        self,
-        store: Store,
-        holdings: HeldVersions,
-        upstream: Upstream,
-        fetcher: Fetcher,
-        failures: Failures,
-        *,
-        write_behind: WriteBehind,
-        nursery: Tasks,
-        neighbours: Callable[[str], Awaitable[list[str]]],
-        colleagues: Colleagues | None,
-        cooldown: Cooldown,
+        self, sources: Sources, holdings: HeldVersions, fetcher: Fetcher, failures: Failures, cooldown: Cooldown
     ) -> None:
-        self._store = store
+        self._store = sources.store
+        self._upstream = sources.upstream
+        self._peers = sources.peers
+        self._write_behind = sources.write_behind
         self._holdings = holdings
-        self._upstream = upstream
         self._fetcher = fetcher
         self._failures = failures
-        self._write_behind = write_behind
-        self._neighbours = neighbours
-        self._colleagues = colleagues
         self._cooldown = cooldown
-        self._singleflight: Singleflight[Listing] = Singleflight(nursery, (FetchFailed, StoreError))
+        self._singleflight: Singleflight[Listing] = Singleflight(sources.nursery, (FetchFailed, StoreError))
 
     async def versions(self, path: str, *, only_held: bool = False) -> Listing:
         """`@v/list`. Raises FetchFailed, and StoreError when the index is gone and no upstream has an answer."""
@@ -238,10 +222,11 @@ class Listings:
     async def _others(self, path: str, failure: SourceError) -> list[str]:
         """The versions that neighbours can deliver. An origin may call a private module "not found" for want of a
         password, so colleagues are asked in any case."""
-        shared = None if self._colleagues is None else await self._colleagues.versions(path)
-        if shared is not None:
+        if self._peers is None:
+            return []
+        if (shared := await self._peers.private_modules.versions(path)) is not None:
             return shared
-        return await self._neighbours(path) if isinstance(failure, Unavailable) else []
+        return await self._peers.fetcher.versions(path) if isinstance(failure, Unavailable) else []
 
     async def _old_enough(self, path: str, what: str, body: bytes) -> bytes:
         """The answer `body` without what the cooldown hides. Raises AllTooYoung when nothing is left."""
@@ -359,11 +344,6 @@ def _without_the_newest(tried: list[SourceError]) -> FailureVerdict:
     If the upstream said "not found", so does this node: go then keeps the version that it has.
     """
     return FailureVerdict.NOT_FOUND if verdict_of(tried) is FailureVerdict.NOT_FOUND else FailureVerdict.UNAVAILABLE
-
-
-async def no_neighbours(path: str) -> list[str]:
-    """The versions that neighbours can deliver, for a node in no swarm."""
-    return []
 
 
 def _key_of(query: str) -> str:

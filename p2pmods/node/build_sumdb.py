@@ -1,7 +1,9 @@
-"""Builds a node's clients of the checksum database from its settings."""
+"""Builds the node's clients for the checksum database."""
 
 from __future__ import annotations
 
+from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING
 
 from p2pmods.ingest.peer_prover import AnonymousUpstream, ChecksumsForPeers, FetchedFiles
@@ -10,69 +12,59 @@ from p2pmods.sumdb_client.client import DatabaseChecksums
 from p2pmods.sumdb_client.interface import NoChecksums
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from p2pmods.alarms.raising import Alarms
-    from p2pmods.concurrency.supervision import Tasks
-    from p2pmods.config import Config
-    from p2pmods.node.limits import NodeLimits
-    from p2pmods.sumdb_client.interface import Checksums, DatabaseAlarm
-    from p2pmods.sumdb_client.peer_source import PeerChecksumSource
-    from p2pmods.upstream.goproxy_list import Upstream
+    from p2pmods.node.build_core import CoreParts, NodeContext
+    from p2pmods.node.build_upstream import UpstreamParts
+    from p2pmods.sumdb_client.interface import Checksums
 
 
-def build_checksums(
-    config: Config,
-    upstream: Upstream,
-    alarms: Alarms,
-    *,
-    is_private: Callable[[str], bool],
-    peers: Callable[[], PeerChecksumSource],
-    clock: Callable[[], float],
-    nursery: Tasks,
-    limits: NodeLimits,
-) -> tuple[Checksums, ChecksumsForPeers | None]:
-    """The node's own client, and the one that looks up records for other nodes; None for GOSUMDB=off."""
-    setting = config.sumdb
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SumdbParts:
+    """The result of `build_sumdb`."""
+
+    client: Checksums  # for this node's own builds
+    for_peers: ChecksumsForPeers | None  # looks up records anonymously on behalf of peers; None with GOSUMDB=off
+
+
+def build_sumdb(context: NodeContext, core: CoreParts, upstream: UpstreamParts) -> SumdbParts:
+    """Build the checksum database clients, or a stub if GOSUMDB is off."""
+    config, setting = context.config, context.config.sumdb
     if setting is None:
-        return NoChecksums(), None
+        return SumdbParts(client=NoChecksums(), for_peers=None)
 
-    def on_alarm(alarm: DatabaseAlarm) -> None:
-        alarms.database_contradicted_itself(setting.name, alarm)
+    def is_public(path: str) -> bool:
+        return not core.privacy.is_private(path)
 
-    def may_name(path: str) -> bool:
-        return not is_private(path)
-
-    files = ChecksumFiles(config.data, setting.name, clock=clock)
-    fetched = FetchedFiles(files.root, limits.for_peers.memory)
-    checksums = DatabaseChecksums(
+    on_alarm = partial(core.alarms.database_contradicted_itself, setting.name)
+    files = ChecksumFiles(config.data, setting.name, clock=upstream.clock.latest)
+    fetched = FetchedFiles(files.root, context.limits.for_peers.memory)
+    client = DatabaseChecksums(
         setting.verifier_key,
         data=config.data,
-        source=upstream,
+        source=upstream.client,
         url=setting.url,
-        nursery=nursery,
+        nursery=context.background,
         gopath=config.gopath,
         module_cache=config.module_cache,
         on_alarm=on_alarm,
-        peers=peers,
-        may_name=may_name,
+        peers=core.swarms.checksum_peers,
+        may_name=is_public,
         files=files,
         fetched=fetched,
-        source_for_heads=AnonymousUpstream(upstream) if config.swarm.secret is None else None,
+        source_for_heads=AnonymousUpstream(upstream.client) if config.swarm.secret is None else None,
         is_dating=config.cooldown > 0,
-        limits=limits.checksums,
+        limits=context.limits.checksums,
     )
-    checksums_for_peers = ChecksumsForPeers(
-        checksums,
+    for_peers = ChecksumsForPeers(
+        client,
         setting.verifier_key,
         fetched,
         data=config.data,
-        upstream=upstream,
+        upstream=upstream.client,
         url=setting.url,
-        nursery=nursery,
+        nursery=context.background,
         on_alarm=on_alarm,
-        peers=peers,
-        may_name=may_name,
-        limits=limits.for_peers,
+        peers=core.swarms.checksum_peers,
+        may_name=is_public,
+        limits=context.limits.for_peers,
     )
-    return checksums, checksums_for_peers
+    return SumdbParts(client=client, for_peers=for_peers)

@@ -1,7 +1,8 @@
-"""Builds and runs a node's way to its upstreams: module proxies and version control."""
+"""Builds the clients for the node's upstream: module proxies and version control hosts."""
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -9,6 +10,7 @@ from p2pmods.concurrency.supervision import supervised
 from p2pmods.gocmd.env import find_go
 from p2pmods.mesh.discovery.interfaces import InterfaceKind, read_interfaces
 from p2pmods.mesh.discovery.network_watch import MachineWatch
+from p2pmods.node.health import CheckedClock
 from p2pmods.upstream.goproxy_list import Upstream
 from p2pmods.upstream.net.reachability import OfflineState
 from p2pmods.upstream.proxy.client import ProxyClient
@@ -17,63 +19,67 @@ from p2pmods.upstream.vcs.client import VersionControl
 from p2pmods.upstream.vcs.errors import HostRule
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-
     from p2pmods.concurrency.supervision import Tasks
-    from p2pmods.config import Config
-    from p2pmods.config.privacy import Privacy
-    from p2pmods.gocmd.settings import GoSettings
     from p2pmods.mesh.discovery.interfaces import Interface
-    from p2pmods.upstream.limits import UpstreamLimits
+    from p2pmods.node.build_core import CoreParts, NodeContext
 
 
-class Outside:
-    """`url` gives the node's own."""
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UpstreamParts:
+    """The result of `build_upstream`."""
 
-    def __init__(
-        self,
-        config: Config,
-        environ: Mapping[str, str],
-        go: GoSettings,
-        privacy: Privacy,
-        url: Callable[[], str],
-        limits: UpstreamLimits,
-    ) -> None:
-        offline = OfflineState(forced=config.offline)
-        self._client = ProxyClient(
-            offline,
-            limits=limits,
-            environ=environ,
-            goauth=partial(go.get, "GOAUTH"),
-            strangers=config.swarm.secret is None,
-        )
-        self._vcs = VersionControl(  # also without a go command here: the shell of a `run` may have one
-            find_go(environ),
-            config.data / "tmp" / "vcs",
-            offline=offline,
-            hosts=HostRule(privacy.private, environ=environ),
-            vcs_credentials=config.vcs_credentials,
-            environ=environ,
-            reach=self._client.reach,
-            node=lambda: f"{url()}/{config.api_token}" if config.api_token else url(),
-        )
-        self.upstream = Upstream(
-            config.upstream, no_proxy=privacy.no_proxy, client=self._client, vcs=self._vcs, offline=offline
-        )
-        self._interfaces: list[Interface] | None = None  # which may lead to upstreams, at the last change
+    client: Upstream  # tries the entries of GOPROXY in order, through the two clients below
+    proxy: ProxyClient
+    vcs: VersionControl
+    clock: CheckedClock
 
     async def start(self, background: Tasks) -> None:
-        await background.start(supervised, "version control", self._vcs.run)
-        await background.start(supervised, "upstream health check", HostProbe(self._client).run)
-        watch = MachineWatch(on_wake=self.upstream.network_changed, on_change=self._look_around)
+        """Start the background tasks of the clients."""
+        await background.start(supervised, "version control", self.vcs.run)
+        await background.start(supervised, "upstream health check", HostProbe(self.proxy).run)
+        watch = MachineWatch(on_wake=self.client.network_changed, on_change=_InterfaceFilter(self.client).on_change)
         await background.start(supervised, "network monitor", watch.run)
 
-    def close(self) -> None:
-        self._client.close()
 
-    def _look_around(self) -> None:
-        """The interfaces changed; those of containers, which come and go all day, lead to no upstream."""
+def build_upstream(context: NodeContext, core: CoreParts) -> UpstreamParts:
+    """Build the upstream clients. The caller must close `proxy` after all tasks have ended."""
+    config, environ = context.config, context.environ
+    reachability = OfflineState(forced=config.offline)
+    proxy = ProxyClient(
+        reachability,
+        limits=context.limits.upstream,
+        environ=environ,
+        goauth=partial(core.go_settings.get, "GOAUTH"),
+        strangers=config.swarm.secret is None,
+    )
+    # Built even if the node finds no `go` command, because the environment of a `p2pmods run` may have one.
+    vcs = VersionControl(
+        find_go(environ),
+        config.data / "tmp" / "vcs",
+        offline=reachability,
+        limits=context.limits.vcs,
+        hosts=HostRule(core.privacy.private, environ=environ),
+        vcs_credentials=config.vcs_credentials,
+        environ=environ,
+        reach=proxy.reach,
+        node=lambda: f"{context.url}/{config.api_token}" if config.api_token else context.url,
+    )
+    client = Upstream(config.upstream, no_proxy=core.privacy.no_proxy, client=proxy, vcs=vcs, offline=reachability)
+    return UpstreamParts(client=client, proxy=proxy, vcs=vcs, clock=CheckedClock(client.statistics))
+
+
+class _InterfaceFilter:
+    """Tells the upstream client about changes to the network interfaces that can lead to an upstream.
+
+    Container interfaces are ignored: they come and go all day, and each change would close the idle connections.
+    """
+
+    def __init__(self, upstream: Upstream) -> None:
+        self._upstream = upstream
+        self._interfaces: list[Interface] | None = None  # the relevant interfaces at the last change
+
+    def on_change(self) -> None:
         before = self._interfaces
-        self._interfaces = [one for one in read_interfaces() if one.is_used or one.kind is InterfaceKind.VPN]
+        self._interfaces = [found for found in read_interfaces() if found.is_used or found.kind is InterfaceKind.VPN]
         if self._interfaces != before:
-            self.upstream.network_changed()
+            self._upstream.network_changed()

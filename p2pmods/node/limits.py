@@ -13,6 +13,7 @@ from p2pmods.mesh.limits import MeshLimits
 from p2pmods.store.limits import StoreLimits
 from p2pmods.sumdb_client.limits import ChecksumLimits
 from p2pmods.upstream.limits import UpstreamLimits
+from p2pmods.upstream.vcs.client import VcsLimits
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -25,6 +26,7 @@ class NodeLimits:
     checksums: ChecksumLimits = field(default_factory=ChecksumLimits)
     for_peers: ForPeersLimits = field(default_factory=ForPeersLimits)
     upstream: UpstreamLimits = field(default_factory=UpstreamLimits)
+    vcs: VcsLimits = field(default_factory=VcsLimits)
     compiled: CompiledLimits = field(default_factory=CompiledLimits)
     commits: CommitLimits = field(default_factory=CommitLimits)
     upkeep: UpkeepLimits = field(default_factory=UpkeepLimits)

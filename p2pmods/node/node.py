@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from p2pmods.config import Config
     from p2pmods.control.running_node import ControlCommands
+    from p2pmods.fetch.fetcher import Fetcher
     from p2pmods.httpd.server import Server
     from p2pmods.ingest.prover import Proofs
     from p2pmods.mesh.mesh import Mesh
@@ -18,7 +19,7 @@ if TYPE_CHECKING:
     from p2pmods.upstream.goproxy_list import Upstream
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Node:
     """`url` is the value for GOPROXY."""
 
@@ -28,6 +29,7 @@ class Node:
     upstream: Upstream
     checksums: Checksums
     proofs: Proofs
+    fetcher: Fetcher
     commands: ControlCommands
     swarms: Swarms
     key: NodeKey

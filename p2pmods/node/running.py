@@ -10,9 +10,10 @@ from typing import TYPE_CHECKING
 import trio
 
 from p2pmods.concurrency.supervision import open_tasks
-from p2pmods.httpd.listening import listen
+from p2pmods.httpd.listening import listen, url_of
 from p2pmods.httpd.server import shield
-from p2pmods.node.assembly import Assembly
+from p2pmods.node.assembly import build_node, serve
+from p2pmods.node.build_core import NodeContext, effective_config
 from p2pmods.node.limits import NodeLimits
 from p2pmods.store.store import Store
 from p2pmods.upstream.net.dial import look_up_names_apart
@@ -46,9 +47,18 @@ async def run_node(
             listeners = await listen(config.listen.host, config.listen.port)
             for listener in listeners:
                 held.enter_context(listener)
-            assembly = Assembly(config, store, environ, background, limits)
-            held.callback(assembly.close)
-            await assembly.serve(listeners, task_status)
+            host, port = listeners[0].getsockname()[:2]
+            context = NodeContext(
+                config=effective_config(config),
+                environ=environ,
+                limits=limits,
+                store=store,
+                background=background,
+                url=url_of(listeners[0]),
+                host=host,
+                port=port,
+            )
+            await serve(build_node(context, held), listeners, task_status)
 
 
 @asynccontextmanager

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import secrets
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 import structlog
@@ -16,7 +16,7 @@ from p2pmods.errors import MESH_OFF, SUMDB_OFF, StoreError
 from p2pmods.hints import hint
 from p2pmods.mesh.discovery.ports import CannotListenForPeers
 from p2pmods.mesh.mesh import Mesh, MeshContext, MeshStart
-from p2pmods.mesh.sharing_policy import SharingPolicy
+from p2pmods.mesh.upload_policy import UploadRate
 from p2pmods.protocol.directory.messages import (
     CAPTIVE,
     DATABASE,
@@ -31,10 +31,7 @@ from p2pmods.protocol.directory.messages import (
 from p2pmods.protocol.identity.key import SEED_SIZE, format_key, parse_key
 from p2pmods.protocol.identity.key import node_id as id_of_key
 from p2pmods.protocol.identity.swarm import PUBLIC, Swarm
-from p2pmods.sharing.files import PeerFiles
-from p2pmods.sharing.replicator import Replicator
 from p2pmods.store.datadir.identity_file import replace
-from p2pmods.store.datadir.seed_file import SeedFile
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -43,18 +40,12 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
     from p2pmods.config import Config
-    from p2pmods.config.values import SwarmSetting
-    from p2pmods.fetch.fetcher import Fetcher
-    from p2pmods.fetch.local_files import HeldVersions
     from p2pmods.gomod.module import FileKey
-    from p2pmods.ingest.ingester import Intake
     from p2pmods.ingest.peer_prover import ChecksumsForPeers
-    from p2pmods.ingest.stream_prover import GateProofs
-    from p2pmods.maintenance.disk_limit import DiskLimiter
     from p2pmods.mesh.limits import MeshLimits
     from p2pmods.mesh.membership.names import MachineNames
-    from p2pmods.mesh.upload_policy import UploadRate
-    from p2pmods.sharing.manifest_signer import Vouching
+    from p2pmods.mesh.sharing_policy import SharingPolicy
+    from p2pmods.sharing.files import PeerFiles
     from p2pmods.store.store import Store
     from p2pmods.sumdb_client.interface import Checksums
     from p2pmods.upstream.goproxy_list import Upstream
@@ -113,28 +104,22 @@ class NodeKey:
         log.warning("another node is using this node's key; switched to a new key", was=was, node_id=self.node_id)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class MeshParts:
-    """The parts of the node that its meshes share."""
+    """The parts of the node that all of its meshes share."""
 
     key: NodeKey
+    names: MachineNames
+    is_ci: bool  # whether the environment variable CI is set
     store: Store
-    is_ci: bool
-    fetcher: Fetcher
-    services: Sequence[Callable[[Mesh], None]]  # each is called with every new mesh, to answer its peers
-    intake: Intake
+    upstream: Upstream
     checksums: Checksums
     checksums_for_peers: ChecksumsForPeers
-    gate_proofs: GateProofs
-    vouching: Vouching
-    holdings: HeldVersions
-    upstream: Upstream
-    disk_limiter: DiskLimiter
-    is_private: Callable[[str], bool]
-    owns: Callable[[SwarmSetting, str], bool]  # whether the members of this swarm share the private path
-    rate_cap: UploadRate
-    names: MachineNames
-    limits: MeshLimits
+    peer_files: Callable[[SharingPolicy], PeerFiles]  # returns the files that a swarm with this policy may download
+    services: Sequence[Callable[[Mesh], None]]  # each is called with every new mesh, to register its request handlers
+    rate_cap: UploadRate = field(
+        default_factory=lambda: UploadRate(None)
+    )  # limits the uploads of all meshes together
 
 
 class SwarmEntry:
@@ -144,22 +129,24 @@ class SwarmEntry:
     """
 
     def __init__(
-        self, config: Config, parts: MeshParts, ports: Sequence[int], on_new_mesh: Callable[[SwarmEntry], None]
+        self,
+        config: Config,
+        parts: MeshParts,
+        policy: SharingPolicy,
+        ports: Sequence[int],
+        on_new_mesh: Callable[[SwarmEntry], None],
+        limits: MeshLimits,
     ) -> None:
         self.setting = config.swarm
+        self.policy = policy
         self._config = config
+        self._limits = limits
         self._parts = parts
         self._ports = ports
         self._on_new_mesh = on_new_mesh
         self._scope = trio.CancelScope()  # of `run`, until it has
         self._ended = trio.Event()
         checksums, checksums_for_peers, upstream = parts.checksums, parts.checksums_for_peers, parts.upstream
-        self.policy = policy = SharingPolicy(
-            checksums.name,
-            parts.is_private,
-            is_public=config.swarm.secret is None,
-            owns=lambda path: parts.owns(config.swarm, path),
-        )
 
         def on_given(peer: str, key: FileKey, size: int, files: int) -> None:
             parts.store.count_given(size, files)
@@ -167,9 +154,7 @@ class SwarmEntry:
                 parts.store.log_given(key, peer)
 
         self._context = MeshContext(
-            peer_files=PeerFiles(
-                parts.store, checksums_for_peers, policy, parts.holdings, parts.fetcher, parts.vouching
-            ),
+            peer_files=parts.peer_files(policy),
             ability=lambda: ability_of(config, policy, checksums, upstream),
             tree=checksums.tree_state,
             reply=checksums_for_peers.reply,
@@ -177,7 +162,7 @@ class SwarmEntry:
             on_given=on_given,
             rate_cap=parts.rate_cap,
             names=parts.names,
-            limits=parts.limits,
+            limits=limits,
         )
         self.mesh = self._new_mesh()
 
@@ -212,7 +197,7 @@ class SwarmEntry:
 
     async def say_farewell(self) -> None:
         """Give back the leases, and tell the peers that are reading from this node."""
-        with trio.move_on_after(self._parts.limits.swarms.farewell):
+        with trio.move_on_after(self._limits.swarms.farewell):
             await self.mesh.zip_claims.leave()
         self.mesh.incoming_files.close()
         self.mesh.piece_lists.piece_sources.close()
@@ -224,7 +209,7 @@ class SwarmEntry:
 
     @property
     def _backoff(self) -> Backoff:
-        limits = self._parts.limits.swarms
+        limits = self._limits.swarms
         return Backoff(limits.again_after, limits.max_restart_delay)
 
     async def _begin_anew(self) -> None:
@@ -240,21 +225,6 @@ class SwarmEntry:
             await trio.sleep(retry.failed(reason))
         retry.succeeded()
         self._on_new_mesh(self)
-
-
-def replicator_of(config: Config, parts: MeshParts) -> Replicator:
-    """For a seed."""
-    return Replicator(
-        parts.store,
-        parts.intake,
-        parts.checksums,
-        parts.gate_proofs,
-        SeedFile(config.data),
-        disk_limiter=parts.disk_limiter,
-        checksums_for_peers=parts.checksums_for_peers if config.swarm.secret is None else None,
-        clock=time.time,
-        limits=parts.limits.seeds,
-    )
 
 
 async def _run_until_cloned(mesh: Mesh, status: Started) -> None:

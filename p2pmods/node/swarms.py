@@ -34,7 +34,7 @@ from p2pmods.mesh.limits import MeshLimits
 from p2pmods.mesh.secret_rotation import addresses_of, hand_over, meet
 from p2pmods.mesh.sharing_policy import SharingPolicy
 from p2pmods.mesh.upload_policy import UploadPolicy
-from p2pmods.node.swarm_runner import SwarmEntry, is_for_own_swarms_only, replicator_of, why_no_mesh
+from p2pmods.node.swarm_runner import SwarmEntry, is_for_own_swarms_only, why_no_mesh
 from p2pmods.protocol.identity.swarm import Swarm
 from p2pmods.protocol.membership.messages import NewSecret, SecretTaken
 from p2pmods.protocol.wire.events import FIRST_OWN_CODE
@@ -48,10 +48,12 @@ if TYPE_CHECKING:
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.config import Config
     from p2pmods.config.privacy import Privacy
+    from p2pmods.gomod.module import ModuleVersion
     from p2pmods.mesh.links.request import PeerRequest
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.node.swarm_runner import MeshParts
     from p2pmods.protocol.identity.records import Endpoint
+    from p2pmods.sharing.replicator import Replicator
 
 DIRECTORY: Final = "swarms"  # in the data directory
 PORTS: Final = range(PEER_PORT + 1, PEER_PORT + 1 + MAX_SWARMS)  # for a rule of a firewall
@@ -102,7 +104,7 @@ class Swarms:
     `privacy` is told which paths the members share. `on_new_first` is called when `first` is another mesh.
     """
 
-    def __init__(self, config: Config, privacy: Privacy, nursery: Tasks) -> None:
+    def __init__(self, config: Config, privacy: Privacy, nursery: Tasks, limits: MeshLimits) -> None:
         self.problem = why_no_mesh(config)
         self.neighbours = MeshCommands(self.meshes, self.problem)
         if config.mesh and self.problem is not None and is_for_own_swarms_only(config):
@@ -113,7 +115,7 @@ class Swarms:
         self.on_new_first: Callable[[], None] = lambda: None
         self._config = config
         self._parts: MeshParts | None = None  # set by `build`
-        self._limits = MeshLimits()  # and these too
+        self._limits = limits
         self._nursery = nursery
         self._alone = SharingPolicy("", lambda _: True, is_public=False)
         self._privacy = privacy
@@ -127,11 +129,10 @@ class Swarms:
         self._followers: dict[SwarmSetting, SwarmSetting] = {}  # by what they were before
         self._changing = trio.Lock()
 
-    def build(self, parts: MeshParts) -> None:
+    def build(self, parts: MeshParts, replicator: Replicator | None) -> None:
         """Before `start`, where no `problem` forbids a mesh. Raises CannotListenForPeers."""
-        self._parts, self._limits = parts, parts.limits
-        if self._config.seed:
-            self.neighbours.replicator = replicator_of(self._config, parts)
+        self._parts = parts
+        self.neighbours.replicator = replicator
         self._add(self._config, parts, (PEER_PORT,))
 
     def meshes(self) -> list[Mesh]:
@@ -155,6 +156,11 @@ class Swarms:
     def checksum_peers(self) -> PeerChecksumSource:
         """The peers to ask for records."""
         return NoPeers() if self.first is None else self.first.checksums
+
+    def record_home(self, module: ModuleVersion) -> str | None:
+        """Return the ID of the home to ask for the checksum record of `module`, or None if there is none to ask."""
+        mesh = self.first
+        return mesh.peers.record_home(module) if mesh is not None and mesh.policy.may_look_up(module.path) else None
 
     def sharing(self, path: str) -> list[str]:
         """The names of the swarms whose members share this private path."""
@@ -362,8 +368,14 @@ class Swarms:
             await self._nursery.start(entry.run)
 
     def _add(self, config: Config, parts: MeshParts, ports: Sequence[int]) -> SwarmEntry:
-        entry = SwarmEntry(config, parts, ports, self._connect)
-        entry.policy.paused = self.policy.paused
+        policy = SharingPolicy(
+            parts.checksums.name,
+            self._privacy.is_private,
+            is_public=config.swarm.secret is None,
+            owns=partial(self.owns, config.swarm),
+        )
+        entry = SwarmEntry(config, parts, policy, ports, self._connect, self._limits)
+        policy.paused = self.policy.paused
         self._entries.append(entry)
         self._connect(entry)
         return entry
@@ -428,6 +440,9 @@ class Swarms:
 
 class SwarmsAtRest(Swarms):
     """Those of a node that does not run: `problem` and addresses are those of its next start."""
+
+    def __init__(self, config: Config, privacy: Privacy, nursery: Tasks) -> None:
+        super().__init__(config, privacy, nursery, MeshLimits())
 
     def _endpoints(self, swarm: OwnSwarm) -> Sequence[Endpoint]:
         """Its port is chosen now. Raises UserError."""

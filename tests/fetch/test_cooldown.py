@@ -349,6 +349,7 @@ def cooldown_of(days: int, published: Published) -> Cooldown:
         cast("Upstream", published),
         is_private=lambda _: False,
         clock=NOW.timestamp,
+        limits=SearchLimits(),
     )
 
 

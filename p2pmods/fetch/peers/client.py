@@ -27,7 +27,6 @@ from p2pmods.errors import (
     SumdbError,
     Unavailable,
 )
-from p2pmods.fetch.limits import SearchLimits
 from p2pmods.fetch.peers.by_hash import blame, receive_by_hash
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.ingest.ingester import Intake, take_peer_small, take_peer_zip
@@ -45,6 +44,8 @@ if TYPE_CHECKING:
 
     from p2pmods.alarms.raising import Alarms
     from p2pmods.concurrency.supervision import Tasks
+    from p2pmods.fetch.limits import SearchLimits
+    from p2pmods.ingest.limits import ProofLimits
     from p2pmods.ingest.outcome import Served
     from p2pmods.ingest.peer_prover import ChecksumsForPeers
     from p2pmods.ingest.prover import Proofs
@@ -78,11 +79,12 @@ class RelayFetching:
         disk_limiter: DiskLimiter,
         write_behind: WriteBehind,
         nursery: Tasks,
+        limits: ProofLimits,
     ) -> None:
         """`checksums` looks up their records anonymously, as other nodes choose the zips."""
         self._store = store
         self._intake = Intake(store, checksums, alarms, write_behind)
-        self._gate_proofs = GateProofs(checksums, nursery)
+        self._gate_proofs = GateProofs(checksums, nursery, limits=limits)
         self._disk_limiter = disk_limiter
         self._write_behind = write_behind
         self._allowance = TokenBucket(*checksums.limits.relayed)
@@ -140,24 +142,20 @@ class PeerFetching:
         meshes: Callable[[], Sequence[Mesh]],
         *,
         clock: Callable[[], float],
-        limits: SearchLimits | None = None,
+        limits: SearchLimits,
     ) -> None:
-        self._limits = limits or SearchLimits()
+        self._limits = limits
         self._meshes = meshes
         self._intake = intake
         self._checksums = checksums
         self._proofs = proofs
         self._clock = clock
         self._gate_proofs = gate_proofs
-        proofs.record_home = self._record_home
 
     @property
     def mesh(self) -> Mesh:
         """The first, which has the directory."""
         return self._meshes()[0]
-
-    def _record_home(self, module: ModuleVersion) -> str | None:
-        return self.mesh.peers.record_home(module) if self.mesh.policy.may_look_up(module.path) else None
 
     def may_ask(self, key: FileKey) -> bool:
         """Whether any peer is known and the module path is not private, also not to the mesh's own members."""

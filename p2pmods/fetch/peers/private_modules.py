@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING
 import trio
 
 from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData, Refused, SourceError
-from p2pmods.fetch.limits import SearchLimits
 from p2pmods.fetch.peers.by_hash import receive_by_hash
 from p2pmods.gomod.info import format_info, parse_info, version_and_time
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
@@ -21,6 +20,7 @@ from p2pmods.trust.evidence import Source, SourceKind
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from p2pmods.fetch.limits import SearchLimits
     from p2pmods.ingest.ingester import Intake
     from p2pmods.ingest.manifests import Manifests
     from p2pmods.ingest.outcome import Served
@@ -36,9 +36,9 @@ class Colleagues:
         intake: Intake,
         manifests: Manifests,
         meshes: Callable[[], Sequence[Mesh]],
-        limits: SearchLimits | None = None,
+        limits: SearchLimits,
     ) -> None:
-        self._limits = limits or SearchLimits()
+        self._limits = limits
         self._intake = intake
         self._manifests = manifests
         self._meshes = meshes

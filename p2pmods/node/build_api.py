@@ -1,0 +1,153 @@
+"""Builds the node's HTTP server and its request handlers."""
+
+from __future__ import annotations
+
+import signal
+import time
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING
+
+from p2pmods.api.app import App
+from p2pmods.api.build_watcher import GoBuilds
+from p2pmods.api.bulk_fetch import Prefetch
+from p2pmods.api.control import ControlApi
+from p2pmods.api.metrics import Metrics
+from p2pmods.api.module_proxy import DownloadApi
+from p2pmods.api.publishing import PublishApi
+from p2pmods.api.sumdb import ChecksumApi
+from p2pmods.concurrency.supervision import log_fault
+from p2pmods.config.self_address import OwnAddresses
+from p2pmods.httpd.guard import allowed_hosts
+from p2pmods.httpd.server import Server
+from p2pmods.node import open_files
+
+if TYPE_CHECKING:
+    from p2pmods.httpd.message import Request
+    from p2pmods.node.build_control import ControlParts
+    from p2pmods.node.build_core import CoreParts, NodeContext
+    from p2pmods.node.build_fetch import FetchParts
+    from p2pmods.node.build_ingest import IngestParts
+    from p2pmods.node.build_sharing import SharingParts
+    from p2pmods.node.build_sumdb import SumdbParts
+    from p2pmods.node.build_upstream import UpstreamParts
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ApiParts:
+    """The result of `build_api`."""
+
+    server: Server
+    go_builds: GoBuilds
+
+
+def build_api(
+    context: NodeContext,
+    core: CoreParts,
+    upstream: UpstreamParts,
+    sumdb: SumdbParts,
+    ingest: IngestParts,
+    fetch: FetchParts,
+    sharing: SharingParts,
+    control: ControlParts,
+) -> ApiParts:
+    """Build the HTTP server. It accepts no connections until it is run."""
+    own_addresses = OwnAddresses(context.config.listen, context.url)
+    go_builds = GoBuilds(sharing.build_cache, core.privacy, own_addresses, context.environ)
+    module_proxy = _build_module_proxy(context, core, ingest, fetch)
+    control_api = ControlApi(
+        control.commands,
+        core.sessions,
+        control.go_sessions,
+        go_builds,
+        core.privacy,
+        core.swarms,
+        control.importer,
+        sharing.share,
+        fetch.projects,
+        context.config,
+        partial(Prefetch, module_proxy, fetch.prefetcher, context.background),
+        secret=context.control_token,
+        url=lambda: context.url,
+        monotonic=time.monotonic,
+        metrics=lambda: metrics.text(),  # a cycle: the metrics include the server's statistics
+        stop=partial(signal.raise_signal, signal.SIGINT),  # the same as Ctrl-C, and it works on Windows too
+        limits=context.limits.api,
+    )
+    app = _build_app(context, core, sumdb, fetch, control, module_proxy, control_api)
+    server = _build_server(core, upstream, ingest, app)
+    metrics = Metrics(
+        context.store.statistics,
+        server.statistics,
+        upstream.client.statistics,
+        sumdb.client.statistics,
+        control.commands.unproven,
+        core.swarms.neighbours.peers,
+        fetch.failures,
+        lambda: ingest.write_behind.unstored,
+    )
+    return ApiParts(server=server, go_builds=go_builds)
+
+
+def _build_module_proxy(context: NodeContext, core: CoreParts, ingest: IngestParts, fetch: FetchParts) -> DownloadApi:
+    return DownloadApi(
+        context.store,
+        fetch.fetcher,
+        fetch.version_lists,
+        core.unproven_deliveries,
+        ingest.write_behind,
+        fetch.failures,
+        fetch.prefetcher,
+        is_proof_wanted=ingest.prover.is_wanted,
+    )
+
+
+def _build_app(
+    context: NodeContext,
+    core: CoreParts,
+    sumdb: SumdbParts,
+    fetch: FetchParts,
+    control: ControlParts,
+    module_proxy: DownloadApi,
+    control_api: ControlApi,
+) -> App:
+    def is_public(path: str) -> bool:
+        """Record that a client requested `path`, and return whether it may be sent to the checksum database."""
+        core.privacy.note_asked(path)
+        return not core.privacy.no_sumdb.matches(path)
+
+    config = context.config
+    return App(
+        core.sessions,
+        control.go_sessions,
+        module_proxy,
+        ChecksumApi(sumdb.client, frozenset({sumdb.client.name}), fetch.failures, is_public=is_public),
+        control_api,
+        PublishApi(
+            control.publisher, context.store, core.swarms.sharing, data=config.data, secret=context.control_token
+        ),
+        allowed_hosts(context.port, (*config.allowed_hosts, context.host)),
+        note_asked=core.privacy.note_asked,
+    )
+
+
+def _build_server(core: CoreParts, upstream: UpstreamParts, ingest: IngestParts, app: App) -> Server:
+    def bytes_downloaded() -> int:
+        """Return the bytes received from upstream hosts and peers so far."""
+        from_peers = sum(mesh.receiving.by_peer.total.bytes for mesh in core.swarms.meshes())
+        return from_peers + sum(host.received for host in upstream.client.statistics().hosts)
+
+    return Server(
+        app.handle,
+        limits=open_files.limits_for(ingest.max_open_files),
+        fast=app.fast,
+        admit=app.admit,
+        body_limit=app.body_limit,
+        on_error=_log_error,
+        is_urgent=app.is_urgent,
+        downloaded=bytes_downloaded,
+    )
+
+
+def _log_error(request: Request | None, error: BaseException) -> None:
+    log_fault("request handler", error, target=request and request.target)

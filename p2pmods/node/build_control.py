@@ -1,0 +1,105 @@
+"""Builds the objects that carry out the commands inside a running node."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import structlog
+
+from p2pmods import __version__
+from p2pmods.api.go_sessions import GoSessions
+from p2pmods.control.importing import Importer
+from p2pmods.control.publishing import Publisher
+from p2pmods.control.running_node import ControlCommands
+from p2pmods.maintenance.disk_limit import limit_on
+from p2pmods.node.health import health_report
+
+if TYPE_CHECKING:
+    from p2pmods.node.build_core import CoreParts, NodeContext
+    from p2pmods.node.build_fetch import FetchParts
+    from p2pmods.node.build_ingest import IngestParts
+    from p2pmods.node.build_sharing import SharingParts
+    from p2pmods.node.build_sumdb import SumdbParts
+    from p2pmods.node.build_upstream import UpstreamParts
+
+log = structlog.get_logger()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ControlParts:
+    """The result of `build_control`."""
+
+    commands: ControlCommands
+    importer: Importer
+    publisher: Publisher
+    go_sessions: GoSessions  # built here and not in `build_api`, because the status report lists the sessions
+
+
+def build_control(
+    context: NodeContext,
+    core: CoreParts,
+    upstream: UpstreamParts,
+    sumdb: SumdbParts,
+    ingest: IngestParts,
+    fetch: FetchParts,
+    sharing: SharingParts,
+) -> ControlParts:
+    """Build the implementations of the commands. `build_api` exposes them over HTTP."""
+    config, store = context.config, context.store
+    go_sessions = GoSessions(
+        core.sessions,
+        core.privacy,
+        fetch.projects,
+        config,
+        context.environ,
+        context.background,
+        core.swarms.neighbours.tell_apart,
+        context.limits.api,
+    )
+    commands = ControlCommands(
+        store,
+        fetch.local_files,
+        proofs=ingest.prover,
+        checksums=sumdb.client,
+        upstream=upstream.client,
+        failures=fetch.failures,
+        write_behind=ingest.write_behind,
+        neighbours=core.swarms.neighbours,
+        about=partial(_about, context, core, upstream, sharing, go_sessions),
+        is_scanned=lambda: ingest.maintenance.is_scanned,
+        limit=partial(limit_on, config.disk_limit, config.data),
+    )
+    commands.held_back = fetch.cooldown.report
+    commands.needs_verdict = fetch.policy_check.is_due
+    upstream.client.when_lost(lambda: log.info(commands.outage()))
+    private_modules = None if fetch.peers is None else fetch.peers.private_modules
+    return ControlParts(
+        commands=commands,
+        importer=Importer(store, ingest.ingester, ingest.prover, sumdb.client, ingest.manifests, ingest.write_behind),
+        publisher=Publisher(
+            store, ingest.module_cache, fetch.fetcher, ingest.prover, ingest.manifests, private_modules
+        ),
+        go_sessions=go_sessions,
+    )
+
+
+def _about(
+    context: NodeContext, core: CoreParts, upstream: UpstreamParts, sharing: SharingParts, go_sessions: GoSessions
+) -> dict[str, Any]:
+    """Return the fields of `status --json` that describe the node as a whole."""
+    return {
+        "node_id": core.key.node_id,
+        "name": core.names.own or None,
+        "version": __version__,
+        "api": context.url,
+        "peer": core.swarms.address,
+        "private": core.privacy.to_json(),
+        "swarms": core.swarms.report(),
+        "share": sharing.share and sharing.share.report(),
+        "commands": go_sessions.report(),
+        "health": health_report(upstream.client.statistics(), core.swarms.first),
+        "uptime_s": round(time.monotonic() - context.started_at, 3),
+    }

@@ -1,0 +1,102 @@
+"""Builds the objects that every other builder needs: the node's identity, privacy rules and list of swarms."""
+
+from __future__ import annotations
+
+import secrets
+import time
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TYPE_CHECKING
+
+import structlog
+
+from p2pmods.alarms.raising import Alarms, Receivers
+from p2pmods.api.sessions import Tokens
+from p2pmods.config.privacy import Privacy
+from p2pmods.config.setup_record import strict_token
+from p2pmods.errors import UserError
+from p2pmods.gocmd.settings import GoSettings
+from p2pmods.mesh.membership.names import MachineNames
+from p2pmods.node.swarm_runner import NodeKey
+from p2pmods.node.swarms import Swarms, in_only_swarm
+from p2pmods.protocol.identity.key import SEED_SIZE
+from p2pmods.store.datadir.identity_file import load_or_create
+from p2pmods.trust.manifest import Signers
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from p2pmods.concurrency.supervision import Tasks
+    from p2pmods.config import Config
+    from p2pmods.node.limits import NodeLimits
+    from p2pmods.store.store import Store
+
+log = structlog.get_logger()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NodeContext:
+    """The inputs from which a node is built. `run_node` provides them."""
+
+    config: Config
+    environ: Mapping[str, str]
+    limits: NodeLimits
+    store: Store
+    background: Tasks  # runs shared downloads and other work that outlives the HTTP server
+    url: str  # the address of the module proxy, as in GOPROXY
+    host: str  # the IP address to which the HTTP server is bound
+    port: int
+    # The bearer token of the control API. Commands read it from node.json.
+    control_token: str = field(default_factory=lambda: secrets.token_urlsafe(32), repr=False)
+    started_at: float = field(default_factory=time.monotonic)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CoreParts:
+    """The objects that depend only on the settings and the data directory."""
+
+    key: NodeKey
+    names: MachineNames
+    signers: Signers
+    go_settings: GoSettings
+    privacy: Privacy
+    sessions: Tokens
+    unproven_deliveries: Receivers
+    alarms: Alarms
+    swarms: Swarms  # has no meshes until `build_sharing` has run
+
+
+def effective_config(config: Config) -> Config:
+    """Return `config`, with a team as its first swarm if the node may not join the public swarm."""
+    try:
+        return in_only_swarm(config)
+    except UserError as error:
+        log.warning("failed to load teams; not joining any swarm", reason=str(error))
+        return config
+
+
+def build_core(context: NodeContext) -> CoreParts:
+    """Build the core objects, and create the node key if this is the first start."""
+    config = context.config
+    key = NodeKey(config.data, load_or_create(config.data, secrets.token_bytes(SEED_SIZE)))
+    sessions = Tokens(
+        setup=partial(strict_token, config.data),  # read on each use, because `setup --strict` may run at any time
+        api=config.api_token,
+        monotonic=time.monotonic,
+        limits=context.limits.api,
+    )
+    go_settings = GoSettings(context.environ)
+    privacy = Privacy(config, go_settings)
+    privacy.sessions = sessions.private
+    unproven_deliveries = Receivers(time.time)
+    return CoreParts(
+        key=key,
+        names=MachineNames(config.data, config.name),
+        signers=Signers(frozenset(config.signers), config.need, own=key.node_id),
+        go_settings=go_settings,
+        privacy=privacy,
+        sessions=sessions,
+        unproven_deliveries=unproven_deliveries,
+        alarms=Alarms(context.store, unproven_deliveries),
+        swarms=Swarms(config, privacy, context.background, context.limits.mesh),
+    )

@@ -1,0 +1,141 @@
+"""Builds the objects that find files and version lists for clients."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from p2pmods.fetch.cooldown import Cooldown
+from p2pmods.fetch.fetcher import Fetcher
+from p2pmods.fetch.local_files import HeldVersions
+from p2pmods.fetch.peers.client import PeerFetching
+from p2pmods.fetch.peers.metadata_cache import SmallFilesForPeers
+from p2pmods.fetch.peers.private_modules import Colleagues
+from p2pmods.fetch.policy_check import PolicyCheck
+from p2pmods.fetch.prefetch import LookAhead
+from p2pmods.fetch.projects import Projects
+from p2pmods.fetch.recent_failures import Failures
+from p2pmods.fetch.sources import Peers, Sources
+from p2pmods.fetch.version_lists import Listings
+from p2pmods.fetch.withdrawals import Withdrawals
+
+if TYPE_CHECKING:
+    from p2pmods.node.build_core import CoreParts, NodeContext
+    from p2pmods.node.build_ingest import IngestParts
+    from p2pmods.node.build_sumdb import SumdbParts
+    from p2pmods.node.build_upstream import UpstreamParts
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FetchParts:
+    """The result of `build_fetch`."""
+
+    fetcher: Fetcher
+    version_lists: Listings
+    prefetcher: LookAhead
+    cooldown: Cooldown
+    peers: Peers | None  # None if the node is in no swarm
+    local_files: HeldVersions
+    failures: Failures
+    projects: Projects
+    policy_check: PolicyCheck
+    withdrawals: Withdrawals
+
+
+def build_fetch(
+    context: NodeContext, core: CoreParts, upstream: UpstreamParts, sumdb: SumdbParts, ingest: IngestParts
+) -> FetchParts:
+    """Build the fetcher and the objects around it."""
+    config, store, background, limits = context.config, context.store, context.background, context.limits
+    is_private = core.privacy.is_private
+    local_files = HeldVersions(store, ingest.module_cache)
+    failures = Failures(time.time)
+    projects = Projects(config.data, local_files, time.time, limits.store)
+    withdrawals = Withdrawals(store, ingest.write_behind, core.alarms, projects)
+    policy_check = PolicyCheck(
+        store, upstream.client, withdrawals, background, is_private=is_private, limits=limits.policy
+    )
+    sources = Sources(
+        store=store,
+        module_cache=ingest.module_cache,
+        upstream=upstream.client,
+        peers=_build_peers(context, core, upstream, sumdb, ingest),
+        proofs=ingest.prover,
+        intake=ingest.ingester,
+        write_behind=ingest.write_behind,
+        policy_check=policy_check,
+        nursery=background,
+        limits=limits.search,
+    )
+    fetcher = Fetcher(sources, local_files, failures)
+    cooldown = Cooldown(
+        config.cooldown,
+        sumdb.client,
+        fetcher,
+        upstream.client,
+        is_private=is_private,
+        clock=upstream.clock.earliest,
+        limits=limits.search,
+    )
+    return FetchParts(
+        fetcher=fetcher,
+        version_lists=Listings(sources, local_files, fetcher, failures, cooldown),
+        prefetcher=_build_prefetcher(core, ingest, sources, fetcher, local_files),
+        cooldown=cooldown,
+        peers=sources.peers,
+        local_files=local_files,
+        failures=failures,
+        projects=projects,
+        policy_check=policy_check,
+        withdrawals=withdrawals,
+    )
+
+
+def _build_peers(
+    context: NodeContext, core: CoreParts, upstream: UpstreamParts, sumdb: SumdbParts, ingest: IngestParts
+) -> Peers | None:
+    """Build the sources that are other nodes, or return None if the node is in no swarm."""
+    if core.swarms.problem is not None or sumdb.for_peers is None:
+        return None
+    limits = context.limits.search
+    fetcher = PeerFetching(
+        ingest.ingester,
+        sumdb.client,
+        ingest.prover,
+        ingest.stream_prover,
+        core.swarms.meshes,
+        clock=time.time,
+        limits=limits,
+    )
+    metadata_cache = SmallFilesForPeers(
+        ingest.module_cache,
+        upstream.client,
+        sumdb.for_peers,
+        fetcher,
+        nursery=context.background,
+        clock=time.time,
+        monotonic=time.monotonic,
+    )
+    private_modules = Colleagues(ingest.ingester, ingest.manifests, fetcher.meshes, limits=limits)
+    return Peers(fetcher=fetcher, private_modules=private_modules, metadata_cache=metadata_cache)
+
+
+def _build_prefetcher(
+    core: CoreParts, ingest: IngestParts, sources: Sources, fetcher: Fetcher, local_files: HeldVersions
+) -> LookAhead:
+    async def may_prefetch() -> bool:
+        """Wait until it is known whether the connection is metered, and return whether to prefetch."""
+        policy = core.swarms.policy
+        await policy.line_known.wait()
+        return not policy.is_metered and ingest.disk_limiter.why_full() is None
+
+    return LookAhead(
+        fetcher,
+        local_files,
+        sources.policy_check,
+        ingest.burst,
+        sources.nursery,
+        is_public=lambda path: not core.privacy.is_private(path),
+        may_fetch=may_prefetch,
+    )

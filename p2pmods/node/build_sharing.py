@@ -1,0 +1,91 @@
+"""Builds the objects that serve other machines, and the mesh of the node's first swarm."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from p2pmods.api.share import Share
+from p2pmods.buildcache.service import BuildCache
+from p2pmods.fetch.peers.client import RelayFetching
+from p2pmods.node.swarm_runner import MeshParts
+from p2pmods.sharing.files import PeerFiles, public_files
+from p2pmods.sharing.manifest_signer import Vouching
+from p2pmods.sharing.replicator import Replicator
+from p2pmods.sharing.withdrawal_reports import WithdrawalReports
+from p2pmods.store.datadir.seed_file import SeedFile
+
+if TYPE_CHECKING:
+    from p2pmods.node.build_core import CoreParts, NodeContext
+    from p2pmods.node.build_fetch import FetchParts
+    from p2pmods.node.build_ingest import IngestParts
+    from p2pmods.node.build_sumdb import SumdbParts
+    from p2pmods.node.build_upstream import UpstreamParts
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SharingParts:
+    """The result of `build_sharing`. The meshes themselves are in `CoreParts.swarms`."""
+
+    build_cache: BuildCache
+    share: Share | None  # the server of `p2pmods share`; None with GOSUMDB=off
+
+
+def build_sharing(
+    context: NodeContext,
+    core: CoreParts,
+    upstream: UpstreamParts,
+    sumdb: SumdbParts,
+    ingest: IngestParts,
+    fetch: FetchParts,
+) -> SharingParts:
+    """Build the services for peers and guests, and bind the peer port. Raises CannotListenForPeers."""
+    store, background, limits, swarms = context.store, context.background, context.limits, core.swarms
+    data, key, peer_sumdb = context.config.data, core.key, sumdb.for_peers
+    build_cache = BuildCache(
+        data, swarms.meshes, lambda: key.private, core.signers, core.alarms, background, limits.compiled
+    )
+    signer = Vouching(store, ingest.module_cache, fetch.fetcher, ingest.manifests, lambda: key.private)
+    reports = WithdrawalReports(
+        fetch.policy_check, swarms.meshes, fetch.withdrawals.has_file, background, limits.policy
+    )
+    fetch.withdrawals.report = reports.send  # a cycle: a received report can lead to a withdrawal, which is reported
+    if peer_sumdb is None:
+        return SharingParts(build_cache=build_cache, share=None)
+    if fetch.peers is not None:
+        relay = RelayFetching(
+            store, peer_sumdb, core.alarms, ingest.disk_limiter, ingest.write_behind, background, limits.proofs
+        )
+        parts = MeshParts(
+            key=key,
+            names=core.names,
+            is_ci=bool(context.environ.get("CI")),
+            store=store,
+            upstream=upstream.client,
+            checksums=sumdb.client,
+            checksums_for_peers=peer_sumdb,
+            peer_files=lambda policy: PeerFiles(store, peer_sumdb, policy, fetch.local_files, fetch.fetcher, signer),
+            services=(relay.serve, reports.serve, build_cache.serve),
+        )
+        swarms.build(parts, _build_replicator(context, sumdb, ingest) if context.config.seed else None)
+        upstream.client.when_back(swarms.pardon_all)  # peers that failed during the outage had nothing to send
+    files = public_files(store, peer_sumdb, core.privacy.is_private, fetch.local_files, fetch.fetcher, signer)
+    share = Share(files, fetch.policy_check, sumdb.client, peer_sumdb, background, key.node_id, limits.api)
+    return SharingParts(build_cache=build_cache, share=share)
+
+
+def _build_replicator(context: NodeContext, sumdb: SumdbParts, ingest: IngestParts) -> Replicator:
+    """Build the task with which a seed copies the modules that its peers download."""
+    config = context.config
+    return Replicator(
+        context.store,
+        ingest.ingester,
+        sumdb.client,
+        ingest.stream_prover,
+        SeedFile(config.data),
+        disk_limiter=ingest.disk_limiter,
+        checksums_for_peers=sumdb.for_peers if config.swarm.secret is None else None,
+        clock=time.time,
+        limits=context.limits.mesh.seeds,
+    )
