@@ -106,7 +106,7 @@ async def open_page(page: Page, node: Client) -> str:
 async def test_a_link_opens_one_tab_and_no_other(world: World, page: Page) -> None:
     async with world.node() as node:
         await do(page.driver.get, f"{node.node.url}/")
-        assert "p2pmods open" in page.text("#door")
+        assert "p2pmods open" in page.text("#sign-in")
         link = await open_page(page, node)
         assert "#" not in page.driver.current_url
         await do(page.driver.refresh)
@@ -116,7 +116,7 @@ async def test_a_link_opens_one_tab_and_no_other(world: World, page: Page) -> No
         def steal() -> None:
             page.driver.switch_to.new_window("tab")
             page.driver.get(link)
-            page.wait_text("already used", "#door")
+            page.wait_text("already used", "#sign-in")
             assert not page.run("return sessionStorage.length")
             page.driver.close()
             page.driver.switch_to.window(page.driver.window_handles[-1])
@@ -296,7 +296,7 @@ async def test_what_comes_moves_nothing_that_is_read(
         await do(page.wait_text, "from desk-7", "#transfers")
         assert page.run(place) == before
         await node.file(world.publish(ModuleVersion("example.org/acme/later", "v1.0.0")), "zip")
-        await do(page.wait_text, "2 modules", "#here")
+        await do(page.wait_text, "2 modules", "#summary")
         await do(page.driver.execute_async_script, "setTimeout(arguments[0], 3000)")
         assert page.run("return document.activeElement.innerText").startswith(str(WIDGET))
 
@@ -361,7 +361,7 @@ async def test_it_says_when_the_node_is_gone_or_another(world: World, page: Page
         port = node.node.url.rpartition(":")[2]
     await do(page.wait_text, "not responding", "#notice")
     async with world.node(listen=f"127.0.0.1:{port}"):
-        await do(page.wait_text, "restarted", "#door")
+        await do(page.wait_text, "restarted", "#sign-in")
 
 
 @pytest.mark.go

@@ -1,55 +1,57 @@
-// The node's page. It only reads: whatever changes the node is a command to type.
-// All text from outside goes through `show`, and into text nodes.
+// The dashboard. It is read-only: for anything that changes the node, it shows a command to run.
+// All untrusted text passes through `sanitize` and is inserted only as text nodes.
 
 const API = "/-/api/v1/";
-const KEY = "p2pmods-key"; // in the tab's session storage
-const LINK = /^#[\w-]{32}$/; // what `p2pmods open` puts after the address
-const RING = 9; // machines around this one in the drawing
-const ROWS = 8; // transfers, commands, alarms and new modules that are listed
-const BUSY = 1000; // milliseconds between two looks while something moves
-const QUIET = 2000; // while nothing does
-const SLOW = 15000; // between two looks at what the node has to count
-const MOVING = 3000; // the same while something moves, so that what is held agrees with what came
-const SHARE = 20; // all this takes at most one part in so many of the node's time
-const NOW = 6000; // milliseconds for which a transfer that is over was "just now"
+const STORAGE_KEY = "p2pmods-key"; // in the tab's session storage
+const LINK_FRAGMENT = /^#[\w-]{32}$/; // the fragment that `p2pmods open` appends to the URL
+const MAX_DRAWN_PEERS = 9; // peers drawn around this machine
+const MAX_ROWS = 8; // rows in the lists of transfers, commands, alarms and recent modules
+const ACTIVE_POLL_INTERVAL = 1000; // milliseconds between polls of `live` during a transfer
+const IDLE_POLL_INTERVAL = 2000; // milliseconds between polls of `live` otherwise
+const IDLE_STATUS_INTERVAL = 15000; // milliseconds between polls of `status`, for which the node counts its cache
+const ACTIVE_STATUS_INTERVAL = 3000; // milliseconds between polls of `status` during a transfer, to keep totals in step
+const LOAD_DIVISOR = 20; // polling may use at most 1/20 of the node's time
+const JUST_NOW_DURATION = 6000; // milliseconds for which a finished transfer is shown as "just now"
 
 const $ = (id) => document.getElementById(id);
-const pause = (time) => new Promise((done) => setTimeout(done, time));
+const sleep = (time) => new Promise((done) => setTimeout(done, time));
 
-// Text
+// Formatting and DOM helpers
 
-/** Control characters, and those that turn the direction of writing, are shown and not obeyed. */
-function show(text) {
+/** Truncate `text`, and escape control characters, including those that change the writing direction. */
+function sanitize(text) {
   const code = (c) => `\\u{${c.codePointAt(0).toString(16)}}`;
   return String(text)
     .slice(0, 1000)
     .replace(/[\p{C}\p{Zl}\p{Zp}]/gu, code);
 }
 
-/** An element: `tag.class`, then children. Strings become text, a plain object has attributes, null is left out. */
+/** Create the element `tag.class`. A string child becomes text, a plain object sets attributes, and null is skipped. */
 function el(name, ...children) {
   const [tag, ...classes] = name.split(".");
-  const made = document.createElement(tag);
-  made.classList.add(...classes.filter(Boolean));
+  const element = document.createElement(tag);
+  element.classList.add(...classes.filter(Boolean));
   for (const child of children.flat()) {
-    if (child instanceof Node) made.append(child);
+    if (child instanceof Node) element.append(child);
     else if (child && typeof child === "object") {
-      for (const [key, value] of Object.entries(child)) made.setAttribute(key, show(value));
-    } else if (child != null && child !== false) made.append(show(child));
+      for (const [key, value] of Object.entries(child)) element.setAttribute(key, sanitize(value));
+    } else if (child != null && child !== false) element.append(sanitize(child));
   }
-  return made;
+  return element;
 }
 
-/** Fill an element anew, but only when its data have changed: a reader's place and selection stay. */
-const filled = new Map();
+const renderedData = new Map(); // element ID -> the JSON from which it was last rendered
+
+/** Re-render an element only if its data has changed, which preserves the user's scroll position and selection. */
 function fill(id, data, make) {
   const text = JSON.stringify(data);
-  if (filled.get(id) === text) return;
-  filled.set(id, text);
+  if (renderedData.get(id) === text) return;
+  renderedData.set(id, text);
   $(id).replaceChildren(...[make(data)].flat());
 }
 
-const count = (number, one, many = `${one}s`) => `${number.toLocaleString("en")} ${number === 1 ? one : many}`;
+const count = (number, singular, plural = `${singular}s`) =>
+  `${number.toLocaleString("en")} ${number === 1 ? singular : plural}`;
 
 function size(bytes) {
   if (bytes < 1000) return `${Math.round(bytes)} B`;
@@ -64,19 +66,19 @@ function duration(seconds) {
   return seconds < 86400 ? count(Math.floor(seconds / 3600), "hour") : count(Math.floor(seconds / 86400), "day");
 }
 
-/** The name of a failed request as `go` would write it: without `.info`, and without the path of the version list. */
-const requested = (name) => name.replace(/\.info$/, "").replace(/\/@v\/list$/, " (version list)");
+/** Return a failed request's name as `go` would print it: without `.info` or `/@v/list`. */
+const displayName = (name) => name.replace(/\.info$/, "").replace(/\/@v\/list$/, " (version list)");
 
 const ago = (at) => `${duration(Date.now() / 1000 - at)} ago`;
 
-/** `p2pmods COMMAND`, with what selects this node in a shell. */
+/** Return `p2pmods COMMAND` with the variables or flags that select this node. */
 function hint(command) {
   const [before, after] = live.hints;
-  const [own, ...others] = command.split(" -- ");
-  return [`${before}p2pmods ${own}${after}`, ...others].join(" -- ");
+  const [ownArguments, ...others] = command.split(" -- ");
+  return [`${before}p2pmods ${ownArguments}${after}`, ...others].join(" -- ");
 }
 
-/** A command to type or copy, and what it does. */
+/** Render a command with a Copy button and an optional description of its effect. */
 function command(text, effect) {
   const copy = el("button", { type: "button", "aria-label": `Copy ${text}` }, "Copy");
   copy.onclick = async () => {
@@ -87,163 +89,171 @@ function command(text, effect) {
   return el("span.command", el("code", text), navigator.clipboard ? copy : null, effect ? el("small", effect) : null);
 }
 
-/** An argument for a shell, or null when it has characters that nobody should paste. */
-function quoted(text) {
-  if (show(text) !== text) return null;
+/** Quote a shell argument, or return null if it contains characters that are unsafe to paste. */
+function shellQuote(text) {
+  if (sanitize(text) !== text) return null;
   return /^[\w@%+=:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
 }
 
-// The node
+// The control API
 
-class Locked extends Error {}
-class Silent extends Error {}
+class Unauthorized extends Error {}
+class Unreachable extends Error {}
 
-async function ask(path, options) {
-  const answer = await fetch(API + path, options).catch(() => {
-    throw new Silent("The node is not responding. The dashboard will reconnect automatically.");
+async function request(path, options) {
+  const response = await fetch(API + path, options).catch(() => {
+    throw new Unreachable("The node is not responding. The dashboard will reconnect automatically.");
   });
-  if (answer.status === 401) throw new Locked();
-  if (answer.status === 404) return null;
-  if (!answer.ok) throw new Error(await answer.text());
-  return answer.json();
+  if (response.status === 401) throw new Unauthorized();
+  if (response.status === 404) return null;
+  if (!response.ok) throw new Error(await response.text());
+  return response.json();
 }
 
-const get = (path) => ask(path, { headers: { Authorization: `Bearer ${sessionStorage.getItem(KEY)}` } });
+const get = (path) => request(path, { headers: { Authorization: `Bearer ${sessionStorage.getItem(STORAGE_KEY)}` } });
 
-/** Change the link's token, which is good for that once, into this tab's key. */
+/** Exchange the one-time token in the URL for this tab's key. */
 async function redeem() {
   const link = location.hash.slice(1);
   history.replaceState(null, "", "/");
-  sessionStorage.removeItem(KEY);
+  sessionStorage.removeItem(STORAGE_KEY);
   try {
-    sessionStorage.setItem(KEY, (await ask("keys", { method: "POST", body: JSON.stringify({ link }) })).key);
+    sessionStorage.setItem(STORAGE_KEY, (await request("keys", { method: "POST", body: JSON.stringify({ link }) })).key);
   } catch (error) {
-    lock(
-      error instanceof Locked ? "This link has expired or was already used. Each link works once." : error.message,
+    showSignIn(
+      error instanceof Unauthorized ? "This link has expired or was already used. Each link works once." : error.message,
     );
   }
 }
 
-function lock(reason) {
-  sessionStorage.removeItem(KEY);
-  $("reason").textContent = show(reason);
+function showSignIn(reason) {
+  sessionStorage.removeItem(STORAGE_KEY);
+  $("reason").textContent = sanitize(reason);
   $("state").textContent = $("notice").textContent = "";
-  $("door").hidden = false;
+  $("sign-in").hidden = false;
   $("node").hidden = true;
 }
 
-/** Run `work`; without a valid key show the door, and say what went wrong otherwise. */
+/** Wrap `work` so that an invalid key shows the sign-in screen, and any other error shows a notice. */
 const guarded = (work) => async () => {
   try {
     await work();
   } catch (error) {
-    if (error instanceof Locked) lock("This tab was signed out because the node restarted.");
-    else $("notice").textContent = show(error.message);
+    if (error instanceof Unauthorized) showSignIn("This tab was signed out because the node restarted.");
+    else $("notice").textContent = sanitize(error.message);
   }
 };
 
-// What is known
+// State
 
-let live = null; // the last answers
-let status = null;
-let amounts = null; // bytes so far `from` and `to` each machine, and from `outside`; null after a pause
-let measured = 0; // when
-let rates = new Map(); // the same, a second
-const names = new Map(); // of machines
+let live = null; // the latest response of `live`
+let status = null; // the latest response of `status`
+let byteTotals = null; // keyed by "from ID", "to ID" and "upstream"; null after the tab was hidden
+let measuredAt = 0; // when `byteTotals` was sampled
+let rates = new Map(); // bytes per second, with the keys of `byteTotals`
+const names = new Map(); // node ID -> machine name
 
 const rate = (name) => rates.get(name) ?? 0;
-const nameOf = (node) => names.get(node) ?? node.slice(0, 8);
-const isHere = (peer) => ["alive", "suspect", "leaf", "linked"].includes(peer.state);
+const peerName = (node) => names.get(node) ?? node.slice(0, 8);
+const isOnline = (peer) => ["alive", "suspect", "leaf", "linked"].includes(peer.state);
 
 function measure() {
-  const [before, seconds] = [amounts, (performance.now() - measured) / 1000];
-  measured = performance.now();
-  amounts = new Map([["outside", live.upstream.received]]);
+  const [before, seconds] = [byteTotals, (performance.now() - measuredAt) / 1000];
+  measuredAt = performance.now();
+  byteTotals = new Map([["upstream", live.upstream.received]]);
   for (const peer of live.peers) {
     if (peer.name) names.set(peer.node_id, peer.name);
-    amounts.set(`from ${peer.node_id}`, peer.received.bytes).set(`to ${peer.node_id}`, peer.given.bytes);
+    byteTotals.set(`from ${peer.node_id}`, peer.received.bytes).set(`to ${peer.node_id}`, peer.given.bytes);
   }
   const last = rates;
   rates = new Map();
-  for (const [name, bytes] of amounts) {
+  for (const [name, bytes] of byteTotals) {
     const now = before?.has(name) ? (bytes - before.get(name)) / seconds : 0;
     if (now > 0) rates.set(name, (now + (last.get(name) ?? now)) / 2);
   }
 }
 
-// The first look
+// The overview
 
 function drawState() {
   const { mesh, upstream } = live;
-  const outside = { online: "upstream reachable", offline: "upstream unreachable", off: "upstream disabled" };
+  const labels = { online: "upstream reachable", offline: "upstream unreachable", off: "upstream disabled" };
   const isUntried = upstream.state === "online" && !upstream.asked;
-  const notes = [isUntried ? "upstream not contacted yet" : outside[upstream.state]];
+  const notes = [isUntried ? "upstream not contacted yet" : labels[upstream.state]];
   if (mesh.state === "off") notes.push(`peer sharing off: ${(mesh.problem ?? "").split("\nhint: ")[0]}`);
   else if (mesh.state === "paused") notes.push("uploads paused");
   else if (mesh.reluctance) notes.push(`uploads suspended: ${mesh.reluctance}`);
   if (status.health.captive) notes.push("captive portal detected");
   if (status.trouble) notes.push(status.trouble);
-  $("state").textContent = show(notes.join(" · "));
-  $("name").textContent = show(status.name ?? status.node_id.slice(0, 8));
+  $("state").textContent = sanitize(notes.join(" · "));
+  $("name").textContent = sanitize(status.name ?? status.node_id.slice(0, 8));
   document.title = `${status.alarms.length ? "(!) " : ""}${$("name").textContent} · p2pmods`;
 }
 
 function drawHeadline() {
   const split = ({ peer, upstream, vcs }) => [peer.bytes, upstream.bytes + vcs.bytes];
-  let [room, outside] = split(live.traffic);
-  let [gave, takers] = [live.given.bytes, count(live.given.machines, "peer")];
-  const isOfNow = room + outside + gave > 0;
-  if (!isOfNow) [room, outside, gave, takers] = [...split(status.traffic), status.given.bytes, "peers"];
-  const texts = [room && size(room), outside && size(outside), gave && `${size(gave)} to ${takers}`];
-  fill("headline", texts, ([near, far, given]) => {
-    const gives = given ? [el("span.line", el("span.in", `Uploaded ${given}`), ".")] : [];
-    if (!near && !far) return given ? gives : ["Ready for the first build."];
-    if (!near) return ["Downloaded ", el("span.out", `${far} from upstream`), ", nothing from peers yet.", ...gives];
-    const rest = far ? [", ", el("span.out", `${far} from upstream`), "."] : [", nothing from upstream."];
-    return ["Downloaded ", el("span.in", `${near} from peers`), ...rest, ...gives];
+  let [fromPeers, fromUpstream] = split(live.traffic);
+  let [uploaded, recipients] = [live.given.bytes, count(live.given.machines, "peer")];
+  const hasTrafficSinceStart = fromPeers + fromUpstream + uploaded > 0;
+  if (!hasTrafficSinceStart)
+    [fromPeers, fromUpstream, uploaded, recipients] = [...split(status.traffic), status.given.bytes, "peers"];
+  const texts = [
+    fromPeers && size(fromPeers),
+    fromUpstream && size(fromUpstream),
+    uploaded && `${size(uploaded)} to ${recipients}`,
+  ];
+  fill("headline", texts, ([peerText, upstreamText, uploadText]) => {
+    const uploadLine = uploadText ? [el("span.line", el("span.in", `Uploaded ${uploadText}`), ".")] : [];
+    if (!peerText && !upstreamText) return uploadText ? uploadLine : ["Ready for the first build."];
+    if (!peerText)
+      return ["Downloaded ", el("span.out", `${upstreamText} from upstream`), ", nothing from peers yet.", ...uploadLine];
+    const rest = upstreamText
+      ? [", ", el("span.out", `${upstreamText} from upstream`), "."]
+      : [", nothing from upstream."];
+    return ["Downloaded ", el("span.in", `${peerText} from peers`), ...rest, ...uploadLine];
   });
-  $("share").hidden = !(room + outside);
+  $("share").hidden = !(fromPeers + fromUpstream);
   [...$("share").children].forEach((bar, i) => {
-    bar.style.flexGrow = [room, outside][i];
-    bar.hidden = ![room, outside][i];
+    bar.style.flexGrow = [fromPeers, fromUpstream][i];
+    bar.hidden = ![fromPeers, fromUpstream][i];
   });
-  const others = live.peers.filter(isHere).length;
-  const here = others ? `${count(others, "peer")} ${others === 1 ? "is" : "are"} online.` : "No peers are online.";
-  const since = isOfNow
+  const others = live.peers.filter(isOnline).length;
+  const online = others ? `${count(others, "peer")} ${others === 1 ? "is" : "are"} online.` : "No peers are online.";
+  const since = hasTrafficSinceStart
     ? `The node started ${duration(status.uptime_s)} ago.`
     : "Nothing has been downloaded or uploaded since the node started.";
-  $("lead").textContent = `${since} ${here}`;
+  $("lead").textContent = `${since} ${online}`;
 }
 
-/** This machine in the middle, others around it, and a line for whatever flows. On a phone the same list is a grid. */
-function drawRoom() {
+/** Draw this machine in the center, its peers around it, and a line for each transfer. On a phone this is a grid. */
+function drawNetwork() {
   const speed = (peer) => rate(`from ${peer.node_id}`) + rate(`to ${peer.node_id}`);
   const total = (peer) => peer.given.bytes + peer.received.bytes;
-  const here = live.peers.filter(isHere).sort((a, b) => speed(b) - speed(a) || total(b) - total(a));
-  const around = here.slice(0, RING).map((peer) => {
+  const online = live.peers.filter(isOnline).sort((a, b) => speed(b) - speed(a) || total(b) - total(a));
+  const around = online.slice(0, MAX_DRAWN_PEERS).map((peer) => {
     const [into, from] = [rate(`from ${peer.node_id}`), rate(`to ${peer.node_id}`)];
     const text = into || from ? (into >= from ? `sending ${size(into)}/s` : `receiving ${size(from)}/s`) : "";
-    return { name: nameOf(peer.node_id), kind: text ? "busy" : "", text, into, from };
+    return { name: peerName(peer.node_id), kind: text ? "busy" : "", text, into, from };
   });
   around.sort((a, b) => a.name.localeCompare(b.name));
-  const into = rate("outside");
+  const into = rate("upstream");
   around.unshift({ name: "upstream", kind: "out", text: into ? `sending ${size(into)}/s` : "", into, from: 0 });
 
   const isSmall = around.length < 3;
-  const middle = { x: around.length === 1 ? 35 : 50, y: isSmall ? 40 : 50 }; // per cent
-  around.forEach((one, i) => {
+  const middle = { x: around.length === 1 ? 35 : 50, y: isSmall ? 40 : 50 }; // percent
+  around.forEach((item, i) => {
     const angle = (i / around.length) * 2 * Math.PI - (isSmall ? 0 : 0.95);
-    one.x = middle.x + (isSmall ? 30 : 40) * Math.cos(angle);
-    one.y = middle.y + 34 * Math.sin(angle);
-    one.side = one.y < middle.y - 1 ? ".above" : "";
+    item.x = middle.x + (isSmall ? 30 : 40) * Math.cos(angle);
+    item.y = middle.y + 34 * Math.sin(angle);
+    item.side = item.y < middle.y - 1 ? ".above" : "";
   });
-  const more = here.length - RING;
+  const more = online.length - MAX_DRAWN_PEERS;
   const text = more > 0 ? `${count(more, "more peer")} online` : status.name ? "this machine" : "";
-  $("room").classList.toggle("few", isSmall);
+  $("network").classList.toggle("few", isSmall);
   fill("machines", [{ ...middle, name: status.name ?? "this machine", kind: "me", text }, ...around], (all) =>
     all.map(machine),
   );
-  fill("flows", around, (all) => all.flatMap((one) => flows(middle, one)));
+  fill("flows", around, (all) => all.flatMap((item) => flows(middle, item)));
 }
 
 function machine({ name, kind, text, x, y, side = "" }) {
@@ -254,12 +264,12 @@ function machine({ name, kind, text, x, y, side = "" }) {
 }
 
 function flows(middle, { x, y, kind, into, from }) {
-  const bend = into && from ? 0.15 : 0; // two lines between the same machines
-  const line = (a, b, look, speed) => {
+  const bend = into && from ? 0.15 : 0; // keeps the two directions from overlapping
+  const line = (a, b, className, speed) => {
     const path = document.createElementNS("http://www.w3.org/2000/svg", "path");
     const [side, up] = [(a.y - b.y) * bend, (b.x - a.x) * bend];
     path.setAttribute("d", `M${a.x} ${a.y}Q${(a.x + b.x) / 2 + side} ${(a.y + b.y) / 2 + up} ${b.x} ${b.y}`);
-    path.setAttribute("class", look);
+    path.setAttribute("class", className);
     path.setAttribute("stroke-width", speed ? Math.min(8, 2 + 1.6 * Math.log10(1 + speed / 1e4)) : 1);
     return path;
   };
@@ -268,39 +278,39 @@ function flows(middle, { x, y, kind, into, from }) {
   return from ? [...lines, line(middle, { x, y }, kind, from)] : lines;
 }
 
-const transfers = new Map(); // by who gives or gets: [what, when, speed, colour]
+const transfers = new Map(); // "from NAME" or "to NAME" -> [what, when, speed, color]
 
 function drawTransfers() {
-  for (const move of transfers.values()) move[2] = 0;
-  const add = (who, what, speed, colour) => {
-    if (speed) transfers.set(who, [what ?? "metadata", measured, speed, colour]);
-    else if (what && !transfers.has(who)) transfers.set(who, [what, null, 0, colour]); // before this page was opened
+  for (const transfer of transfers.values()) transfer[2] = 0;
+  const add = (who, what, speed, color) => {
+    if (speed) transfers.set(who, [what ?? "metadata", measuredAt, speed, color]);
+    else if (what && !transfers.has(who)) transfers.set(who, [what, null, 0, color]); // it predates this page load
   };
   for (const { node_id: node, receiving, giving } of live.peers) {
-    add(`from ${nameOf(node)}`, receiving, rate(`from ${node}`), "in");
-    add(`to ${nameOf(node)}`, giving, rate(`to ${node}`), "in");
+    add(`from ${peerName(node)}`, receiving, rate(`from ${node}`), "in");
+    add(`to ${peerName(node)}`, giving, rate(`to ${node}`), "in");
   }
   const [first, ...others] = live.upstream.fetching;
-  add("from upstream", others.length ? `${first} and ${others.length} more` : first, rate("outside"), "out");
+  add("from upstream", others.length ? `${first} and ${others.length} more` : first, rate("upstream"), "out");
   const when = (at) => {
     if (at === null) return "earlier";
-    return measured - at > NOW ? `${duration((measured - at) / 1000)} ago` : "just now";
+    return measuredAt - at > JUST_NOW_DURATION ? `${duration((measuredAt - at) / 1000)} ago` : "just now";
   };
-  const fastest = new Set([...transfers.values()].sort((a, b) => b[2] - a[2] || b[1] - a[1]).slice(0, ROWS));
-  const rows = [...transfers].filter(([, move]) => fastest.has(move)); // in the order in which they began
-  rows.sort(([, a], [, b]) => !a[2] - !b[2] || (a[2] ? 0 : b[1] - a[1])); // then those that are over, the last one first
-  const data = rows.map(([who, [what, at, speed, colour]]) => [
+  const fastest = new Set([...transfers.values()].sort((a, b) => b[2] - a[2] || b[1] - a[1]).slice(0, MAX_ROWS));
+  const rows = [...transfers].filter(([, transfer]) => fastest.has(transfer)); // in the order in which they started
+  rows.sort(([, a], [, b]) => !a[2] - !b[2] || (a[2] ? 0 : b[1] - a[1])); // finished ones last, newest first
+  const data = rows.map(([who, [what, at, speed, color]]) => [
     what,
     who,
     speed ? `${size(speed)}/s` : when(at),
-    colour,
+    color,
   ]);
-  const isAlone = live.mesh.state !== "off" && !live.peers.some(isHere);
+  const isAlone = live.mesh.state !== "off" && !live.peers.some(isOnline);
   const none = isAlone ? "Other machines on your LAN appear here when they run p2pmods." : "No recent transfers.";
   fill("transfers", data.length ? data : none, () =>
     data.length
-      ? data.map(([what, who, speed, colour]) =>
-          el("li", el("code", what), el("span.now", el(`span.${colour}`, who), ` ${speed}`)),
+      ? data.map(([what, who, speed, color]) =>
+          el("li", el("code", what), el("span.now", el(`span.${color}`, who), ` ${speed}`)),
         )
       : el("li.soft", none),
   );
@@ -318,22 +328,22 @@ function commandRow({ at, command: name, count: times, directory, zips, go_mods,
     ["out", from("upstream"), "upstream"],
     ["out", from("vcs"), "version control"],
   ].filter(([, number]) => number);
-  const parts = origins.flatMap(([color, number, whom], i) =>
+  const parts = origins.flatMap(([color, number, label], i) =>
     origins.length === 1
-      ? [" ", el(`span.${color}`, `from ${whom}`)]
-      : [i ? ", " : ": ", el(`span.${color}`, `${number} from ${whom}`)],
+      ? [" ", el(`span.${color}`, `from ${label}`)]
+      : [i ? ", " : ": ", el(`span.${color}`, `${number} from ${label}`)],
   );
   const time = rest.running ? "running" : `waited ${rest.waited_s.toFixed(1)} s`;
   const failure = ({ name: file, reason }) =>
-    reason.startsWith(requested(file).replace(/\.(mod|zip)$/, ""))
+    reason.startsWith(displayName(file).replace(/\.(mod|zip)$/, ""))
       ? reason
-      : `failed to get ${requested(file)}: ${reason}`;
+      : `failed to get ${displayName(file)}: ${reason}`;
   return el(
     "li",
     el("span", el("code", name), times > 1 && el("small", ` ${count(times, "command")}`)),
     el("span.now", count(files.count, noun), parts, ` · ${time}`),
     el("small.wide", `${when} · ${directory}`),
-    missing.slice(0, 1).map((one) => el("span.wide.bad", failure(one))),
+    missing.slice(0, 1).map((item) => el("span.wide.bad", failure(item))),
   );
 }
 
@@ -346,7 +356,7 @@ function drawProjects({ projects }) {
         el("span.wide", command(hint("run -- go build ./..."))),
       );
     return projects.map(({ directory, modules, missing }) => {
-      const path = missing ? quoted(directory) : null;
+      const path = missing ? shellQuote(directory) : null;
       return el(
         "li",
         el("span", el(missing ? "b.out" : "b.in", missing ? "? " : "✓ "), el("b", directory.split(/[\\/]/).pop())),
@@ -361,7 +371,7 @@ function drawProjects({ projects }) {
   });
 }
 
-function drawHere() {
+function drawSummary() {
   const { held, sumdb, mesh, peer, today } = status;
   const { module_cache: cached, unproven } = held;
   const rows = [
@@ -377,27 +387,27 @@ function drawHere() {
   else if (unproven != null)
     rows.push(["Checksums", unproven ? `${count(unproven, "file")} not verified yet` : "all public modules verified"]);
   if (mesh.state !== "off") rows.push(["Swarm", peer ? `${mesh.swarm}, listening on ${peer}` : mesh.swarm]);
-  fill("here", rows, () => rows.flatMap(([name, text]) => [el("dt", name), el("dd", text)]));
+  fill("summary", rows, () => rows.flatMap(([name, text]) => [el("dt", name), el("dd", text)]));
 }
 
-/** What `p2pmods share` offers, while it runs. */
+/** Show the instructions and downloads of `p2pmods share` while it is running. */
 function drawGuests() {
   const { share } = status;
   $("guests").parentElement.hidden = !share;
   if (!share) return;
   const bytes = share.clients.reduce((sum, client) => sum + client.bytes, 0);
-  const taken = bytes
+  const downloads = bytes
     ? `${count(share.clients.length, "machine")} downloaded ${size(bytes)}.`
     : "No downloads yet.";
   const prompt = "Run this on the other machine:";
-  fill("guests", [share.line, taken], ([line]) => [el("p", prompt), command(line), el("p.soft", taken)]);
+  fill("guests", [share.line, downloads], ([line]) => [el("p", prompt), command(line), el("p.soft", downloads)]);
 }
 
 async function drawAlarms() {
   const alarms = status.alarms.length ? (await get("alarms")).alarms : [];
   $("alarms").hidden = !alarms.length;
   $("alarms-title").textContent = `${count(alarms.length, "alarm needs", "alarms need")} your attention`;
-  fill("alarm-list", alarms.slice(-ROWS).reverse(), (newest) =>
+  fill("alarm-list", alarms.slice(-MAX_ROWS).reverse(), (newest) =>
     newest.map(({ what, advice, since, short }) =>
       el(
         "li",
@@ -410,38 +420,40 @@ async function drawAlarms() {
   );
 }
 
-// A module
+// Module search and details
 
-const KINDS = { peer: "peer", vcs: "version control", "module-cache": "Go's module cache", store: "cache" };
-const kindOf = ({ kind }) => KINDS[kind] ?? kind;
-const source = (one) => `${one.kind === "peer" ? nameOf(one.id) : `${kindOf(one)} ${one.id}`}, ${ago(one.at)}`;
+const SOURCE_KINDS = { peer: "peer", vcs: "version control", "module-cache": "Go's module cache", store: "cache" };
+const sourceKind = ({ kind }) => SOURCE_KINDS[kind] ?? kind;
+const source = (item) =>
+  `${item.kind === "peer" ? peerName(item.id) : `${sourceKind(item)} ${item.id}`}, ${ago(item.at)}`;
 
-const MARKS = {
+const MARK_TEXTS = {
   removed: "blocked by you",
   poisoned: "quarantined (checksum conflict)",
   malware: "withdrawn by the upstream as malware",
   blocked: "blocked by the upstream",
 };
 
-const PROOFS = {
+const EVIDENCE_TEXTS = {
   sumdb: ({ database, record }) => `verified by ${database} (record ${record.toLocaleString("en")})`,
   pin: ({ origin }) => `matches ${origin}`,
-  signed: ({ signers }) => `signed by ${signers.map(nameOf).join(", ")}`,
+  signed: ({ signers }) => `signed by ${signers.map(peerName).join(", ")}`,
   published: ({ publisher }) => `published on this node by ${publisher}`,
 };
 
-function why({ files, pinned, refused, marks, cooldown }) {
+function whyDetails({ files, pinned, refused, marks, cooldown }) {
   const rows = [];
   for (const { name, size: bytes, source: from, evidence, h1 } of files) {
-    const proofs = evidence.map((one) => PROOFS[one.kind]?.(one)).filter(Boolean);
+    const proofs = evidence.map((item) => EVIDENCE_TEXTS[item.kind]?.(item)).filter(Boolean);
     rows.push([name, `${size(bytes)} from ${source(from)}`]);
     rows.push(["", proofs.join("; ") || (name === "info" ? ".info files have no checksum" : "not verified yet")]);
     if (h1) rows.push(["", el("code", h1)]);
   }
   for (const { name, h1 } of pinned) rows.push([name, `served only to builds whose go.sum lists ${h1}`]);
-  for (const one of refused) rows.push(["rejected", `${one.name} from ${source(one.source)}: ${one.reason}`]);
+  for (const item of refused) rows.push(["rejected", `${item.name} from ${source(item.source)}: ${item.reason}`]);
   if (cooldown) rows.push(["cooldown", `hidden from version lists until ${cooldown.until}`]);
-  for (const { state, at, reason } of marks) rows.push([MARKS[state] ?? state, [ago(at), reason].filter(Boolean).join(": ")]);
+  for (const { state, at, reason } of marks)
+    rows.push([MARK_TEXTS[state] ?? state, [ago(at), reason].filter(Boolean).join(": ")]);
   return el(
     "dl",
     rows.flatMap(([term, text]) => [el("dt", term), el("dd", text)]),
@@ -454,16 +466,16 @@ function moduleRow({ module, version, bytes, proven, zip }) {
   const load = async () => {
     if (!row.open || row.children.length > 1) return;
     const found = await get(`why?${new URLSearchParams({ module, version })}`);
-    row.append(found ? why(found) : el("p.soft", "This version is no longer cached."));
+    row.append(found ? whyDetails(found) : el("p.soft", "This version is no longer cached."));
   };
   row.addEventListener("toggle", guarded(load));
   return row;
 }
 
-let searched = "";
+let latestQuery = "";
 
 async function search() {
-  const text = (searched = $("search").value.trim());
+  const text = (latestQuery = $("search").value.trim());
   const found = await get(`held?${new URLSearchParams({ text })}`);
   let { count: all, modules } = found;
   const matches = count(all, "match", "matches");
@@ -472,7 +484,7 @@ async function search() {
     : `${count(all, "version")} cached, including those with only a go.mod file. Most recently cached first.`;
   if (text && all > modules.length) note = `Showing ${modules.length} of ${matches}. Type more to narrow the search.`;
   if (!all) {
-    const [, module, version] = text.match(/^(.+)@(.+)$/) ?? []; // of what is not held, something may be known
+    const [, module, version] = text.match(/^(.+)@(.+)$/) ?? []; // the node may know an uncached version
     const known = module && (await get(`why?${new URLSearchParams({ module, version })}`).catch(() => null));
     if (known) modules = [{ module, version }];
     note = known
@@ -481,12 +493,12 @@ async function search() {
         ? "No cached modules match."
         : "No modules are cached yet.";
   }
-  if (text !== searched) return; // typed on meanwhile
+  if (text !== latestQuery) return; // the user has typed more in the meantime
   $("found").textContent = note;
-  fill("modules", modules.slice(0, text ? undefined : ROWS), (all) => all.map(moduleRow));
+  fill("modules", modules.slice(0, text ? undefined : MAX_ROWS), (all) => all.map(moduleRow));
 }
 
-// Behind it
+// Collapsible panels
 
 function table(head, rows, none) {
   if (!rows.length) return el("p.soft", none);
@@ -508,7 +520,7 @@ const PEER_STATES = { alive: "online", leaf: "online", linked: "online", suspect
 const PANELS = {
   peers() {
     const rows = live.peers.map((peer) => [
-      nameOf(peer.node_id),
+      peerName(peer.node_id),
       PEER_STATES[peer.state] ?? peer.state,
       peer.address,
       peer.rtt_ms == null ? "" : `${peer.rtt_ms.toFixed(1)} ms`,
@@ -527,18 +539,18 @@ const PANELS = {
         removed: `unblock it with \`${hint(`get ${module}@${version}`)}\``,
         poisoned: `run \`${hint("alarms")}\` for details`,
       };
-      return explain(MARKS[state], advice[state]);
+      return explain(MARK_TEXTS[state], advice[state]);
     };
     const answers = ({ tried }) => tried.filter(([, reason]) => reason !== "not cached").map((pair) => pair.join(": "));
-    const cause = (one) => one.hint || answers(one).join("; ") || one.verdict;
+    const cause = (item) => item.hint || answers(item).join("; ") || item.verdict;
     const rows = [
-      ...withdrawn.map((one) => [`${one.module}@${one.version}`, marked(one), ago(one.at)]),
-      ...refused.map((one) => [
-        `${one.module}@${one.version}.${one.name}`,
-        one.reason,
-        `${ago(one.source.at)}, from ${kindOf(one.source)}`,
+      ...withdrawn.map((item) => [`${item.module}@${item.version}`, marked(item), ago(item.at)]),
+      ...refused.map((item) => [
+        `${item.module}@${item.version}.${item.name}`,
+        item.reason,
+        `${ago(item.source.at)}, from ${sourceKind(item.source)}`,
       ]),
-      ...status.failures.map((one) => [requested(one.name), explain(cause(one), one.advice), ago(one.at)]),
+      ...status.failures.map((item) => [displayName(item.name), explain(cause(item), item.advice), ago(item.at)]),
     ];
     return table(["Module", "Reason", "When"], rows, "No blocked modules or failed requests.");
   },
@@ -552,73 +564,75 @@ const PANELS = {
 
 async function drawPanel(id) {
   if (!$(id).open) return;
-  const [panel, made] = [$(id).lastElementChild, await PANELS[id]()];
-  if (!panel.firstChild?.isEqualNode(made)) panel.replaceChildren(made); // a reader's selection stays
+  const [panel, content] = [$(id).lastElementChild, await PANELS[id]()];
+  if (!panel.firstChild?.isEqualNode(content)) panel.replaceChildren(content); // preserves the user's selection
 }
 
-// Live
+// Polling
 
-let countAgain = 0; // when the node may be asked to count
+let nextStatusAt = 0; // the earliest time for the next poll of `status`
 
-async function look() {
-  const began = performance.now();
+async function refresh() {
+  const startedAt = performance.now();
   live = await get("live");
   measure();
-  const took = measured - began;
-  if (measured >= countAgain) {
+  const elapsed = measuredAt - startedAt;
+  if (measuredAt >= nextStatusAt) {
     status = await get("status");
     drawProjects(await get("projects"));
-    const soon = rates.size ? MOVING : SLOW;
-    countAgain = performance.now() + Math.max(soon, (performance.now() - measured) * SHARE);
-    drawHere();
+    const interval = rates.size ? ACTIVE_STATUS_INTERVAL : IDLE_STATUS_INTERVAL;
+    nextStatusAt = performance.now() + Math.max(interval, (performance.now() - measuredAt) * LOAD_DIVISOR);
+    drawSummary();
     drawGuests();
     await drawAlarms();
     await drawPanel("peers");
-    const isRead = $("modules").querySelector("[open]") || $("modules").contains(document.activeElement);
-    if (!isRead) await search(); // more may have come
-    const [all, here] = [live.peers.length, live.peers.filter(isHere).length];
-    $("peers").querySelector("span").textContent = here < all ? `(${here} online, ${all - here} offline)` : `(${all})`;
+    const isUserReading = $("modules").querySelector("[open]") || $("modules").contains(document.activeElement);
+    if (!isUserReading) await search(); // more modules may have been cached
+    const [all, online] = [live.peers.length, live.peers.filter(isOnline).length];
+    $("peers").querySelector("span").textContent =
+      online < all ? `(${online} online, ${all - online} offline)` : `(${all})`;
     $("refused").querySelector("span").textContent = status.failures.length
       ? `(${status.failures.length} recent)`
       : "";
   }
   drawState();
   drawHeadline();
-  drawRoom();
+  drawNetwork();
   drawTransfers();
   $("commands").parentElement.hidden = !live.commands.length;
-  fill("commands", live.commands.slice(0, ROWS), (all) => all.map(commandRow));
+  fill("commands", live.commands.slice(0, MAX_ROWS), (all) => all.map(commandRow));
   $("notice").textContent = "";
-  $("door").hidden = true;
+  $("sign-in").hidden = true;
   $("node").hidden = false;
-  return took;
+  return elapsed;
 }
 
-async function watch() {
-  while (sessionStorage.getItem(KEY)) {
-    let took = 0;
-    await guarded(async () => (took = await look()))();
-    await pause(Math.min(SLOW, Math.max(rates.size ? BUSY : QUIET, took * SHARE)));
+async function poll() {
+  while (sessionStorage.getItem(STORAGE_KEY)) {
+    let elapsed = 0;
+    await guarded(async () => (elapsed = await refresh()))();
+    const interval = rates.size ? ACTIVE_POLL_INTERVAL : IDLE_POLL_INTERVAL;
+    await sleep(Math.min(IDLE_STATUS_INTERVAL, Math.max(interval, elapsed * LOAD_DIVISOR)));
     while (document.hidden) {
       await new Promise((done) => document.addEventListener("visibilitychange", done, { once: true }));
-      amounts = null;
+      byteTotals = null;
     }
   }
 }
 
-let typing = 0;
+let searchTimer = 0;
 $("search").addEventListener("input", () => {
-  clearTimeout(typing);
-  typing = setTimeout(guarded(search), 150);
+  clearTimeout(searchTimer);
+  searchTimer = setTimeout(guarded(search), 150);
 });
 for (const id of Object.keys(PANELS))
   $(id).addEventListener(
     "toggle",
     guarded(() => drawPanel(id)),
   );
-addEventListener("hashchange", () => LINK.test(location.hash) && location.reload()); // a new link in this tab
+addEventListener("hashchange", () => LINK_FRAGMENT.test(location.hash) && location.reload()); // a new link was opened
 
-if (LINK.test(location.hash)) await redeem();
-if (sessionStorage.getItem(KEY)) {
-  watch();
+if (LINK_FRAGMENT.test(location.hash)) await redeem();
+if (sessionStorage.getItem(STORAGE_KEY)) {
+  poll();
 }
