@@ -1,4 +1,4 @@
-"""The entry point of the HTTP API: checks host, origin and path token, and picks the part that answers."""
+"""The entry point of the HTTP API: checks the host, origin and path token of a request, and dispatches it."""
 
 from __future__ import annotations
 
@@ -30,14 +30,15 @@ if TYPE_CHECKING:
     from p2pmods.httpd.parser import Refusal
     from p2pmods.httpd.socket_table import Ends
 
-MAX_CONTROL_BODY: Final = 32 << 20  # bytes: a go.sum of 16 MiB inside JSON
-MAX_STRANGERS_BODY: Final = 16 << 10  # bytes without the control token: anybody may open hundreds of connections
+MAX_CONTROL_BODY: Final = 32 << 20  # bytes; room for a 16 MiB go.sum encoded in JSON
+# Bytes allowed without the control token. It is small because anyone can open hundreds of connections.
+MAX_STRANGERS_BODY: Final = 16 << 10
 _ALLOW: Final = ("Allow", "GET, HEAD")
 _OPEN: Final = Access()
 
 
 class App:
-    """The handler, `admit` and `fast` hooks of the node's server."""
+    """The node's HTTP application: the request handler and the hooks that `Server` calls."""
 
     def __init__(
         self,
@@ -51,7 +52,7 @@ class App:
         *,
         note_asked: Callable[[str], None],
     ) -> None:
-        """`note_asked` is called with each requested module path before anybody else is asked."""
+        """`note_requested` is called with each requested module path, before any source is contacted."""
         self._tokens = tokens
         self._go_sessions = go_sessions
         self._download = download
@@ -62,18 +63,21 @@ class App:
         self._note_asked = note_asked
 
     def admit(self, headers: Headers) -> Response | None:
-        """Refuse a Host header that does not name this node. This stops DNS rebinding by web pages."""
+        """Reject a request whose Host header does not name this node. This prevents DNS rebinding attacks."""
         if is_host_allowed(headers.get("host"), self._hosts):
             return None
         return text(421, "host name not allowed\nhint: add it to the node's allowed_hosts setting")
 
     @staticmethod
     def is_urgent(head: bytes) -> bool:
-        """Whether the request is for the node's own API, so that commands and monitoring work on a busy node."""
+        """Report whether the request is for `/-/`, which has priority so that commands work on a busy node."""
         return head.partition(b" ")[2].startswith(b"/-/")
 
     def body_limit(self, method: str, path: str, headers: Headers) -> int | Upload | Refusal:
-        """The largest request body in bytes. Only the control API takes any, few without its token, and uploads."""
+        """Return the maximum size of the request body in bytes or, for an upload, its sink or a refusal.
+
+        Only uploads and the control API accept a body.
+        """
         if method == "PUT" and is_upload(path):
             return self._publishing.receive(headers)
         if method != "POST" or not path.startswith("/-/api/"):
@@ -81,13 +85,13 @@ class App:
         return MAX_CONTROL_BODY if self._control.is_authorised(headers) else MAX_STRANGERS_BODY
 
     def fast(self, target: bytes, ends: Ends | None) -> bytes | None:
-        """A ready-made answer for a small file, with or without a path token before it."""
-        given, path = self._split(target.decode("latin-1"))
-        access = None if given is None else self._go_sessions.known(ends, given)
+        """Return the cached response for a metadata file, or None if the request must go through `handle`."""
+        token_access, path = self._split(target.decode("latin-1"))
+        access = None if token_access is None else self._go_sessions.known(ends, token_access)
         return None if access is None else self._download.ready(path, access.session)
 
     async def handle(self, request: Request) -> Response:
-        """Answer one request whose Host was admitted."""
+        """Respond to a request that has passed `admit`."""
         if request.path in FILES and is_read(request.method):
             return page_file(request.path)
         access, path = self._split(request.path)
@@ -140,9 +144,10 @@ class App:
                     )
 
     def _split(self, path: str) -> tuple[Access | None, str]:
-        """The access that the path's token gives (None: it is required and missing), and the path without the token.
+        """Return the access that the path's token grants, and the path without the token.
 
-        The first element of a module path has a dot and a token has none, so the two cannot be confused.
+        The access is None if a token is required and the path has no valid one. A token cannot be confused with the
+        first element of a module path, because that contains a dot and a token does not.
         """
         first, slash, rest = path.removeprefix("/").partition("/")
         if "." not in first and first not in ("-", "sumdb", "cached-only"):

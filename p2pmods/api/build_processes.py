@@ -1,4 +1,4 @@
-"""Finds the running `go` commands that compile, and tells when they have finished. Most of this blocks."""
+"""Finds running `go` commands that compile, and detects when they finish. Most functions here block."""
 
 from __future__ import annotations
 
@@ -26,16 +26,17 @@ if TYPE_CHECKING:
 
 _TOOL: Final = re.compile(r"(compile|asm|cgo|link|vet)(\.exe)?")
 _BUILT_PROGRAM: Final = re.compile(r"go-build\d+[/\\]b\d+[/\\]exe[/\\]|[0-9a-f]{64}-d[/\\]")
-# A process's creation time is derived from the boot time, which is rounded to seconds, as some file times are.
-_CLOCK_ERROR: Final = 2.0  # seconds
+# Margin in seconds. A process's creation time is derived from the boot time, which is rounded to seconds, as are some
+# file times.
+_CLOCK_ERROR: Final = 2.0
 
 
 @dataclass(frozen=True, slots=True)
 class RunningBuild:
-    """A `go` command of this user that compiles.
+    """A `go` command that compiles and belongs to the node's user.
 
     `cache` is the real path of its GOCACHE, or None if that is unknown. `is_local` is False in a container or
-    sandbox. It started after `earliest_start`, in nanoseconds since the epoch.
+    sandbox. The command started after `earliest_start`, in nanoseconds since the epoch.
     """
 
     process: psutil.Process
@@ -64,7 +65,8 @@ class RunningBuild:
             for child in parent.children():
                 arguments, program = child.cmdline(), Path(child.exe())
                 is_built = any(map(_BUILT_PROGRAM.search, [str(program), *arguments]))
-                if (is_built and "-importcfg" not in arguments) or [program.stem] == tool:  # The linker names it too.
+                # The linker's arguments contain that path too.
+                if (is_built and "-importcfg" not in arguments) or [program.stem] == tool:
                     return True
                 if GO.fullmatch(program.name) and self._has_started_program(child):  # Windows has no exec.
                     return True
@@ -72,7 +74,10 @@ class RunningBuild:
 
 
 class BuildScanner:
-    """Reports each build once. `environ` stands in for hidden environments. For one thread at a time."""
+    """Scans the process table and reports each build once. Not thread-safe.
+
+    `environ` is used for processes whose environment the operating system hides.
+    """
 
     def __init__(self, environ: Mapping[str, str]) -> None:
         self._environ = environ
@@ -179,7 +184,7 @@ def _is_same_user(process: psutil.Process) -> bool:
 
 
 def _is_fork(process: psutil.Process) -> bool:
-    """Whether it is about to become the compiler, or another program that go starts."""
+    """Report whether the process was forked by `go` and has not yet executed the compiler or another program."""
     with suppress(*PROCESS_ERRORS):
         return psutil.Process(process.ppid()).cmdline() == process.cmdline()
     return False

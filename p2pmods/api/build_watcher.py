@@ -1,7 +1,8 @@
-"""Watches the user's `go` commands that compile. They may need no module, and so never connect to the node.
+"""Connects the user's running builds to the shared build cache.
 
-Every such command is recorded in the build history, which decides what the node may sign. Packages are downloaded
-and offered only for the commands that use this node as their proxy.
+A build that needs no module never connects to the node, so builds are found in the process table instead. Every build
+is recorded in the build history, which decides what the node may sign. Packages are downloaded and offered only for
+builds that use this node as their proxy.
 """
 
 from __future__ import annotations
@@ -44,7 +45,10 @@ log = structlog.get_logger()
 
 
 class GoBuilds:
-    """A command is this node's when its GOPROXY names one of `addresses`. `environ` is the node's own."""
+    """Watches for `go` commands that compile, and reports them to the shared build cache.
+
+    A command uses this node if its GOPROXY lists one of `addresses`. `environ` is the node's own environment.
+    """
 
     def __init__(
         self, cache: BuildCache, privacy: Privacy, addresses: OwnAddresses, environ: Mapping[str, str]
@@ -55,11 +59,11 @@ class GoBuilds:
         self._addresses = addresses
         self._environ = environ
         self._last_busy = trio.current_time()
-        self._tracked: set[trio.Event] = set()  # Each running build has an event that is set when it finishes.
+        self._tracked: set[trio.Event] = set()  # one event for each running build, set when it finishes
         cache.caches_in_use = caches_in_use
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Until cancelled. While build-cache is off it looks at no process."""
+        """Watch for builds until canceled. No process is inspected while the shared build cache is off."""
         async with open_tasks() as tasks:
             tasks.start_soon(supervised, "build cache cleanup", self._cache.clean_up)
             task_status.started()
@@ -70,7 +74,7 @@ class GoBuilds:
                 await trio.sleep(self._limits.look_off)
 
     async def _watch(self, tasks: Tasks) -> None:
-        """Start a task for each new build, until build-cache is switched off."""
+        """Start a task for each new build, until the shared build cache is turned off."""
         scanner, was_busy, last_scan = BuildScanner(self._environ), False, time.time_ns()
         created = Created([], last_scan)
         settings = await trio.to_thread.run_sync(lambda: GoSettings(self._environ).current()[0])
@@ -125,7 +129,10 @@ class GoBuilds:
             finished.set()
 
     async def bring(self, go: Path, directory: Path, environ: Mapping[str, str]) -> dict[str, Any]:
-        """What the builds and tests of the project in `directory` take. Raises UserError, StoreError."""
+        """Download the compiled packages that building and testing the project in `directory` needs.
+
+        Raises UserError or StoreError.
+        """
         command = await trio.to_thread.run_sync(GoCommand, directory, ["test", "./..."], environ)
         try:
             build = await self._describe(go, command)
@@ -150,7 +157,8 @@ class GoBuilds:
         )
 
     async def _describe(self, go: Path, command: GoCommand) -> Build:
-        if lists := lists_of_go(command.settings):  # before a member is asked for any module, or told of one
+        # Learn the private patterns before any module path is sent to a teammate.
+        if lists := lists_of_go(command.settings):
             await trio.to_thread.run_sync(self._privacy.remember, [lists])
         return await describe(go, command, self._cache.scratch, self._limits)
 

@@ -1,4 +1,4 @@
-"""Fetches many files for a command that wants them held here but not sent, as `p2pmods get` does."""
+"""Downloads many files into the cache without sending them to the client, for `p2pmods get`."""
 
 from __future__ import annotations
 
@@ -25,13 +25,14 @@ if TYPE_CHECKING:
     from p2pmods.fetch.prefetch import LookAhead
     from p2pmods.gomod.module import FileKey
 
-LONGEST: Final = ServerLimits().target_bytes  # of a path: any server refuses a longer one
+LONGEST: Final = ServerLimits().target_bytes  # bytes; the HTTP server would reject a longer path
 
 
 class Prefetch:
-    """Yields a line of JSON for each file that is here now or failed: PATH, VERSION, KIND, and null or the reason.
+    """A streaming response body that fetches `files` and reports on each as it completes.
 
-    `here` need not be fetched. Nothing more is fetched once the reader of these lines has gone.
+    Each line is a JSON array: PATH, VERSION, KIND, and null or the reason for the failure. The files in `cached` are
+    reported without being fetched. Fetching stops when the client disconnects.
     """
 
     def __init__(
@@ -81,7 +82,7 @@ class Prefetch:
             self._tell(key, "URL too long")
             return
         reason: str | None = None
-        with border("prefetch", file=str(key)) as one:
+        with border("prefetch", file=str(key)) as boundary:
             response = await self._download.answer(
                 FileRoute(key), self._access, only_held=False, client="", target=f"/{key.url_path}"
             )
@@ -89,7 +90,7 @@ class Prefetch:
             if response.status != 200:
                 assert isinstance(response.body, bytes)
                 reason = response.body.decode("utf-8", "replace")[:1000]
-        self._tell(key, reason if one.fault is None else internal_error(one.fault))
+        self._tell(key, reason if boundary.fault is None else internal_error(boundary.fault))
 
     def _tell(self, key: FileKey, reason: str | None) -> None:
         line = [key.module.path, key.module.version, key.kind.value, reason]

@@ -1,6 +1,7 @@
-"""Which go command is at the other end of a connection. All of this blocks: call it in a worker thread.
+"""Identifies the `go` process at the other end of a loopback connection, and inspects it.
 
-Only processes of the node's own user count that see the same files, so none in a container or a sandbox.
+Only processes that belong to the node's user and see the same file system are considered, which excludes containers
+and sandboxes. Everything here blocks, so call it in a worker thread.
 """
 
 from __future__ import annotations
@@ -24,19 +25,21 @@ if TYPE_CHECKING:
 
     from p2pmods.httpd.socket_table import Ends
 
-EDITORS: Final = ("gopls",)  # programs that start go commands all the time
-PROCESS_ERRORS: Final = (psutil.Error, *EXITING_PROCESS_ERRORS)  # it has ended, or is not ours to look at
+EDITORS: Final = ("gopls",)  # programs that run `go` commands continually
+# Raised when a process has exited or may not be inspected.
+PROCESS_ERRORS: Final = (psutil.Error, *EXITING_PROCESS_ERRORS)
 
 
 class GoProcesses:
-    """For one thread at a time."""
+    """Finds the `go` process that owns a client socket. Not thread-safe."""
 
     def __init__(self) -> None:
-        # Where sockets were seen, so that hundreds of commands at once are not all searched for each of them.
+        # Maps each socket to the process in which it was last seen. With hundreds of concurrent commands, this avoids
+        # searching all of them for every connection.
         self._seen: BoundedDict[object, int] = BoundedDict(10_000)
 
     def find(self, ends: Ends, known: Iterable[int]) -> psutil.Process | None:
-        """The go command that is the client of this connection. Processes that are `known` are looked at first."""
+        """Return the `go` process that is the connection's client, if any. `known_pids` are searched first."""
         user, inode = client_socket(ends)
         if user is not None and user != os.geteuid():
             return None
@@ -52,25 +55,30 @@ class GoProcesses:
 
 
 def program_of(process: psutil.Process) -> Path | None:
-    """None when it has ended, or is no go any more."""
+    """Return the path of the process's executable, or None if it has exited or is no longer `go`."""
     with suppress(*PROCESS_ERRORS):
-        program = Path(psutil.Process(process.pid).exe())  # a Process keeps the first, and go may switch toolchains
+        # Use a new Process object: psutil caches the executable, and `go` may have switched toolchains.
+        program = Path(psutil.Process(process.pid).exe())
         return program if GO.fullmatch(program.name) and is_alive(process) else None
     return None
 
 
 def command_of(process: psutil.Process, otherwise: Mapping[str, str]) -> GoCommand | None:
-    """None when it has ended. `otherwise` is for an environment that the system does not show, as macOS may not."""
+    """Return the process's directory, arguments and environment, or None if it has exited.
+
+    `fallback_environ` is used if the operating system hides the environment, as macOS may.
+    """
     environment = _environment(process) or otherwise
     with suppress(*PROCESS_ERRORS):
-        directory, arguments = process.cwd(), process.cmdline()  # after `-C`, which is the first that go heeds
+        # `go` applies `-C` before anything else, so the working directory already reflects it.
+        directory, arguments = process.cwd(), process.cmdline()
         if directory and is_alive(process):
             return GoCommand(Path(directory), arguments[1:], environment)
     return None
 
 
 def editor_of(process: psutil.Process) -> str | None:
-    """Which of EDITORS started it."""
+    """Return the name of the parent process if it is one of EDITORS."""
     with suppress(*PROCESS_ERRORS):
         if (name := name_of(process.ppid()).removesuffix(".exe")) in EDITORS:
             return name
@@ -78,15 +86,15 @@ def editor_of(process: psutil.Process) -> str | None:
 
 
 def is_alive(process: psutil.Process) -> bool:
-    """False too when its id is another one's by now."""
+    """Report whether the process is still running. A reused process ID counts as exited."""
     with suppress(*PROCESS_ERRORS):
-        # Windows has no zombies, and there `status` takes a snapshot of all processes.
+        # Windows has no zombies, and `status` is slow there because it takes a snapshot of all processes.
         return process.is_running() and (psutil.WINDOWS or process.status() != psutil.STATUS_ZOMBIE)
     return False
 
 
 def find_heir(token: str) -> psutil.Process | None:
-    """A process that has this token in its GOPROXY. The one that go leaves behind for its telemetry is none."""
+    """Return a process whose GOPROXY contains `token`, ignoring the telemetry child that `go` leaves behind."""
     for pid in psutil.pids():
         with suppress(*PROCESS_ERRORS):
             process = psutil.Process(pid)
@@ -103,15 +111,16 @@ def _environment(process: psutil.Process) -> dict[str, str]:
 
 
 def is_ours(process: psutil.Process) -> bool:
+    """Report whether the process has the node's user, root directory, user namespace and network namespace."""
     if sys.platform == "win32":
         return process.username() == psutil.Process().username()
-    places = [place for place in ("root", "ns/user", "ns/net") if Path("/proc/self", place).exists()]
-    is_here = all(Path(f"/proc/{process.pid}", place).samefile(f"/proc/self/{place}") for place in places)
-    return is_here and set(process.uids()) == {os.geteuid()}
+    entries = [entry for entry in ("root", "ns/user", "ns/net") if Path("/proc/self", entry).exists()]
+    is_same_view = all(Path(f"/proc/{process.pid}", entry).samefile(f"/proc/self/{entry}") for entry in entries)
+    return is_same_view and set(process.uids()) == {os.geteuid()}
 
 
 def _named_go() -> Iterator[int]:
-    """The newest first, where ids count up."""
+    """Yield the IDs of `go` processes, highest first, which usually means newest first."""
     for pid in reversed(psutil.pids()):
         with suppress(*PROCESS_ERRORS):
             if GO.fullmatch(name_of(pid)):
@@ -121,7 +130,8 @@ def _named_go() -> Iterator[int]:
 def name_of(pid: int) -> str:
     if sys.platform != "linux":
         return psutil.Process(pid).name()
-    with open(f"/proc/{pid}/comm", "rb", buffering=0) as file:  # noqa: PTH123 - for each process of the machine
+    # Avoid pathlib's overhead, because this runs for every process on the machine.
+    with open(f"/proc/{pid}/comm", "rb", buffering=0) as file:  # noqa: PTH123
         return os.fsdecode(file.read(64)).removesuffix("\n")
 
 
@@ -133,6 +143,6 @@ def _inodes(pid: int) -> Iterator[object]:
 
 
 def _connections(pid: int) -> Iterator[object]:
-    for one in psutil.Process(pid).net_connections("tcp"):
-        if one.raddr:
-            yield End.of(*one.laddr), End.of(*one.raddr)
+    for connection in psutil.Process(pid).net_connections("tcp"):
+        if connection.raddr:
+            yield End.of(*connection.laddr), End.of(*connection.raddr)

@@ -1,7 +1,4 @@
-"""The node's own pages under `/-/`: health, metrics, and the control API that the `p2pmods` commands talk to.
-
-Commands that also work where no node runs are in `commands.py`.
-"""
+"""The endpoints under `/-/`: the health check, the metrics and the control API that `p2pmods` commands call."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""The node's web page: its files, and the keys with which it reads the control API.
+"""Serves the dashboard's static files, and issues the keys with which the dashboard reads the control API.
 
-A one-time link of `p2pmods open` becomes a key, which the page keeps in its tab's session storage: 127.0.0.1 has one
-set of cookies for all ports, so any program of this machine that serves HTTP would be sent a cookie.
+`p2pmods open` prints a one-time link. The dashboard exchanges the link's token for a key, which it keeps in the tab's
+session storage. A cookie would be unsafe: all ports of 127.0.0.1 share one cookie jar, so the browser would send it
+to every HTTP server on the machine.
 """
 
 from __future__ import annotations
@@ -43,21 +44,23 @@ _HEADERS: Final = [
 
 @cache
 def page_file(path: str) -> Response:
-    """The answer for one of FILES, which tell nothing about the node."""
-    name, kind = FILES[path]
+    """Return the response for one of STATIC_FILES. They need no key, because they reveal nothing about the node."""
+    name, content_type = FILES[path]
     body = resources.files("p2pmods.api").joinpath("static", name).read_bytes()
-    return Response(200, [("Content-Type", kind), *_HEADERS], body)
+    return Response(200, [("Content-Type", content_type), *_HEADERS], body)
 
 
 @dataclass(slots=True)
 class _Link:
+    """A one-time link. `key` is None until the link is redeemed, and empty after a second attempt has revoked it."""
+
     expires: float
     user: int | None
     key: str | None = None
 
 
 class PageKeys:
-    """The links and keys of this start. A key only reads."""
+    """The dashboard's one-time links and read-only keys. They are lost when the node restarts."""
 
     def __init__(self, monotonic: Callable[[], float], limits: ApiLimits) -> None:
         self._limits = limits
@@ -65,15 +68,16 @@ class PageKeys:
         self._links: BoundedDict[str, _Link] = BoundedDict(limits.page_keys)
 
     def new_link(self, user: int | None = None) -> str:
-        """A token that `redeem` takes once, within `limits.link`, and only from this user, if one is named."""
+        """Return a token that can be redeemed once, within `limits.link_ttl`, and only by `user` if that is given."""
         token = secrets.token_urlsafe(24)
         self._links[token] = _Link(self._monotonic() + self._limits.link, user)
         return token
 
     def redeem(self, token: str, user: int | None = None) -> str | None:
-        """The key for a link's token, or None. `user` asks, as far as that is known.
+        """Exchange a link's token for a key, or return None. `user` is the client's user ID, if known.
 
-        Whoever comes second ends the key of the first, who may have found the link and been quicker.
+        A second attempt revokes the key, because the first client may have been an attacker who saw the link and was
+        faster than its owner.
         """
         link = self._links.get(token)
         if link is None or self._monotonic() > link.expires or (None not in (user, link.user) and user != link.user):
@@ -82,5 +86,5 @@ class PageKeys:
         return link.key or None
 
     def is_valid(self, key: str) -> bool:
-        """Whether `key` was given for a link."""
+        """Report whether `key` was issued and has not been revoked."""
         return any(link.key and hmac.compare_digest(link.key.encode(), key.encode()) for link in self._links.values())

@@ -1,4 +1,14 @@
-"""Gives each go command of this user a session, which ends with its process; and lists the last ones."""
+"""Opens a session for each local `go` command that connects, and lists the most recent commands.
+
+The module proxy protocol does not say who is asking, but the node needs to know: a command's private patterns decide
+which paths may be sent out, and its go.sum decides which hashes are acceptable and what to prefetch. So when a
+loopback connection sends its first request, the node finds the process that owns the socket and reads its environment
+and project files. All connections of that process share one session, which ends when the process exits.
+
+Identifying a process takes time, and cache hits must stay fast. A request whose response is the same for every client
+therefore waits only briefly, and is then served under a provisional session whose counts are merged later. Any other
+request waits until the identification has finished or timed out.
+"""
 
 from __future__ import annotations
 
@@ -44,12 +54,18 @@ if TYPE_CHECKING:
     from p2pmods.gomod.module import FileKey
     from p2pmods.httpd.socket_table import Ends
 
-MAX_MOD_READ: Final = 1 << 20  # bytes of a go.mod, 15,000 requirements: reading more takes longer than it saves
+# The largest go.mod to read, in bytes (about 15,000 requirements). Parsing more would take longer than prefetching
+# saves.
+MAX_MOD_READ: Final = 1 << 20
 
 
 @dataclass(slots=True)
 class Asker:
-    """The client of a connection. `given` is what its URL gives it. Until `known`, `access` only counts."""
+    """The client of one connection.
+
+    `token_access` is what the token in its URL grants. Until `identified` is set, `access` has a provisional session
+    that only counts files. Cache hits wait for the identification until `grace_deadline`.
+    """
 
     given: Access
     access: Access
@@ -58,7 +74,10 @@ class Asker:
 
 
 class GoSessions:
-    """`environ` is the node's own environment; `tell_apart` as of MeshCommands."""
+    """The sessions of the local `go` commands that use this node.
+
+    `environ` is the node's own environment, and `classify_peers` is `MeshCommands.classify_peers`.
+    """
 
     def __init__(
         self,
@@ -81,7 +100,7 @@ class GoSessions:
         self._tell_apart = tell_apart
         self._processes = GoProcesses()
         self._searching = trio.CapacityLimiter(1)
-        self._reading = trio.CapacityLimiter(16)  # not the threads of the store, as a directory may hang
+        self._reading = trio.CapacityLimiter(16)  # separate from the store's threads, as a read may hang
         self._project_reader = ProjectReader(limits)
         self.searches = PrefixSearches()
         self._askers: WeakKeyDictionary[Ends, Asker] = WeakKeyDictionary()
@@ -90,49 +109,56 @@ class GoSessions:
         self._listed: BoundedDict[object, tuple[dict[str, Any], Tally]] = BoundedDict(limits.listed)
 
     def known(self, ends: Ends | None, given: Access) -> Access | None:
-        """`given`, with the session of the client if that is a go command; None until that was looked at."""
-        asker = None if ends is None else self._askers.get(ends)
-        if asker is not None and asker.given is given:
-            return asker.access if asker.known.is_set() else None
+        """Return the client's access, or None if the client still has to be identified.
+
+        The result is `token_access`, with the client's session if the client is a `go` command.
+        """
+        client = None if ends is None else self._askers.get(ends)
+        if client is not None and client.given is given:
+            return client.access if client.known.is_set() else None
         is_local = ends is not None and ends.client.address.is_loopback
         return None if is_local and (given.session is None or given.session.is_launcher) else given
 
     async def wait_known(self, ends: Ends | None, given: Access, is_same_for_all: Callable[[], bool]) -> Access:
-        """As `known`, once it is. A request whose answer `is_same_for_all` waits for a moment at most, except
-        under `run`, whose last line is to tell of a veto too."""
+        """Identify the client if necessary, and return its access.
+
+        If `is_same_for_all()` says that the response does not depend on the client, wait only briefly and then return
+        a provisional access. That does not apply under `p2pmods run`, whose summary must also report a file that
+        go.sum rejects.
+        """
         if (access := self.known(ends, given)) is not None:
             return access
         assert ends is not None
-        asker = self._askers.get(ends)
-        if asker is None or asker.given is not given:
-            early = Tally()
-            access = replace(given, session=Session(early), is_early=True)
-            asker = self._askers[ends] = Asker(given, access, trio.current_time() + self._limits.unknown_client)
-            self._nursery.start_soon(self._look_at, ends, asker, early)
-        with trio.move_on_at(asker.patient_until):
-            await asker.known.wait()
-        if not asker.known.is_set() and (given.session is not None or not is_same_for_all()):
-            await asker.known.wait()
-        return asker.access
+        client = self._askers.get(ends)
+        if client is None or client.given is not given:
+            provisional_stats = Tally()
+            access = replace(given, session=Session(provisional_stats), is_early=True)
+            client = self._askers[ends] = Asker(given, access, trio.current_time() + self._limits.unknown_client)
+            self._nursery.start_soon(self._look_at, ends, client, provisional_stats)
+        with trio.move_on_at(client.patient_until):
+            await client.known.wait()
+        if not client.known.is_set() and (given.session is not None or not is_same_for_all()):
+            await client.known.wait()
+        return client.access
 
     async def _look_at(self, ends: Ends, asker: Asker, early: Tally) -> None:
-        session, run = None, asker.given.session
+        session, run_session = None, asker.given.session
         try:
             with trio.move_on_after(self._limits.hung_client):
-                known = [process.pid for (process, _), one in self._sessions.items() if not one.has_ended]
-                find = partial(self._processes.find, ends, reversed(known))
+                known_pids = [process.pid for (process, _), other in self._sessions.items() if not other.has_ended]
+                find = partial(self._processes.find, ends, reversed(known_pids))
                 process = await trio.to_thread.run_sync(find, limiter=self._searching, abandon_on_cancel=True)
                 if process is not None:
-                    key = process, run
+                    key = process, run_session
                     session = self._sessions.get(key) or await self._opening.get(key, partial(self._open, *key))
         finally:
             if session is not None:
                 early.count_for(session.tally)
-            asker.access = replace(asker.given, session=session or run)
+            asker.access = replace(asker.given, session=session or run_session)
             asker.known.set()
 
     async def _open(self, process: Process, run: Session | None) -> Session | None:
-        """`run` is the session of the `p2pmods run` that started it."""
+        """Open the session of a `go` process. `run_session` belongs to the `p2pmods run` that started it, if any."""
         found = await trio.to_thread.run_sync(self._read, process, run, limiter=self._reading, abandon_on_cancel=True)
         if found is None:
             return None
@@ -148,7 +174,7 @@ class GoSessions:
         self.searches.add(session, command)
         self._nursery.start_soon(self._read_project, session, command, plan, has_go_sum)
         await self._project_reader.wait_briefly(command.directory, has_go_sum)
-        self._sessions[process, run] = session  # only now may its other connections ask
+        self._sessions[process, run] = session  # Only now may the process's other connections proceed.
         return session
 
     async def _read_project(self, session: Session, command: GoCommand, plan: Plan, has_go_sum: trio.Event) -> None:
@@ -161,14 +187,18 @@ class GoSessions:
                 plan.h1_to_ask_by = pins.h1_to_ask_by
         finally:
             has_go_sum.set()
-        with trio.move_on_after(self._limits.look):  # while it misses nothing, only the page wants to know
+        # Until the command has a cache miss, only the dashboard needs the result, so there is no hurry.
+        with trio.move_on_after(self._limits.look):
             await plan.is_wanted.wait()
         plan.expect(await read(partial(self._needs, files if command.loads_project else None)) or [])
 
     def _read(self, process: Process, run: Session | None) -> tuple[Session, GoCommand, str | None] | None:
-        """Read the environment, which says what is private. Return None for the node's own `go` commands. Blocks."""
-        told = run.shell.environ if run is not None and run.shell is not None else self._environ
-        command = command_of(process, told)
+        """Read the command's environment, which has its private patterns. Blocks.
+
+        Return None for `go` commands that the node itself has started.
+        """
+        parent_environ = run.shell.environ if run is not None and run.shell is not None else self._environ
+        command = command_of(process, parent_environ)
         scratch = (self._config.data / "tmp", self._config.data.resolve() / "tmp")
         if command is None or any(map(command.directory.is_relative_to, scratch)):
             return None
@@ -177,18 +207,24 @@ class GoSessions:
         if run is not None:
             session.tally.above, session.is_offline, session.tells_why = run.tally, run.is_offline, run.tells_why
             session.private = run.private
-            if settings.get("GONOPROXY") == "none":  # by `run`, which does not mean that proxies may be asked
-                settings["GONOPROXY"] = GoSettings(told).get("GONOPROXY")
+            # Set by `p2pmods run`; it does not mean that every path may be sent to proxies.
+            if settings.get("GONOPROXY") == "none":
+                settings["GONOPROXY"] = GoSettings(parent_environ).get("GONOPROXY")
         if command.environment is not self._environ:
             session.private += tuple(filter(None, [lists_of_go(settings)]))
-            if run is not None or not self._config.vcs_credentials:  # by which the user chose the node's login
-                logins = {name: self._environ[name] for name in ("NETRC", "GOAUTH") if name in self._environ}
-                environ = command.environment if run else {**logins, **command.environment}
+            # With `vcs_credentials`, the user has chosen the node's own credentials.
+            if run is not None or not self._config.vcs_credentials:
+                credentials = {name: self._environ[name] for name in ("NETRC", "GOAUTH") if name in self._environ}
+                environ = command.environment if run else {**credentials, **command.environment}
                 session.shell = CommandShell(environ, partial(self._privacy.is_private_to, said=session.private))
         return session, command, editor_of(process)
 
     def _needs(self, files: GoFiles | None) -> list[FileKey]:
-        """What the project takes; nothing without its whole go.mod, which may replace private modules. Blocks."""
+        """Return the files that the project needs. Blocks.
+
+        Return none unless its go.mod files could be read completely, because they may replace modules with private
+        ones.
+        """
         with suppress(P2pmodsError, OSError):
             project = None if files is None else files.read(MAX_MOD_READ)
             if project is not None and project.mods and all(mod.module_path for mod in project.mods):
@@ -198,44 +234,48 @@ class GoSessions:
         return []
 
     def _list(self, session: Session, command: GoCommand, editor: str | None) -> None:
-        """All commands of an editor in one directory have one line, and one tally."""
+        """Add the command to the recent commands. An editor's commands in one directory share one entry."""
         directory = printable(str(command.directory), 1000)
         key = (editor, directory, session.tally.above) if editor else session.tally
         new = {"command": editor or printable(str(command)), "directory": directory, "count": 0}
-        line, session.tally = self._listed.get(key, (new, session.tally))
-        self._listed[key] = {**line, "at": time.time(), "count": line["count"] + 1}, session.tally
+        entry, session.tally = self._listed.get(key, (new, session.tally))
+        self._listed[key] = {**entry, "at": time.time(), "count": entry["count"] + 1}, session.tally
 
     def report(self) -> list[dict[str, Any]]:
-        """`commands` of `status --json`, the newest first."""
+        """Return `commands` of `status --json`, newest first."""
         running = {session.tally for session in self._sessions.values() if not session.has_ended}
         return [
-            {**line, **tally.brief(), "givers": self._tell_apart(tally.givers), "running": tally in running}
-            for line, tally in reversed(self._listed.values())
+            {**entry, **stats.brief(), "givers": self._tell_apart(stats.givers), "running": stats in running}
+            for entry, stats in reversed(self._listed.values())
         ]
 
     async def pass_on(self, run: Session) -> bool:
-        """Keep the session of a `run`, and this node, while programs live that it started. False if none does."""
-        heir = await trio.to_thread.run_sync(find_heir, run.token)
-        if heir is None:
+        """Keep the session of a `p2pmods run`, and this node, alive while programs that it started are running.
+
+        Return False if there are no such programs.
+        """
+        descendant = await trio.to_thread.run_sync(find_heir, run.token)
+        if descendant is None:
             return False
         lease = await trio.to_thread.run_sync(NodeLease, self._config.data)
 
-        def lives() -> bool:
-            nonlocal heir
-            if heir is not None and not is_alive(heir) and (heir := find_heir(run.token)) is None:
+        def is_running() -> bool:
+            nonlocal descendant
+            if descendant is not None and not is_alive(descendant) and (descendant := find_heir(run.token)) is None:
                 lease.release()
-            return heir is not None
+            return descendant is not None
 
-        run.lives, run.tells_why = lives, False
+        run.lives, run.tells_why = is_running, False
         return True
 
 
 def _read_go_sum(command: GoCommand) -> tuple[GoFiles | None, GoSum | None]:
     """Find the command's project files and read their go.sum. This may block indefinitely."""
     files = None
-    with suppress(P2pmodsError, OSError):  # go says what is wrong with them
+    with suppress(P2pmodsError, OSError):  # `go` reports any problem with these files itself.
         files = command.find_files()
         if files is not None and files.sums:
-            lines = read_sums(files.sums).hashes.items()  # another command may be in the midst of the last one
+            # Another command may be in the middle of writing the last line.
+            lines = read_sums(files.sums).hashes.items()
             return files, GoSum({name: h1 for name, h1 in lines if h1.endswith("=")})
     return files, None

@@ -1,8 +1,8 @@
-"""Notices when a build starts, without listing processes.
+"""Detects that a build has started, without listing processes.
 
 Every `go` command that compiles first creates a `go-build…` work directory in its temporary directory. Watching that
 directory works for any toolchain and any GOCACHE, and also when a shell has become `go` by exec. Linux reports new
-directories through inotify. Elsewhere the modification time of the temporary directory is polled.
+directories through inotify. On other systems, the modification time of the temporary directory is polled.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class PollingWatcher:
         self._watched: BoundedDict[Path, tuple[int, set[str]]] = BoundedDict(MAX_WATCHED)
 
     def watch(self, directory: Path) -> None:
-        """Watch a temporary directory. Beyond MAX_WATCHED, the one that was named longest ago is dropped."""
+        """Watch a temporary directory. Beyond MAX_WATCHED, the least recently passed directory is dropped."""
         self._watched[directory] = self._watched.get(directory, (0, set()))
 
     async def wait(self, timeout: float, *, is_precise: bool = False) -> Created:
@@ -72,11 +72,14 @@ class PollingWatcher:
         return created
 
     def close(self) -> None:
-        """There is nothing to release."""
+        """Do nothing: this watcher holds no resources."""
 
 
 class InotifyWatcher:
-    """The same interface on Linux, without polling. The constructor raises OSError if inotify is unavailable."""
+    """Finds new work directories with Linux's inotify. The methods are those of `PollingWatcher`.
+
+    The constructor raises OSError if inotify is unavailable.
+    """
 
     def __init__(self) -> None:
         self._libc = ctypes.CDLL(None, use_errno=True)
@@ -89,9 +92,9 @@ class InotifyWatcher:
         self._read_at = time.time_ns()
 
     def watch(self, directory: Path) -> None:
-        if (number := self._libc.inotify_add_watch(self._descriptor, os.fsencode(directory), _IN_CREATE)) >= 0:
-            self._watched.pop(number, None)
-            self._watched[number] = directory
+        if (watch_id := self._libc.inotify_add_watch(self._descriptor, os.fsencode(directory), _IN_CREATE)) >= 0:
+            self._watched.pop(watch_id, None)
+            self._watched[watch_id] = directory
         if len(self._watched) > MAX_WATCHED:
             del self._watched[oldest := next(iter(self._watched))]
             self._libc.inotify_rm_watch(self._descriptor, oldest)
@@ -99,7 +102,7 @@ class InotifyWatcher:
     async def wait(self, timeout: float, *, is_precise: bool = False) -> Created:
         deadline = trio.current_time() + timeout
         while True:
-            # Events have no timestamps, so only a read that finds none tells when they had not happened yet.
+            # Events have no timestamps. Only a read that finds none proves that they happened later.
             with trio.move_on_at(min(deadline, trio.current_time() + _READ_INTERVAL) if is_precise else deadline):
                 await trio.lowlevel.wait_readable(self._descriptor)
             after, self._read_at = self._read_at, time.time_ns()
@@ -113,11 +116,11 @@ class InotifyWatcher:
         with suppress(BlockingIOError):
             events = os.read(self._descriptor, _READ_SIZE)
             while offset < len(events):
-                number, _, _, length = _EVENT.unpack_from(events, offset)
+                watch_id, _, _, length = _EVENT.unpack_from(events, offset)
                 offset += _EVENT.size + length
                 name = os.fsdecode(events[offset - length : offset].rstrip(b"\0"))
-                if name.startswith(_PREFIX) and number in self._watched:
-                    created.append(self._watched[number] / name)
+                if name.startswith(_PREFIX) and watch_id in self._watched:
+                    created.append(self._watched[watch_id] / name)
         return created
 
     def close(self) -> None:

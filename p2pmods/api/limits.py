@@ -1,4 +1,4 @@
-"""The limits of a node's HTTP interface. Times are in seconds. The bounds of a request stand where it is read."""
+"""Timeouts and size limits of the HTTP API. Limits on request bodies are defined where the bodies are parsed."""
 
 from __future__ import annotations
 
@@ -7,26 +7,39 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ApiLimits:
-    """How long commands wait, and what is kept of them. Longer gives a fuller answer, and the prompt later."""
+    """How long commands wait for the node, and how much the node remembers about them. Times are in seconds.
 
-    written: float = 10.0  # for served files to reach a slow disk or a locked index, where commands look
-    proofs: float = 20.0  # that `get` waits for the proofs of what it fetched
-    late_proofs: float = 1.0  # the same at the end of a `run`, whose user waits for the prompt
+    A longer timeout gives a command a more complete report, but delays its exit.
+    """
 
-    sessions: int = 256  # with a token, each of which is compared with every request's; a new one ends the oldest
-    abandoned: float = 3600.0  # without a request, after which a command that named no process counts as ended
-    look: float = 0.5  # between two looks at which commands have ended; their logins are kept so much longer
-    unknown_client: float = 0.008  # that what is proven waits until its client is known; later it counts for nobody
-    hung_client: float = 10.0  # the same for all else: Go's env file may be on a server that is gone
-    project_read_timeout: float = 0.5  # that requests wait for go.sum; opening it can block, as on a macOS prompt
-    project_threads: int = 64  # that read project files, including those that are blocked
-    listed: int = 20  # go commands in `status` and on the page, each with a line for every file that it got
+    written: float = 10.0  # for served files to reach the store, where commands look for them
+    proofs: float = 20.0  # for `p2pmods get` to see its downloads verified
+    late_proofs: float = 1.0  # for verification at the end of `p2pmods run`, while the user waits
 
-    link: float = 300.0  # for which a link of `open` is good: somebody may have to forward a port first
-    page_keys: int = 64  # links, and the tabs that they opened; the oldest go
+    # Sessions with a token. Every request is compared with each token. Opening one more closes the oldest.
+    sessions: int = 256
+    abandoned: float = 3600.0  # A session that is not tied to a process ends after this long without a request.
+    # Time between checks for commands that have exited. Their credentials stay in memory up to this long.
+    look: float = 0.5
+    # How long a request for a verified file waits for its client to be identified. Then it is served without the
+    # client's session.
+    unknown_client: float = 0.008
+    # How long any other request waits for its client to be identified. Go's env file may be on a network disk that is
+    # gone.
+    hung_client: float = 10.0
+    # How long requests wait for go.sum. Opening it can block, for example on a macOS consent prompt.
+    project_read_timeout: float = 0.5
+    project_threads: int = 64  # threads that read project files, including blocked ones
+    # `go` commands listed in `status` and the dashboard. Each keeps a record of every file that it received.
+    listed: int = 20
 
-    share_head: float = 5.0  # that `share` waits for a tree head with all signatures before it opens
-    share_silence: float = 20.0  # without a word from `share`, which speaks each second; then its port is closed
-    share_tiles: int = 2000  # fetched for guests during one share, 8 kB each
-    share_guests: int = 500  # addresses that are remembered, each with the names of …
-    share_modules: int = 1000  # … so many modules
+    link: float = 300.0  # validity of a link from `p2pmods open`; the user may have to forward a port first
+    page_keys: int = 64  # links and the keys issued for them; the oldest are dropped
+
+    # How long `p2pmods share` waits for a tree head with all signatures before it starts to listen.
+    share_head: float = 5.0
+    # The share's port is closed after this long without a keepalive. `p2pmods share` sends one every second.
+    share_silence: float = 20.0
+    share_tiles: int = 2000  # tiles (8 kB each) downloaded for guests during one share
+    share_guests: int = 500  # guest addresses that are remembered
+    share_modules: int = 1000  # module names that are remembered for each guest

@@ -1,4 +1,4 @@
-"""`/-/metrics` for Prometheus, made from the statistics of the node's parts at each request."""
+"""The Prometheus metrics at `/-/metrics`, computed from each component's statistics on every scrape."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ if TYPE_CHECKING:
     from p2pmods.sumdb_client.interface import ChecksumStatistics
     from p2pmods.upstream.goproxy_list import UpstreamStatistics
 
-ALIVE: Final = ("alive", "suspect", "leaf", "linked")  # states of peers that count as alive
+ALIVE: Final = ("alive", "suspect", "leaf", "linked")  # peer states that count as online
 
 
 class Metrics:
-    """A Prometheus collector over the statistics of store, server, upstream, checksum database and mesh."""
+    """A Prometheus collector for the store, the server, the upstream, the checksum database and the mesh."""
 
     def __init__(
         self,
@@ -30,7 +30,7 @@ class Metrics:
         failures: Failures,
         unstored: Callable[[], int],
     ) -> None:
-        """`peers` gives what `p2pmods peers --json` prints. `unstored` counts files served but not cached."""
+        """`peers` returns the report of `p2pmods peers --json`. `unstored` counts files served but not cached."""
         self._failures = failures
         self._unstored = unstored
         self._store = store
@@ -41,7 +41,7 @@ class Metrics:
         self._peers = peers
 
     def text(self) -> bytes:
-        """The metrics in Prometheus' text format."""
+        """Return the metrics in the Prometheus text format."""
         from prometheus_client import CollectorRegistry, generate_latest
 
         registry = CollectorRegistry()
@@ -49,23 +49,23 @@ class Metrics:
         return generate_latest(registry)
 
     def collect(self) -> Iterator[Any]:
-        """Called by prometheus_client."""
+        """Yield the metric families. prometheus_client calls this."""
         from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
-        held, server, upstream, sumdb = self._store(), self._server(), self._upstream(), self._checksums()
+        store, server, upstream, sumdb = self._store(), self._server(), self._upstream(), self._checksums()
         unproven = self._unproven()
         gauges = {
-            "held_modules": ("Module versions in the cache, including those with only a go.mod file", held.modules),
-            "held_files": ("Files in the cache", held.files),
-            "held_bytes": ("Size of the cache in bytes", held.bytes),
+            "held_modules": ("Module versions in the cache, including those with only a go.mod file", store.modules),
+            "held_files": ("Files in the cache", store.files),
+            "held_bytes": ("Size of the cache in bytes", store.bytes),
             "unproven_files": (
                 "Cached files of public modules that are not verified yet (-1 until counted)",
                 -1 if unproven is None else unproven,
             ),
-            "alarms": ("Alarms that have not been cleared", sum(not alarm.acknowledged for alarm in held.alarms)),
+            "alarms": ("Alarms that have not been cleared", sum(not alarm.acknowledged for alarm in store.alarms)),
             "store_writable": (
                 "1 when new files are cached, 0 when the disk is full, nearly full or failing",
-                int(held.trouble is None),
+                int(store.trouble is None),
             ),
             "open_connections": ("Open HTTP client connections", server.open),
             "upstream_online": ("1 when the upstream is reachable", int(upstream.state == "online")),
@@ -79,7 +79,7 @@ class Metrics:
             yield GaugeMetricFamily(f"p2pmods_{name}", text, value)
         files = CounterMetricFamily("p2pmods_answered_files", "Files served to clients, by source", labels=["source"])
         size = CounterMetricFamily("p2pmods_answered_bytes", "Bytes served to clients, by source", labels=["source"])
-        for source, traffic in held.traffic_now.items():
+        for source, traffic in store.traffic_now.items():
             files.add_metric([source], traffic.files)
             size.add_metric([source], traffic.bytes)
         yield from (files, size)
@@ -88,7 +88,7 @@ class Metrics:
             "p2pmods_request_errors", "HTTP requests that failed with an internal error", server.errors
         )
         yield from self._of_failures(upstream)
-        yield from self._of_mesh(held)
+        yield from self._of_mesh(store)
 
     def _of_failures(self, upstream: UpstreamStatistics) -> Iterator[Any]:
         from prometheus_client.core import CounterMetricFamily

@@ -1,4 +1,4 @@
-"""The Go module proxy protocol: files, lists and queries, with or without a path token."""
+"""Serves the Go module proxy protocol: module files, version lists and version queries."""
 
 from __future__ import annotations
 
@@ -32,7 +32,10 @@ if TYPE_CHECKING:
 
 
 class DownloadApi:
-    """Answers requests for files, lists and queries, counts them, and checks files against the session's go.sum."""
+    """The handler for module proxy requests.
+
+    It gets each file from the `Fetcher`, checks it against the session's go.sum, and records it in the statistics.
+    """
 
     def __init__(
         self,
@@ -58,7 +61,7 @@ class DownloadApi:
         self._small = ResponseCache(lambda: store.generation)
 
     def ready(self, target: str, session: Session | None) -> bytes | None:
-        """The cached response for a small file; None when `answer` has to make it."""
+        """Return the cached response for a metadata file, or None if `respond` has to handle the request."""
         ready = self._small.get(target)
         if ready is None:
             return None
@@ -68,7 +71,7 @@ class DownloadApi:
         return ready.answer
 
     def is_settled(self, route: object) -> bool:
-        """Whether it is a file that is here, and for which no go.sum can have another one fetched."""
+        """Report whether the route names a cached file that is final: no client's go.sum could select another."""
         return isinstance(route, FileRoute) and settled_file(self._store, route.key) is not None
 
     async def answer(
@@ -81,9 +84,10 @@ class DownloadApi:
         target: str,
         import_paths: Collection[str] = (),
     ) -> Response:
-        """`target` is the request path without its token. Errors of sources and the store become responses.
+        """Respond to a module proxy request. Errors from sources and from the store become error responses.
 
-        `import_paths` are the packages on the client's command line, if they are known.
+        `target` is the request path without its token. `import_paths` are the packages on the client's command line,
+        if they are known.
         """
         try:
             return await self._answer(route, access, only_held, client, target)
@@ -100,23 +104,24 @@ class DownloadApi:
                 return failure_answer(failure, alone=access.strict)  # `go` may have the module in its own cache.
             if not only_held:
                 self._failures.count(failure)
-            is_told = False
+            is_reported = False
             if access.session is not None:
-                is_told = access.session.record_failure(failure)
+                is_reported = access.session.record_failure(failure)
             elif isinstance(route, FileRoute) and not only_held:
                 failure = self._fetcher.with_run_advice(route.key, failure)
-                if failure.advice:  # after a `|` go shows the next proxy's error, and this one only `status` does
+                # After a `|` in GOPROXY, `go` prints only the next proxy's error. Record this one for `status`.
+                if failure.advice:
                     self._failures.add(failure)
-            return failure_answer(failure, alone=access.strict, is_told=is_told)
+            return failure_answer(failure, alone=access.strict, is_told=is_reported)
         except StoreError as error:
-            trouble = FetchFailed(
+            store_failure = FetchFailed(
                 target.removeprefix("/"), FailureVerdict.UNAVAILABLE, [Unavailable("cache", str(error))]
             )
-            self._failures.count(trouble)
-            return failure_answer(trouble, alone=access.strict)
+            self._failures.count(store_failure)
+            return failure_answer(store_failure, alone=access.strict)
 
     async def is_no_module(self, route: FileRoute | ListRoute | QueryRoute) -> bool:
-        """Whether the path is a directory inside a held module, and so most likely not a module itself."""
+        """Report whether the path is a directory inside a cached module, and so probably not a module itself."""
         try:
             if isinstance(route, FileRoute):
                 return await self._listings.lies_in_held_module(route.key.module.path, route.key.module.version)
@@ -129,14 +134,14 @@ class DownloadApi:
     ) -> Response:
         match route:
             case FileRoute(key):
-                served, pinned = await self._get(key, access.session, only_held=only_held)
+                result, pinned = await self._get(key, access.session, only_held=only_held)
                 try:
-                    response = self._file_answer(served, target)
-                except StoreChanged:  # it left the store before it was opened: a miss after all
-                    served, pinned = await self._get(key, access.session, only_held=only_held)
-                    response = self._file_answer(served, target)
+                    response = self._file_answer(result, target)
+                except StoreChanged:  # The file was removed before it could be opened, so this is a cache miss.
+                    result, pinned = await self._get(key, access.session, only_held=only_held)
+                    response = self._file_answer(result, target)
                 self._failures.note_success(str(key))
-                self._account(served, access.session, client, pinned=pinned)
+                self._account(result, access.session, client, pinned=pinned)
                 return response
             case ListRoute(path):
                 listing = await self._listings.versions(path, only_held=only_held)
@@ -148,23 +153,26 @@ class DownloadApi:
                 return listing_answer(listing, "application/json")
 
     async def _get(self, key: FileKey, session: Session | None, *, only_held: bool) -> tuple[Served, bool]:
-        """The file, and whether the session's go.sum lists its hash. Raises FetchFailed when it lists another one."""
+        """Fetch the file, and report whether the session's go.sum lists its hash.
+
+        Raises FetchFailed, also if go.sum lists a different hash.
+        """
         plan = self._look_ahead.plan_of_unknown() if session is None else session.ahead
         if plan is not None and plan.is_begun and self._store.shortage() is not None:
             plan.stop()  # A prefetched file would be dropped, and then downloaded a second time.
         if only_held or plan is None:
-            served = await self._fetcher.get(
+            result = await self._fetcher.get(
                 key, only_held=only_held, h1=session.h1_to_ask_by(key) if session else None
             )
         else:
-            served = await self._look_ahead.get(plan, key)
+            result = await self._look_ahead.get(plan, key)
         if session is None:
-            return served, False
+            return result, False
         try:
-            return served, session.check(served.key, served.h1)
+            return result, session.check(result.key, result.h1)
         except HashMismatch as error:
             refusal = Refused("go.sum", str(error))
-            raise FetchFailed(str(served.key), FailureVerdict.REFUSED, [refusal], str(error)) from error
+            raise FetchFailed(str(result.key), FailureVerdict.REFUSED, [refusal], str(error)) from error
 
     def _account(self, served: Served, session: Session | None, client: str, *, pinned: bool) -> None:
         if session is not None:
@@ -176,21 +184,21 @@ class DownloadApi:
         self._store.count(served.source, served.size)
 
     def _pin(self, served: Served, pin: Pin) -> None:
-        """Record the go.sum as evidence for the stored file, if that is the one that was served."""
+        """Record the go.sum as evidence for the stored file, provided that it is the file that was served."""
         if self._write_behind.pin(served, pin):
             return
         try:
-            for held in self._store.held(served.key):
-                if held.h1 == served.h1:
-                    self._store.add_evidence(held, pin)
+            for stored in self._store.held(served.key):
+                if stored.h1 == served.h1:
+                    self._store.add_evidence(stored, pin)
         except StoreError as error:
             self._pin_log.failed(str(error), file=str(served.key))
 
     def _file_answer(self, served: Served, target: str) -> Response:
         response = file_answer(served)
-        # An answer without its proof is not cached, so that `Receivers` learns of each client that gets it.
-        is_settled = served.proven or not self._is_proof_wanted(served.key)
-        if is_settled and served.body is not None and served.lasting and served.source is SourceKind.STORE:
+        # Do not cache an unverified response: `UnprovenDeliveries` must learn of every client that receives it.
+        is_final = served.proven or not self._is_proof_wanted(served.key)
+        if is_final and served.body is not None and served.lasting and served.source is SourceKind.STORE:
             self._small.put(target, Ready(ready_made(response), served))
         return response
 

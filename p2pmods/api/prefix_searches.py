@@ -1,4 +1,4 @@
-"""Assign each request to the prefix search of its client. upstream/prefix_search.py explains why."""
+"""Assigns each request to the prefix search of its client. See `p2pmods.upstream.prefix_search` for why."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ MAX_UNIDENTIFIED: Final = 32  # client addresses, such as those of containers
 
 
 class PrefixSearches:
-    """Holds one search for each `go` command, and one for each address whose commands the node cannot see."""
+    """Holds one search for each identified `go` command, and one for each address with unidentified clients."""
 
     def __init__(self) -> None:
         self._of_command: weakref.WeakKeyDictionary[Session, PrefixSearch] = weakref.WeakKeyDictionary()
@@ -52,7 +52,7 @@ class PrefixSearches:
         client: str,
         is_package: Callable[[ModuleRoute], Awaitable[bool]],
     ) -> AbstractContextManager[None]:
-        """Return the context in which to answer `route`. `is_package` is described at `PrefixSearch.probing`."""
+        """Return the context in which to handle `route`. See `PrefixSearch.probing` for `is_package`."""
         search = None if session is None else self._of_command.get(session)
         if search is None:
             search = self._of_address[client] = self._of_address.get(client) or PrefixSearch()

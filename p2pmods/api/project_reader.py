@@ -1,4 +1,4 @@
-"""Read the files of a client's project without letting a blocked read delay its requests.
+"""Reads the files of a client's project without letting a blocked read delay its requests.
 
 A read can block indefinitely: macOS shows a consent prompt for ~/Documents, and a network disk may be gone. The
 thread cannot be interrupted, so each directory gets one thread at a time, and nothing waits for a stuck directory.
@@ -25,13 +25,15 @@ T = TypeVar("T")
 
 @dataclass(eq=False)
 class _Directory:
+    """The state of the reads in one project directory."""
+
     lock: trio.Lock = field(default_factory=trio.Lock)
     reads_finished: int = 0
     is_stuck: bool = False
 
 
 class ProjectReader:
-    """Runs reads of project files in threads of its own, so that they cannot use up those of the store."""
+    """Reads project files in a separate thread pool, so that blocked reads cannot starve the store."""
 
     def __init__(self, limits: ApiLimits) -> None:
         self._limits = limits

@@ -1,6 +1,6 @@
-"""`PUT …/api/packages/OWNER/go/upload`: a module zip, in the form that Gitea's Go registry takes.
+"""The upload endpoint, `PUT …/api/packages/OWNER/go/upload`, which accepts a module zip.
 
-https://docs.gitea.com/usage/packages/go
+It is compatible with Gitea's Go registry: https://docs.gitea.com/usage/packages/go
 """
 
 from __future__ import annotations
@@ -33,17 +33,17 @@ if TYPE_CHECKING:
     from p2pmods.store.files.temp import TempFile
     from p2pmods.store.store import Store
 
-MAX_NAME: Final = 100  # characters of who publishes
+MAX_NAME: Final = 100  # characters
 _UPLOAD: Final = re.compile(r"(?:/[^/]+)?/api/packages/[^/]+/go/upload")
 
 
 def is_upload(path: str) -> bool:
-    """Whether a PUT of a module zip goes to this path, which may begin with a path token."""
+    """Report whether `path` is the upload endpoint, with or without a leading path token."""
     return _UPLOAD.fullmatch(path) is not None
 
 
 class ZipUpload:
-    """Writes the zip to a temporary file of the store."""
+    """The sink for an upload's body. It writes the zip to a temporary file in the store."""
 
     limit: Final = MAX_ZIP
 
@@ -51,7 +51,7 @@ class ZipUpload:
         self.temp = temp
 
     def write(self, data: bytes, /) -> None:
-        """Raises StoreError, also when the file went to another disk: it could not be kept."""
+        """Append `data`. Raises StoreError, also if the file spilled to another disk and so cannot be stored."""
         self.temp.write(data)
         if self.temp.trouble is not None:
             raise self.temp.trouble
@@ -61,7 +61,10 @@ class ZipUpload:
 
 
 class PublishApi:
-    """Takes zips from who has the token of DATA/publish.json, or `secret`, that of node.json."""
+    """The handler for uploads.
+
+    A client authenticates with the token in DATA/publish.json, or with `secret`, the control token in node.json.
+    """
 
     def __init__(
         self,
@@ -80,7 +83,7 @@ class PublishApi:
         self._secret = secret
 
     def receive(self, headers: Headers) -> ZipUpload | Refusal:
-        """What takes the body, or why it is not taken."""
+        """Return the sink for the request body, or the reason why the upload is refused."""
         if not self._is_authorised(headers):
             return Refusal(
                 401,
@@ -98,21 +101,21 @@ class PublishApi:
 
     def _is_authorised(self, headers: Headers) -> bool:
         token = _credentials(headers)[1].encode()
-        own = read_publish_token(self._data)
+        publish_token = read_publish_token(self._data)
         return hmac.compare_digest(token, self._secret.encode()) or (
-            own is not None and hmac.compare_digest(token, own.encode())
+            publish_token is not None and hmac.compare_digest(token, publish_token.encode())
         )
 
     async def answer(self, request: Request) -> Response:
-        """201 when the version is new, 200 when the same content was here.
+        """Publish the uploaded zip. Respond with 201 if the version is new, and 200 if it had the same content.
 
-        The query may have `time`, `public` and `go_mod`.
+        The optional query parameters are `time`, `public` and `go_mod`.
         """
         upload = request.upload
         if not isinstance(upload, ZipUpload):
             return text(400, "invalid request: the body must be a module zip")
         query = parse_qs(request.query)
-        time = query.get("time", [""])[0].replace(" ", "+")  # in a query "+" stands for a space
+        time = query.get("time", [""])[0].replace(" ", "+")  # "+" in a query is decoded as a space
         try:
             published = await self._publisher.publish(
                 upload.temp,
@@ -144,7 +147,7 @@ class PublishApi:
 
 
 def _credentials(headers: Headers) -> tuple[str, str]:
-    """Name and password of HTTP Basic authentication; both empty without it."""
+    """Return the name and password from HTTP Basic authentication, or two empty strings."""
     scheme, _, encoded = headers.get("authorization", "").partition(" ")
     try:
         name, _, password = b64decode(encoded, validate=True).decode().partition(":")

@@ -1,4 +1,4 @@
-"""Caches whole responses for small files: the hot path of a build whose modules are all held."""
+"""Caches complete HTTP responses for metadata files, the hot path of a build whose modules are all cached."""
 
 from __future__ import annotations
 
@@ -11,20 +11,23 @@ if TYPE_CHECKING:
 
     from p2pmods.ingest.outcome import Served
 
-MAX_BYTES: Final = 16 << 20  # of responses in memory: the .mod and .info files of some ten large builds
-MAX_ONE: Final = 64 << 10  # bytes of one response
+MAX_BYTES: Final = 16 << 20  # in total; enough for the metadata of about ten large builds
+MAX_ONE: Final = 64 << 10
 
 
 @dataclass(frozen=True, slots=True)
 class Ready:
-    """The whole response to a plain GET, and the file in it."""
+    """The serialized response to a plain GET request, and the file that it contains."""
 
     answer: bytes
     served: Served
 
 
 class ResponseCache:
-    """An LRU cache by request path. It is cleared when `generation` changes: a file in the store became invalid."""
+    """An LRU cache of responses, keyed by request path.
+
+    It is cleared whenever `generation()` changes, which means that a file in the store has become invalid.
+    """
 
     def __init__(self, generation: Callable[[], int]) -> None:
         self._generation = generation
@@ -38,10 +41,10 @@ class ResponseCache:
     def get(self, target: str) -> Ready | None:
         if self._seen != self._generation():
             self.clear()
-        ready = self._held.get(target)
-        if ready is not None:
+        response = self._held.get(target)
+        if response is not None:
             self._held.move_to_end(target)
-        return ready
+        return response
 
     def put(self, target: str, ready: Ready) -> None:
         if len(ready.answer) > MAX_ONE or self._seen != self._generation():

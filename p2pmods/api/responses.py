@@ -1,4 +1,4 @@
-"""Turns the result of a fetch into an HTTP response of the module proxy protocol."""
+"""Converts the result of a fetch into a response of the module proxy protocol."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _CONTENT_TYPES: Final = {
 
 
 def file_answer(served: Served) -> Response:
-    """200 with the file; the server adds what HEAD and Range need."""
+    """Return a 200 response with the file. The server handles HEAD and Range requests."""
     headers = [
         ("Content-Type", _CONTENT_TYPES[served.key.kind]),
         _WEEK if served.lasting else MINUTE,
@@ -36,16 +36,17 @@ def file_answer(served: Served) -> Response:
 
 
 def listing_answer(listing: Listing, content_type: str) -> Response:
-    """200 with a `list`, an `@latest` or the answer to a query."""
+    """Return a 200 response with a version list or the result of a query such as `@latest`."""
     headers = [("Content-Type", content_type), MINUTE, (SOURCE_HEADER, listing.source.value)]
     return Response(200, headers, listing.body)
 
 
 def failure_answer(failure: FetchFailed, *, alone: bool, is_told: bool = False) -> Response:
-    """The status tells go whether to ask the next proxy; the text is short enough for go to print.
+    """Return the error response for `failure`. The status tells the `go` command whether to try the next proxy.
 
-    `alone`: no other proxy follows this one, so "temporarily unavailable" is a 503, which stops the client.
-    `is_told`: the user hears why by another way, so the answer has no text.
+    With `strict`, no other proxy follows this one, so a temporary failure is a 503, which stops the client, and not a
+    404. With `is_reported`, the user learns the reason in another way, so the body is empty. Otherwise the body is
+    short enough for `go` to print.
     """
     reason = "" if is_told else failure.text()
     match failure.verdict:

@@ -1,6 +1,7 @@
-"""Parses request paths of the Go module proxy protocol, strictly.
+"""A strict parser for the request paths of the Go module proxy protocol.
 
-Paths arrive percent-decoded exactly once. The module path and version in them are *escaped* (`!a` for `A`).
+The caller percent-decodes a path exactly once. The module path and version in it are still case-escaped (`!a` for
+`A`).
 """
 
 from __future__ import annotations
@@ -11,31 +12,31 @@ from typing import Final
 from p2pmods.errors import InvalidPath, InvalidVersion, P2pmodsError, printable
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion, unescape_path, unescape_version
 
-CACHED_ONLY: Final = "cached-only"  # `/cached-only/…`: answer from what is held
+CACHED_ONLY: Final = "cached-only"  # path prefix that restricts a request to cached files
 _KINDS: Final = {kind.value: kind for kind in FileKind}
 
 
 class BadRoute(P2pmodsError):
-    """The path is not part of the protocol; the text says why."""
+    """The path is not part of the protocol. The message says why."""
 
 
 @dataclass(frozen=True, slots=True)
 class FileRoute:
-    """One immutable file."""
+    """A request for an immutable file: `.info`, `.mod` or `.zip`."""
 
     key: FileKey
 
 
 @dataclass(frozen=True, slots=True)
 class ListRoute:
-    """`@v/list` of a module path."""
+    """A request for a module's version list, `@v/list`."""
 
     path: str
 
 
 @dataclass(frozen=True, slots=True)
 class QueryRoute:
-    """`@latest` (query None), or `@v/<query>.info` of a branch, tag or commit hash: not a canonical version."""
+    """A request for `@latest` (`query` is None), or for `@v/<query>.info` with a branch, tag or commit hash."""
 
     path: str
     query: str | None
@@ -43,7 +44,7 @@ class QueryRoute:
 
 @dataclass(frozen=True, slots=True)
 class SumdbRoute:
-    """`/sumdb/<name>/<endpoint>` of a checksum database."""
+    """A request for the checksum database, `/sumdb/<name>/<endpoint>`."""
 
     name: str
     endpoint: str
@@ -51,7 +52,7 @@ class SumdbRoute:
 
 @dataclass(frozen=True, slots=True)
 class NodeRoute:
-    """`/-/<rest>`: the node's own pages and its control API."""
+    """A request for one of the node's own endpoints, `/-/<rest>`."""
 
     rest: str
 
@@ -60,7 +61,7 @@ Route = FileRoute | ListRoute | QueryRoute | SumdbRoute | NodeRoute
 
 
 def wanted_by(route: Route) -> str:
-    """What a command that makes the request wants, in a few words."""
+    """Return a short description of what is requested, for progress output."""
     match route:
         case FileRoute(key):
             return str(key.module)
@@ -74,7 +75,7 @@ def wanted_by(route: Route) -> str:
 
 
 def parse_route(path: str) -> tuple[Route, bool]:
-    """The route, and whether `/cached-only/` stood before it. Raises BadRoute."""
+    """Return the route, and whether the path has the prefix `/cached-only/`. Raises BadRoute."""
     rest = path.removeprefix("/")
     if rest == "-" or rest.startswith("-/"):
         return NodeRoute(rest[2:]), False
@@ -99,8 +100,8 @@ def _module_route(rest: str) -> Route:
     path = unescape_path(escaped_path)
     if name == "list":
         return ListRoute(path)
-    escaped_version, _, ending = name.rpartition(".")
-    kind = _KINDS.get(ending)
+    escaped_version, _, extension = name.rpartition(".")
+    kind = _KINDS.get(extension)
     if kind is None or not escaped_version:
         raise BadRoute(f"not found: expected list, VERSION.info, VERSION.mod or VERSION.zip, got {printable(name)}")
     version = unescape_version(escaped_version)

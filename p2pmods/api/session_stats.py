@@ -1,4 +1,4 @@
-"""Counts what a command got, from where, and what it missed."""
+"""Per-command statistics: which files a command received, from which source, and which requests failed."""
 
 from __future__ import annotations
 
@@ -18,19 +18,24 @@ if TYPE_CHECKING:
 
     from p2pmods.ingest.outcome import FetchFailed, Served
 
-MAX_MISSING: Final = 200  # failures that one tally keeps
-MAX_NAMED: Final = 3  # of what a command waits for, or missed, where there is one line for it
-MAX_LISTINGS: Final = 20_000  # names of lists and queries that it keeps
-MAX_TARGETS: Final = 200  # import paths from command lines that it keeps
+MAX_MISSING: Final = 200  # failures, and versions withheld by the cooldown, that are kept for one command
+MAX_NAMED: Final = 3  # pending or failed requests that a one-line summary lists
+MAX_LISTINGS: Final = 20_000  # names of version lists and queries that are kept for one command
+MAX_TARGETS: Final = 200  # import paths from command lines that are kept for one command
 
 
 @dataclass(slots=True, eq=False)
 class Tally:
-    """All that is recorded here counts for the one `above` too: that of the `run` which started the command."""
+    """The statistics of one command.
+
+    Everything recorded here also counts toward `parent`, the statistics of the `p2pmods run` that started the
+    command.
+    """
 
     above: Tally | None = None
     requests: int = 0
-    givers: set[str] = field(default_factory=set)  # peers
+    givers: set[str] = field(default_factory=set)  # IDs of the peers that sent files
+    # Maps each file served to its source, its size and whether it is verified.
     _files: dict[FileKey, tuple[SourceKind, int, bool]] = field(default_factory=dict)
     _giver_of: dict[FileKey, str] = field(default_factory=dict)
     _targets: set[str] = field(default_factory=set)
@@ -40,76 +45,76 @@ class Tally:
     _held_back: set[str] = field(default_factory=set)
     _awaited: list[str] = field(default_factory=list)
     _waits_since: float = 0.0
-    _waited: float = 0.0  # seconds in which it waited for something
+    _waited: float = 0.0  # seconds during which at least one request was pending
     _brief: dict[str, Any] | None = None
 
     def _changed(self) -> list[Tally]:
-        """This one and those above it, for something that is about to be recorded."""
+        """Drop the cached reports of these statistics and their ancestors, and return all of them for updating."""
         self._brief = None
         return [self] if self.above is None else [self, *self.above._changed()]
 
     def count_for(self, other: Tally) -> None:
-        """Its files, so far and from now on, were those of `other`."""
+        """Count the files recorded so far, and everything recorded from now on, toward `other`."""
         other._files, other._brief, self.above = self._files | other._files, None, other
 
     def record(self, served: Served, *, pinned: bool) -> None:
         proven = served.proven or pinned or served.key.kind is FileKind.INFO
-        for tally in self._changed():
-            tally.requests += 1
-            tally._missing.pop(str(served.key), None)
-            tally._files.setdefault(served.key, (served.source, served.size, proven))
+        for stats in self._changed():
+            stats.requests += 1
+            stats._missing.pop(str(served.key), None)
+            stats._files.setdefault(served.key, (served.source, served.size, proven))
             if served.source is SourceKind.PEER and served.giver:
-                tally.givers.add(served.giver)
-                tally._giver_of.setdefault(served.key, served.giver)
+                stats.givers.add(served.giver)
+                stats._giver_of.setdefault(served.key, served.giver)
 
     def record_targets(self, targets: Collection[str]) -> None:
         """Record the `PATH[@QUERY]` arguments for which the command probes every path prefix."""
-        for tally in self._changed():
+        for stats in self._changed():
             for target in targets:
-                if len(tally._targets) < MAX_TARGETS:
-                    tally._targets.add(target.partition("@")[0].removesuffix("/..."))
+                if len(stats._targets) < MAX_TARGETS:
+                    stats._targets.add(target.partition("@")[0].removesuffix("/..."))
 
     def record_ahead(self, served: Served) -> None:
-        """It was fetched before the command asked for it."""
-        for tally in self._changed():
-            tally._ahead[served.key] = served.size
+        """Record a file that was fetched before the command requested it."""
+        for stats in self._changed():
+            stats._ahead[served.key] = served.size
 
     def unproven(self) -> list[FileKey]:
-        """The files that had neither a proof nor a go.sum line when they were served."""
+        """Return the files that were neither verified nor listed in go.sum when they were served."""
         return [key for key, (_, _, proven) in self._files.items() if not proven]
 
     def record_proofs(self, keys: Iterable[FileKey]) -> None:
-        """These files were proven after they were served."""
+        """Mark files that were verified after they were served."""
         for key in keys:
             source, size, _ = self._files[key]
             self._files[key] = source, size, True
 
     def record_listing(self, name: str, held_back: str | None = None) -> None:
-        """A list, or a query, of that name was answered; without the version `held_back`, see `Listing`."""
-        for tally in self._changed():
-            tally._missing.pop(name, None)
-            if len(tally._listings) < MAX_LISTINGS:
-                tally._listings.add(name)
-            if held_back and len(tally._held_back) < MAX_MISSING:
-                tally._held_back.add(held_back)
+        """Record a successful version list or query. `withheld` describes a version that the cooldown hid from it."""
+        for stats in self._changed():
+            stats._missing.pop(name, None)
+            if len(stats._listings) < MAX_LISTINGS:
+                stats._listings.add(name)
+            if held_back and len(stats._held_back) < MAX_MISSING:
+                stats._held_back.add(held_back)
 
     def record_failure(self, failure: FetchFailed) -> bool:
-        """Record it for the report. False when the one at the top has no room for it."""
-        for tally in self._changed():
-            tally.requests += 1
-            if is_kept := len(tally._missing) < MAX_MISSING:
-                tally._missing[failure.name] = {
+        """Record a failure for the report. Return False if the outermost statistics have no room for it."""
+        for stats in self._changed():
+            stats.requests += 1
+            if is_recorded := len(stats._missing) < MAX_MISSING:
+                stats._missing[failure.name] = {
                     "name": failure.name,
                     "verdict": failure.verdict.value,
                     "reason": failure.hint or failure.verdict.value,
                     "tried": [[error.source, error.reason] for error in failure.reasons],
                     "advice": failure.advice,
                 }
-        return is_kept
+        return is_recorded
 
     @contextmanager
     def awaiting(self, name: str) -> Iterator[None]:
-        """The command waits for `name` while the block lasts."""
+        """Record that the command is waiting for `name` for the duration of the block."""
         if not self._awaited:
             self._waits_since = trio.current_time()
         self._awaited.append(name)
@@ -122,7 +127,7 @@ class Tally:
                 self._waited += trio.current_time() - self._waits_since
 
     def progress(self) -> dict[str, Any]:
-        """What the command waits for now, the longest first, and what it got until now. Quick for many files too."""
+        """Return the pending requests, oldest first, and the totals so far. This is cheap even for many files."""
         files = self._files.copy()
         return {
             "awaited": self._awaited[:MAX_NAMED],
@@ -132,12 +137,12 @@ class Tally:
         }
 
     def served(self) -> list[list[str | int]]:
-        """Path, version, kind and size of each file."""
+        """Return the path, version, kind and size of each file served."""
         files = self._files.copy().items()
         return [[key.module.path, key.module.version, key.kind.value, size] for key, (_, size, _) in files]
 
     def brief(self) -> dict[str, Any]:
-        """A part of `report`, which is made anew only after a change."""
+        """Return the part of `report` that `status` shows. It is recomputed only after a change."""
         self._brief = self._brief or self.report()
         counts = {name: self._brief[name] for name in ("modules", "bytes", "sources")}
         for name in ("zips", "go_mods"):
@@ -145,61 +150,59 @@ class Tally:
         return {**counts, "missing": self._brief["missing"][:MAX_NAMED], "waited_s": round(self._waited, 3)}
 
     def report(self, is_public: Callable[[str], bool] = lambda _: True) -> dict[str, Any]:
-        """The data for the summary line of `run`. A module counts for the source of its zip, or else of its go.mod.
+        """Return the data for the summary line of `p2pmods run`. Safe to call in a worker thread during requests.
 
-        `private` counts the modules whose paths are not `is_public`, so that nothing can prove them, and `unproven`
-        the files of others. It may be called in a worker thread, while requests go on.
-
-        `modules` counts every version of which any file was served. `zips` counts only those that `go` reports as
-        downloads, and `go_mods` those of which it needed just the go.mod.
+        A module is attributed to the source of its zip, or else of its go.mod. Modules whose paths are not
+        `is_public` can never be verified, so they count as `private` and not as `unproven`.
         """
-        files, ahead = self._files.copy(), self._ahead.copy()
-        vain = [size for key, size in ahead.items() if key not in files]
+        files, prefetched = self._files.copy(), self._ahead.copy()
+        unused_sizes = [size for key, size in prefetched.items() if key not in files]
         sources: dict[str, dict[str, int]] = {}
-        origin_of: dict[tuple[str, str], SourceKind] = {}
-        for key in sorted(files, key=lambda key: key.kind):  # info, mod, zip: the last one of a module decides
+        source_by_module: dict[tuple[str, str], SourceKind] = {}
+        # In the order info, mod, zip, so that a module's last file decides its source.
+        for key in sorted(files, key=lambda key: key.kind):
             source, size, _ = files[key]
             counts = sources.setdefault(source.value, {"modules": 0, "files": 0, "bytes": 0})
             counts["files"] += 1
             counts["bytes"] += size
-            origin_of[key.module.path, key.module.version] = source
-        for source in origin_of.values():
+            source_by_module[key.module.path, key.module.version] = source
+        for source in source_by_module.values():
             sources[source.value]["modules"] += 1
-        private = {path for path in {path for path, _ in origin_of} if not is_public(path)}
+        private = {path for path in {path for path, _ in source_by_module} if not is_public(path)}
         zips = [key for key in files if key.kind is FileKind.ZIP]
         with_zip = {key.module for key in zips}
         go_mods = [key for key in files if key.kind is FileKind.MOD and key.module not in with_zip]
-        giver_of = self._giver_of.copy()
-        # The cooldown did not keep the command from a version that it then downloaded by its exact name.
+        provider_by_file = self._giver_of.copy()
+        # The cooldown did not withhold a version that the command then downloaded by its exact name.
         downloaded = {str(key.module) for key in (*zips, *go_mods)}
-        held_back = [text for text in sorted(self._held_back) if text.partition(" ")[0] not in downloaded]
+        withheld = [text for text in sorted(self._held_back) if text.partition(" ")[0] not in downloaded]
 
         def count(keys: list[FileKey]) -> dict[str, Any]:
             return {
                 "count": len(keys),
                 "sources": dict(Counter(files[key][0].value for key in keys)),
-                "peers": len({giver_of[key] for key in keys if key in giver_of}),
+                "peers": len({provider_by_file[key] for key in keys if key in provider_by_file}),
                 "private": sum(key.module.path in private for key in keys),
                 "unproven": sum(not files[key][2] and key.module.path not in private for key in keys),
             }
 
         return {
             "requests": self.requests,
-            "modules": len(origin_of),
+            "modules": len(source_by_module),
             "bytes": sum(size for _, size, _ in files.values()),
             "sources": sources,
             "zips": count(zips),
             "go_mods": count(go_mods),
-            "private": sum(path in private for path, _ in origin_of),
+            "private": sum(path in private for path, _ in source_by_module),
             "unproven": sum(not proven and key.module.path not in private for key, (_, _, proven) in files.items()),
             "missing": self._telling(files, self._missing.copy()),
-            "held_back": held_back,
+            "held_back": withheld,
             "waited_s": round(self._waited, 3),
             "ahead": {
-                "files": len(ahead),
-                "bytes": sum(ahead.values()),
-                "vain_files": len(vain),
-                "vain_bytes": sum(vain),
+                "files": len(prefetched),
+                "bytes": sum(prefetched.values()),
+                "vain_files": len(unused_sizes),
+                "vain_bytes": sum(unused_sizes),
             },
         }
 

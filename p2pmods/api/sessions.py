@@ -1,7 +1,12 @@
-"""Sessions and path tokens: `http://127.0.0.1:3070/<token>` is the proxy URL of one command, or of `setup --strict`.
+"""Sessions, and the path tokens that select them.
 
-With such a token "temporarily unavailable" is a 503, as no other proxy follows. A session has all that is known of
-one command, and ends with it.
+A session holds everything that the node knows about one command, and ends with that command. `p2pmods run` and
+`p2pmods get` open one through the control API and receive a token, which makes their proxy URL
+`http://127.0.0.1:3070/<token>`. `p2pmods setup --strict` and the `api_token` setting provide tokens without a
+session.
+
+A token also means that no other proxy follows this one in GOPROXY, so a temporary failure is reported as 503 and not
+as 404.
 """
 
 from __future__ import annotations
@@ -31,34 +36,35 @@ if TYPE_CHECKING:
 
 @dataclass(eq=False, repr=False)
 class Session:
-    """One command's use of the node."""
+    """The state of one command that uses the node."""
 
     tally: Tally = field(default_factory=Tally)
+    # the command's go.sum
     pins: GoSum | None = None
-    origin: str = ""  # the name of that go.sum
-    private: tuple[PrivateLists, ...] = ()  # the patterns of its shell
-    is_offline: bool = False  # for this command the node behaves as if it were set to be offline
-    uses_reserve: bool = False  # its files are cached even when the disk is low on space
-    shell: CommandShell | None = None  # nothing else keeps it
+    origin: str = ""  # the file name of `pins`, for messages and evidence
+    private: tuple[PrivateLists, ...] = ()  # the private patterns in the command's environment
+    is_offline: bool = False  # treat the node as offline for this command
+    uses_reserve: bool = False  # cache its files even when the disk is low on space
+    shell: CommandShell | None = None  # has credentials, so this is the only lasting reference to it
     ahead: Plan | None = None
-    lives: Callable[[], bool] | None = None  # whether the command still runs; blocks
-    tells_why: bool = False  # what failed is told at its end, and so not in each answer as well
-    is_launcher: bool = False  # go commands that come with its token get sessions of their own
+    lives: Callable[[], bool] | None = None  # reports whether the command is still running; blocks
+    tells_why: bool = False  # the command prints failures when it ends, so responses omit the reason
+    is_launcher: bool = False  # `go` commands that use this session's token get child sessions
     token: str = ""
-    started: float = 0.0  # monotonic seconds, as `used`
+    started: float = 0.0  # monotonic seconds
     used: float = 0.0
     has_ended: bool = False
 
     def listed_h1(self, key: FileKey) -> str | None:
-        """The h1 that this command's go.sum lists for the file, if any."""
+        """Return the hash that the command's go.sum lists for the file, if any."""
         return None if self.pins is None else self.pins.h1(key)
 
     def h1_to_ask_by(self, key: FileKey) -> str | None:
-        """As GoSum.h1_to_ask_by."""
+        """Return the go.sum hash by which the file may be requested from peers, if any."""
         return None if self.pins is None else self.pins.h1_to_ask_by(key)
 
     def check(self, key: FileKey, h1: str | None) -> bool:
-        """Whether the go.sum lists this hash. Raises HashMismatch when it lists another one."""
+        """Report whether go.sum lists this hash. Raises HashMismatch if it lists a different one."""
         pin = self.listed_h1(key)
         if pin is None or h1 is None:
             return False
@@ -67,7 +73,7 @@ class Session:
         return True
 
     def take(self, served: Served) -> bool:
-        """Record a file that is ready to be served; False when the go.sum lists another hash."""
+        """Record that the file is being served, or return False if go.sum lists a different hash."""
         try:
             pinned = self.check(served.key, served.h1)
         except HashMismatch:
@@ -76,13 +82,17 @@ class Session:
         return True
 
     def record_failure(self, failure: FetchFailed) -> bool:
-        """True when the command tells why, so that the answer need not."""
+        """Record the failure. Return True if the command will report it, so that the response need not."""
         return self.tally.record_failure(failure) and self.tells_why
 
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """How a client is served. `strict`: no other proxy follows. `is_early`: who it is, is not known yet."""
+    """How a client's requests are served.
+
+    `strict` means that no other proxy follows this one. `is_provisional` means that the client has not been
+    identified yet.
+    """
 
     session: Session | None = None
     strict: bool = False
@@ -97,7 +107,7 @@ class Access:
         return self.session is not None and self.session.uses_reserve
 
     def awaiting(self, name: str) -> AbstractContextManager[None]:
-        """As Tally.awaiting, if there is a session."""
+        """Return a context in which the session, if there is one, counts `name` as pending."""
         return nullcontext() if self.session is None else self.session.tally.awaiting(name)
 
     @property
@@ -106,12 +116,16 @@ class Access:
 
 
 class Tokens:
-    """All sessions, and the path tokens: of some sessions, of `setup --strict`, and `api`, for a remote address."""
+    """All running sessions, and all valid path tokens.
+
+    A token belongs to a session, to `p2pmods setup --strict`, or to the `api_token` setting (`api`). If `api` is set,
+    every module request needs a token.
+    """
 
     def __init__(
         self, *, setup: Callable[[], str | None], api: str | None, monotonic: Callable[[], float], limits: ApiLimits
     ) -> None:
-        """`setup` returns the current token of `setup --strict`, if any."""
+        """`setup` returns the current token of `p2pmods setup --strict`, if any."""
         self._monotonic = monotonic
         self._limits = limits
         self._setup = setup
@@ -122,7 +136,7 @@ class Tokens:
         self.is_required = api is not None
 
     def open(self, pins: GoSum | None, origin: str, **more: Any) -> Session:
-        """A new session with a token, and `more` of its fields; the oldest is closed when there are too many."""
+        """Open a session with a new token, closing the oldest if there are too many. `fields` go to `Session`."""
         self._end_abandoned()
         while len(self._sessions) >= self._limits.sessions:
             self.close(next(iter(self._sessions)))
@@ -133,15 +147,15 @@ class Tokens:
         return session
 
     def add(self, session: Session) -> None:
-        """It counts from now on, until its command ends."""
+        """Register a session as running, until its command ends."""
         self._running.add(session)
 
     def private(self) -> list[PrivateLists]:
-        """The private patterns of all commands that use the node now. For any thread."""
+        """Return the private patterns of all running commands. Thread-safe."""
         return [lists for session in self._running.copy() for lists in session.private]
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Until cancelled: end the sessions of commands that have ended."""
+        """End the sessions of commands that have exited or gone idle, until canceled."""
         task_status.started()
         while True:
             await trio.sleep(self._limits.look)
@@ -149,10 +163,12 @@ class Tokens:
             self._end_abandoned()
 
     async def end_finished(self, among: Callable[[Session], bool] = lambda _: True) -> None:
-        """Look now whether the commands of these sessions still run."""
-        if looks := [(one, one.lives) for one in self._running if one.lives is not None and among(one)]:
-            for session, lives in await trio.to_thread.run_sync(lambda: [look for look in looks if not look[1]()]):
-                if session.lives is lives:  # else it was passed on meanwhile
+        """End those sessions selected by `among` whose commands have exited."""
+        if checks := [(other, other.lives) for other in self._running if other.lives is not None and among(other)]:
+            for session, is_running in await trio.to_thread.run_sync(
+                lambda: [check for check in checks if not check[1]()]
+            ):
+                if session.lives is is_running:  # Otherwise the session was extended to descendants in the meantime.
                     self._end(session)
 
     def _end_abandoned(self) -> None:
@@ -161,7 +177,10 @@ class Tokens:
                 self._end(session)
 
     def _end(self, session: Session) -> None:
-        """What a killed command started may go on with its token, but no longer as its user's shell."""
+        """End the session and forget its credentials.
+
+        The token stays valid, because programs that a killed command started may still be using it.
+        """
         self._running.discard(session)
         session.has_ended, session.shell = True, None
         if session.ahead is not None:
@@ -172,18 +191,18 @@ class Tokens:
         return access.session if access else None
 
     def close(self, token: str) -> None:
-        """End a session, and its token."""
+        """End a session and revoke its token."""
         if (session := self.session(token)) is not None:
             del self._sessions[token]
             self._end(session)
 
     def find(self, first: str) -> Access | None:
-        """The access that the first element of a path gives. Tokens are compared in constant time."""
+        """Return the access that `candidate` grants if it is a valid token. Comparisons take constant time."""
         for token, access in (*self._sessions.items(), *self._fixed.items()):
             if hmac.compare_digest(token.encode(), first.encode()):
                 if access.session is not None:
                     access.session.used = self._monotonic()
-                    if access.session.lives is None:  # it was not abandoned after all
+                    if access.session.lives is None:  # Revive the session if it had ended as idle.
                         self.add(access.session)
                 return access
         setup = self._setup()

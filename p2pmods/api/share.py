@@ -1,7 +1,8 @@
-"""`p2pmods share`: a listener for machines of the local network that have only go. It has nothing of the control API.
+"""The listener of `p2pmods share`: a read-only module proxy for guests, machines on the LAN that have only `go`.
 
-It gives what peers of the public swarm may get: files that the checksum database proves, of modules that no private
-pattern matches. The node fetches nothing for it, except tiles of that database (see `Share._tile`).
+It serves what peers in the public swarm may download: verified files of modules that match no private pattern. It
+exposes no part of the control API, and downloads nothing for guests except checksum database tiles (see
+`Share._tile`).
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ if TYPE_CHECKING:
     from p2pmods.sharing.files import PeerFiles
     from p2pmods.sumdb_client.interface import Checksums
 
-PORT: Final = 3080  # if it is taken, a free one
+PORT: Final = 3080  # preferred; if it is in use, any free port is chosen
 LIMITS: Final = ServerLimits(connections=400, connections_of_one=40, leaving=100, idle_timeout=60.0, grace=60.0)
 _WORDS: Final = """
 acorn alder amber apple april arrow aspen badger bamboo barley basil beach beetle berry birch bison breeze brook
@@ -67,7 +68,7 @@ log = structlog.get_logger()
 
 @dataclass(slots=True)
 class Taken:
-    """What one machine got: the names of its modules, and the bytes of all files."""
+    """What one guest has downloaded: the names of the modules, and the number and total size of all files."""
 
     modules: BoundedDict[str, None]
     files: int = 0
@@ -75,7 +76,10 @@ class Taken:
 
 
 class Share:
-    """At most one is open. It closes when the command that opened it has fallen silent."""
+    """The node's guest listener.
+
+    Only one share can be open at a time. It closes when `p2pmods share` stops calling `keep_open`.
+    """
 
     def __init__(
         self,
@@ -87,7 +91,7 @@ class Share:
         node_id: str,
         limits: ApiLimits,
     ) -> None:
-        """`node_id` decides the word in the address, so that a line on the board is right after a restart too."""
+        """The word in the URL is derived from `node_id`, so that a URL that was passed around survives a restart."""
         self._files = files
         self._policy_check = policy_check
         self._checksums = checksums
@@ -102,28 +106,28 @@ class Share:
         self._tiles_left = 0
 
     async def open(self, host: str | None) -> None:
-        """Serve at `host`, or else at each address of this machine in a local network. Raises UserError."""
+        """Listen on `host`, or else on each of this machine's LAN addresses. Raises UserError."""
         if self._scope is not None:
             where = f" at {', '.join(self._urls)}" if self._urls else ""
             raise UserError(f"this machine is already sharing{where}\nhint: stop the other `share` command first")
         self._scope = scope = trio.CancelScope()
         try:
             with trio.move_on_after(self._limits.share_head), suppress(SourceError, SumdbError):
-                await self._checksums.latest()  # a tree head with all signatures
+                await self._checksums.latest()  # Obtain a tree head with all signatures.
             listeners = await _listen([host] if host else await trio.to_thread.run_sync(_hosts))
         except BaseException as error:
             self._scope = None
             if isinstance(error, CannotListen):
                 raise UserError(str(error)) from error
             raise
-        self._urls = [f"http://{address(*one.getsockname()[:2])}/{self._word}" for one in listeners]
+        self._urls = [f"http://{address(*listener.getsockname()[:2])}/{self._word}" for listener in listeners]
         self._clients.clear()
         self._tiles_left = self._limits.share_tiles
         self.keep_open()
         self._nursery.start_soon(self._serve, scope, list(zip(self._urls, listeners, strict=True)))
 
     def keep_open(self) -> None:
-        """The command that shares lives."""
+        """Extend the share's lifetime by `limits.share_keepalive_timeout`."""
         if self._scope is not None:
             self._scope.deadline = trio.current_time() + self._limits.share_silence
 
@@ -134,12 +138,12 @@ class Share:
             scope.cancel()
 
     def report(self) -> dict[str, Any] | None:
-        """`share` of `status --json`; None unless it is open."""
+        """Return `share` of `status --json`, or None if no share is open."""
         if self._scope is None or not self._urls:
             return None
         clients = [
-            {"address": host, "modules": list(taken.modules), "files": taken.files, "bytes": taken.bytes}
-            for host, taken in self._clients.items()
+            {"address": host, "modules": list(downloads.modules), "files": downloads.files, "bytes": downloads.bytes}
+            for host, downloads in self._clients.items()
         ]
         return {"urls": self._urls, "line": session_lines(self._urls[0])[0][1], "clients": clients}
 
@@ -149,11 +153,11 @@ class Share:
                 for url, listener in listeners:
                     server = Server(partial(self._answer, url), limits=LIMITS, on_error=_log_error)
                     nursery.start_soon(server.run, [listener])
-        if self._scope is scope:  # the command was silent
+        if self._scope is scope:  # The keepalive timed out.
             self.close()
 
     async def _answer(self, url: str, request: Request) -> Response:
-        """All that is not given gets the same answer, so that nobody can tell private modules from unknown ones."""
+        """Respond to a guest. Every miss gets the same 404, so that private modules look like unknown ones."""
         word, _, rest = request.path.removeprefix("/").partition("/")
         if not hmac.compare_digest(word.lower().encode(), self._word.encode()):
             return text(404, "not found: incomplete URL\nhint: use the full URL that `p2pmods share` prints")
@@ -193,42 +197,43 @@ class Share:
         found = self._files.open_file(key, None)
         if found is None and await self._files.look_again(key.module):
             found = self._files.open_file(key, None)
-        if found is not None and self._policy_check.is_due(key):  # a guest's `go` cannot check for itself
+        # A guest's `go` cannot check the upstream's policy itself.
+        if found is not None and self._policy_check.is_due(key):
             with found:
                 await self._policy_check.refresh(key)
             found = self._files.open_file(key, None)
         if found is None:
             return None
         if request.method == "GET":
-            taken = self._clients.get(request.client) or Taken(BoundedDict(self._limits.share_modules))
-            self._clients[request.client] = taken
-            taken.files += 1
-            taken.bytes += found.size
+            downloads = self._clients.get(request.client) or Taken(BoundedDict(self._limits.share_modules))
+            self._clients[request.client] = downloads
+            downloads.files += 1
+            downloads.bytes += found.size
             if key.kind is FileKind.ZIP:
-                taken.modules[str(key.module)] = None
+                downloads.modules[str(key.module)] = None
         body = found.detach()
-        kind = "application/zip" if key.kind is FileKind.ZIP else "text/plain; charset=utf-8"
-        headers = [("Content-Type", kind), ("ETag", f'"{found.sha256}"')]
+        content_type = "application/zip" if key.kind is FileKind.ZIP else "text/plain; charset=utf-8"
+        headers = [("Content-Type", content_type), ("ETag", f'"{found.sha256}"')]
         return Response(200, headers, body if isinstance(body, bytes) else FileBody(body, found.size))
 
     async def _info(self, module: ModuleVersion) -> Response | None:
         body = self._files.info(module)
-        # To see whether there is such a Go, go asks for that of the toolchain for Linux, on any system.
+        # On every system, `go` checks that a release exists by requesting the `.info` of its Linux toolchain.
         if body is None and is_toolchain(module.path) and _toolchain(module.version) in await self._toolchains():
             body = format_info(synthesise_info(module))
         return None if body is None else Response(200, [("Content-Type", "application/json")], body)
 
     async def _toolchains(self) -> list[str]:
-        """The names of those held for any system, such as `go1.26.5`; the newest last."""
+        """Return the names of the toolchains cached for any platform, such as `go1.26.5`, newest last."""
         versions = await trio.to_thread.run_sync(self._files.versions, TOOLCHAIN_PATH)
         return list(dict.fromkeys(map(_toolchain, versions)))
 
     async def _checksum(self, endpoint: str) -> Response | None:
-        """What is held of the checksum database.
+        """Serve a checksum database endpoint from the cache.
 
-        Each record comes with the oldest tree head that has it. A go command that used the database elsewhere, and
-        knows a newer head, connects the two with its own tiles and those here. With the newest head it would want
-        tiles that were not full yet, or that end at a record that nobody here asked for.
+        Each record is sent with the oldest tree head that includes it. A `go` command that already knows a newer head
+        can link the two with its own tiles and those cached here. Given the newest head, it would request tiles that
+        were not yet full, or that end at a record that this node never looked up.
         """
         kind, _, rest = endpoint.partition("/")
         name, body = self._checksums.name, None
@@ -247,17 +252,18 @@ class Share:
         return None if body is None else Response(200, [("Content-Type", "application/octet-stream")], body)
 
     async def _tile(self, path: str) -> bytes | None:
-        """A go command that has used the database elsewhere wants tiles that connect the head it knows with ours.
+        """Return a tile, downloading it if necessary and the share's budget allows.
 
-        They name no module, so they may be fetched, anonymously.
+        A `go` command that has used the database elsewhere needs the tiles that link its tree head to ours. Tiles
+        name no module, so the node may fetch them, anonymously.
         """
         try:
             tile = parse_tile_path(path)
-            held = self._checksums.reply(AskTile(self._checksums.name, tile.level, tile.index, tile.width))
+            cached = self._checksums.reply(AskTile(self._checksums.name, tile.level, tile.index, tile.width))
         except (MalformedData, ValueError):
             return None
-        if isinstance(held, TileBytes):
-            return held.hashes
+        if isinstance(cached, TileBytes):
+            return cached.hashes
         if self._tiles_left > 0:
             self._tiles_left -= 1
             with suppress(SourceError, SumdbError):
@@ -270,12 +276,12 @@ def _log_error(_request: Request | None, error: BaseException) -> None:
 
 
 def _toolchain(version: str) -> str:
-    """`go1.26.5` for `v0.0.1-go1.26.5.linux-amd64`."""
+    """Return the release name in a toolchain version: `go1.26.5` for `v0.0.1-go1.26.5.linux-amd64`."""
     return version.partition("-")[2].rpartition(".")[0]
 
 
 def _hosts() -> list[str]:
-    """This machine's IPv4 addresses, the one first that most others will reach. UserError without a network."""
+    """Return this machine's IPv4 addresses, the most widely reachable first. Raises UserError without a network."""
     found = presence(read_interfaces(), "0.0.0.0", PORT)  # noqa: S104 - not bound
     if found.is_loopback_only:
         raise UserError(
@@ -286,7 +292,7 @@ def _hosts() -> list[str]:
 
 
 async def _listen(hosts: list[str]) -> list[socket.socket]:
-    """One listener for each host, all on the same port. Raises CannotListen."""
+    """Open a listener on each host, all on the same port. Raises CannotListen."""
     listeners: list[socket.socket] = []
     port = PORT
     try:

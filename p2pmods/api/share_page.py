@@ -1,4 +1,4 @@
-"""The page that `p2pmods share` serves: the line for each shell, and how to undo it. It needs no script."""
+"""The instructions that `p2pmods share` shows to guests: an HTML page, without scripts, on setting GOPROXY."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from p2pmods.httpd.message import Response
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-PROGRAM: Final = "p2pmods"  # below the address of the page
+PROGRAM: Final = "p2pmods"  # the URL of the standalone binary, relative to the page
 _HEADERS: Final = [
     ("Content-Type", "text/html; charset=utf-8"),
     ("Cache-Control", "no-store"),
@@ -60,12 +60,12 @@ _PROGRAM: Final = """<h2>Get p2pmods</h2>
 
 
 def session_lines(url: str, name: str = "GOPROXY") -> list[tuple[str, str]]:
-    """For each shell its name, and the line that sets the variable `name` until the terminal is closed."""
+    """Return each shell's name and the command that sets the variable `name` until the terminal is closed."""
     return [(shell, line.format(name=name, value=url)) for shell, line in _SHELLS]
 
 
 def page(url: str, toolchains: Iterable[str], *, has_program: bool) -> Response:
-    """`url` is the address of the page; `toolchains` are names such as `go1.26.5`, the newest last."""
+    """Return the page for the share at `url`. `toolchains` are names such as `go1.26.5`, newest last."""
     names, more = list(toolchains), ""
     if names:
         lines = _shown(session_lines(f"{names[-1]}+auto", "GOTOOLCHAIN"))

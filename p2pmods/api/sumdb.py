@@ -1,4 +1,4 @@
-"""`/sumdb/<name>/…`: the checksum database, as go asks for it through a module proxy."""
+"""Serves `/sumdb/<name>/…`, through which the `go` command reaches the checksum database via a module proxy."""
 
 from __future__ import annotations
 
@@ -35,7 +35,10 @@ _NOW = ("Cache-Control", "no-store")
 
 
 class ChecksumApi:
-    """Serves one database under the given `names`. The name in the URL never chooses a host to connect to."""
+    """The handler for checksum database requests.
+
+    It serves one database under the given `names`. The name in a URL never selects a host to connect to.
+    """
 
     def __init__(
         self,
@@ -45,39 +48,40 @@ class ChecksumApi:
         *,
         is_public: Callable[[str], bool],
     ) -> None:
-        """The database is never asked about module paths that are not `is_public`."""
+        """Module paths that are not `is_public` are never sent to the database."""
         self._checksums = checksums
         self._names = names
         self._failures = failures
         self._is_public = is_public
 
     async def answer(self, route: SumdbRoute, access: Access, *, only_held: bool) -> Response:
-        """After a 404 go asks the next proxy or the database itself; after a 200 for `supported`, only this node.
+        """Respond to a checksum database request.
 
-        `only_held`: ask nobody, and answer 404 for what is not held, even after a 200 for `supported`.
+        If `supported` returns 404, `go` tries the next proxy or the database itself. If it returns 200, `go` uses
+        only this node. With `only_held`, no source is contacted, and anything that is not cached is a 404 even then.
         """
-        checksums = self._checksums
-        if checksums is None or route.name not in self._names:
-            status = 503 if access.is_offline else 404  # after a 404 go would ask the database itself
+        sumdb = self._checksums
+        if sumdb is None or route.name not in self._names:
+            status = 503 if access.is_offline else 404  # After a 404, `go` would contact the database itself.
             return text(status, "not found: this node does not proxy that checksum database", [MINUTE])
         try:
             if only_held:
-                _check_held(checksums, route.endpoint)
-            response = await self._endpoint(checksums, route.endpoint)
+                _check_held(sumdb, route.endpoint)
+            response = await self._endpoint(sumdb, route.endpoint)
         except (SourceError, SumdbError) as error:
-            source = error if isinstance(error, SourceError) else Unavailable(checksums.name, str(error))
-            failure = FetchFailed(_name(checksums, route.endpoint), verdict_of([source]), [source])
+            source = error if isinstance(error, SourceError) else Unavailable(sumdb.name, str(error))
+            failure = FetchFailed(_name(sumdb, route.endpoint), verdict_of([source]), [source])
             if not isinstance(source, NotFound):
                 self._failures.add(failure)
             if not only_held:
                 self._failures.count(failure)
-            # After `supported` go asks nobody else, and a 404 would say that the module has no record.
-            is_told = False
+            # Once `supported` has succeeded, `go` tries no other source and reads a 404 as "no such record".
+            is_reported = False
             if access.session is not None and route.endpoint.startswith((_SUPPORTED, "lookup/")):
-                is_told = access.session.record_failure(failure)
-            is_asked_alone = route.endpoint != _SUPPORTED and not only_held
-            return failure_answer(failure, alone=access.strict or is_asked_alone, is_told=is_told)
-        self._failures.note_success(_name(checksums, route.endpoint))
+                is_reported = access.session.record_failure(failure)
+            is_only_source = route.endpoint != _SUPPORTED and not only_held
+            return failure_answer(failure, alone=access.strict or is_only_source, is_told=is_reported)
+        self._failures.note_success(_name(sumdb, route.endpoint))
         return response
 
     async def _endpoint(self, checksums: Checksums, endpoint: str) -> Response:
@@ -101,29 +105,29 @@ class ChecksumApi:
 
 
 def _name(checksums: Checksums, endpoint: str) -> str:
-    """The name of an endpoint in failures and reports."""
+    """Return the name under which an endpoint appears in failures and reports."""
     return f"sumdb {checksums.name if endpoint == _SUPPORTED else endpoint}"
 
 
 def _check_held(checksums: Checksums, endpoint: str) -> None:
-    """Raises Unavailable when the answer is not held here."""
+    """Raise Unavailable if the endpoint cannot be served from the cache."""
     kind, _, rest = endpoint.partition("/")
-    is_held = checksums.statistics().state != "unreached"
+    is_cached = checksums.statistics().state != "unreached"
     if kind == "lookup":
-        is_held = is_held and checksums.held_proof(parse_lookup_name(rest)) is not None
+        is_cached = is_cached and checksums.held_proof(parse_lookup_name(rest)) is not None
     elif kind == "tile":
-        is_held = is_held and _is_held_tile(checksums, rest)
-    if not is_held:
+        is_cached = is_cached and _is_held_tile(checksums, rest)
+    if not is_cached:
         raise Unavailable(checksums.name, CACHED_ONLY_MISS)
 
 
 def _is_held_tile(checksums: Checksums, path: str) -> bool:
     try:
         tile = parse_tile_path(path)
-        question = AskTile(checksums.name, tile.level, tile.index, tile.width)
-    except (MalformedData, ValueError):  # invalid, beyond any tree, or a data tile, which is never kept
+        request = AskTile(checksums.name, tile.level, tile.index, tile.width)
+    except (MalformedData, ValueError):  # malformed, beyond any tree, or a data tile, which is never cached
         return False
-    return isinstance(checksums.reply(question), TileBytes)
+    return isinstance(checksums.reply(request), TileBytes)
 
 
 def text_body(body: bytes, caching: tuple[str, str]) -> Response:

@@ -1,4 +1,7 @@
-"""`p2pmods alarms`: what is known of each alarm, and how alarms end. For the argument `frozen` see `Known`."""
+"""Implements `p2pmods alarms`: listing, showing and clearing alarms.
+
+In each function, `frozen` is the name of the checksum database if the running node has frozen it.
+"""
 
 from __future__ import annotations
 
@@ -15,41 +18,43 @@ if TYPE_CHECKING:
     from p2pmods.store.store import Store
     from p2pmods.store.types import Alarm
 
-SHORTEST: Final = 4  # characters of a short id that may stand for the whole
-MAX_NAMED: Final = 5  # alarms that an error lists
+SHORTEST: Final = 4  # characters of a short ID that are accepted as an abbreviation
+MAX_NAMED: Final = 5
 
 
 class NoSuchAlarm(UserError):
-    """What was typed stands for no alarm, or for several."""
+    """The given ID matches no alarm, or more than one."""
 
 
 def open_alarms(store: Store, *, frozen: str | None = None) -> dict[str, Any]:
-    """`alarms --json`: those that nobody has cleared, oldest first. Blocks to read their evidence."""
-    known = Known(store, store.alarms(), frozen)
-    return {"alarms": [_report(alarm, known) for alarm in known.alarms if not alarm.acknowledged]}
+    """Return `alarms --json`: the alarms that have not been cleared, oldest first. Blocks to read their evidence."""
+    context = Known(store, store.alarms(), frozen)
+    return {"alarms": [_report(alarm, context) for alarm in context.alarms if not alarm.acknowledged]}
 
 
 def one_alarm(store: Store, name: str, *, frozen: str | None = None) -> dict[str, Any]:
-    """`alarms show --json`, also of a cleared one. Raises NoSuchAlarm."""
-    known = Known(store, store.alarms(), frozen)
-    return _report(_find(_with_short_ids(known.alarms), name), known)
+    """Return `alarms show --json` for an alarm, even a cleared one. Raises NoSuchAlarm."""
+    context = Known(store, store.alarms(), frozen)
+    return _report(_find(_with_short_ids(context.alarms), name), context)
 
 
 def clear_alarms(store: Store, names: Iterable[str], *, frozen: str | None = None) -> dict[str, Any]:
-    """`alarms clear --json`: a person has looked at these. Blocks. Raises NoSuchAlarm, and then none is cleared.
+    """Mark the named alarms as reviewed, and return `alarms clear --json`. Blocks.
 
-    `frozen` in the result are those that must stay.
+    Alarms that cannot be cleared are listed under `frozen`. Raises NoSuchAlarm, in which case none is cleared.
     """
-    known = Known(store, store.alarms(), frozen)
-    alarms = _with_short_ids(known.alarms)
+    context = Known(store, store.alarms(), frozen)
+    alarms = _with_short_ids(context.alarms)
     named = {(alarm := _find(alarms, name)).id: alarm for name in names}.values()
-    stays = {alarm.id for alarm in named if kind_of(alarm.id).must_stay(alarm, known)}
-    cleared = [alarm for alarm in named if not alarm.acknowledged and alarm.id not in stays]
+    unclearable = {alarm.id for alarm in named if kind_of(alarm.id).must_stay(alarm, context)}
+    cleared = [alarm for alarm in named if not alarm.acknowledged and alarm.id not in unclearable]
     store.acknowledge(cleared)
     return {
         "cleared": [alarm_json(alarm) for alarm in cleared],
-        "cleared_before": [alarm_json(alarm) for alarm in named if alarm.acknowledged and alarm.id not in stays],
-        "frozen": [alarm_json(alarm) for alarm in named if alarm.id in stays],
+        "cleared_before": [
+            alarm_json(alarm) for alarm in named if alarm.acknowledged and alarm.id not in unclearable
+        ],
+        "frozen": [alarm_json(alarm) for alarm in named if alarm.id in unclearable],
     }
 
 
@@ -58,7 +63,7 @@ def _with_short_ids(alarms: Iterable[Alarm]) -> list[tuple[str, Alarm]]:
 
 
 def _find(alarms: Sequence[tuple[str, Alarm]], name: str) -> Alarm:
-    """The alarm with this id or short id, or the only one whose short id begins so."""
+    """Return the alarm with this ID, or the only one whose short ID starts with `name`."""
     found = [alarm for _, alarm in alarms if alarm.id == name]
     if not found and len(name) >= SHORTEST:
         found = [alarm for short, alarm in alarms if short.startswith(name)]
@@ -71,7 +76,7 @@ def _find(alarms: Sequence[tuple[str, Alarm]], name: str) -> Alarm:
 
 
 def _report(alarm: Alarm, known: Known) -> dict[str, Any]:
-    """As `status --json` has it, with `facts`, and both in words: `what` happened, and `advice`."""
+    """Return the alarm as in `status --json`, plus its `facts`, a description (`what`) and `advice`."""
     kind = kind_of(alarm.id)
     report = {
         **alarm_json(alarm),

@@ -1,8 +1,7 @@
-"""The table of commands that work with a running node and without one.
+"""The table of commands that work with or without a running node.
 
-A node answers them below `/-/api/v1/`; where none runs, `cli/client/stopped_node.py` calls the same functions
-on the data
-directory. Each returns JSON values, and raises UserError, BadRequest and StoreError.
+A node serves them under `/-/api/v1/`. If no node is running, `p2pmods.cli.client.stopped_node` calls the same
+functions on the data directory. Each command returns a JSON value, and may raise UserError, BadRequest or StoreError.
 """
 
 from __future__ import annotations
@@ -27,45 +26,46 @@ from p2pmods.protocol.identity.key import NODE_ID_SIZE
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-MAX_MODULES: Final = 100_000  # named in one request
+MAX_MODULES: Final = 100_000  # in one request
 
 
 class Swarms(Protocol):
-    """Those of a node; see `node/swarms.py`."""
+    """The operations on a node's swarms that commands need. `p2pmods.node.swarms` implements them."""
 
-    problem: str | None  # why it is a member of none, though they are kept
+    problem: str | None  # why the node is in none of its saved swarms, if that is so
 
     def report(self) -> list[dict[str, Any]]:
-        """`swarms` of `status --json`."""
+        """Return `swarms` of `status --json`."""
 
     def patterns(self) -> str:
-        """The patterns of all private paths that members of these swarms share, with commas between them."""
+        """Return the private patterns that all these swarms share, separated by commas."""
 
     def notes(self, name: str) -> list[str]:
-        """Why some patterns of the swarm `name` share nothing."""
+        """Return the reasons why some patterns of the swarm `name` share nothing."""
 
     async def join(self, swarm: OwnSwarm) -> list[str]:
-        """Returns this node's addresses for the members. Raises UserError."""
+        """Join the swarm, and return the addresses at which teammates can reach this node. Raises UserError."""
 
     async def leave(self, name: str) -> bool:
-        """False when the node was not in it. Raises UserError."""
+        """Leave the swarm. Return False if the node was not in it. Raises UserError."""
 
     def find(self, name: str) -> OwnSwarm | None:
-        """The swarm as an invitation has it; None when the node is not in it."""
+        """Return the swarm as it appears in an invite, or None if the node is not in it."""
 
     async def rotate(self, name: str, without: str | None) -> tuple[str | None, dict[str, str | None]]:
-        """Change its secret, and put out the member whose id begins with `without`.
+        """Change the swarm's secret, and revoke the member whose ID starts with `without`.
 
-        Returns that member, and for each of the others why it does not know the secret. Raises UserError.
+        Return the revoked member, and for each other member None or the reason why it did not receive the new secret.
+        Raises UserError.
         """
 
 
 class BadRequest(P2pmodsError):
-    """The request does not fit the control API; the text says what is expected."""
+    """The request is invalid. The message says what is expected."""
 
 
 class Subject(Protocol):
-    """What commands work on."""
+    """What a command operates on: a running node, or the data directory of a stopped one."""
 
     @property
     def held(self) -> StoreState: ...
@@ -75,12 +75,12 @@ class Subject(Protocol):
 
 
 class Unknown(UserError):
-    """Nothing is known of what was asked for: status 404."""
+    """The node knows nothing about the requested module version. The control API responds with 404."""
 
 
 @dataclass(frozen=True)
 class Asked:
-    """`rest` is what follows the command's name in the path."""
+    """The arguments of a command. `rest` is the part of the path after the command's name."""
 
     rest: str
     query: Mapping[str, str]
@@ -96,6 +96,7 @@ COMMANDS: Final[dict[tuple[str, str], Command]] = {}
 
 
 def command(method: str, name: str) -> Callable[[Command], Command]:
+    """Return a decorator that adds a function to COMMANDS under an HTTP method and endpoint name."""
     return lambda function: COMMANDS.setdefault((method, name), function)
 
 
@@ -156,7 +157,7 @@ async def _verify(node: Subject, asked: Asked) -> object:
 
 @command("POST", "rm")
 async def _remove(node: Subject, asked: Asked) -> object:
-    """`missing` were not held, and get no tombstone."""
+    """Remove and block module versions. Those that are not cached are reported as `missing` and not blocked."""
     report: dict[str, list[str]] = {"removed": [], "missing": []}
     for module in await modules_of(asked.body):
         if kinds := await trio.to_thread.run_sync(node.held.holdings.kinds_of, module):
@@ -167,9 +168,11 @@ async def _remove(node: Subject, asked: Asked) -> object:
 
 @command("POST", "allow")
 async def _allow(node: Subject, asked: Asked) -> object:
-    """Remove the tombstones of these: the user wants them again."""
+    """Unblock module versions that were removed, because the user wants them again."""
     store, modules = node.held.store, await modules_of(asked.body)
-    return await trio.to_thread.run_sync(lambda: {"allowed": [str(one) for one in modules if store.allow(one)]})
+    return await trio.to_thread.run_sync(
+        lambda: {"allowed": [str(module) for module in modules if store.allow(module)]}
+    )
 
 
 @command("GET", "swarms")
@@ -200,11 +203,12 @@ async def _rotate(node: Subject, asked: Asked) -> object:
     without = asked.body.get("without")
     if not isinstance(without, str | None) or (without is not None and not 0 < len(without) <= NODE_ID_SIZE):
         raise BadRequest('invalid request: "without" must be a node ID, a prefix of one, or null')
-    out, told = await node.swarms.rotate(asked.rest, without)
-    return {"out": out, "told": told}
+    revoked, notified = await node.swarms.rotate(asked.rest, without)
+    return {"out": revoked, "told": notified}
 
 
 def parse_body(content: bytes) -> dict[str, Any]:
+    """Parse a request body that must be a JSON object. Raises BadRequest."""
     try:
         value = json.loads(content)
     except (ValueError, RecursionError) as error:
@@ -215,10 +219,12 @@ def parse_body(content: bytes) -> dict[str, Any]:
 
 
 async def modules_of(body: dict[str, Any], name: str = "modules") -> list[ModuleVersion]:
+    """Parse the list of MODULE@VERSION strings in `body[name]`. Raises BadRequest."""
     names = body.get(name, [] if name in ("build", "selected") else None)
     if not isinstance(names, list) or len(names) > MAX_MODULES:
         raise BadRequest(f'invalid request: "{name}" must be a list of MODULE@VERSION')
-    return await trio.to_thread.run_sync(lambda: list(map(_module, names)))  # takes a second for MAX_MODULES
+    # Parsing MAX_MODULES names takes a second.
+    return await trio.to_thread.run_sync(lambda: list(map(_module, names)))
 
 
 def _module(name: object) -> ModuleVersion:

@@ -1,8 +1,8 @@
-"""Takes module files from a directory that anybody may have written, such as a USB stick.
+"""Implements `p2pmods import`: ingests module files from an untrusted directory, such as a USB stick.
 
-It is laid out as a module proxy, and its copy of the checksum database proves most files. Of a private version the
-signed manifest counts, if the setting `signers` names who signed it. What nothing vouches for is kept apart, for
-commands whose go.sum names its hash.
+The directory is laid out like a module proxy, and its copy of the checksum database verifies most files. A private
+version is accepted if its manifest was signed by nodes in the `signers` setting. Any other file is stored as pinned:
+it is served only to commands whose go.sum lists its hash.
 """
 
 from __future__ import annotations
@@ -41,12 +41,12 @@ if TYPE_CHECKING:
     from p2pmods.store.store import Store
     from p2pmods.sumdb_client.interface import Checksums
 
-READERS: Final = 4  # module versions; more would only make a stick seek
+READERS: Final = 4  # more would only make the drive seek
 _ORDER: Final = (FileKind.MOD, FileKind.ZIP, FileKind.INFO)
 
 
 class Outcome(StrEnum):
-    """What became of a file. `PINNED`: it is for commands whose go.sum names its hash."""
+    """What happened to a file. PINNED means that it is served only to commands whose go.sum lists its hash."""
 
     TAKEN = "taken"
     HELD = "held"
@@ -56,7 +56,7 @@ class Outcome(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Imported:
-    """One file of the directory; `size` is 0 and `reason` says why if it was refused."""
+    """The result for one file. If the file was refused, `size` is 0 and `reason` says why."""
 
     key: FileKey
     outcome: Outcome
@@ -65,7 +65,7 @@ class Imported:
 
 
 class DirectorySumdb:
-    """The checksum database below a directory, as a SumdbSource."""
+    """A `SumdbSource` that reads the copy of the checksum database in a directory."""
 
     def __init__(self, url: str) -> None:
         self._url = url
@@ -77,7 +77,7 @@ class DirectorySumdb:
 
 
 class Importer:
-    """Lets files of a directory into the store by the checks that a peer's files pass."""
+    """Imports files from a directory into the store, with the same checks as for files from a peer."""
 
     def __init__(
         self,
@@ -96,24 +96,24 @@ class Importer:
         self._write_behind = write_behind
 
     async def take(self, directory: Path, keys: Sequence[FileKey]) -> list[Imported]:
-        """Take these files, and return once they are on disk. No file is an error for the others."""
+        """Import the files and return once they are on disk. A file that fails does not affect the others."""
         by_module: dict[ModuleVersion, list[FileKey]] = {}
         for key in sorted(keys, key=lambda key: _ORDER.index(key.kind)):
             by_module.setdefault(key.module, []).append(key)
         log = RemoteLog(self._checksums.name, DirectorySumdb(directory.as_uri()))
         limiter = trio.CapacityLimiter(READERS)
-        found: list[Imported] = []
+        results: list[Imported] = []
 
-        async def take(module: ModuleVersion, keys: list[FileKey]) -> None:
+        async def import_one(module: ModuleVersion, keys: list[FileKey]) -> None:
             async with limiter:
                 with using_reserve():
-                    found.extend(await self._take_module(directory, log, module, keys))
+                    results.extend(await self._take_module(directory, log, module, keys))
 
         async with trio.open_nursery() as nursery:
-            for module, of_module in by_module.items():
-                nursery.start_soon(take, module, of_module)
+            for module, module_keys in by_module.items():
+                nursery.start_soon(import_one, module, module_keys)
         await self._write_behind.wait_empty()
-        return await trio.to_thread.run_sync(lambda: list(map(self._confirmed, found)))
+        return await trio.to_thread.run_sync(lambda: list(map(self._confirmed, results)))
 
     async def _take_module(
         self, directory: Path, log: RemoteLog, module: ModuleVersion, keys: list[FileKey]
@@ -124,7 +124,7 @@ class Importer:
             return [Imported(key, Outcome.REFUSED, reason=str(error)) for key in keys]
         missing = [key for key in keys if not self._is_held(key)]
         if any(map(self._proofs.is_wanted, missing)):
-            with suppress(SourceError, SumdbError):  # the upstream may have the record
+            with suppress(SourceError, SumdbError):  # The upstream may still have the record.
                 await self._checksums.prove_from(module, log)
         held = [Imported(key, Outcome.HELD) for key in keys if key not in missing]
         return held + [
@@ -134,12 +134,16 @@ class Importer:
         ]
 
     def _has_mod(self, module: ModuleVersion) -> bool:
-        """Whether its `.info` is of use: one of an invented version would hide the list of the others."""
+        """Report whether the version's go.mod is cached.
+
+        An `.info` file is imported only then, because one for an invented version would hide the list of real
+        versions.
+        """
         mod = FileKey(module, FileKind.MOD)
         return self._write_behind.get(mod) is not None or bool(self._store.held(mod))
 
     def _is_held(self, key: FileKey) -> bool:
-        """Whether the store has the file, and nothing remains to be proven."""
+        """Report whether the store has the file and it needs no further verification."""
         try:
             held = self._store.get_nowait(key)
         except (trio.WouldBlock, Poisoned, Tombstoned):
@@ -171,18 +175,18 @@ class Importer:
                 await self._intake.take_small(key, spool.read(0, spool.size), source)
                 spool.discard()
             return Outcome.TAKEN
-        statement = None if self._proofs.is_wanted(key) else await self._signed(directory, key)
-        if statement is not None:
-            await self._intake.take_signed(key, content, source, statement)
+        expected_hash = None if self._proofs.is_wanted(key) else await self._signed(directory, key)
+        if expected_hash is not None:
+            await self._intake.take_signed(key, content, source, expected_hash)
             return Outcome.TAKEN
-        served = await self._intake.take_pinned(key, content, source)
-        if served.h1 is None or not self._store.pinned.has(key, served.h1):
+        result = await self._intake.take_pinned(key, content, source)
+        if result.h1 is None or not self._store.pinned.has(key, result.h1):
             raise StoreError(self._store.look_at_disk() or "failed to write it to disk")
-        self._store.pinned.give_way(key, served.h1)
+        self._store.pinned.give_way(key, result.h1)
         return Outcome.PINNED
 
     async def _signed(self, directory: Path, key: FileKey) -> Statement | None:
-        """What a manifest beside the file states, if it counts."""
+        """Return the hash in the manifest next to the file, if that manifest is trusted."""
         signed = await trio.to_thread.run_sync(read_manifest, directory, key.module)
         h1 = None if signed is None else signed.manifest.h1(key.kind)
         if signed is None or h1 is None or not await self._manifests.take(signed):
@@ -190,7 +194,7 @@ class Importer:
         return Statement(h1, Signed(tuple(sorted(signed.signatures))))
 
     def _confirmed(self, one: Imported) -> Imported:
-        """A file that was let in, and did not get to the disk, is refused after all. Blocks a little."""
+        """Turn the result into a refusal if the file was accepted but did not reach the disk. Blocks briefly."""
         if one.outcome is not Outcome.TAKEN or self._store.held(one.key):
             return one
         return Imported(one.key, Outcome.REFUSED, reason=self._store.look_at_disk() or "failed to write it to disk")

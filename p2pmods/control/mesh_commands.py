@@ -1,4 +1,4 @@
-"""The commands of the control API about the mesh: peers, offered, pause; and which peers hold a file."""
+"""Implements `p2pmods peers`, `offered`, `pause` and `resume`, and finds the peers that have a file."""
 
 from __future__ import annotations
 
@@ -23,33 +23,36 @@ _IN_STATUS: Final = ("node_id", "name", "version", "address", "state", "swarm", 
 
 
 class MeshCommands:
-    """`meshes` are those of its swarms; if there are none, `problem` says why. The methods return JSON values."""
+    """The commands and queries that span a node's meshes.
+
+    `meshes` returns the mesh of each swarm. If there is none, `problem` says why.
+    """
 
     def __init__(self, meshes: Callable[[], list[Mesh]], problem: str | None) -> None:
         self._meshes = meshes
         self._problem = problem
-        self.replicator: Replicator | None = None  # set where the node is a seed
+        self.replicator: Replicator | None = None  # set if the node is a seed
 
     def _first(self) -> Mesh | None:
         return next(iter(self._meshes()), None)
 
     def status(self) -> dict[str, Any]:
-        """`peers` and `mesh` of `status --json`."""
+        """Return `peers` and `mesh` of `status --json`."""
         report = self.peers()
         return {**report, "peers": [{name: peer[name] for name in _IN_STATUS} for peer in report["peers"]]}
 
     def peers(self) -> dict[str, Any]:
-        """`peers --json`: `mesh` as of mesh_report, with `seed` (ReplicatorStatistics or None), or {`state`: `off`,
-        `problem`}; `peers` as of peer_reports."""
+        """Return `mesh` and `peers` of `peers --json`, which describe the node's first swarm."""
         mesh = self._first()
         if mesh is None:
             return {"mesh": {"state": "off", "problem": self._problem}, "peers": []}
         return {"mesh": {**mesh_report(mesh), "seed": self._seed()}, "peers": peer_reports(mesh)}
 
     def in_all_swarms(self) -> dict[str, Any]:
-        """As `peers`, with the machines of all the node's swarms. One that is in several is there once.
+        """Return the peers of all swarms, each machine once, for the dashboard.
 
-        `given`: `bytes` since the start, and to how many `machines`, gone ones too.
+        `given` has the bytes uploaded since the node started, and the number of machines that received them,
+        including those that have left.
         """
         report = self.peers()
         senders = [mesh.sender.by_peer for mesh in self._meshes()]
@@ -65,19 +68,19 @@ class MeshCommands:
         return {**report, "peers": list(found.values()), "given": given}
 
     def tell_apart(self, nodes: Collection[str]) -> dict[str, int]:
-        """How many of these are `colleagues`, and how many `strangers`. `teammates` is a subset of the former."""
-        colleagues = len(self.colleagues(nodes))
+        """Count the `colleagues` (team or LAN peers), `teammates` (a subset of those) and `strangers` in `nodes`."""
+        nearby = len(self.colleagues(nodes))
         teams = [mesh for mesh in self._meshes() if not mesh.policy.is_public]
         teammates = sum(any(team.is_colleague(node) for team in teams) for node in nodes)
-        return {"colleagues": colleagues, "strangers": len(nodes) - colleagues, "teammates": teammates}
+        return {"colleagues": nearby, "strangers": len(nodes) - nearby, "teammates": teammates}
 
     def colleagues(self, nodes: Iterable[str]) -> set[str]:
-        """Those of these nodes that are in a swarm of the user's own, or on this machine's network."""
+        """Return those of `nodes` that are teammates or are in this machine's subnet."""
         meshes = self._meshes()
         return {node for node in nodes if any(mesh.is_colleague(node) for mesh in meshes)}
 
     def count_colleagues(self) -> int:
-        """The number of those that are there now."""
+        """Return the number of team or LAN peers that are online."""
         meshes = self._meshes()
         return len(self.colleagues({node for mesh in meshes for node in (*mesh.peers.known, *mesh.links.linked())}))
 
@@ -85,14 +88,14 @@ class MeshCommands:
         return None if self.replicator is None else asdict(self.replicator.statistics())
 
     async def offered(self) -> dict[str, Any]:
-        """`offered --json`: the files that peers can get from here."""
+        """Return `offered --json`: the files that peers can download from this node."""
         mesh = self._first()
         files = {} if mesh is None else mesh.offers.offered()
         listed = await trio.to_thread.run_sync(_listed, files)
         return {"mesh": self.peers()["mesh"], "files": listed, "bytes": sum(file["bytes"] for file in listed)}
 
     def pause(self, paused: bool) -> dict[str, Any]:
-        """Stop or resume all uploads and advertising, until the node stops. Downloads from peers go on."""
+        """Pause or resume all uploads and advertising, until the node stops. Downloads from peers continue."""
         for mesh in self._meshes():
             if mesh.policy.paused != paused:
                 mesh.policy.paused = paused
@@ -100,18 +103,20 @@ class MeshCommands:
         return {"mesh": self.peers()["mesh"]}
 
     async def locate(self, keys: Iterable[FileKey]) -> dict[FileKey, list[str]]:
-        """The other nodes that hold each of these zips and `.mod`s. Private paths are not asked about."""
+        """Return the peers that have each of these zips and go.mod files. Private paths are not looked up."""
         mesh = self._first()
         if mesh is None or mesh.peers.is_alone:
             return {}
         may_look_up = mesh.policy.may_look_up
         wanted = await trio.to_thread.run_sync(lambda: [key for key in keys if may_look_up(key.module.path)])
         found = await mesh.peers.locate_all(wanted)
-        nodes = {key: [one.node for one in holders if one.node != mesh.node_id] for key, holders in found.items()}
+        nodes = {
+            key: [holder.node for holder in holders if holder.node != mesh.node_id] for key, holders in found.items()
+        }
         return {key: names for key, names in nodes.items() if names}
 
     async def locate_by_hash(self, hashes: Mapping[FileKey, str]) -> dict[FileKey, list[str]]:
-        """The members of swarms of the user's own that could give these files for their `h1:`, proven or not."""
+        """Return the teammates that can send each file when it is requested by hash, whether verified or not."""
         located: dict[FileKey, list[str]] = {}
         for mesh in self._meshes():
             if not mesh.policy.is_public:
@@ -126,14 +131,17 @@ class MeshCommands:
 
 
 def _together(one: dict[str, Any], other: dict[str, Any]) -> dict[str, Any]:
-    """What is reported of a machine in two swarms."""
-    counts = {way: {unit: one[way][unit] + other[way][unit] for unit in one[way]} for way in ("given", "received")}
-    told = {key: other[key] or one[key] for key in ("name", "giving", "receiving")}
-    return {**(one if one["linked"] else other), **told, **counts}
+    """Merge the two reports on a machine that is in two swarms."""
+    counts = {
+        direction: {unit: one[direction][unit] + other[direction][unit] for unit in one[direction]}
+        for direction in ("given", "received")
+    }
+    details = {key: other[key] or one[key] for key in ("name", "giving", "receiving")}
+    return {**(one if one["linked"] else other), **details, **counts}
 
 
 def _listed(files: dict[FileKey, Holding]) -> list[dict[str, Any]]:
-    """Slow when many files are held: call it in a worker thread."""
+    """Return the files in sorted order. This is slow for a large cache, so call it in a worker thread."""
     return [
         {"module": key.module.path, "version": key.module.version, "kind": key.kind.value, "bytes": files[key].size}
         for key in sorted(files)

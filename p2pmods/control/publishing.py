@@ -1,4 +1,7 @@
-"""Takes a module version from who made it: this node is its origin, as no version control or proxy need have it."""
+"""Implements `p2pmods publish`: accepts a module version from its author and makes this node its origin.
+
+The version does not have to exist in version control or on any proxy.
+"""
 
 from __future__ import annotations
 
@@ -43,20 +46,24 @@ if TYPE_CHECKING:
     from p2pmods.store.store import Store
     from p2pmods.trust.files import VerifiedFile
 
-RECORD_TIME: Final = 60.0  # seconds for the checksum database's record
+RECORD_TIME: Final = 60.0  # seconds to wait for the checksum database's record
 
 
 class NotPublishable(P2pmodsError):
-    """The zip, or its name, is none that go would take from here."""
+    """The `go` command would not accept this zip, or its module path or version, from this node."""
 
 
 class VersionTaken(P2pmodsError):
-    """The version exists with other content, and a version never changes."""
+    """The version already exists with different content, and versions are immutable."""
 
 
 @dataclass(frozen=True, slots=True)
 class Published:
-    """`is_new` is False when the same content was held already; `is_public`: the checksum database has it too."""
+    """The result of publishing a version.
+
+    `is_new` is False if the same content was already cached. `is_public` means that the checksum database lists the
+    version.
+    """
 
     module: ModuleVersion
     h1: str
@@ -66,7 +73,7 @@ class Published:
 
 @dataclass(frozen=True, slots=True)
 class _Parts:
-    """The three files of one version, checked."""
+    """The three checked files of one version, with the contents of its metadata."""
 
     zip: CheckedFile
     mod: CheckedFile
@@ -98,12 +105,14 @@ class Publisher:
     async def publish(
         self, content: TempFile, publisher: str, *, at: str | None, is_public: bool, mod_h1: str | None = None
     ) -> Published:
-        """Keep the zip `content`, and the `.mod` and `.info` that follow from it; `at` is the version's time, or now.
+        """Store the zip in `content`, together with the `.mod` and `.info` files derived from it.
 
-        `mod_h1` is the hash of the go.mod as it was committed, which may have other line ends than in the zip.
-        `is_public`: the checksum database may be asked about a path that no private pattern matches. Nothing is kept,
-        and what was removed stays so, when this raises: ZipRefused, MalformedData, NotPublishable, VersionTaken,
-        Unavailable or StoreError.
+        `at` is the version's time, by default now. `is_public` permits looking up a path that matches no private
+        pattern in the checksum database. `mod_h1` is the hash of go.mod as it was committed, whose line endings may
+        differ from those in the zip.
+
+        Raises ZipRefused, MalformedData, NotPublishable, VersionConflict, Unavailable or StoreError. In that case
+        nothing is stored, and a removed version stays blocked.
         """
         at = at or time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
         parts = await trio.to_thread.run_sync(_check, content, at, mod_h1, limiter=self._one_by_one)
@@ -123,7 +132,7 @@ class Publisher:
         return Published(module, parts.zip.h1, is_new, files[0].proven)
 
     async def _fetch_record(self, module: ModuleVersion, *, may_ask: bool) -> None:
-        """Without its record go would refuse a public module, so there is no use in keeping it."""
+        """Fetch the record of a public version. Without one, `go` would reject the version, so publishing fails."""
         if self._proofs.known(FileKey(module, FileKind.ZIP)):
             return
         advice = "hint: if the module is private, add its path to GOPRIVATE"
@@ -156,7 +165,7 @@ class Publisher:
             raise NotPublishable(f"{key.module}: a toolchain must be verified by the checksum database") from error
 
     async def _is_held(self, verified: VerifiedFile) -> bool:
-        """Whether the store or go's module cache has it. Raises VersionTaken when that has other content."""
+        """Report whether the store or Go's module cache has the file. Raises VersionConflict if it differs."""
         key = verified.key
         try:
             self._store.check_allowed(key.module)
@@ -176,14 +185,14 @@ class Publisher:
         return held.h1 == verified.file.h1
 
     def _is_cached(self, verified: VerifiedFile) -> bool:
-        """The same for a version that was removed, of which only go's module cache may still have something."""
+        """Like `_is_held`, for a removed version, of which only Go's module cache can still have files."""
         h1 = None if self._module_cache is None else self._module_cache.h1_of(verified.key)
         if h1 not in (None, verified.file.h1) and not verified.proven:
             raise _taken(verified.key.module, "in Go's module cache")
         return h1 == verified.file.h1
 
     def _commit(self, files: list[VerifiedFile], contents: list[Content]) -> None:
-        """All of them or none. Only then a version that was removed may be served again."""
+        """Commit all the files or none. A removed version is unblocked only after all are committed."""
         try:
             for verified, content in zip(files, contents, strict=True):
                 stored = self._store.commit(verified, content)
@@ -203,7 +212,7 @@ def _taken(module: ModuleVersion, place: str) -> VersionTaken:
 
 
 def _check(content: TempFile, at: str, mod_h1: str | None) -> _Parts:
-    """Blocks while the whole zip is read."""
+    """Check the zip and derive its metadata files. Blocks while it reads the whole zip."""
     module = module_of_zip(content.size, content.pread)
     key = FileKey(module, FileKind.ZIP)
     if module.version.endswith("+incompatible"):
@@ -216,9 +225,9 @@ def _check(content: TempFile, at: str, mod_h1: str | None) -> _Parts:
         mod_text = mod_text.replace(b"\r\n", b"\n")
         if mod_h1 != hash_go_mod(mod_text):
             raise NotPublishable("the go.mod file in the zip does not match the go_mod parameter")
-    named = parse_go_mod(mod_text).module_path
-    if named != module.path:
-        raise NotPublishable(f"go.mod declares {named or 'no module path'}, but the zip is for {module.path}")
+    declared_path = parse_go_mod(mod_text).module_path
+    if declared_path != module.path:
+        raise NotPublishable(f"go.mod declares {declared_path or 'no module path'}, but the zip is for {module.path}")
     info = synthesise_info(module)
     if info.time is None:
         info = Info(module.version, at)

@@ -1,4 +1,4 @@
-"""The JSON of `status` and `why`, made from the store alone, so that it works without a running node."""
+"""Builds the JSON reports that need only the store, and so work without a running node."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from p2pmods.store.store import Store
     from p2pmods.store.types import Alarm, Amount, StoredFile
 
-MAX_LISTED: Final = 100  # entries of one list on the page
+MAX_LISTED: Final = 100  # entries in one list
 
 
 def status_report(
@@ -66,11 +66,11 @@ def status_report(
 
 
 def why_report(store: Store, module: ModuleVersion, held_back: dict[str, Any] | None = None) -> dict[str, Any] | None:
-    """`why --json`: each file with its source and evidence; None when nothing is known of `module`. Blocks.
+    """Return `why --json`: each file's source and evidence, or None if the version is unknown. Blocks.
 
-    `held_back` is what `Cooldown.report` says.
+    `cooldown` is the result of `Cooldown.report`.
     """
-    files = [_file(held) for kind in FileKind for held in store.held(FileKey(module, kind))[:1]]
+    files = [_file(stored) for kind in FileKind for stored in store.held(FileKey(module, kind))[:1]]
     pinned = [
         {"name": file.key.kind.value, "size": file.size, "h1": file.h1, "source": source_to_json(file.source)}
         for file in store.pinned.of(module)
@@ -81,8 +81,8 @@ def why_report(store: Store, module: ModuleVersion, held_back: dict[str, Any] | 
     ]
     marks = [{"state": m.state.value, "name": m.kind, "reason": m.reason, "at": m.at} for m in store.marks(module)]
     open_alarms = [alarm for alarm in store.alarms() if not alarm.acknowledged]
-    own = [a for a in open_alarms if kind_of(a.id).is_told_by_why(name_in(a.id), module)]
-    alarms = list(map(alarm_json, own))
+    related = [a for a in open_alarms if kind_of(a.id).is_told_by_why(name_in(a.id), module)]
+    alarms = list(map(alarm_json, related))
     given = [{"to": node, "at": at} for node, at in store.receivers(module).items()]
     if not (files or pinned or refusals or marks or alarms or held_back or given):
         return None
@@ -100,14 +100,14 @@ def why_report(store: Store, module: ModuleVersion, held_back: dict[str, Any] | 
 
 
 def held_report(store: Store, text: str) -> dict[str, Any]:
-    """The module versions whose PATH@VERSION has `text`, or the newest. Blocks."""
+    """Return the cached versions whose PATH@VERSION contains `text`, or the newest if it is empty. Blocks."""
     count, rows = store.search(text, MAX_LISTED)
     names = ("module", "version", "bytes", "proven", "zip")
     return {"count": count, "modules": [dict(zip(names, row, strict=True)) for row in rows]}
 
 
 def refused_report(store: Store) -> dict[str, Any]:
-    """Versions that are not served, and bytes that were refused, of all modules: the newest first. Blocks."""
+    """Return the blocked versions and the rejected downloads of all modules, newest first. Blocks."""
     marks = sorted(store.all_marks(), key=lambda mark: -mark.at)[:MAX_LISTED]
     refusals = store.all_refusals()[: -MAX_LISTED - 1 : -1]
     return {
@@ -117,18 +117,19 @@ def refused_report(store: Store) -> dict[str, Any]:
         ],
         "refused": [
             {
-                "module": one.key.module.path,
-                "version": one.key.module.version,
-                "name": one.key.kind.value,
-                "source": source_to_json(one.source),
-                "reason": one.reason,
+                "module": refusal.key.module.path,
+                "version": refusal.key.module.version,
+                "name": refusal.key.kind.value,
+                "source": source_to_json(refusal.source),
+                "reason": refusal.reason,
             }
-            for one in refusals
+            for refusal in refusals
         ],
     }
 
 
 def alarm_json(alarm: Alarm) -> dict[str, Any]:
+    """Return the alarm as it appears in `status --json`."""
     return {
         "id": alarm.id,
         "short": alarm.short,

@@ -1,6 +1,6 @@
-"""What the control API needs a running node for: the rest of the status, prove, take, check.
+"""The commands that need a running node, apart from those in `mesh_commands.py`.
 
-See also `mesh_commands`.
+A file is named in a request as `[path, version, kind]`.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ if TYPE_CHECKING:
     from p2pmods.sumdb_client.interface import Checksums
     from p2pmods.upstream.goproxy_list import Upstream
 
-MAX_FETCHING: Final = 10  # files under way that are named, zips first
+MAX_FETCHING: Final = 10  # downloads in progress that `live` lists, zips first
 
 
 class ControlCommands(StoreState):
-    """Each method is one command on the running node, and returns JSON values."""
+    """The commands of a running node: those of `StoreCommands`, and those that use the network."""
 
     def __init__(
         self,
@@ -72,7 +72,7 @@ class ControlCommands(StoreState):
         self.needs_verdict: Callable[[FileKey], bool] = lambda _key: False  # see `PolicyCheck.is_due`
 
     async def wait_written(self, within: float = math.inf) -> None:
-        """Wait, `within` seconds at most, until all served files are in the store, where the commands look."""
+        """Wait up to `timeout` seconds until all served files are in the store, where commands look for them."""
         with trio.move_on_after(within):
             await self._write_behind.wait_empty()
 
@@ -81,7 +81,7 @@ class ControlCommands(StoreState):
         return self.store.look_at_disk()
 
     def status(self) -> dict[str, Any]:
-        """`status --json` of the running node."""
+        """Return `status --json` for the running node."""
         report = super().status()
         upstream = self._upstream.statistics()
         sumdb = self._checksums.statistics()
@@ -102,7 +102,7 @@ class ControlCommands(StoreState):
         return {**report, **self.neighbours.status()}
 
     def outage(self) -> str:
-        """One line that says whom the node asks while nothing outside answers; else empty."""
+        """Return a line that describes an upstream outage and the peers available, or "" if there is no outage."""
         if not self._upstream.is_lost:
             return ""
         if self._upstream.statistics().is_captive:
@@ -113,7 +113,7 @@ class ControlCommands(StoreState):
         return f"upstream unreachable; trying {count} peer{'s' * (count != 1)}"
 
     def live(self) -> dict[str, Any]:
-        """What changes from one second to the next. Nothing is counted for it, so a page may ask all the time."""
+        """Return the fast-changing state for the dashboard. Nothing has to be counted, so it is cheap to poll."""
         upstream = self._upstream.statistics()
         fetching = sorted(upstream.fetching, key=lambda key: key.kind is not FileKind.ZIP)
         return {
@@ -129,7 +129,7 @@ class ControlCommands(StoreState):
         }
 
     def _is_here(self, name: str) -> bool:
-        """Whether the file that failed can be served by now: a peer or go itself may have brought it."""
+        """Report whether a file that failed has since been cached, for example from a peer or by `go` itself."""
         module, _, kind = name.rpartition(".")
         key = key_of([*module.rsplit("@", 1), kind])
         try:
@@ -143,7 +143,10 @@ class ControlCommands(StoreState):
         return self._checksums.name if self._checksums.statistics().state == "frozen" else None
 
     async def prove(self, modules: Sequence[ModuleVersion], within: float) -> dict[str, Any]:
-        """Wait `within` seconds for proofs. `unproven` files still have none; None when nothing can tell."""
+        """Wait up to `timeout` seconds for the versions to be verified, and report how many files are not.
+
+        The count is None if the checksum database is disabled or the store cannot be read.
+        """
         if self._checksums.statistics().state == "off":
             return {"unproven": None}
         try:
@@ -152,7 +155,7 @@ class ControlCommands(StoreState):
             return {"unproven": None}
 
     async def proven(self, keys: Sequence[FileKey], within: float) -> set[FileKey]:
-        """Which of these files have a proof, after waiting `within` seconds at most."""
+        """Wait up to `timeout` seconds for the files to be verified, and return those that are."""
         modules = list(dict.fromkeys(key.module for key in keys))
         try:
             await self._proofs.prove_all(modules, within=within)
@@ -161,7 +164,7 @@ class ControlCommands(StoreState):
             return set()
 
     async def published(self, is_private: Callable[[str], bool]) -> list[str]:
-        """The private module paths of which a version was published here: no other place may have them."""
+        """Return the private module paths with a version published on this node, which may exist nowhere else."""
         try:
             return list(filter(is_private, await trio.to_thread.run_sync(self.store.published)))
         except StoreError:
@@ -173,40 +176,41 @@ class ControlCommands(StoreState):
     async def take(
         self, files: Sequence[Any], accept: Callable[[Served], bool]
     ) -> tuple[list[FileKey], list[tuple[Any, FileKey | None]]]:
-        """Count as served, without a request for each, the `files` ([path, version, kind]) that are held and proven.
+        """Count the cached and verified `files` as served, which saves the client a request for each.
 
-        Returns these, and the others, those that `accept` refuses too, with their keys (None: an invalid name).
+        Return their keys, and the remaining files, including those that `accept` rejects. Each remaining file is
+        paired with its key, or with None if its name is invalid.
         """
-        left, taken = await trio.to_thread.run_sync(self._take, files, accept)
-        for stored in taken:
+        remaining, cached = await trio.to_thread.run_sync(self._take, files, accept)
+        for stored in cached:
             await trio.lowlevel.checkpoint()
             self._failures.note_success(str(stored.key))
             if stored.source.kind is SourceKind.PEER:
                 self._proofs.keep_record(stored.key)
-        return [stored.key for stored in taken], left
+        return [stored.key for stored in cached], remaining
 
     def _take(
         self, files: Sequence[Any], accept: Callable[[Served], bool]
     ) -> tuple[list[tuple[Any, FileKey | None]], list[StoredFile]]:
-        left: list[tuple[Any, FileKey | None]] = []
-        taken: list[StoredFile] = []
+        remaining: list[tuple[Any, FileKey | None]] = []
+        cached: list[StoredFile] = []
         for item in files:
             key = key_of(item)
             stored = None if key is None else settled_file(self.store, key)
             if stored is not None and not self.needs_verdict(stored.key) and accept(_served(stored)):
                 self.store.count(SourceKind.STORE, stored.size)
-                taken.append(stored)
+                cached.append(stored)
             else:
-                left.append((item, key))
-        return left, taken
+                remaining.append((item, key))
+        return remaining, cached
 
     async def check(
         self, keys: Sequence[Any], toolchain: str | None, listed_h1: Callable[[FileKey], str | None]
     ) -> dict[str, Any]:
-        """Which of `keys` ([path, version, kind]) are held here, by a peer, or nowhere.
+        """Sort the files in `keys` by who has them: this node (`here`), a `peer`, or nobody (`nowhere`).
 
-        An element of `peer` is [path, version, kind, ids of the nodes that hold it]. `listed_h1` tells the hash in
-        the asker's go.sum.
+        Each element of `peer` has the IDs of the nodes that have the file appended to its name. `listed_h1` returns a
+        file's hash in the client's go.sum.
         """
         here, missing = await trio.to_thread.run_sync(look_for, self.holdings, keys)
         wanted = [key for _, key in missing if key is not None]
@@ -218,25 +222,25 @@ class ControlCommands(StoreState):
 
 
 def _served(stored: StoredFile) -> Served:
-    """The stored file as a result of a fetch, without its bytes."""
+    """Return a fetch result that describes the stored file, without its contents."""
     source = SourceKind.STORE
     return Served(stored.key, source, stored.size, stored.sha256, stored.h1, stored.proven, True, None, None)
 
 
 def look_for(holdings: HeldVersions, items: Sequence[Any]) -> tuple[list[Any], list[tuple[Any, FileKey | None]]]:
-    """Those of `items` ([path, version, kind]) that are held, and the others with their keys (None: an invalid name).
+    """Split `items` into the cached files and the others, each paired with its key or None if it is invalid.
 
-    Blocks for a time that grows with their number.
+    Blocks for a time proportional to the number of items.
     """
     named = [(item, key_of(item)) for item in items]
     held = holdings.which_held([key for _, key in named if key is not None])
-    return [item for item, key in named if key in held], [one for one in named if one[1] not in held]
+    return [item for item, key in named if key in held], [pair for pair in named if pair[1] not in held]
 
 
 def _by_holders(
     missing: list[tuple[Any, FileKey | None]], found: dict[FileKey, list[str]]
 ) -> tuple[list[Any], list[Any]]:
-    """The items that other nodes hold, with the nodes' ids, and those that nobody holds."""
+    """Split `missing` into the files that peers have, each with those peers' IDs, and the files that nobody has."""
     peer, nowhere = [], []
     for item, key in missing:
         if key is not None and key in found:
@@ -247,7 +251,7 @@ def _by_holders(
 
 
 def key_of(item: object) -> FileKey | None:
-    """The file that `[path, version, kind]` names; None if `item` is not a valid name."""
+    """Parse `[path, version, kind]`. Return None if `item` is not a valid file name."""
     match item:
         case [str(path), str(version), str(kind)]:
             try:

@@ -1,4 +1,4 @@
-"""What commands can know of a store, whether a node runs on it or not."""
+"""The queries and checks on a store that work with or without a running node."""
 
 from __future__ import annotations
 
@@ -19,9 +19,10 @@ if TYPE_CHECKING:
 
 
 class StoreState:
-    """`is_public` tells which paths the checksum database may be asked about, `limit` the disk limit in bytes.
+    """A store as commands see it, with or without a running node.
 
-    Until `is_scanned`, what depends on the module cache is not counted. `about` is added to the status.
+    `is_public` reports whether a path may be sent to the checksum database. `limit` returns the disk limit in bytes.
+    Counts that depend on Go's module cache are unknown until `is_scanned()` is true.
     """
 
     def __init__(
@@ -45,10 +46,10 @@ class StoreState:
         self.is_scanned = is_scanned
         self._limit = limit
         self.held_back: Callable[[ModuleVersion], Awaitable[dict[str, Any] | None]] = _not_held_back
-        self._counted: tuple[int | None] | None = None  # the result of `count_held`, for the next `status`
+        self._counted: tuple[int | None] | None = None  # the result of `count_held`, kept for the next `unproven`
 
     async def count_held(self) -> None:
-        """Count in a thread, so that a `status` right after this does not block, however much is held."""
+        """Count the cache's contents in a thread, so that a report built right afterward does not block."""
         self._counted = await trio.to_thread.run_sync(self._count)
 
     def _count(self) -> tuple[int | None]:
@@ -56,24 +57,24 @@ class StoreState:
         return (self._count_unproven(),)
 
     def status(self) -> dict[str, Any]:
-        """`status --json`."""
+        """Return `status --json`."""
         held, cached = self.store.statistics(), self._in_module_cache()  # These also refresh the zip counts.
         report = status_report(held, self.unproven(), self._limit(), cached, self.store.zip_counts())
         return report | self._about()
 
     def frozen(self) -> str | None:
-        """The name of the checksum database, if a running node has frozen it."""
+        """Return the name of the checksum database if a running node has frozen it."""
         return None
 
     def _in_module_cache(self) -> Amount | None:
-        """What is served from the module cache; None until it was scanned."""
+        """Return the usage of the files that only Go's module cache has, or None until it has been scanned."""
         try:
             return self._count_cached() if self.is_scanned() else None
         except StoreError:
             return None
 
     def unproven(self) -> int | None:
-        """Number of public files without a proof; None while that is not known."""
+        """Return the number of unverified public files, or None if that is not known yet."""
         counted, self._counted = self._counted, None
         return self._count_unproven() if counted is None else counted[0]
 
@@ -92,9 +93,9 @@ async def _not_held_back(module: ModuleVersion) -> None:
 
 
 def verify_files(store: Store, modules: Sequence[ModuleVersion] | None) -> Iterator[tuple[int, list[dict[str, str]]]]:
-    """Read every file in the store of these module versions (None: of all), one part at a time.
+    """Read back the stored files of `modules`, or of all modules if it is None, one batch at a time.
 
-    Blocks for each part, and yields the number of files read and the damaged ones. Raises StoreError.
+    Each step blocks, and yields the number of files read and the damaged ones. Raises StoreError.
     """
     for page in store.pages() if modules is None else _held_of(store, modules):
         for files in _parts(page, store.limits.verified_bytes):
@@ -112,14 +113,14 @@ def _held_of(store: Store, modules: Sequence[ModuleVersion]) -> Iterator[list[St
 
 
 def _parts(files: list[StoredFile], most: int) -> Iterator[list[StoredFile]]:
-    """Split `files`, in order, into lists of up to `most` bytes, or of one file that is larger."""
-    part: list[StoredFile] = []
+    """Split `files`, in order, into batches of up to `max_bytes`. A larger file is a batch by itself."""
+    batch: list[StoredFile] = []
     size = 0
     for file in files:
-        if part and size + file.size > most:
-            yield part
-            part, size = [], 0
-        part.append(file)
+        if batch and size + file.size > most:
+            yield batch
+            batch, size = [], 0
+        batch.append(file)
         size += file.size
-    if part:
-        yield part
+    if batch:
+        yield batch
