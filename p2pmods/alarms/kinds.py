@@ -1,6 +1,7 @@
-"""Each kind of alarm: what its evidence says, how it is put in words, and whether a person may clear it.
+"""The kinds of alarm: how to read each one's evidence, how to describe it, and whether the user may clear it.
 
-An alarm's id is KIND:NAME, and `alarms.py` raises it. Its `facts` are JSON values, so that a command can word them.
+An alarm's ID is KIND:NAME, and `raising.py` raises it. Its `facts` are JSON values, so that a command can format
+them.
 """
 
 from __future__ import annotations
@@ -24,12 +25,15 @@ if TYPE_CHECKING:
 
 Facts = dict[str, Any]
 WITHDRAWAL_FILE: Final = "withdrawal.json"
-MAX_PROJECTS_NAMED: Final = 5  # in one line; `alarms show` lists all
+MAX_PROJECTS_NAMED: Final = 5  # Projects named in a one-line summary. `p2pmods alarms show` lists all.
 
 
 @dataclass(frozen=True, slots=True)
 class Known:
-    """`frozen` is the name of the checksum database that the running node has frozen, whatever the disk says."""
+    """The state that is needed to interpret an alarm.
+
+    `frozen` names the checksum database that the running node has frozen, even if that is not recorded on disk.
+    """
 
     store: Store
     alarms: Sequence[Alarm]
@@ -37,34 +41,35 @@ class Known:
 
 
 class AlarmKind:
-    """What holds where a kind says nothing else, and for a kind that only a later version knows."""
+    """The base class of alarm kinds. Its defaults also handle kinds that only a later version of p2pmods knows."""
 
     def evidence(self, alarm: Alarm, known: Known) -> str | None:
-        """Its names below DATA/evidence."""
+        """Return the names of the alarm's evidence under DATA/evidence."""
         return alarm.evidence
 
     def facts(self, alarm: Alarm, known: Known) -> Facts | None:
-        """What the evidence holds; None when that cannot be read. Blocks."""
+        """Return the content of the evidence, or None if it cannot be read. Blocks."""
         return None
 
     def what(self, name: str, facts: Facts) -> str | None:
-        """What happened, in a few words; None for the alarm's own text."""
+        """Return a short description of what happened, or None to use the alarm's own text."""
         return None
 
     def advice(self, facts: Facts) -> str:
-        """What to do about it, in a few words."""
+        """Return a short description of what the user should do."""
         return "inspect the evidence"
 
     def must_stay(self, alarm: Alarm, known: Known) -> bool:
-        """Whether `alarms clear` leaves it."""
+        """Return whether `p2pmods alarms clear` must leave the alarm active."""
         return False
 
     def is_told_by_why(self, name: str, module: ModuleVersion) -> bool:
+        """Return whether `p2pmods why` shows the alarm called `name` for `module`."""
         return False
 
 
 class WrongBytes(AlarmKind):
-    """`hash:FILE:H1`: these bytes contradict the checksum database. See `Alarms.contradicted`."""
+    """`hash:FILE:H1`: a file does not match the checksum database. See `Alarms.checksum_mismatch`."""
 
     def facts(self, alarm: Alarm, known: Known) -> Facts | None:
         return _contradiction(known.store, alarm.evidence)
@@ -76,7 +81,7 @@ class WrongBytes(AlarmKind):
 
     def advice(self, facts: Facts) -> str:
         if facts.get("served_to"):
-            clients = ", ".join(dict.fromkeys(printable(one["client"]) for one in facts["served_to"]))
+            clients = ", ".join(dict.fromkeys(printable(delivery["client"]) for delivery in facts["served_to"]))
             return f"check that no go.sum lists the bad hash, because the file was already served to {clients}"
         match facts and facts["source"]["kind"]:
             case "module-cache":
@@ -90,12 +95,15 @@ class WrongBytes(AlarmKind):
 
 
 class PoisonedVersion(AlarmKind):
-    """`poisoned:MODULE@VERSION`: not served. The store makes this alarm of its mark, and lifts that with it."""
+    """`poisoned:MODULE@VERSION`: the database lists two hashes for the version, so it is not served.
+
+    The store derives this alarm from the version's mark. Clearing the alarm removes the mark.
+    """
 
     def evidence(self, alarm: Alarm, known: Known) -> str | None:
-        """That of the last contradiction about one of its files."""
-        own = f"hash:{alarm.poisoned}."
-        return next((one.evidence for one in reversed(known.alarms) if one.id.startswith(own)), None)
+        """Return the evidence of the latest checksum mismatch for one of the version's files."""
+        prefix = f"hash:{alarm.poisoned}."
+        return next((other.evidence for other in reversed(known.alarms) if other.id.startswith(prefix)), None)
 
     def facts(self, alarm: Alarm, known: Known) -> Facts | None:
         return _contradiction(known.store, self.evidence(alarm, known))
@@ -108,10 +116,10 @@ class PoisonedVersion(AlarmKind):
 
 
 class ForkedDatabase(AlarmKind):
-    """`sumdb:NAME`: that checksum database contradicts itself."""
+    """`sumdb:NAME`: the checksum database NAME has signed two inconsistent trees."""
 
     def facts(self, alarm: Alarm, known: Known) -> Facts:
-        """The two trees that cannot both be true. A tree is None when its note cannot be read."""
+        """Return the two conflicting trees. A tree is None if its note cannot be read."""
         trees: dict[str, Facts | None] = {"ours": None, "theirs": None}
         for name in (alarm.evidence or "").split(", "):
             side = name.removesuffix(".note").rpartition("-")[2]
@@ -132,17 +140,17 @@ class ForkedDatabase(AlarmKind):
         return "clear this alarm; the database is no longer frozen"
 
     def must_stay(self, alarm: Alarm, known: Known) -> bool:
-        """While it is frozen: only people can find out which of its trees is the right one."""
+        """Return True while the database is frozen. Only a person can find out which tree is correct."""
         name = name_in(alarm.id)
         return name == known.frozen or known.store.is_frozen(name)
 
 
 class TwoContents(AlarmKind):
-    """`signed:MODULE@VERSION`: a private version was signed with one content, and signed or given with another."""
+    """`signed:MODULE@VERSION`: a private version was signed with one hash, and signed or received with another."""
 
     def facts(self, alarm: Alarm, known: Known) -> Facts | None:
         contents = contents_in(known.store, alarm.evidence)
-        return {"signed": [{"h1": h1, "by": who} for h1, who in contents.items()]} if contents else None
+        return {"signed": [{"h1": h1, "by": nodes} for h1, nodes in contents.items()]} if contents else None
 
     def what(self, name: str, facts: Facts) -> str:
         return f"conflicting contents for {printable(name, 500)}"
@@ -158,13 +166,13 @@ class TwoContents(AlarmKind):
 
 
 class TwoBuilds(AlarmKind):
-    """`compiled:NODE+NODE`: these two compiled a package to other bytes. See `Alarms.compiled_otherwise`."""
+    """`compiled:NODE+NODE`: two nodes compiled a package differently. See `Alarms.attestation_conflict`."""
 
     def facts(self, alarm: Alarm, known: Known) -> Facts | None:
         try:
-            kept = json.loads(known.store.read_evidence(f"{alarm.evidence}/evidence.json") or b"")
-            results = [{"sha256": str(one["sha256"]), "by": str(one["by"])} for one in kept["results"]]
-            return {"package": str(kept["package"]), "module": str(kept["module"]), "results": results}
+            saved = json.loads(known.store.read_evidence(f"{alarm.evidence}/evidence.json") or b"")
+            results = [{"sha256": str(result["sha256"]), "by": str(result["by"])} for result in saved["results"]]
+            return {"package": str(saved["package"]), "module": str(saved["module"]), "results": results}
         except (ValueError, KeyError, TypeError, RecursionError):
             return None
 
@@ -212,11 +220,12 @@ KINDS: Final = {
 
 
 def kind_of(alarm_id: str) -> AlarmKind:
+    """Return the kind of an alarm, or a generic kind if this version does not know it."""
     return KINDS.get(alarm_id.partition(":")[0], AlarmKind())
 
 
 def name_in(alarm_id: str) -> str:
-    """The file, module version or database that the alarm is about."""
+    """Return the file, module version or database that the alarm is about."""
     return alarm_id.partition(":")[2].partition(":h1:")[0]
 
 
@@ -229,23 +238,24 @@ def alarm_of_mark(mark: Mark) -> str:
 
 
 def describe_withdrawal(state: WithdrawnState, module: str, projects: Sequence[str]) -> str:
-    """One line that says what the upstream did, and which local projects are affected."""
+    """Return one line that says what the upstream did, and which local projects are affected."""
     summary = Withdrawn(printable(module, 500), "", is_malware=state is WithdrawnState.MALWARE).summary
     if not projects:
         return f"{summary}; no known project uses it"
     more = f" and {len(projects) - MAX_PROJECTS_NAMED} more" if len(projects) > MAX_PROJECTS_NAMED else ""
-    return f"{summary}; it is used by {', '.join(printable(one, 500) for one in projects[:MAX_PROJECTS_NAMED])}{more}"
+    listed = ", ".join(printable(project, 500) for project in projects[:MAX_PROJECTS_NAMED])
+    return f"{summary}; it is used by {listed}{more}"
 
 
 def withdrawal_in(store: Store, evidence: str | None) -> Facts | None:
-    """The facts of an alarm about a withdrawn version, or None if its evidence cannot be read."""
+    """Return the facts of an alarm about a withdrawn version, or None if its evidence cannot be read."""
     try:
-        kept = json.loads(store.read_evidence(f"{evidence}/{WITHDRAWAL_FILE}") or b"")
-        projects = list(map(str, kept["projects"]))
+        saved = json.loads(store.read_evidence(f"{evidence}/{WITHDRAWAL_FILE}") or b"")
+        projects = list(map(str, saved["projects"]))
         return {
-            "module": str(kept["module"]),
-            "reason": str(kept["reason"]),
-            "at": float(kept["at"]),
+            "module": str(saved["module"]),
+            "reason": str(saved["reason"]),
+            "at": float(saved["at"]),
             "projects": projects,
         }
     except (ValueError, KeyError, TypeError, RecursionError):
@@ -253,45 +263,47 @@ def withdrawal_in(store: Store, evidence: str | None) -> Facts | None:
 
 
 def builders_in(alarm_id: str) -> list[str]:
-    """The inverse of `alarm_of_builds`; none for another kind."""
+    """Return the two nodes in an ID from `build_conflict_id`, or an empty list for any other kind of alarm."""
     return name_in(alarm_id).split("+") if isinstance(kind_of(alarm_id), TwoBuilds) else []
 
 
 def what_happened(alarm: dict[str, Any]) -> str:
-    """In a few words, from the JSON of `alarms`."""
+    """Return a short description of an alarm, given its entry in the JSON of `p2pmods alarms`."""
     return kind_of(alarm["id"]).what(name_in(alarm["id"]), alarm["facts"] or {}) or printable(alarm["text"], 500)
 
 
 def what_to_do(alarm: dict[str, Any]) -> str:
-    """In a few words, from the JSON of `alarms`."""
+    """Return short advice for an alarm, given its entry in the JSON of `p2pmods alarms`."""
     return kind_of(alarm["id"]).advice(alarm["facts"] or {})
 
 
 def contents_in(store: Store, evidence: str | None) -> dict[str, list[str]]:
-    """The hashes that an alarm about several contents names, with who signed or gave each.
+    """Return the hashes in a manifest conflict's evidence, each with the nodes that signed or sent it.
 
-    Empty when the evidence cannot be read.
+    Returns an empty dict if the evidence cannot be read.
     """
     try:
-        known = json.loads(store.read_evidence(f"{evidence}/evidence.json") or b"")
-        return {str(one["h1"]): list(map(str, one["by"])) for one in known["signed"]}
+        saved = json.loads(store.read_evidence(f"{evidence}/evidence.json") or b"")
+        return {str(entry["h1"]): list(map(str, entry["by"])) for entry in saved["signed"]}
     except (ValueError, KeyError, TypeError, RecursionError):
         return {}
 
 
 def _contradiction(store: Store, evidence: str | None) -> Facts | None:
     try:
-        kept = json.loads(store.read_evidence(f"{evidence}/evidence.json") or b"")
-        proof, source = kept["by"], kept["source"]
+        saved = json.loads(store.read_evidence(f"{evidence}/evidence.json") or b"")
+        proof, source = saved["by"], saved["source"]
         return {
-            "file": str(kept["file"]),
-            "stated": str(kept["stated"]),
-            "found": str(kept["found"]),
+            "file": str(saved["file"]),
+            "stated": str(saved["stated"]),
+            "found": str(saved["found"]),
             "database": str(proof["database"]),
             "record": int(proof["record"]),
             "tree": int(proof["tree"]),
             "source": {"kind": str(source["kind"]), "id": str(source["id"]), "at": float(source["at"])},
-            "served_to": [{"at": float(one["at"]), "client": str(one["client"])} for one in kept["served_to"]],
+            "served_to": [
+                {"at": float(delivery["at"]), "client": str(delivery["client"])} for delivery in saved["served_to"]
+            ],
         }
     except (ValueError, KeyError, TypeError, RecursionError):
         return None

@@ -1,6 +1,8 @@
-"""Raises an alarm, with evidence, when bytes contradict the checksum database, or what members signed each other.
+"""Raises alarms and saves their evidence.
 
-`alarm_kinds.py` reads that evidence, and says what each kind means.
+An alarm is raised when a file contradicts the checksum database, when the database contradicts itself, when
+teammates' signatures conflict, or when the upstream withdraws a version. `kinds.py` reads the evidence back and
+describes each kind.
 """
 
 from __future__ import annotations
@@ -39,14 +41,14 @@ if TYPE_CHECKING:
 
 log = structlog.get_logger()
 
-MAX_REMEMBERED: Final = 10_000  # unproven files whose receivers are remembered
-MAX_RECEIVERS: Final = 20  # remembered for each file
-MAX_CONTENTS: Final = 100  # of one private version that an alarm names
+MAX_REMEMBERED: Final = 10_000  # Unverified files whose deliveries are remembered.
+MAX_RECEIVERS: Final = 20  # Deliveries remembered per file.
+MAX_CONTENTS: Final = 100  # Hashes of one private version that an alarm lists.
 
 
 @dataclass(frozen=True, slots=True)
 class Contradiction:
-    """`proof` states the h1 `want` for `key`, whose bytes from `source` have the h1 `got`."""
+    """A checksum mismatch: `proof` lists the hash `want` for `key`, but the bytes from `source` hash to `got`."""
 
     key: FileKey
     want: str
@@ -56,7 +58,7 @@ class Contradiction:
 
 
 class Receivers:
-    """Remembers which clients got a file before it was proven, so that a late contradiction can name them."""
+    """Remembers which clients received a file before it was verified, so that a later mismatch can name them."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
@@ -66,23 +68,24 @@ class Receivers:
         return len(self._given)
 
     def note(self, key: FileKey, client: str) -> None:
-        """`client` (an address, or the go.sum of a command) gets this file now."""
-        receivers = self._given.setdefault(key, [])
-        if len(receivers) < MAX_RECEIVERS:
-            receivers.append((self._clock(), client))
+        """Record that `client` (an address, or a command's go.sum) is receiving this file now."""
+        deliveries = self._given.setdefault(key, [])
+        if len(deliveries) < MAX_RECEIVERS:
+            deliveries.append((self._clock(), client))
         if len(self._given) > MAX_REMEMBERED:
             self._given.popitem(last=False)
 
     def forget(self, key: FileKey) -> None:
-        """The file is proven now."""
+        """Forget the deliveries of a file that has been verified."""
         self._given.pop(key, None)
 
     def of(self, key: FileKey) -> tuple[tuple[float, str], ...]:
+        """Return the time and client of each remembered delivery of `key`."""
         return tuple(self._given.get(key, ()))
 
 
 class Alarms:
-    """Turns a contradiction into evidence, a log line and an alarm. The methods block while they write evidence."""
+    """Raises alarms, each with its evidence and a log line. The methods block while they write the evidence."""
 
     def __init__(self, store: Store, receivers: Receivers) -> None:
         self._store = store
@@ -90,107 +93,136 @@ class Alarms:
         self._withdrawing = threading.Lock()
 
     def contradicted(self, found: Contradiction, blob: bytes | Path | None) -> None:
-        """The bytes were refused, or will now be taken out of service. `blob` is None when they cannot be kept."""
-        receivers = self._receivers.of(found.key)
-        served = f", but had already been served to {', '.join(who for _, who in receivers)}" if receivers else ""
+        """Raise an alarm for a file that does not match the checksum database.
+
+        The caller has rejected the file or is about to stop serving it. `blob` is its content, or None if that cannot
+        be saved.
+        """
+        deliveries = self._receivers.of(found.key)
+        served = (
+            f", but had already been served to {', '.join(client for _, client in deliveries)}" if deliveries else ""
+        )
         text = (
             f"checksum mismatch for {found.key} from {found.source.id}: got {found.got}, but {found.proof.database} "
             f"(record {found.proof.record}) has {found.want}; the file was rejected{served}"
         )
-        log.error("file does not match the checksum database", file=str(found.key), served_to=receivers)
+        log.error("file does not match the checksum database", file=str(found.key), served_to=deliveries)
         self._store.refuse(found.key, found.source, text)
-        statement = {
+        facts = {
             "stated": found.want,
             "found": found.got,
             "by": evidence_to_json(found.proof),
             "source": source_to_json(found.source),
-            "served_to": [{"at": at, "client": who} for at, who in receivers],
+            "served_to": [{"at": at, "client": client} for at, client in deliveries],
         }
         blobs: Mapping[str, bytes | Path] = {} if blob is None else {f"refused.{found.key.kind.value}": blob}
-        kept = None
+        evidence = None
         try:
-            kept = self._store.keep_contradiction(found.key, statement, blobs)
+            evidence = self._store.keep_contradiction(found.key, facts, blobs)
         except StoreError as error:
             log.warning("failed to save the evidence of an alarm", file=str(found.key), error=str(error))
-        self._raise(f"hash:{found.key}:{found.got}", text, kept)
+        self._raise(f"hash:{found.key}:{found.got}", text, evidence)
 
     def database_contradicted_itself(self, name: str, alarm: DatabaseAlarm) -> None:
-        """A fork or rollback: CheckedLog has frozen the database and kept both tree heads."""
+        """Raise an alarm for a fork or rollback. VerifiedLog has already frozen the log and saved both tree heads."""
         log.error("the checksum database signed conflicting trees", reason=alarm.reason)
         self._raise(f"sumdb:{name}", f"{name}: {alarm.reason}", ", ".join(alarm.evidence))
 
     def signed_twice(self, first: SignedManifest, second: SignedManifest) -> bool:
-        """Members signed two contents of one private version. False when there was an alarm about both before."""
+        """Raise an alarm for two conflicting manifests. Return False if an alarm already lists both hashes."""
         kind = FileKind.MOD if first.manifest.mod_h1 != second.manifest.mod_h1 else FileKind.ZIP
-        said = [(str(one.manifest.h1(kind)), list(one.signatures)) for one in (first, second)]
+        claims = [(str(signed.manifest.h1(kind)), list(signed.signatures)) for signed in (first, second)]
         notes = {"first.manifest": first.note, "second.manifest": second.note}
-        return self._two_contents(FileKey(first.manifest.module, kind), said, notes)
+        return self._two_contents(FileKey(first.manifest.module, kind), claims, notes)
 
     def signed_otherwise(self, signed: SignedManifest, key: FileKey, h1: str, source: str) -> bool:
-        """`source` gave the file `key` with another hash than members signed. False as above."""
-        said = [(str(signed.manifest.h1(key.kind)), list(signed.signatures)), (h1, [source])]
-        return self._two_contents(key, said, {"first.manifest": signed.note})
+        """Raise an alarm because `source` sent `key` with a different hash than teammates signed.
+
+        Returns False if an alarm already lists both hashes.
+        """
+        claims = [(str(signed.manifest.h1(key.kind)), list(signed.signatures)), (h1, [source])]
+        return self._two_contents(key, claims, {"first.manifest": signed.note})
 
     def _two_contents(self, key: FileKey, said: list[tuple[str, list[str]]], notes: dict[str, bytes]) -> bool:
-        """One more content is added to those of an earlier alarm: a false one must not keep the true one out."""
-        module, contents, kept = key.module, dict(said), None
+        """Raise or extend the alarm for a private version with conflicting hashes.
+
+        New hashes are added to an existing alarm, so that a forged hash cannot keep the genuine one out of it.
+        """
+        module, contents, evidence = key.module, dict(said), None
         alarm_id = f"signed:{module}"
         try:
-            known = next((alarm for alarm in self._store.alarms() if alarm.id == alarm_id), None)
-            if known is not None:
-                before = contents_in(self._store, known.evidence)
+            existing = next((alarm for alarm in self._store.alarms() if alarm.id == alarm_id), None)
+            if existing is not None:
+                before = contents_in(self._store, existing.evidence)
                 if not before or contents.keys() <= before.keys() or len(before) >= MAX_CONTENTS:
                     return False
                 contents = before | contents
-            facts = {"signed": [{"h1": h1, "by": who} for h1, who in contents.items()]}
-            kept = self._store.keep_contradiction(key, facts, dict(notes))
+            facts = {"signed": [{"h1": h1, "by": nodes} for h1, nodes in contents.items()]}
+            evidence = self._store.keep_contradiction(key, facts, dict(notes))
         except StoreError as error:
             log.warning("failed to save the evidence of an alarm", module=str(module), error=str(error))
         log.error("conflicting contents for a private module version", module=str(module), contents=len(contents))
-        given = " and ".join(f"{h1} from {', '.join(who)}" for h1, who in contents.items())
-        self._raise(alarm_id, f"conflicting contents for {module}: {given}", kept)
+        details = " and ".join(f"{h1} from {', '.join(nodes)}" for h1, nodes in contents.items())
+        self._raise(alarm_id, f"conflicting contents for {module}: {details}", evidence)
         return True
 
     def compiled_otherwise(self, difference: WordsDiffer, files: Mapping[bytes, bytes]) -> None:
-        """Two members signed other results of one action. `files` has those that could be had, by their hashes."""
-        both, about, kept = (difference.first, difference.second), difference.first.compiled, None
-        results = [{"sha256": word.compiled.output.hex(), "by": word.node} for word in both]
-        facts = {"package": about.package, "module": about.module, "action": about.action.hex(), "results": results}
+        """Raise an alarm because two teammates attested different outputs for one action.
+
+        `files` has the archives that could be obtained, keyed by their hashes.
+        """
+        both, compiled, evidence = (difference.first, difference.second), difference.first.compiled, None
+        results = [{"sha256": attestation.compiled.output.hex(), "by": attestation.node} for attestation in both]
+        facts = {
+            "package": compiled.package,
+            "module": compiled.module,
+            "action": compiled.action.hex(),
+            "results": results,
+        }
         blobs = {"words": encode(difference), **{f"{name.hex()}.a": content for name, content in files.items()}}
         try:
-            kept = self._store.keep_contradiction(about.package, facts, blobs)
+            evidence = self._store.keep_contradiction(compiled.package, facts, blobs)
         except StoreError as error:
-            log.warning("failed to save the evidence of an alarm", package=about.package, error=str(error))
-        log.error("teammates compiled a package differently", package=about.package, by=[word.node for word in both])
-        given = " and ".join(f"{one['sha256']} from {one['by']}" for one in results)
-        text = f"conflicting build results for {about.package} in {about.module}: {given}"
-        self._raise(alarm_of_builds(*(word.node for word in both)), text, kept)
+            log.warning("failed to save the evidence of an alarm", package=compiled.package, error=str(error))
+        log.error(
+            "teammates compiled a package differently",
+            package=compiled.package,
+            by=[attestation.node for attestation in both],
+        )
+        details = " and ".join(f"{result['sha256']} from {result['by']}" for result in results)
+        text = f"conflicting build results for {compiled.package} in {compiled.module}: {details}"
+        self._raise(alarm_of_builds(*(attestation.node for attestation in both)), text, evidence)
 
     def withdrawn(self, mark: Mark, projects: list[str]) -> None:
-        """The upstream refuses a version that these projects use. Only a new project raises the alarm again."""
-        alarm_id, module, kept = alarm_of_mark(mark), str(mark.module), None
+        """Raise an alarm because the upstream has withdrawn or blocked a version that `projects` use.
+
+        The alarm is raised again only if a new project is affected.
+        """
+        alarm_id, module, evidence = alarm_of_mark(mark), str(mark.module), None
         facts: dict[str, Any] = {"module": module, "reason": mark.reason, "projects": projects}
         with self._withdrawing:
             try:
-                known = next((alarm for alarm in self._store.alarms() if alarm.id == alarm_id), None)
-                before = None if known is None else withdrawal_in(self._store, known.evidence)
+                existing = next((alarm for alarm in self._store.alarms() if alarm.id == alarm_id), None)
+                before = None if existing is None else withdrawal_in(self._store, existing.evidence)
                 if before is not None and before["at"] == mark.at and set(projects) <= set(before["projects"]):
                     return
                 blobs = {WITHDRAWAL_FILE: json.dumps({**facts, "at": mark.at}, indent=1).encode()}
-                kept = self._store.keep_contradiction(module, {}, blobs)
+                evidence = self._store.keep_contradiction(module, {}, blobs)
             except StoreError as error:
                 log.warning("failed to save the evidence of an alarm", module=module, error=str(error))
             log.error("the upstream has blocked a version; it is no longer served", state=mark.state.value, **facts)
-            self._raise(alarm_id, f"{describe_withdrawal(mark.state, module, projects)} ({mark.reason})", kept)
+            self._raise(alarm_id, f"{describe_withdrawal(mark.state, module, projects)} ({mark.reason})", evidence)
 
     def reinstated(self, mark: Mark) -> None:
-        """The upstream no longer refuses the version: clear its alarm. Raises StoreError."""
+        """Clear the alarm for a version that the upstream serves again. Raises StoreError."""
         log.info("the upstream has unblocked a version; it is served again", module=str(mark.module))
         alarms = self._store.alarms()
-        self._store.acknowledge([one for one in alarms if one.id == alarm_of_mark(mark) and not one.acknowledged])
+        self._store.acknowledge(
+            [alarm for alarm in alarms if alarm.id == alarm_of_mark(mark) and not alarm.acknowledged]
+        )
 
     def standing(self) -> set[str]:
-        """The ids of those that nobody has cleared. Raises StoreError."""
+        """Return the IDs of the alarms that have not been cleared. Raises StoreError."""
         return {alarm.id for alarm in self._store.alarms() if not alarm.acknowledged}
 
     def _raise(self, alarm_id: str, text: str, evidence: str | None) -> None:

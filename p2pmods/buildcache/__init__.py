@@ -1,4 +1,12 @@
-"""Compiled packages, shared in swarms of the user's own by writing them into go's build cache beside a running go.
+"""The shared build cache: teammates exchange compiled packages by writing them into Go's build cache.
 
-Start with `build_cache.py`. Nothing here is in go's way: what comes late, or not at all, go compiles as ever.
+The node works alongside a running `go` command and never blocks it. If a package arrives late or not at all, the
+command compiles it as usual. Packages are shared only within teams, never in the public swarm.
+
+Start with `service.py`, which follows one build from start to finish. Then read `attesting.py`, which explains why a
+downloaded package can be trusted. The other modules are:
+
+- Inspecting a build: `builds.py`, `eligibility.py`, `provenance.py`, `source_checks.py` and `scratch_caches.py`.
+- Exchanging packages: `download.py`, `client.py`, `server.py` and `disputes.py`.
+- Storage: `gocache.py` for Go's cache format, and `index.py` and `report.py` for the node's index of that cache.
 """

@@ -1,9 +1,22 @@
-"""Selects the packages of a build that this node may sign.
+"""The rules for which compiled packages this node may attest to.
 
-A package qualifies if it and all of its dependencies have a known origin and unmodified source, and if its archive
-is portable. The origin is known if the package was downloaded from a teammate, if the node saw an ordinary command
-compile it, or if the node compiled it again and got the same bytes. Dependencies matter because the compiler inlines
-their code.
+A module zip can be verified against the checksum database, but a compiled package can only be verified by compiling
+it. A node therefore accepts a package on the strength of *attestations*. An attestation is a teammate's signed
+statement that it ran a given action (the hash of all inputs to a compilation) and got a given output (the hash of the
+archive).
+
+Compilation is deterministic, so honest nodes agree, and two attestations that conflict raise an alarm
+(`disputes.py`). That works only if a node never signs an archive that another honest machine would compile
+differently. The action ID does not guarantee this: it covers neither the compiler that actually ran nor paths that
+leak into the archive. So a node attests to a package only if:
+
+1. The package and all its dependencies have a known origin. The origin is known if the node saw an ordinary command
+   compile the package (`provenance.py`), or if the node recompiled it and got the same bytes. A dependency may also
+   have been downloaded from a teammate.
+2. The source of the package and of those dependencies is unmodified (`source_checks.py`).
+3. The archive is portable, meaning that it contains nothing specific to this machine.
+
+Dependencies matter because the compiler inlines their code. A node never attests to a package that it downloaded.
 """
 
 from __future__ import annotations
@@ -29,37 +42,46 @@ log = structlog.get_logger()
 
 
 class Attester:
-    """Applies these rules, and remembers which archives it could reproduce."""
+    """Selects the packages of a build that may be attested, and remembers which archives it could reproduce."""
 
     def __init__(self, index: CompiledIndex, history: BuildHistory, limits: CompiledLimits) -> None:
         self._index = index
         self._history = history
-        self._is_reproducible: BoundedDict[bytes, bool] = BoundedDict(limits.own)  # by the archive's hash
+        self._is_reproducible: BoundedDict[bytes, bool] = BoundedDict(limits.own)  # Keyed by the archive's hash.
         self._recompiling = trio.Lock()
 
     async def select(
         self, build: Build, listing: Listing, *, may_recompile: bool, in_background: bool
     ) -> list[Package]:
         """Return the packages that may be signed. Raises StoreError."""
-        rows = await trio.to_thread.run_sync(self._index.own, [one.compiled.action for one in listing.packages])
+        rows = await trio.to_thread.run_sync(
+            self._index.own, [package.compiled.action for package in listing.packages]
+        )
         signed = {row.compiled.output for row in rows}
         was_seen = self._history.witness(build.cache)
-        new = [one for one in listing.packages if not one.is_taken and one.compiled.output not in signed]
-        unobserved = await trio.to_thread.run_sync(lambda: {one.name for one in new if not was_seen(one.entry)})
-        # A cgo package is never signed, so it is compiled again only for the sake of an importer.
-        needed = listing.with_dependencies([one for one in new if not one.uses_cgo])
-        doubtful = [one for one in needed if one.name in unobserved]
+        new = [
+            package for package in listing.packages if not package.is_taken and package.compiled.output not in signed
+        ]
+        unobserved = await trio.to_thread.run_sync(
+            lambda: {package.name for package in new if not was_seen(package.entry)}
+        )
+        # A cgo package is never signed, so it is recompiled only if an importer needs it.
+        needed = listing.with_dependencies([package for package in new if not package.uses_cgo])
+        doubtful = [package for package in needed if package.name in unobserved]
         if doubtful and may_recompile:
             async with self._recompiling:
                 await self._reproduce(build, listing, doubtful, in_background=in_background)
         unknown = {
-            one.name for one in new if one.name in unobserved and not self._is_reproducible.get(one.entry.output)
+            package.name
+            for package in new
+            if package.name in unobserved and not self._is_reproducible.get(package.entry.output)
         }
         return await trio.to_thread.run_sync(_eligible, build, listing, signed, unknown)
 
     async def _reproduce(
         self, build: Build, listing: Listing, doubtful: Sequence[Package], *, in_background: bool
     ) -> None:
+        """Recompile the `doubtful` packages in a private cache, and record whether each archive is identical."""
         packages = [one for one in doubtful if one.entry.output not in self._is_reproducible]
         if not packages:
             return
@@ -75,7 +97,7 @@ class Attester:
 
 
 def _eligible(build: Build, listing: Listing, signed: Collection[bytes], unknown: Collection[str]) -> list[Package]:
-    """Return the packages that are `signed` already, and those that now qualify. This blocks."""
+    """Return the packages that are already `signed`, and those that qualify now. Blocks."""
     checker, excluded, eligible = SourceChecker(build, build.cache), {*unknown, *listing.missing}, []
     for package in listing.packages:
         if package.is_taken:

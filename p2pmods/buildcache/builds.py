@@ -1,4 +1,4 @@
-"""One build, and what its own go command says of it: where its cache is, and which package is which entry there."""
+"""Describes a build by querying its own `go` command: where its cache is, and which entry is which package."""
 
 from __future__ import annotations
 
@@ -32,9 +32,9 @@ if TYPE_CHECKING:
     from p2pmods.gocmd.arguments import GoCommand
 
 _COMPILING: Final = ("build", "fix", "install", "run", "test", "vet")
-OWN_FORMAT: Final = "p2pmods"  # The node passes this to `go list -f`, so that it can recognise its own compilations.
-# With these flags, and no others, go is asked again. So it finds nothing that has a trace of the project in it, as
-# by -overlay, -pgo or -cover.
+OWN_FORMAT: Final = "p2pmods"  # Passed to `go list -f`, so that the node can recognize its own compilations.
+# Only these flags are passed on when the node runs `go` itself. It therefore never finds entries that contain
+# anything of the project, as those built with -overlay, -pgo or -cover do.
 _SWITCHES: Final = ("trimpath", "race", "msan", "asan")
 _PER_PACKAGE: Final = ("gcflags", "asmflags")
 _FLAGS: Final = (*_PER_PACKAGE, "tags", "buildmode", "modfile", "mod")
@@ -43,7 +43,8 @@ _SETTINGS: Final = (
     *("GO386", "GOAMD64", "GOARM", "GOARM64", "GOMIPS", "GOMIPS64", "GOPPC64", "GORISCV64", "GOWASM"),
 )
 _DIRECTORIES: Final = ("GOCACHE", "GOROOT", "GOMODCACHE", "GOTOOLDIR")
-# Of a command's environment no more is kept than go needs: no login, and no way to the network.
+# The variables that are kept from a command's environment: only what `go` needs, and no credentials or network
+# settings.
 _KEPT: Final = re.compile(
     r"GO(?!AUTH)[A-Z0-9]+|CGO_.*|CC|CXX|FC|PKG_CONFIG.*|SDKROOT"
     r"|PATH|PATHEXT|PWD|HOME|USERPROFILE|(LOCAL)?APPDATA|XDG_(CACHE|CONFIG)_HOME|TMP|TMPDIR|TEMP|SYSTEMROOT",
@@ -52,11 +53,11 @@ _KEPT: Final = re.compile(
 _OF_C: Final = {"CgoFiles", "SwigFiles", "SwigCXXFiles"}
 _FILES: Final = ("GoFiles", "SFiles", "HFiles", "SysoFiles", "EmbedFiles", *sorted(_OF_C))
 _FIELDS: Final = ",".join(("ImportPath", "Name", "Dir", "Standard", "Module", "Imports", *_FILES))
-_MAX_ZIPHASH: Final = 100  # bytes
+_MAX_ZIPHASH: Final = 100  # Bytes.
 
 
 class NoCache(UserError):
-    """go keeps none in a directory."""
+    """The `go` command does not keep its build cache in a directory."""
 
 
 class NotShared(UserError):
@@ -64,7 +65,7 @@ class NotShared(UserError):
 
 
 def compiles(command: GoCommand) -> bool:
-    """Report whether the command may compile packages."""
+    """Return whether the command may compile packages."""
     if command.name == "tool":  # With -n it builds the tool too. For all other commands, -n means a dry run.
         return bool(command.targets)
     if command.name == "list":
@@ -86,10 +87,10 @@ class Source(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Package:
-    """A package of the standard library or of a module version, and its entry in the cache.
+    """A package from the standard library or a module version, with its entry in the build cache.
 
-    `sources` has its module and those of all its dependencies, whose code it may have inlined. `zip` is its module's
-    zip in the module cache, and `files` maps names within the module to the files that were compiled.
+    `sources` lists its module and the modules of all its dependencies, whose code it may have inlined. `zip` is its
+    module's zip in Go's module cache, and `files` maps names within the module to the files that were compiled.
     """
 
     compiled: Compiled
@@ -111,7 +112,11 @@ class Package:
 
 @dataclass(frozen=True, slots=True)
 class Listing:
-    """What may be shared of a build: `packages` are in the cache, each after those below it; `missing` are not."""
+    """The packages of a build that may be shared.
+
+    `packages` are in the cache, and are ordered so that each follows its dependencies. `missing` names those that are
+    not in the cache.
+    """
 
     packages: list[Package]
     missing: set[str]
@@ -127,9 +132,11 @@ class Listing:
 
 @dataclass(frozen=True, slots=True)
 class Build:
-    """`modules` are the versions that it selects; none without -trimpath, as go's actions then name directories.
+    """The configuration of one build, with methods that run `go` in that configuration.
 
-    `hashes` has the go.sum hashes of their zips. The node keeps its temporary files in `scratch`.
+    `modules` are the versions that the build selects. The set is empty without -trimpath, because action IDs then
+    depend on local directories. `hashes` has the go.sum hashes of their zips. The node keeps its temporary files in
+    `scratch`.
     """
 
     go: Path
@@ -147,7 +154,7 @@ class Build:
     hashes: Mapping[str, str] = field(default_factory=dict, compare=False, repr=False)
 
     def is_intact(self) -> bool:
-        """Report whether the directories still exist that `go list` needs and would recreate. This blocks."""
+        """Return whether the directories that `go list` needs, and would recreate, still exist. Blocks."""
         return self.cache.exists() and self.directory.is_dir() and (not self.modules or self.module_cache.is_dir())
 
     async def listing(self, *, in_background: bool = False) -> Listing:
@@ -161,8 +168,8 @@ class Build:
             options = "-n", "-e", "-deps", f"-json={_FIELDS},Stale", f"-debug-actiongraph={graph}"
             settings = {"GOCACHE": str(view.directory), "GODEBUG": "goindex=0"}
             arguments = "list", *options, *self.flags, "--", *self.targets
-            listed = await self.ask(*arguments, settings=settings, in_background=in_background)
-            return await trio.to_thread.run_sync(lambda: self._read(listed, self._build_ids(graph)))
+            output = await self.ask(*arguments, settings=settings, in_background=in_background)
+            return await trio.to_thread.run_sync(lambda: self._read(output, self._build_ids(graph)))
 
     async def create_cache(self) -> None:
         """Have `go` create the cache's directories. Raises UserError."""
@@ -172,7 +179,7 @@ class Build:
     async def recompiled(
         self, listing: Listing, packages: Sequence[Package], *, in_background: bool
     ) -> AsyncIterator[GoCache]:
-        """Compile `packages` again in a private cache, which exists during the block. Raises UserError.
+        """Recompile `packages` in a private cache that exists for the duration of the block. Raises UserError.
 
         Their other dependencies are copied from the build's cache.
         """
@@ -193,6 +200,7 @@ class Build:
             yield private
 
     def _seed(self, private: GoCache, listing: Listing, packages: Sequence[Package]) -> None:
+        """Copy the dependencies of `packages` into the `private` cache. Raises UserError."""
         needed, names = listing.with_dependencies(packages), {package.name for package in packages}
         try:
             # Each archive exists twice while `go` runs: in its work directory and in the cache.
@@ -214,7 +222,7 @@ class Build:
     ) -> str:
         """Run `go` with additional environment `settings`, and return its output. Raises UserError."""
         try:
-            done = await run_bounded(
+            result = await run_bounded(
                 [self.go, *arguments],
                 cwd=self.directory,
                 env={**self.environ, **(settings or {})},
@@ -224,11 +232,11 @@ class Build:
             )
         except (Overrun, OSError) as error:
             raise UserError(f"`go {arguments[0]}` failed: {words(error)}") from error
-        if done.status != 0:
+        if result.status != 0:
             raise UserError(
-                f"`go {arguments[0]}` failed: {printable(done.stderr[-500:].decode(errors='replace').strip(), 500)}"
+                f"`go {arguments[0]}` failed: {printable(result.stderr[-500:].decode(errors='replace').strip(), 500)}"
             )
-        return done.stdout.decode(errors="replace")
+        return result.stdout.decode(errors="replace")
 
     def _build_ids(self, graph: Path) -> dict[str, str]:
         """Read the build ID of each package from an action graph. Raises UserError."""
@@ -243,29 +251,42 @@ class Build:
         return {name: ids.pop() for name, ids in found.items() if len(ids) == 1}
 
     def _read(self, listed: str, build_ids: Mapping[str, str]) -> Listing:
-        below: dict[str, frozenset[Source]] = {"C": frozenset()}  # of the packages without any code of the project
-        listing, source_of = Listing([], set()), cache(_source_of)
-        for one in _objects(listed):
-            name, module, imports = one["ImportPath"], self._module_of(one), one.get("Imports", ())
-            if module is None or max(len(name), len(module)) > MAX_NAME or not all(map(below.__contains__, imports)):
+        """Parse the output of `go list`, and match each shareable package with its cache entry."""
+        # Only packages that contain no code from the project itself.
+        sources_by_package: dict[str, frozenset[Source]] = {"C": frozenset()}
+        listing, read_source = Listing([], set()), cache(_source_of)
+        for package in _objects(listed):
+            name, module, imports = package["ImportPath"], self._module_of(package), package.get("Imports", ())
+            if (
+                module is None
+                or max(len(name), len(module)) > MAX_NAME
+                or not all(map(sources_by_package.__contains__, imports))
+            ):
                 continue
-            module_zip = None if module == STANDARD else Path(one["Module"]["GoMod"]).with_suffix(".zip")
-            own = source_of(module, module_zip) if module_zip else frozenset()
-            if own is None:
+            module_zip = None if module == STANDARD else Path(package["Module"]["GoMod"]).with_suffix(".zip")
+            direct_sources = read_source(module, module_zip) if module_zip else frozenset()
+            if direct_sources is None:
                 continue
-            below[name] = own.union(*map(below.__getitem__, imports))
-            if one.get("Name") == "main" or name == "unsafe":  # A program contains the project's settings.
+            sources_by_package[name] = direct_sources.union(*map(sources_by_package.__getitem__, imports))
+            if package.get("Name") == "main" or name == "unsafe":  # A program contains the project's settings.
                 continue
             if (entry := self.cache.find(build_ids[name]) if name in build_ids else None) is None:
                 listing.missing.add(name)
                 continue
             compiled = Compiled(self.variant, module, name, entry.action, entry.output, entry.size)
-            files, uses_cgo = _files_of(one) if module_zip else {}, bool(one.keys() & _OF_C)
-            listing.packages.append(Package(compiled, entry, imports, below[name], uses_cgo, module_zip, files))
+            files, uses_cgo = _files_of(package) if module_zip else {}, bool(package.keys() & _OF_C)
+            listing.packages.append(
+                Package(compiled, entry, imports, sources_by_package[name], uses_cgo, module_zip, files)
+            )
         return listing
 
     def _module_of(self, package: Mapping[str, Any]) -> str | None:
-        """None for what the project itself, a `replace` or vendor/ supplied, or was compiled for a test."""
+        """Return the package's module as PATH@VERSION, STANDARD for the standard library, or None if it is not
+        shared.
+
+        A package is not shared if it comes from the project itself, a `replace` directive or vendor/, or if it was
+        compiled for a test.
+        """
         module, directory = package.get("Module", {}), Path(package.get("Dir", ""))
         if " " in package["ImportPath"] or module.get("Main") or "Replace" in module:
             return None
@@ -273,28 +294,32 @@ class Build:
             # GOFIPS140 puts part of the standard library into the module cache, whose path ends up in the archives.
             return STANDARD if "-trimpath" in self.flags or directory.is_relative_to(self.goroot) else None
         name = f"{module.get('Path')}@{module.get('Version')}"
-        is_of_cache = "Dir" in module and "GoMod" in module and directory.is_relative_to(module["Dir"])
-        return name if is_of_cache and name in self.modules else None
+        is_in_module_cache = "Dir" in module and "GoMod" in module and directory.is_relative_to(module["Dir"])
+        return name if is_in_module_cache and name in self.modules else None
 
 
 async def describe(go: Path, command: GoCommand, scratch: Path, limits: CompiledLimits) -> Build:
-    """The build that the program `go` does for `command`. Raises UserError, and of these NoCache and NotShared."""
+    """Return the Build that the executable `go` performs for `command`.
+
+    Raises UserError, in particular NoCache and NotShared.
+    """
     environ = {name: value for name, value in command.environment.items() if _KEPT.fullmatch(name)}
-    environ |= {"GOPROXY": "off", "GONOPROXY": "none", "GOFLAGS": "-buildvcs=false"}  # empty is go's env file's
+    # GOFLAGS must not be empty, or `go` would use the value in its env file.
+    environ |= {"GOPROXY": "off", "GONOPROXY": "none", "GOFLAGS": "-buildvcs=false"}
     flags = _flags_of(command)
     with_tests = command.name in ("test", "vet", "fix") or (command.name == "list" and command.is_set("test"))
     arguments = *(flag for repeated in flags.values() for flag in repeated), "-pgo=off", *["-test"] * with_tests
     targets = await trio.to_thread.run_sync(_targets_of, command, abandon_on_cancel=True)
     build = Build(go, command.directory, arguments, targets, environ, limits, scratch)
-    said = next(_objects(await build.ask("env", "-json", "GOCACHEPROG", *_DIRECTORIES, *_SETTINGS)), {})
-    gocache, goroot, module_cache, tools = (Path(said.get(name, "")) for name in _DIRECTORIES)
-    if said.get("GOCACHEPROG") or not gocache.is_absolute():
+    go_env = next(_objects(await build.ask("env", "-json", "GOCACHEPROG", *_DIRECTORIES, *_SETTINGS)), {})
+    gocache, goroot, module_cache, tools = (Path(go_env.get(name, "")) for name in _DIRECTORIES)
+    if go_env.get("GOCACHEPROG") or not gocache.is_absolute():
         raise NoCache("no build cache directory: GOCACHE is off or GOCACHEPROG is set")
     if reason := why_not_shared(command):
         raise NotShared(reason)
     if not await trio.to_thread.run_sync(is_stock_toolchain, tools):
         raise NotShared(f"the compiler or assembler in {tools} has been replaced")
-    variant = [said.get(name, "") for name in _SETTINGS]
+    variant = [go_env.get(name, "") for name in _SETTINGS]
     variant += [" ".join(flags.get(name, ())) for name in (*_SWITCHES, *_PER_PACKAGE)]
     hashes = await trio.to_thread.run_sync(_selected, command, abandon_on_cancel=True) if "trimpath" in flags else {}
     return replace(
@@ -312,7 +337,7 @@ def _flags_of(command: GoCommand) -> dict[str, list[str]]:
     """Return the flags that select the command's packages and action IDs, by name."""
     flags = {name: [f"-{name}"] for name in _SWITCHES if command.is_set(name)}
     for name in _FLAGS:
-        values = [value for given, value in command.all_flags if given == name]
+        values = [value for flag, value in command.all_flags if flag == name]
         if any(values := values if name in _PER_PACKAGE else values[-1:]):
             flags[name] = [f"-{name}={value}" for value in values]
     if flags.get("mod") == ["-mod=mod"]:
@@ -343,7 +368,7 @@ def _tool_package(command: GoCommand, name: str) -> str:
 
 def _selected(command: GoCommand) -> dict[str, str | None]:
     """Return the module versions that the build selects, with the go.sum hashes of their zips."""
-    with suppress(P2pmodsError, OSError):  # go says what is wrong with them
+    with suppress(P2pmodsError, OSError):  # The `go` command reports problems with these files itself.
         if (files := command.find_files()) is not None:
             project = files.read()
             return {str(module): project.sums.zip_h1(module) for module in project.selected}
@@ -361,8 +386,8 @@ def _source_of(module: str, module_zip: Path) -> frozenset[Source] | None:
 
 def _files_of(package: Mapping[str, Any]) -> dict[str, Path]:
     directory = Path(package["Dir"])
-    within = directory.relative_to(package["Module"]["Dir"])
-    return {(within / name).as_posix(): directory / name for kind in _FILES for name in package.get(kind, ())}
+    subdirectory = directory.relative_to(package["Module"]["Dir"])
+    return {(subdirectory / name).as_posix(): directory / name for kind in _FILES for name in package.get(kind, ())}
 
 
 def _batches(names: Sequence[str], max_length: int = 20_000) -> Iterator[list[str]]:
@@ -377,9 +402,9 @@ def _batches(names: Sequence[str], max_length: int = 20_000) -> Iterator[list[st
 
 
 def _objects(text: str) -> Iterator[dict[str, Any]]:
-    """As go prints them: indented, one after the other. Raises UserError."""
+    """Parse the stream of indented JSON objects that `go` prints. Raises UserError."""
     try:
-        for one in text.split("\n}\n")[:-1]:
-            yield json.loads(one + "}")
+        for chunk in text.split("\n}\n")[:-1]:
+            yield json.loads(chunk + "}")
     except ValueError as error:
         raise UserError("`go` printed invalid JSON") from error

@@ -1,4 +1,4 @@
-"""Asks one member of a swarm for its words, or for a package. Nothing that it answers is checked here."""
+"""Requests to one teammate for attestations and compiled packages. The caller must verify the responses."""
 
 from __future__ import annotations
 
@@ -30,44 +30,50 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """Its methods raise PeerError."""
+    """A client for one teammate's shared build cache. Its methods raise PeerError."""
 
     mesh: Mesh
     node: str
     limits: CompiledLimits
 
     async def words(self, build: Build) -> list[Word]:
-        """What it says that it compiled itself of the modules of this build."""
+        """Return the teammate's attestations for this build's modules. Their signatures are not checked here."""
         allowed = [name for name in sorted(build.modules) if self.mesh.policy.may_ask(name.partition("@")[0])]
         modules = [STANDARD, *allowed][:MAX_MODULES]
-        known = [source_tag(self.mesh.node_id, name, build.hashes[name]) for name in allowed if name in build.hashes]
-        tags = [*map(tag_of, modules), *known][:MAX_MODULES]
+        source_tags = [
+            source_tag(self.mesh.node_id, name, build.hashes[name]) for name in allowed if name in build.hashes
+        ]
+        tags = [*map(tag_of, modules), *source_tags][:MAX_MODULES]
         body = await self._ask(WhatCompiled(build.variant, b"".join(tags)), self.limits.words)
         try:
             words = await trio.to_thread.run_sync(split_words, body, abandon_on_cancel=True)
         except MalformedData as error:
             raise PeerError(self.node, str(error)) from error
-        asked = {(self.node, build.variant, module) for module in modules}
-        return [word for word in words if (word.node, word.compiled.variant, word.compiled.module) in asked]
+        requested = {(self.node, build.variant, module) for module in modules}
+        return [
+            attestation
+            for attestation in words
+            if (attestation.node, attestation.compiled.variant, attestation.compiled.module) in requested
+        ]
 
     async def package(self, compiled: Compiled) -> bytes:
-        """`compiled.size` bytes at most."""
+        """Download and decompress a package, up to `compiled.size` bytes."""
         if compiled.size > self.limits.size:
             raise PeerError(self.node, f"compiled package is too large ({compiled.size:,} bytes)")
-        packed = await self._ask(GetCompiled(compiled.action, compiled.output), compiled.size + (1 << 10))
+        compressed = await self._ask(GetCompiled(compiled.action, compiled.output), compiled.size + (1 << 10))
         try:
-            return await trio.to_thread.run_sync(FAST.start().decompress, packed, compiled.size)
+            return await trio.to_thread.run_sync(FAST.start().decompress, compressed, compiled.size)
         except FAST.error as error:
             raise PeerError(self.node, f"cannot decompress the compiled package: {error}") from error
 
     async def _ask(self, question: object, most: int) -> bytes:
         parts, deadline = [], trio.current_time() + self.limits.package
         with unclaimed(self.mesh.receive_rate, self.node) as received:
-            answer = await self.mesh.links.request(self.node, question, deadline=deadline)
-            if not isinstance(answer.message, CompiledFollows) or not 0 < (answer.length or 0) <= most:
-                await answer.discard()
+            response = await self.mesh.links.request(self.node, question, deadline=deadline)
+            if not isinstance(response.message, CompiledFollows) or not 0 < (response.length or 0) <= most:
+                await response.discard()
                 raise PeerError(self.node, f"unexpected response, or one larger than {most:,} bytes")
-            async for part in answer:
+            async for part in response:
                 parts.append(part)
                 received(len(part))
         return b"".join(parts)

@@ -1,7 +1,8 @@
-"""Two members have other results of one action: one of them lies, or its compiler or disk does.
+"""Handling of conflicting attestations: two teammates have signed different outputs for the same action.
 
-Nobody can tell which but by compiling it. So nothing is taken of either while the alarm stands, and what was taken
-leaves the caches. There is one alarm for each two members, with the first package in which they were seen to differ.
+One of them is malicious or has a faulty compiler or disk, and only compiling the package can tell which. While the
+alarm is active, nothing is downloaded from either, and what was already downloaded from them is evicted. There is one
+alarm per pair of teammates, and it names the first package on which they were seen to differ.
 """
 
 from __future__ import annotations
@@ -34,9 +35,10 @@ if TYPE_CHECKING:
 
 
 class Disputes:
-    """`members` gives all that can be asked now, by their ids. `distrusted` is as of the last `look`.
+    """Detects conflicting attestations, raises the alarm, and tracks the teammates that are distrusted.
 
-    `evict` removes the packages of distrusted members from the caches.
+    `teammates` returns a client for each teammate that can be asked now, by node ID. `evict` removes the packages of
+    distrusted teammates from the caches. `distrusted` reflects cleared alarms only after `refresh`.
     """
 
     def __init__(
@@ -59,67 +61,81 @@ class Disputes:
         self._notices = PeerLimits(limits.notices, limits.all_notices)
 
     async def look(self) -> None:
-        """See which alarms people have cleared."""
+        """Update `distrusted` from the alarms, which the user may have cleared."""
         async with self._turn:
             await self._standing()
 
     async def _standing(self) -> set[str]:
-        standing = await trio.to_thread.run_sync(self._alarms.standing)
-        nodes = {node for alarm in standing for node in builders_in(alarm)}
+        active = await trio.to_thread.run_sync(self._alarms.standing)
+        nodes = {node for alarm in active for node in builders_in(alarm)}
         self.distrusted &= nodes
         self.distrusted |= nodes
-        return standing
+        return active
 
     async def compare(self, words: Iterable[Word], checked: Iterable[Compiled], cache: GoCache) -> None:
-        """Compare what teammates signed with the `checked` packages, which were compiled here and are in `cache`.
+        """Compare teammates' attestations with the `checked` packages, which were compiled here and are in `cache`.
 
         A mismatch is signed and published, so `checked` may contain only packages that are eligible for sharing.
         """
-        own = {compiled.action: compiled for compiled in checked}
-        for word in words:
-            compiled = own.get(word.compiled.action)
-            if compiled is not None and compiled.output != word.compiled.output and word.node not in self.distrusted:
-                [ours] = word_of(
-                    self._key(), [evolve(compiled, variant=word.compiled.variant)]
-                )  # which was asked for
-                await self.judge(WordsDiffer(ours, word), cache)
+        by_action = {compiled.action: compiled for compiled in checked}
+        for attestation in words:
+            compiled = by_action.get(attestation.compiled.action)
+            if (
+                compiled is not None
+                and compiled.output != attestation.compiled.output
+                and attestation.node not in self.distrusted
+            ):
+                [local] = word_of(
+                    self._key(), [evolve(compiled, variant=attestation.compiled.variant)]
+                )  # Sign for the variant that was requested.
+                await self.judge(WordsDiffer(local, attestation), cache)
 
     async def judge(self, difference: WordsDiffer, cache: GoCache | None = None, *, peer: str | None = None) -> None:
-        """If it is true and new, raise the alarm and tell the members. `peer` told it; `cache` may have a file."""
+        """If `conflict` is valid and new, raise the alarm and notify teammates.
+
+        `peer` is the teammate that reported it, if any. `cache` may contain one of the two archives.
+        """
         both = difference.first, difference.second
         async with self._turn:
-            if alarm_of_builds(*(word.node for word in both)) in await self._standing() or not difference.is_true():
+            if (
+                alarm_of_builds(*(attestation.node for attestation in both)) in await self._standing()
+                or not difference.is_true()
+            ):
                 return
             if peer is not None and not self._notices.admits(peer, now=trio.current_time()):
                 return
-            self.distrusted |= {word.node for word in both}
-            members, files = await self._members(), dict[bytes, bytes]()
+            self.distrusted |= {attestation.node for attestation in both}
+            teammates, files = await self._members(), dict[bytes, bytes]()
             with trio.move_on_after(self._limits.evidence):
                 async with open_tasks() as tasks:
-                    for word in both:
-                        tasks.start_soon(self._get, word, members.get(word.node), cache, files)
+                    for attestation in both:
+                        tasks.start_soon(self._get, attestation, teammates.get(attestation.node), cache, files)
             await self._evict()
             await trio.to_thread.run_sync(self._alarms.compiled_otherwise, difference, files)
-        paths = [word.compiled.module.partition("@")[0] for word in both if word.compiled.module != STANDARD]
+        paths = [
+            attestation.compiled.module.partition("@")[0]
+            for attestation in both
+            if attestation.compiled.module != STANDARD
+        ]
         async with open_tasks() as tasks:
-            for member in members.values():
-                if member.node != peer and all(map(member.mesh.policy.may_ask, paths)):
-                    tasks.start_soon(member.mesh.links.notify, member.node, difference)
+            for teammate in teammates.values():
+                if teammate.node != peer and all(map(teammate.mesh.policy.may_ask, paths)):
+                    tasks.start_soon(teammate.mesh.links.notify, teammate.node, difference)
 
     async def _get(self, word: Word, member: Member | None, cache: GoCache | None, files: dict[bytes, bytes]) -> None:
-        """Put the file of this word into `files`, by its hash, if it is here or its signer gives it."""
+        """Add the attested archive to `files`, keyed by its hash, if it is available here or from its signer."""
         compiled = word.compiled
         if compiled.size > self._limits.size:
             return
-        here = await trio.to_thread.run_sync(self._index.named, compiled.package)
-        caches = {row.cache for row in here}.union([cache] if cache else [])
-        ways: list[Callable[[], Awaitable[bytes]]] = [
-            partial(trio.to_thread.run_sync, one.read, compiled) for one in caches
+        rows = await trio.to_thread.run_sync(self._index.named, compiled.package)
+        caches = {row.cache for row in rows}.union([cache] if cache else [])
+        readers: list[Callable[[], Awaitable[bytes]]] = [
+            partial(trio.to_thread.run_sync, candidate.read, compiled) for candidate in caches
         ]
         if member is not None and not member.mesh.policy.is_metered:
-            ways.append(partial(member.package, compiled))
-        for way in ways:
+            readers.append(partial(member.package, compiled))
+        for read in readers:
             with suppress(OSError, PeerError):
-                if hashlib.sha256(content := await way()).digest() == compiled.output:
+                if hashlib.sha256(content := await read()).digest() == compiled.output:
                     files[compiled.output] = content
                     return

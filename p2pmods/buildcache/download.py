@@ -1,4 +1,4 @@
-"""Gets what members compiled for one build into its cache, in the order in which go needs it."""
+"""Downloads the packages that teammates have compiled into a build's cache, in the order that `go` needs them."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ log = structlog.get_logger()
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """A package, the genuine `words` on which it is taken, and all who say the same."""
+    """A package to download, with the valid attestations that justify it and the teammates that offer it."""
 
     words: list[Word]
     givers: list[str]
@@ -39,55 +39,86 @@ class Wanted:
 
 
 async def ask_all(members: Collection[Member], build: Build, need: int) -> dict[str, list[Word]]:
-    """The words of those who answer in time, by their ids."""
-    said: dict[str, list[Word]] = {}
+    """Request attestations from all teammates. Return those that arrive in time, by node ID."""
+    responses: dict[str, list[Word]] = {}
 
-    async def ask(member: Member) -> None:
+    async def ask(teammate: Member) -> None:
         with suppress(PeerError):
-            said[member.node] = await member.words(build)
-            if len(said) >= need:
+            responses[teammate.node] = await teammate.words(build)
+            if len(responses) >= need:
                 scope.deadline = min(scope.deadline, trio.current_time() + build.limits.others)
 
     with trio.move_on_after(build.limits.asking) as scope:
         async with open_tasks() as tasks:
-            for member in members:
-                tasks.start_soon(ask, member)
-    return said
+            for teammate in members:
+                tasks.start_soon(ask, teammate)
+    return responses
 
 
 def choose(said: Iterable[Sequence[Word]], build: Build, need: int) -> tuple[list[Wanted], list[WordsDiffer]]:
-    """What the cache lacks and `need` nodes compiled alike; and where nodes differ, of whom nothing is taken.
+    """Return the packages to download, and the conflicts that were found. Blocks.
 
-    Each of `said` is one node's, in the order in which its builds needed them. Blocks.
+    A package is chosen if the cache lacks it and `need` nodes have attested the same output. Attestations from nodes
+    that are involved in a conflict justify no download. Each element of `responses` is one node's attestations, in
+    the order in which its builds needed the packages.
     """
-    placed = [(word.compiled.module != STANDARD, place, word) for words in said for place, word in enumerate(words)]
+    ranked = [
+        (attestation.compiled.module != STANDARD, position, attestation)
+        for attestations in said
+        for position, attestation in enumerate(attestations)
+    ]
     by_action: dict[bytes, dict[str, Word]] = defaultdict(dict)
-    for _, _, word in sorted(placed, key=lambda one: one[:2]):
-        by_action[word.compiled.action].setdefault(word.node, word)
-    differences: dict[frozenset[str], WordsDiffer] = {}
-    wanted, room = [], build.limits.taken
+    for _, _, attestation in sorted(ranked, key=lambda item: item[:2]):
+        by_action[attestation.compiled.action].setdefault(attestation.node, attestation)
+    conflicts: dict[frozenset[str], WordsDiffer] = {}
+    wanted, free_bytes = [], build.limits.taken
     for action, by_node in by_action.items():
-        words = list(by_node.values())
-        if len({word.compiled for word in words}) > 1:
-            words = [word for word in words if word.is_genuine()]
-            if other := next((word for word in words if word.compiled.output != words[0].compiled.output), None):
-                differences.setdefault(frozenset((words[0].node, other.node)), WordsDiffer(words[0], other))
+        attestations = list(by_node.values())
+        if len({attestation.compiled for attestation in attestations}) > 1:
+            attestations = [attestation for attestation in attestations if attestation.is_genuine()]
+            if other := next(
+                (
+                    attestation
+                    for attestation in attestations
+                    if attestation.compiled.output != attestations[0].compiled.output
+                ),
+                None,
+            ):
+                conflicts.setdefault(
+                    frozenset((attestations[0].node, other.node)), WordsDiffer(attestations[0], other)
+                )
                 continue
-            words = [word for word in words if word.compiled == words[0].compiled]
-        if len(words) < need or words[0].compiled.size > min(build.limits.size, room) or build.cache.knows(action):
+            attestations = [
+                attestation for attestation in attestations if attestation.compiled == attestations[0].compiled
+            ]
+        if (
+            len(attestations) < need
+            or attestations[0].compiled.size > min(build.limits.size, free_bytes)
+            or build.cache.knows(action)
+        ):
             continue
-        if len(genuine := list(islice((word for word in words if word.is_genuine()), need))) == need:
-            wanted.append(Wanted(genuine, [word.node for word in words]))
-            room -= words[0].compiled.size
-    at_odds = frozenset[str]().union(*differences)
-    return [one for one in wanted if at_odds.isdisjoint(word.node for word in one.words)], list(differences.values())
+        if (
+            len(
+                genuine := list(
+                    islice((attestation for attestation in attestations if attestation.is_genuine()), need)
+                )
+            )
+            == need
+        ):
+            wanted.append(Wanted(genuine, [attestation.node for attestation in attestations]))
+            free_bytes -= attestations[0].compiled.size
+    disputed = frozenset[str]().union(*conflicts)
+    return [item for item in wanted if disputed.isdisjoint(attestation.node for attestation in item.words)], list(
+        conflicts.values()
+    )
 
 
 @dataclass(slots=True)
 class Taking:
-    """One who fails or sends what is wrong is not asked again for this build. `words` are all that members said.
+    """The download of packages for one build. A teammate that fails or sends bad data is not asked again.
 
-    Nothing is written once `may_write` returns False. It is called from worker threads.
+    `attestations` lists everything that teammates attested. Nothing is written once `may_write` returns False. It is
+    called from worker threads.
     """
 
     build: Build
@@ -104,11 +135,11 @@ class Taking:
 
         async def work() -> None:
             while queue:
-                one = queue.popleft()
+                package = queue.popleft()
                 try:
-                    if is_allowed(one):
-                        await self._take(one)
-                except OSError as error:  # as after `go clean -cache`
+                    if is_allowed(package):
+                        await self._take(package)
+                except OSError as error:  # For example after `go clean -cache`.
                     log.warning(
                         "failed to write to the build cache",
                         cache=str(self.build.cache.directory),
@@ -131,7 +162,7 @@ class Taking:
                 put = partial(cache.put, compiled, content, free=self.build.limits.free, may_write=self.may_write)
                 is_cached = await trio.to_thread.run_sync(put)
             except PeerRefused:
-                continue  # its go has trimmed this one, or it is busy
+                continue  # The teammate's `go` command has trimmed this package, or the teammate is busy.
             except (PeerError, MalformedData) as error:
                 log.warning("failed to download a compiled package", peer=node, reason=str(error))
                 self._failed.add(node)

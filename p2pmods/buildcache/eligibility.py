@@ -29,7 +29,7 @@ _SILENT_FLAG: Final = re.compile(
 )
 _COMPILER_DEBUG_VARIABLES: Final = ("GOSSAFUNC", "GOSSADIR", "GOCOMPILEDEBUG", "GOCLOBBERDEADHASH")
 _BUILD_SETTING: Final = re.compile(rb"^build\t-(?:gcflags|trimpath)=.*$", re.MULTILINE)
-_MAX_BUILD_INFO: Final = 16 << 10  # bytes
+_MAX_BUILD_INFO: Final = 16 << 10  # Bytes.
 
 
 def why_not_ordinary(command: GoCommand) -> str | None:
@@ -65,7 +65,7 @@ def find_tools(go: Path, settings: Mapping[str, str]) -> list[Path]:
 
 
 def is_stock_toolchain(tools: Path) -> bool:
-    """Report whether the compiler and assembler in `tools` were built together with their `go` command.
+    """Return whether the compiler and assembler in `tools` were built together with their `go` command.
 
     This detects a wrapper in their place, and a tool that was rebuilt with `go install`. A toolchain that was built
     as a whole from modified source passes, as the builds of Linux distributions must.

@@ -1,8 +1,9 @@
-"""go's build cache, as cmd/go/internal/cache keeps it. All of this blocks.
+"""Reads and writes Go's build cache, in the format of cmd/go/internal/cache. Everything here blocks.
 
-`XX/ACTION-a` is one line that names `YY/OUTPUT-d`, whose name is its SHA-256. The line ends with the time at which go
-wrote it, which go heeds for results of tests only. Ours have the time 0: so the cache itself tells what was compiled
-here from what was taken, whatever happens to it or to the node's own files.
+An entry `XX/ACTION-a` is one line that names an archive `YY/OUTPUT-d`, where OUTPUT is the archive's SHA-256. The
+line ends with the time at which it was written, which the `go` command uses only for test results. Entries that the
+node writes have the time 0. The cache itself therefore shows which packages were downloaded and which were compiled
+here, whatever happens to it or to the node's own files.
 
 Once `go` has looked up an entry, it expects the `-d` file to stay until it exits. Deleting the `-a` file is safe at
 any time.
@@ -33,10 +34,11 @@ if TYPE_CHECKING:
 
 _LINE: Final = re.compile(rb"v1 ([0-9a-f]{64}) ([0-9a-f]{64}) +([0-9]+) +([0-9]+)\n")
 _LINE_SIZE: Final = 175
-# cmd/internal/buildid.ReadFile. The two halves of the id begin the action's hash, and that of the content.
+# See cmd/internal/buildid.ReadFile. The two halves of a build ID are prefixes of the action's hash and the content's
+# hash.
 _HEAD: Final = re.compile(rb'!<arch>\n__\.PKGDEF[^\n]*\ngo object [^\n]*\nbuild id "(([\w-]{20})/([\w-]{20}))"\n')
 _HEAD_SIZE: Final = 1024
-_HALF: Final = 15  # bytes of a hash in a build id
+_HALF: Final = 15  # Bytes of each hash in a build ID.
 SUBDIRECTORIES: Final = tuple(f"{number:02x}" for number in range(256))
 
 
@@ -57,17 +59,21 @@ class Entry:
 
 @dataclass(frozen=True, slots=True)
 class GoCache:
+    """A Go build cache directory (GOCACHE)."""
+
     directory: Path
 
     def entry(self, action: bytes) -> Entry | None:
-        """None where go would find nothing."""
+        """Return the entry for `action`, or None if the `go` command would treat it as a cache miss."""
         with suppress(OSError):
             with fs.stream_regular(self._path(action, "a")) as file:
                 line = file.read(_LINE_SIZE + 1)
-                is_other_users = sys.platform != "win32" and os.fstat(file.fileno()).st_uid != os.geteuid()
+                is_owned_by_other_user = sys.platform != "win32" and os.fstat(file.fileno()).st_uid != os.geteuid()
             found = _LINE.fullmatch(line) if len(line) == _LINE_SIZE else None
             if found and found[1].decode() == action.hex():
-                entry = Entry(action, bytes.fromhex(found[2].decode()), int(found[3]), int(found[4]), is_other_users)
+                entry = Entry(
+                    action, bytes.fromhex(found[2].decode()), int(found[3]), int(found[4]), is_owned_by_other_user
+                )
                 return entry if self._path(entry.output, "d").stat().st_size == entry.size else None
         return None
 
@@ -75,6 +81,9 @@ class GoCache:
         return self.entry(action) is not None
 
     def has(self, compiled: Compiled, *, is_taken: bool) -> bool:
+        """Return whether the cache has exactly this package, and whether it was downloaded matches
+        `is_downloaded`.
+        """
         entry = self.entry(compiled.action)
         expected = compiled.output, compiled.size, is_taken
         return entry is not None and (entry.output, entry.size, entry.is_taken) == expected
@@ -82,31 +91,34 @@ class GoCache:
     def find(self, build_id: str) -> Entry | None:
         """Return the entry of the action whose hash begins with the first half of `build_id`."""
         with suppress(OSError, ValueError):
-            begins = base64.urlsafe_b64decode(build_id.partition("/")[0]).hex()
-            for name in os.listdir(self.directory / begins[:2]):  # noqa: PTH208 - of thousands only one is wanted
-                if name.startswith(begins) and name.endswith("-a"):
+            prefix = base64.urlsafe_b64decode(build_id.partition("/")[0]).hex()
+            for name in os.listdir(self.directory / prefix[:2]):  # noqa: PTH208 - avoids thousands of Paths
+                if name.startswith(prefix) and name.endswith("-a"):
                     return self.entry(bytes.fromhex(name[:-2]))
         return None
 
     def read(self, compiled: Compiled) -> bytes:
-        """Raises OSError."""
+        """Return the package's archive. Raises OSError."""
         with fs.stream_regular(self._path(compiled.output, "d")) as file:
             return file.read(compiled.size)
 
     def exists(self) -> bool:
-        """Report whether `go` has created the whole cache, and nobody has begun to delete it."""
+        """Return whether `go` has created the whole cache, and nobody has begun to delete it."""
         with suppress(OSError):
             return {"README", *SUBDIRECTORIES} <= {path.name for path in self.directory.iterdir()}
         return False
 
     def has_changed_since(self, time_ns: int) -> bool:
-        """Report whether a file was added or removed since then."""
+        """Return whether a file has been added or removed since `time_ns`."""
         with suppress(OSError):
             return any((self.directory / name).stat().st_mtime_ns >= time_ns for name in SUBDIRECTORIES)
         return False
 
     def why_not(self) -> str | None:
-        """Why nothing is written into it. Only go makes its directories."""
+        """Return why the node must not write to this cache, or None if it may.
+
+        The node never creates the directories itself.
+        """
         if not self.exists():
             return "its layout is not supported by this version of p2pmods"
         if not os.access(self.directory / "00", os.W_OK):
@@ -115,10 +127,10 @@ class GoCache:
         return kind and f"it is on a network file system ({kind})"
 
     def put(self, compiled: Compiled, content: bytes, *, free: int, may_write: Callable[[], bool]) -> bool:
-        """Add a downloaded package, and report whether the cache now has it.
+        """Add a downloaded package, and return whether the cache now has it.
 
-        `may_write` is called right before each file is created. Raises MalformedData, and OSError, also if less
-        than `free` bytes would remain on the disk.
+        `may_write` is called right before each file is created. Raises MalformedData if the archive is invalid, and
+        OSError if writing fails or would leave fewer than `free` bytes on the disk.
         """
         check_archive(compiled, content)
         if shutil.disk_usage(self.directory).free - len(content) < free:
@@ -135,7 +147,7 @@ class GoCache:
             fs.remove(self._path(compiled.action, "a"))
 
     def has_orphan(self, compiled: Compiled) -> bool:
-        """Report whether the package's archive is still on disk although its entry is gone."""
+        """Return whether the package's archive is still on disk although its entry is gone."""
         entry = self.entry(compiled.action)
         with suppress(OSError):
             return (entry is None or entry.output != compiled.output) and self._path(compiled.output, "d").exists()
@@ -163,7 +175,7 @@ class GoCache:
 
 
 def _create(path: Path, content: bytes, may_write: Callable[[], bool]) -> bool:
-    """Create a cache file unless it exists, and report whether it was created. Raises OSError.
+    """Create a cache file unless it exists, and return whether it was created. Raises OSError.
 
     Like `go`, this uses no temporary name: readers ignore a file until its last byte is written. The file gets the
     permissions of its directory, which reflect the umask of `go` rather than that of the node.
@@ -187,25 +199,27 @@ def _create(path: Path, content: bytes, may_write: Callable[[], bool]) -> bool:
 
 
 def check_archive(compiled: Compiled, content: bytes) -> None:
-    """Raises MalformedData unless `content` has that hash, and a true build id of that action.
+    """Raise MalformedData unless `content` has the attested hash and a correct build ID for the action.
 
-    go believes the id, and the actions of all packages above go by it. With that of the honest content, what this
-    machine compiles on top of a forged one would pass for honest, under this machine's signature.
+    The `go` command trusts the build ID, and derives the action IDs of all importers from it. If a forged archive
+    could carry the genuine archive's ID, packages compiled on top of it would look genuine, and this node would sign
+    them.
     """
     if len(content) != compiled.size or hashlib.sha256(content).digest() != compiled.output:
         raise MalformedData(compiled.package, "hash does not match the signed hash")
     head = _HEAD.match(content[:_HEAD_SIZE])
     if head is None or head[2] != _half(compiled.action):
         raise MalformedData(compiled.package, "build ID does not match the signed action ID")
-    # cmd/internal/buildid.FindAndHash: the id counts as zeros. It stands in the export data, and in the object.
+    # As in cmd/internal/buildid.FindAndHash, the ID is hashed as zeros. It occurs in the export data and in the
+    # object file.
     second = content.find(head[1], head.end())
-    running, view, at = hashlib.sha256(), memoryview(content), 0
+    hasher, view, at = hashlib.sha256(), memoryview(content), 0
     for start in (head.start(1), second)[: 1 + (second > 0)]:
-        running.update(view[at:start])
-        running.update(bytes(len(head[1])))
+        hasher.update(view[at:start])
+        hasher.update(bytes(len(head[1])))
         at = start + len(head[1])
-    running.update(view[at:])
-    if head[3] != _half(running.digest()):
+    hasher.update(view[at:])
+    if head[3] != _half(hasher.digest()):
         raise MalformedData(compiled.package, "build ID does not match the content")
 
 

@@ -1,7 +1,8 @@
-"""DATA/compiled.sqlite: which entries of go's caches are which packages, and who compiled them. All of this blocks.
+"""The index of compiled packages, DATA/compiled.sqlite. Everything here blocks.
 
-It only points into those caches, which go trims as it likes: a row counts while the cache has its entry. Without the
-file nothing is lost but what the next builds find out again.
+It records which entries of Go's build caches are which packages, and who compiled them. It only points into those
+caches, which the `go` command trims at any time, so a row is valid only while its cache still has the entry. Deleting
+the file loses nothing that later builds will not rediscover.
 """
 
 from __future__ import annotations
@@ -27,7 +28,8 @@ if TYPE_CHECKING:
     from p2pmods.buildcache.builds import Package
 
 FILE_NAME: Final = "compiled.sqlite"
-# `words` are those on which it was taken, none for what was compiled here. `place` is that in its build's order.
+# The column `words` has the attestations that justified a download, and is empty for a package compiled here. `place`
+# is the package's position in the order of its build.
 _SCHEMA: Final = """
     PRAGMA synchronous = OFF;
     CREATE TABLE IF NOT EXISTS packages (
@@ -50,7 +52,7 @@ _OWN: Final = f"{_COMPILED_HERE} AND paths GLOB '{_SOURCES_HEADER}*'"
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """`sources` as of Package; `words` are empty for what was compiled here."""
+    """A row of the index. See Package for `sources`. `attestations` is empty for a package that was compiled here."""
 
     compiled: Compiled
     cache: GoCache
@@ -64,63 +66,75 @@ class Row:
 
 @dataclass(frozen=True, slots=True)
 class Tidied:
-    """The result of `tidy`: how many packages it evicted, and the busy caches in which archives remain."""
+    """The result of `evict`: how many packages it evicted, and the busy caches in which archives remain."""
 
     evicted: int
     busy: set[GoCache]
 
 
 class CompiledIndex:
-    """Its methods raise StoreError."""
+    """The index of compiled packages in one data directory. Its methods raise StoreError."""
 
     def __init__(self, data: Path) -> None:
         self._file = data / FILE_NAME
         self._lock = threading.Lock()
 
     def note_own(self, cache: GoCache, packages: Sequence[Package], most: int) -> None:
-        """Those that were compiled here. Of all of them the newest `most` stay."""
+        """Record the packages that were compiled here, and keep only the newest `max_rows` of all such rows.
+
+        For the downloaded packages among `packages`, only the names are corrected.
+        """
         rows = [
-            _row(one.compiled, cache, one.sources, (), place)
-            for place, one in enumerate(packages)
-            if not one.is_taken
+            _row(package.compiled, cache, package.sources, (), position)
+            for position, package in enumerate(packages)
+            if not package.is_taken
         ]
         self._do(_PUT, rows)
-        names = [(one.compiled.module, one.compiled.package, one.compiled.action) for one in packages if one.is_taken]
+        names = [
+            (package.compiled.module, package.compiled.package, package.compiled.action)
+            for package in packages
+            if package.is_taken
+        ]
         self._do(
             "UPDATE packages SET module = ?, package = ? WHERE action = ?", names
-        )  # a liar may have named others
+        )  # A malicious teammate may have given false names.
         oldest = f"SELECT rowid FROM packages WHERE {_COMPILED_HERE} ORDER BY at DESC LIMIT -1 OFFSET ?"  # noqa: S608
         self._do(f"DELETE FROM packages WHERE rowid IN ({oldest})", [(most,)])  # noqa: S608
 
     def note_taken(self, cache: GoCache, words: Iterable[Sequence[Word]]) -> None:
-        """Before they are written, so that a kill leaves nothing without a row."""
-        self._do(_PUT, [_row(alike[0].compiled, cache, (), alike, 0) for alike in words])
+        """Record downloads. Call this before writing them, so that a crash cannot leave a package without a row."""
+        self._do(_PUT, [_row(agreeing[0].compiled, cache, (), agreeing, 0) for agreeing in words])
 
     def own_of(self, variant: bytes, tags: Collection[bytes]) -> list[Row]:
-        """Of these modules, in the order in which a build needs them; the standard library first."""
+        """Return the packages compiled here for the modules in `tags`, in build order, standard library first."""
         found = self._do(f"{_ROWS}variant = ? AND tag = ? AND {_OWN}", [(variant, tag) for tag in tags])
         return _there(sorted(found, key=lambda row: (row[1] != STANDARD, row[-1])))
 
     def own(self, actions: Iterable[bytes]) -> list[Row]:
+        """Return the packages compiled here for these actions."""
         return _there(self._do(f"{_ROWS}action = ? AND {_OWN}", [(action,) for action in actions]))
 
     def said_of(self, actions: Iterable[bytes]) -> list[Word]:
-        """The words on which these were taken, or were to be, whatever has become of them."""
+        """Return the attestations recorded for downloads of these actions, even if the packages are not in the
+        cache.
+        """
         found = self._do(f"{_ROWS}action = ? AND {_TAKEN}", [(action,) for action in actions])
-        return [word for row in _read(found) for word in row.words]
+        return [attestation for row in _read(found) for attestation in row.words]
 
     def named(self, name: str) -> list[Row]:
-        """Of this package, or this PATH@VERSION."""
+        """Return the rows for a package, or for all packages of a PATH@VERSION."""
         rows = _there(
             self._do(f"{_ROWS}(package = ?1 OR module = ?1) AND ({_OWN} OR {_TAKEN}) ORDER BY package, at", [(name,)])
         )
-        return list({(row.compiled.action, row.cache): row for row in rows}.values())  # one may be of two variants
+        # An entry may be indexed under two variants.
+        return list({(row.compiled.action, row.cache): row for row in rows}.values())
 
     def count(self) -> dict[str, dict[str, int]]:
-        """Rows and their bytes, of what is `own` and `taken`."""
+        """Return the number and total size of the packages compiled here ("own") and downloaded ("taken")."""
         sums = "SELECT count(*), total(size) FROM (SELECT DISTINCT action, cache, size FROM packages WHERE "
         found = {
-            name: self._do(f"{sums}{which})", [()]) or [(0, 0)] for name, which in (("own", _OWN), ("taken", _TAKEN))
+            name: self._do(f"{sums}{condition})", [()]) or [(0, 0)]
+            for name, condition in (("own", _OWN), ("taken", _TAKEN))
         }
         return {name: {"packages": count, "bytes": int(size)} for name, ((count, size),) in found.items()}
 
@@ -132,17 +146,21 @@ class CompiledIndex:
         distrusted: Collection[str] = (),
         withdrawn: Collection[str] = (),
     ) -> Tidied:
-        """Evict downloaded packages: the oldest beyond `most` bytes, and those of `distrusted` nodes or `withdrawn`
+        """Evict downloaded packages.
+
+        This evicts the oldest beyond `max_bytes`, those attested by `distrusted` nodes, and those of `withdrawn`
         module versions.
 
-        `in_use` selects the caches that a build is using. There the archives and their rows stay for a later call.
-        It is called after the entries are gone, so a build that starts later cannot find the archives.
+        `in_use` selects the caches that a build is using. Archives in those caches, and their rows, are left for a
+        later call. It is called after the entries are gone, so a build that starts later cannot find the archives.
         """
         gone, evicted = [], 0
         for row in _read(self._do(f"{_ROWS}{_TAKEN} ORDER BY at DESC", [()])):
             if row.is_there():
                 most -= row.compiled.size
-                is_banned = row.compiled.module in withdrawn or any(word.node in distrusted for word in row.words)
+                is_banned = row.compiled.module in withdrawn or any(
+                    attestation.node in distrusted for attestation in row.words
+                )
                 if most >= 0 and not is_banned:
                     continue
                 row.cache.forget(row.compiled)
@@ -159,13 +177,13 @@ class CompiledIndex:
         return Tidied(evicted, busy)
 
     def _do(self, statement: str, arguments: Sequence[tuple[object, ...]]) -> list[Any]:
-        """Once for each of the arguments, in one transaction."""
+        """Execute `statement` once for each tuple of `arguments`, in one transaction, and return all rows."""
         if not arguments or (statement != _PUT and not self._file.exists()):
             return []
         with self._lock:
             try:
                 if not self._file.exists():
-                    os.close(fs.create(self._file))  # for its owner alone
+                    os.close(fs.create(self._file))  # Create the file with owner-only permissions.
                 with closing(sqlite3.connect(self._file)) as connection, connection:
                     connection.executescript(_SCHEMA)
                     return [row for values in arguments for row in connection.execute(statement, values)]
@@ -190,7 +208,7 @@ def _row(
 def _read(rows: Iterable[Any]) -> list[Row]:
     found = []
     for row in rows:
-        with suppress(ValueError, TypeError, MalformedData):  # damaged
+        with suppress(ValueError, TypeError, MalformedData):  # Skip a damaged row.
             cache = GoCache(Path(os.fsdecode(row[6])))
             sources = [Source(*line.split()) for line in row[7].split("\n")[1:]]
             found.append(Row(Compiled(*row[:6]), cache, sources, split_words(row[8]), row[9]))

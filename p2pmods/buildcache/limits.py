@@ -1,4 +1,4 @@
-"""The limits of sharing compiled packages. Times are in seconds, sizes in bytes."""
+"""Limits for the shared build cache."""
 
 from __future__ import annotations
 
@@ -7,26 +7,29 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CompiledLimits:
-    look: float = 0.2  # between two checks of a running build
-    look_off: float = 1.0  # between two checks of whether build-cache is on
-    scan_interval: float = 3.0  # between two searches for builds that use an unwatched temporary directory
-    max_scan_gap: float = 1.0  # after a longer pause between two checks, a whole build may have been missed
-    cleanup_delay: float = 2.0  # before evicting packages after a build, and between attempts to delete their files
-    go: float = 120.0  # for `go env` and `go list`, which compile nothing and take a second
-    compile_timeout: float = 1800.0  # for compiling packages again in order to check them
-    listed: int = 64 << 20  # of their output: 20,000 packages
-    fresh: float = 600.0  # for which teammates are not asked again about a build that lacked nothing
-    words: int = 8 << 20  # of one member's answer: 30,000 packages
-    asking: float = 3.0  # for the first answers that are enough, …
-    others: float = 0.25  # … and for the others after that: what a silent member costs
-    size: int = 128 << 20  # of one package, which is in memory twice; a larger one is compiled here
-    under_way: int = 4  # packages; fewer leave the line idle between two, more take the processors from go
-    package: float = 300.0  # for one, if it does not come too slowly: the largest, packed, at 1 Mbit/s
-    taken: int = 5 << 30  # of all that was taken, beyond which the oldest goes: ten builds like Caddy's
-    free: int = 1 << 30  # that stay free on the disk of go's cache
-    own: int = 200_000  # packages in the index that were compiled here; the oldest goes first
-    quiet: float = 3600.0  # without a go command, after which …
-    again: int = 5  # … so many packages that were taken are compiled again
-    evidence: float = 10.0  # for the two files of an alarm
-    notices: tuple[float, int] = (1 / 600, 20)  # alarms a second, and at once, that one member can raise here …
-    all_notices: tuple[float, int] = (1 / 60, 100)  # … and all together
+    """Limits for the shared build cache. Times are in seconds and sizes in bytes."""
+
+    look: float = 0.2  # Between checks of a running build.
+    look_off: float = 1.0  # Between checks of whether the shared build cache has been enabled.
+    scan_interval: float = 3.0  # Between searches for builds that use an unwatched temporary directory.
+    max_scan_gap: float = 1.0  # After a longer gap between two checks, a whole build may have been missed.
+    cleanup_delay: float = 2.0  # Before evicting packages after a build, and between attempts to delete their files.
+    go: float = 120.0  # For `go env` and `go list`, which compile nothing and take about a second.
+    compile_timeout: float = 1800.0  # For recompiling packages in order to check them.
+    listed: int = 64 << 20  # Output of a `go` command that the node runs: about 20,000 packages.
+    fresh: float = 600.0  # How long teammates are not asked again about a build that lacked nothing.
+    words: int = 8 << 20  # One teammate's attestations: about 30,000 packages.
+    asking: float = 3.0  # For getting attestations from as many teammates as are needed.
+    others: float = 0.25  # Further wait for the remaining teammates. This is the cost of an unresponsive one.
+    size: int = 128 << 20  # One package, which is held in memory twice. A larger one is compiled locally.
+    under_way: int = 4  # Concurrent packages. Fewer leave the network idle; more take CPU time from `go`.
+    package: float = 300.0  # For one package, unless it arrives too slowly: the largest, compressed, at 1 Mbit/s.
+    taken: int = 5 << 30  # All downloaded packages, about ten builds like Caddy's. The oldest are evicted first.
+    free: int = 1 << 30  # Space to leave free on the disk of Go's build cache.
+    own: int = 200_000  # Locally compiled packages in the index. The oldest are dropped first.
+    quiet: float = 3600.0  # Time without a `go` command after which downloaded packages are spot-checked.
+    again: int = 5  # Downloaded packages that are recompiled in each spot check.
+    evidence: float = 10.0  # For collecting the two archives of an alarm.
+    notices: tuple[float, int] = (1 / 600, 20)  # Alarms that one teammate can raise here: rate per second and burst.
+    # Alarms that all teammates together can raise here: rate per second and burst.
+    all_notices: tuple[float, int] = (1 / 60, 100)

@@ -1,7 +1,8 @@
-"""Remembers when `go` commands ran, in order to tell which command wrote a cache entry.
+"""A history of when `go` commands ran, which is used to tell which command wrote a cache entry.
 
-`go` records the time of writing in each entry. An entry is trusted if an ordinary command was using its cache at
-that time, and no other command was. A doubt costs only CPU time: the node then compiles the package again.
+The `go` command records the time of writing in each entry. An entry is trusted if an ordinary command (see
+`eligibility.py`) was using its cache at that time, and no other kind of command was. Doubt costs only CPU time,
+because the node then recompiles the package.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ class Period:
 
 
 class BuildHistory:
-    """The most recent periods. They are kept in memory only."""
+    """The most recent periods in which `go` commands used a build cache, kept in memory only."""
 
     def __init__(self) -> None:
         self._periods: list[Period] = []

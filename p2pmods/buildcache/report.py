@@ -1,4 +1,4 @@
-"""What `status` and `why` add of compiled packages: nothing where there is none. It blocks, and needs no node."""
+"""The build cache sections of `p2pmods status` and `p2pmods why`. These functions block and need no running node."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 
 
 def status_of_builds(data: Path) -> dict[str, Any]:
+    """Return the `build_cache` section of the status, or an empty dict if the shared build cache is off."""
     with suppress(StoreError):
         if is_on(data):
             return {"build_cache": CompiledIndex(data).count()}
@@ -23,7 +24,7 @@ def status_of_builds(data: Path) -> dict[str, Any]:
 
 
 def who_compiled(data: Path, name: str) -> dict[str, Any]:
-    """Of a package, or a PATH@VERSION."""
+    """Return who compiled a package, or the packages of a PATH@VERSION. The dict is empty if none is indexed."""
     with suppress(StoreError):
         if rows := CompiledIndex(data).named(name):
             return {"compiled": list(map(_report, rows))}
@@ -31,12 +32,12 @@ def who_compiled(data: Path, name: str) -> dict[str, Any]:
 
 
 def _report(row: Row) -> dict[str, Any]:
-    one, by = row.compiled, [word.node for word in row.words]
+    compiled, signers = row.compiled, [attestation.node for attestation in row.words]
     return {
-        "package": one.package,
-        "module": one.module,
-        "sha256": one.output.hex(),
-        "size": one.size,
-        "by": by,
+        "package": compiled.package,
+        "module": compiled.module,
+        "sha256": compiled.output.hex(),
+        "size": compiled.size,
+        "by": signers,
         "at": row.at,
     }

@@ -36,7 +36,7 @@ async def scratch_directory(parent: Path) -> AsyncIterator[Path]:
 
 
 def linked_view(cache: GoCache, directory: Path) -> GoCache:
-    """Return a cache in `directory` that shows the entries of `cache` through symbolic links. This blocks.
+    """Return a cache in `directory` that shows the entries of `cache` through symbolic links. Blocks.
 
     If `cache` is deleted, `go` fails on the dangling links instead of recreating it. Where links are not permitted,
     as on Windows without developer mode, this returns `cache` itself.

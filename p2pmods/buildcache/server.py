@@ -1,9 +1,9 @@
-"""Answers members who ask what this machine compiled. It signs and gives only that, never what it took.
+"""Serves attestations and compiled packages to teammates: only those compiled here, never downloaded ones.
 
 An archive reveals much of its source, and of the source of everything it imports: constants, embedded files and the
 bodies of inlinable functions. So a teammate gets it only if they could also get the zip of each of those modules.
-That is so if the checksum database lists the zip, if the team shares the module's private path, or if the teammate
-knows the zip's hash. Nobody gets it if one of those versions has been withdrawn, for example as malware.
+That is the case if the checksum database lists the zip, if the team shares the module's private path, or if the
+teammate knows the zip's hash. Nobody gets it if one of those versions has been withdrawn, for example as malware.
 """
 
 from __future__ import annotations
@@ -34,11 +34,11 @@ if TYPE_CHECKING:
     from p2pmods.mesh.links.request import PeerRequest
     from p2pmods.mesh.mesh import Mesh
 
-MAX_GRANTS: Final = 50_000  # remembered pairs of a teammate and a module whose hash they know
+MAX_GRANTS: Final = 50_000  # Remembered pairs of a teammate and a module whose hash they know.
 
 
 class Giving:
-    """`key` gives the node's present one."""
+    """Handles teammates' requests for attestations and packages. `key` returns the node's current private key."""
 
     def __init__(
         self,
@@ -104,7 +104,10 @@ class Giving:
         return [row for row in rows if row.compiled.size <= self._limits.size and all(map(may_have, row.sources))]
 
     def _knows_hash(self, peer: str, source: Source, tags: Collection[bytes]) -> bool:
-        """A request for an archive carries no tags, so the tags of earlier requests are remembered."""
+        """Return whether `peer` has shown that it knows the hash of `source`.
+
+        A request for an archive carries no tags, so the tags of earlier requests are remembered.
+        """
         tag = source_tag(peer, source.module, source.h1)
         with self._grants_lock:
             if tag in tags:
@@ -113,7 +116,7 @@ class Giving:
 
 
 def _is_verified(mesh: Mesh, source: Source) -> bool:
-    """Report whether the node has a record of the swarm's checksum database with this very hash."""
-    question = AskRecord(mesh.policy.database, source.path, source.version, size=0, levels=0)
-    record = trio.from_thread.run_sync(mesh.context.reply, question)
+    """Return whether the node has a record from the swarm's checksum database with exactly this hash."""
+    request = AskRecord(mesh.policy.database, source.path, source.version, size=0, levels=0)
+    record = trio.from_thread.run_sync(mesh.context.reply, request)
     return isinstance(record, RecordBundle) and " ".join(source).encode() in record.text.splitlines()

@@ -1,4 +1,8 @@
-"""What a node does for a build: take what members compiled while it runs, and note afterwards what it compiled."""
+"""The shared build cache's work for one build.
+
+While the `go` command runs, the node downloads what teammates have compiled. Afterward it indexes what the command
+compiled, so that teammates can download that.
+"""
 
 from __future__ import annotations
 
@@ -47,7 +51,7 @@ if TYPE_CHECKING:
 
 log = structlog.get_logger()
 
-CACHE_POLL_INTERVAL: Final = 0.03  # seconds between checks of whether `go` has created its cache
+CACHE_POLL_INTERVAL: Final = 0.03  # Seconds between checks of whether `go` has created its cache.
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,10 +68,12 @@ class Activity:
 
 
 class BuildCache:
-    """`meshes` gives all of the node's, `key` its present one. Its methods raise UserError and StoreError.
+    """A node's shared build cache: downloads packages for builds, offers their results and evicts old packages.
 
-    Whoever watches the user's processes fills `history` and sets `caches_in_use`. Until then, no entry counts as
-    seen and every cache counts as busy.
+    `meshes` returns all the node's meshes, and `key` its current private key. Methods raise UserError and StoreError.
+
+    The component that watches the user's processes fills `history` and sets `caches_in_use`. Until then, no entry
+    counts as observed and every cache counts as busy.
     """
 
     def __init__(
@@ -92,86 +98,96 @@ class BuildCache:
         self._giving = Giving(self._index, key, self.is_on, limits)
         self._disputes = Disputes(self._index, alarms, key, self._members, self._evict_distrusted, limits)
         self._attester = Attester(self._index, self.history, limits)
-        self._turn = trio.Lock()  # builds at the same time want much the same
+        self._turn = trio.Lock()  # Concurrent builds need mostly the same packages.
         # When each build was last listed, and its last package if none was missing then.
         self._listed: BoundedDict[Build, tuple[float, Compiled | None]] = BoundedDict(100)
-        self._with_taken: Build | None = None  # the latest that has packages of others
-        self._compiled_again: BoundedDict[bytes, None] = BoundedDict(limits.own)  # hashes of downloaded archives
+        self._with_taken: Build | None = None  # The latest build that used downloaded packages.
+        # Hashes of the downloaded archives that have been spot-checked.
+        self._compiled_again: BoundedDict[bytes, None] = BoundedDict(limits.own)
         self._cleanup_due = trio.Event()
 
     def is_on(self) -> bool:
         return is_on(self._data)
 
     def serve(self, mesh: Mesh) -> None:
-        """Strangers are answered as by a node that knows nothing of all this."""
+        """Handle build cache requests in `mesh`. In the public swarm, the node acts as if it did not know them."""
         if not mesh.policy.is_public:
             self._giving.serve(mesh)
             mesh.links.on(WordsDiffer, self._told)
 
     async def follow(self, build: Build, activity: Activity) -> None:
-        """Be of use to a go command until it has ended, and then learn from it."""
+        """Download packages for a running `go` command until it exits, then index what it compiled."""
         in_thread = trio.to_thread.run_sync
         at, last = self._listed.get(build, (-math.inf, None))
         is_fresh = trio.current_time() < at + self.limits.fresh
         is_complete = is_fresh and last is not None and await in_thread(build.cache.knows, last.action)
-        found = Taking(build, lambda: self.is_on() and activity.is_running())
+        download = Taking(build, lambda: self.is_on() and activity.is_running())
         try:
             async with trio.open_nursery() as nursery:
                 if not is_complete:
-                    nursery.start_soon(self._prefetch, found)
+                    nursery.start_soon(self._prefetch, download)
                 await activity.finished.wait()
                 nursery.cancel_scope.cancel()
-            await self._note_taken(found)
+            await self._note_taken(download)
             # If the next command of a script deletes the caches, let it begin, so that `is_intact` notices.
             await trio.sleep(self.limits.look)
             is_new = not is_fresh or await in_thread(build.cache.has_changed_since, activity.earliest_start)
             if is_new and self.is_on() and await in_thread(build.is_intact):
-                await self._learn(found, in_background=True)
+                await self._learn(download, in_background=True)
         except* UserError:
             if await in_thread(build.is_intact):  # Otherwise the user has deleted it, which needs no warning.
                 raise
         finally:
-            if found.words:
+            if download.words:
                 self.request_cleanup()
 
     async def bring(self, build: Build) -> dict[str, Any]:
-        """Take what this build would, without one, and offer what the cache already has. For `get --build`."""
+        """Download the packages that `build` needs, and offer those that its cache has, without running the build.
+
+        This implements `p2pmods get --build`.
+        """
         if not self.is_on():
             raise UserError(f"the shared build cache is disabled\nhint: enable it with `{hint('build-cache on')}`")
         if not await trio.to_thread.run_sync(build.cache.exists):
             await build.create_cache()
-        found = Taking(build, self.is_on)
+        download = Taking(build, self.is_on)
         try:
-            await self._take(found, only=(await build.listing()).missing if await self._is_metered() else None)
-            await self._note_taken(found)
+            await self._take(download, only=(await build.listing()).missing if await self._is_metered() else None)
+            await self._note_taken(download)
             if await trio.to_thread.run_sync(build.cache.exists):
-                await self._learn(found, in_background=False)
+                await self._learn(download, in_background=False)
         finally:
             async with self._turn:
                 await self._evict()
-        return {"taken": len(found.taken), "bytes": sum(one.compiled.size for one in found.taken)}
+        return {"taken": len(download.taken), "bytes": sum(package.compiled.size for package in download.taken)}
 
     async def compile_again(self) -> None:
-        """Compile a few of the downloaded packages in a private cache, and compare the results."""
+        """Recompile a few of the downloaded packages in a private cache, and compare the results."""
         build, in_thread = self._with_taken, trio.to_thread.run_sync
         if build is None or not self._may_spend_power() or not await in_thread(build.is_intact):
             return
         listing = await build.listing()
-        taken = [one for one in listing.packages if one.is_taken and one.entry.output not in self._compiled_again]
-        chosen = random.SystemRandom().sample(taken, min(len(taken), self.limits.again))
-        if len(chosen) == len(taken):
+        downloaded = [
+            package
+            for package in listing.packages
+            if package.is_taken and package.entry.output not in self._compiled_again
+        ]
+        chosen = random.SystemRandom().sample(downloaded, min(len(downloaded), self.limits.again))
+        if len(chosen) == len(downloaded):
             self._with_taken = None
         if chosen:
-            self._compiled_again.update(dict.fromkeys(one.entry.output for one in chosen))
-            said = await in_thread(self._index.said_of, [one.entry.action for one in chosen])
+            self._compiled_again.update(dict.fromkeys(package.entry.output for package in chosen))
+            attestations = await in_thread(self._index.said_of, [package.entry.action for package in chosen])
             async with build.recompiled(listing, chosen, in_background=True) as cache:
-                await self._disputes.compare(said, await in_thread(_portable_results, build, chosen, cache), cache)
+                await self._disputes.compare(
+                    attestations, await in_thread(_portable_results, build, chosen, cache), cache
+                )
 
     def request_cleanup(self) -> None:
         self._cleanup_due.set()
 
     async def clean_up(self) -> None:
-        """Evict packages on request, and delete their archives once no build needs them. Runs until cancelled."""
+        """Evict packages on request, and delete their archives once no build needs them. Runs until canceled."""
         while True:
             await trio.sleep(self.limits.cleanup_delay)
             self._cleanup_due = trio.Event()
@@ -190,24 +206,25 @@ class BuildCache:
 
     async def _evict(self) -> set[GoCache]:
         """Apply the size limit, alarms, withdrawals and `build-cache off`. Return the caches that are busy."""
-        tidy = partial(
+        evict = partial(
             self._index.tidy,
             self.limits.taken if self.is_on() else 0,
             self.caches_in_use,
             distrusted=set(self._disputes.distrusted),
             withdrawn=self._withdrawn(),
         )
-        return (await trio.to_thread.run_sync(tidy)).busy
+        return (await trio.to_thread.run_sync(evict)).busy
 
     def _withdrawn(self) -> set[str]:
         return {module for mesh in self._meshes() for module in mesh.withdrawn_modules()}
 
     def _may_download(self, build: Build, wanted: Wanted) -> bool:
-        """Report whether no alarm or withdrawal rules out the package.
+        """Return whether no alarm or withdrawal rules out the package.
 
-        Any module of the build may have inlined code of a withdrawn one, so that leaves only the standard library.
+        Any module of the build may have inlined code from a withdrawn one, so a withdrawal leaves only the standard
+        library.
         """
-        if any(word.node in self._disputes.distrusted for word in wanted.words):
+        if any(attestation.node in self._disputes.distrusted for attestation in wanted.words):
             return False
         return wanted.compiled.module == STANDARD or build.modules.isdisjoint(self._withdrawn())
 
@@ -216,17 +233,17 @@ class BuildCache:
             self.request_cleanup()
 
     def _may_spend_power(self) -> bool:
-        """Report whether background compilation is worthwhile. It is not without a team, or while not uploading."""
+        """Return whether background compilation is worthwhile, which requires a team that this node uploads to."""
         return any(mesh.policy.gives and not mesh.policy.is_public for mesh in self._meshes())
 
     async def _members(self) -> dict[str, Member]:
-        found: dict[str, Member] = {}
+        teammates: dict[str, Member] = {}
         for mesh in self._meshes():
             if not mesh.policy.is_public:
                 await mesh.zip_claims.settled()
                 for node in neighbours(mesh.links, mesh.peers.known):
-                    found.setdefault(node, Member(mesh, node, self.limits))
-        return found
+                    teammates.setdefault(node, Member(mesh, node, self.limits))
+        return teammates
 
     async def _is_metered(self) -> bool:
         policies = [mesh.policy for mesh in self._meshes()]
@@ -248,51 +265,57 @@ class BuildCache:
         in_thread, need, distrusted = trio.to_thread.run_sync, self._signers.need, self._disputes.distrusted
         async with self._turn:
             await self._disputes.look()
-            members = await self._members()
-            members = {node: members[node] for node in self._signers.counted(members) - distrusted}
-            said = await ask_all(members.values(), build, need)
-            found.words = [word for words in said.values() for word in words]
+            teammates = await self._members()
+            teammates = {node: teammates[node] for node in self._signers.counted(teammates) - distrusted}
+            responses = await ask_all(teammates.values(), build, need)
+            found.words = [attestation for response in responses.values() for attestation in response]
             if not found.words:
                 return
             if (reason := await in_thread(build.cache.why_not)) is not None:
                 raise UserError(f"cannot use the build cache {build.cache.directory}: {reason}")
-            wanted, differences = await in_thread(choose, said.values(), build, need)
-            wanted = [one for one in wanted if only is None or one.compiled.package in only]
-            for difference in differences:
-                self._tasks.start_soon(self._disputes.judge, difference, build.cache)
-            await in_thread(self._index.note_taken, build.cache, [one.words for one in wanted])
-            found.members = members
+            wanted, conflicts = await in_thread(choose, responses.values(), build, need)
+            wanted = [package for package in wanted if only is None or package.compiled.package in only]
+            for conflict in conflicts:
+                self._tasks.start_soon(self._disputes.judge, conflict, build.cache)
+            await in_thread(self._index.note_taken, build.cache, [package.words for package in wanted])
+            found.members = teammates
             await found.run(wanted, partial(self._may_download, build))
 
     async def _note_taken(self, found: Taking) -> None:
-        """An alarm or `build-cache off` may have tidied up while packages were still being written."""
-        await trio.to_thread.run_sync(self._index.note_taken, found.build.cache, [one.words for one in found.taken])
+        """Index the downloads again. An alarm or `build-cache off` may have evicted rows while they were written."""
+        await trio.to_thread.run_sync(
+            self._index.note_taken, found.build.cache, [package.words for package in found.taken]
+        )
 
     async def _learn(self, found: Taking, *, in_background: bool) -> None:
         """Record the packages that may be signed, and compare them with what teammates have signed."""
         build, in_thread = found.build, trio.to_thread.run_sync
         listing = await build.listing(in_background=in_background and build in self._listed)
         may_recompile = not in_background or self._may_spend_power()
-        own = await self._attester.select(build, listing, may_recompile=may_recompile, in_background=in_background)
-        taken = [one for one in listing.packages if one.is_taken]
-        before = await in_thread(self._index.said_of, [one.compiled.action for one in own])
-        await in_thread(self._index.note_own, build.cache, [*own, *taken], self.limits.own)
-        await self._disputes.compare([*before, *found.words], [one.compiled for one in own], build.cache)
-        if taken:
+        compiled_here = await self._attester.select(
+            build, listing, may_recompile=may_recompile, in_background=in_background
+        )
+        downloaded = [package for package in listing.packages if package.is_taken]
+        earlier = await in_thread(self._index.said_of, [package.compiled.action for package in compiled_here])
+        await in_thread(self._index.note_own, build.cache, [*compiled_here, *downloaded], self.limits.own)
+        await self._disputes.compare(
+            [*earlier, *found.words], [package.compiled for package in compiled_here], build.cache
+        )
+        if downloaded:
             self._with_taken = build
         last = listing.packages[-1].compiled if listing.packages and not listing.missing else None
         self._listed[build] = trio.current_time(), last
-        log.info("indexed the compiled packages of a build", compiled_here=len(own), taken=len(taken))
+        log.info("indexed the compiled packages of a build", compiled_here=len(compiled_here), taken=len(downloaded))
 
     async def _told(self, call: PeerRequest) -> None:
-        difference: WordsDiffer = call.message
-        nodes = {difference.first.node, difference.second.node}
+        conflict: WordsDiffer = call.message
+        nodes = {conflict.first.node, conflict.second.node}
         if self.is_on() and self._signers.counted(nodes) == nodes:
-            await self._disputes.judge(difference, peer=call.peer)
+            await self._disputes.judge(conflict, peer=call.peer)
 
 
 def _portable_results(build: Build, packages: Sequence[Package], cache: GoCache) -> list[Compiled]:
-    """Return the results for `packages` in `cache` that every honest machine must agree on. This blocks."""
+    """Return the results for `packages` in `cache` that every honest machine must agree on. Blocks."""
     checker, results = SourceChecker(build, cache), []
     for package in packages:
         if (entry := cache.entry(package.entry.action)) is not None:

@@ -1,4 +1,4 @@
-"""Checks that an archive depends only on its module's published source, and not on this machine. All of it blocks.
+"""Checks that an archive depends only on its module's published source, not on this machine. Everything here blocks.
 
 `-trimpath` rewrites only a package's own directory. A file name outside that directory stays in the archive as an
 absolute path, which the action ID does not cover. Two honest machines then produce different bytes for one action.
@@ -32,6 +32,8 @@ _MAX_OPEN_ZIPS: Final = 16
 
 
 class Verdict(Enum):
+    """Whether another machine would compile a package to the same archive, and if not, why."""
+
     PORTABLE = auto()
     MACHINE_SPECIFIC = auto()  # Packages that import it may still be portable.
     MODIFIED = auto()  # Packages that import it may have inlined the modification.
@@ -77,6 +79,8 @@ class SourceChecker:
 
     def _contents_of(self, module_zip: Path) -> dict[str, tuple[int, int]]:
         if module_zip not in self._zip_contents:
-            with fs.stream_regular(module_zip) as file, zipfile.ZipFile(file) as opened:
-                self._zip_contents[module_zip] = {one.filename: (one.file_size, one.CRC) for one in opened.infolist()}
+            with fs.stream_regular(module_zip) as file, zipfile.ZipFile(file) as archive:
+                self._zip_contents[module_zip] = {
+                    entry.filename: (entry.file_size, entry.CRC) for entry in archive.infolist()
+                }
         return self._zip_contents[module_zip]

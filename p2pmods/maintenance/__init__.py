@@ -1,0 +1,5 @@
+"""Background work that keeps the store healthy.
+
+Start with `tasks.py`, which runs all of it: the scan of Go's module cache, the verification queue, the scrub and the
+disk checks. `disk_limit.py` evicts zips when the store grows too large.
+"""

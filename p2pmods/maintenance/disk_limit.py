@@ -1,6 +1,7 @@
-"""Keeps the store within `disk_limit`: checks its size now and then, and evicts the zips that nobody uses.
+"""Keeps the store within `disk_limit`, by checking its size periodically and evicting unused zips.
 
-When the disk is low on space, it also evicts zips that Go's module cache has too, whether or not they are in use.
+When the disk is low on space, it also evicts zips that Go's module cache has too, whether or not they are in use. The
+eviction order is defined in `p2pmods/store/eviction.py`.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ if TYPE_CHECKING:
     from p2pmods.store.types import HeldZip
     from p2pmods.upstream.goproxy_list import UpstreamStatistics
 
-HEARD_OF: Final = 3600.0  # seconds since the last answer for which an upstream counts as reachable
+HEARD_OF: Final = 3600.0  # Seconds after its last response for which an upstream counts as reachable.
 
 WHY_OTHERS: Final = "it was cached only for peers"
 
@@ -37,7 +38,7 @@ log = structlog.get_logger()
 
 
 def limit_on(limit: DiskLimit, data: Path) -> int | None:
-    """The limit in bytes for a store in directory `data`; None when there is none, or the disk's size is unknown."""
+    """Return the limit in bytes for a store in `data`, or None if there is none or the disk's size is unknown."""
     total = None
     if limit.share is not None:
         try:
@@ -48,14 +49,19 @@ def limit_on(limit: DiskLimit, data: Path) -> int | None:
 
 
 def is_cut_off(upstream: UpstreamStatistics, *, now: float) -> bool:
-    """Whether an evicted zip might not be available upstream again. `now` is Unix time."""
+    """Return whether an evicted zip might not be available from the upstream again. `now` is Unix time."""
     last = upstream.last_success
     return upstream.state != "online" or upstream.is_captive or last is None or not 0 <= now - last <= HEARD_OF
 
 
 class DiskLimiter:
-    """`is_cut_off` tells whether the upstream may be out of reach; `locate`, which zips other nodes hold; `wait_calm`
-    returns when no burst of fetches is under way. `clock` is in Unix seconds."""
+    """Evicts zips to keep the store within its size limit.
+
+    - `is_offline` says whether the upstream may be unreachable. Zips that no peer has are then evicted last.
+    - `locate` returns those of the given zips that peers have.
+    - `wait_idle` returns when no burst of fetches is in progress.
+    - `clock` returns Unix time in seconds.
+    """
 
     def __init__(
         self,
@@ -78,47 +84,50 @@ class DiskLimiter:
         self._locate = locate
         self._wait_calm = wait_calm
         self._clock = clock
-        self.is_stuck = False  # the last check left the store above the high-water mark
+        self.is_stuck = False  # Whether the last check left the store above the high-water mark.
         self._of_others: dict[FileKey, HeldZip] = {}
 
     def why_full(self, more: int = 0) -> str | None:
-        """Why the store should not take `more` bytes that no client here asked for; None when it may."""
+        """Return why the store should not accept `extra_bytes` that no local client requested, or None if it may."""
         if (shortage := self._store.shortage()) is not None:
             return shortage
-        limit, held = self._limit(), self._store.statistics().bytes
-        if limit is None or not (held + more >= limit or (self.is_stuck and is_above(held, limit))):
+        limit, used_bytes = self._limit(), self._store.statistics().bytes
+        if limit is None or not (used_bytes + more >= limit or (self.is_stuck and is_above(used_bytes, limit))):
             return None
-        return f"the cache is near its disk_limit ({held / 1e9:.3g} GB of {limit / 1e9:.3g} GB used)"
+        return f"the cache is near its disk_limit ({used_bytes / 1e9:.3g} GB of {limit / 1e9:.3g} GB used)"
 
     def note_for_peers(self, key: FileKey) -> None:
-        """Note a stored zip that only other nodes wanted. Such zips have a small allowance beside the limit, until a
-        client here asks for them; so they never displace a zip that builds here use."""
+        """Record that a stored zip was fetched only for peers.
+
+        Until a local client requests it, such a zip counts against a small separate allowance rather than the limit,
+        so it never displaces a zip that local builds use.
+        """
         with suppress(StoreError):
             if (found := self._store.zip(key)) is not None:
                 self._of_others[key] = found
 
     async def make_room_for_peers(self) -> None:
-        """Evict the oldest zips that only others wanted, until the rest fits into the allowance."""
+        """Evict the oldest zips that were fetched only for peers, until the rest fit in their allowance."""
         limit = self._limit()
-        most = (
+        allowance = (
             self._limits.for_peers
             if limit is None
             else min(self._limits.for_peers, limit // self._limits.for_peers_part)
         )
-        while self._of_others and sum(one.size for one in self._of_others.values()) > most:
+        while self._of_others and sum(entry.size for entry in self._of_others.values()) > allowance:
             oldest = self._of_others.pop(next(iter(self._of_others)))
             await trio.to_thread.run_sync(self._evict, [oldest], WHY_OTHERS)
 
     def _bytes_for_peers(self) -> int:
-        """Bytes of the zips that only other nodes wanted so far. Blocks briefly."""
+        """Return the total size of the zips that only peers have requested so far. Blocks briefly."""
         self._store.flush()
         for key, found in list(self._of_others.items()):
             if self._store.zip(key) != found:
                 del self._of_others[key]
-        return sum(one.size for one in self._of_others.values())
+        return sum(entry.size for entry in self._of_others.values())
 
     async def run(self) -> None:
-        """Check until cancelled; after a disk error, try again later."""
+        """Check the size periodically until canceled. After a disk error, retry with backoff."""
         retry = Retry("keep the cache within disk_limit", Backoff(self._limits.look))
         try:
             await self._wait(self._limits.first_look)
@@ -132,7 +141,8 @@ class DiskLimiter:
                 is_stuck = self.is_stuck or self._store.shortage() is not None
                 await self._wait(self._limits.look_stuck if is_stuck else self._limits.look)
         finally:
-            self._evict(list(self._of_others.values()), WHY_OTHERS)  # after a restart they would count as the user's
+            # After a restart, these would count as the user's own zips.
+            self._evict(list(self._of_others.values()), WHY_OTHERS)
 
     def wake(self) -> None:
         """Check now, because the disk has become low on space."""
@@ -144,45 +154,45 @@ class DiskLimiter:
         self._woken = trio.Event()
 
     async def check(self) -> None:
-        """Check the size once and evict what is too much. Raises StoreError when the index cannot be used."""
+        """Check the size once and evict any excess. Raises StoreError if the index cannot be used."""
         if self._module_cache is not None and self._store.shortage() is not None:
             await trio.to_thread.run_sync(self._evict_duplicates, self._module_cache)
         limit = self._limit()
-        held = await self._held()
-        if limit is not None and is_above(held, limit):
+        used_bytes = await self._held()
+        if limit is not None and is_above(used_bytes, limit):
             await self._wait_calm()
-            await self._evict_surplus(held, limit)
-            held = await self._held()
-        self.is_stuck = limit is not None and is_above(held, limit)
+            await self._evict_surplus(used_bytes, limit)
+            used_bytes = await self._held()
+        self.is_stuck = limit is not None and is_above(used_bytes, limit)
 
     def _evict_duplicates(self, module_cache: ModuleCache) -> None:
         """Evict copies of zips in the module cache until there is enough space. The node can still serve them."""
         freed: list[int] = []
-        for one in sorted(self._all_zips(), key=lambda one: -one.size):
+        for entry in sorted(self._all_zips(), key=lambda entry: -entry.size):
             stop_if_cancelled()
             if self._store.shortage() is None:
                 break
             # The index may not know about the module cache's copy yet. Evicting a hard link would free nothing.
-            stored, other = self._store.held(one.key)[:1], module_cache.find(one.key)
+            stored, other = self._store.held(entry.key)[:1], module_cache.find(entry.key)
             with suppress(OSError):
                 if (
                     stored
                     and other
                     and not other.samefile(stored[0].path)
-                    and module_cache.h1_of(one.key) == stored[0].h1
+                    and module_cache.h1_of(entry.key) == stored[0].h1
                 ):
-                    freed += self._evict([one], "low disk space, and Go's module cache has a copy")
+                    freed += self._evict([entry], "low disk space, and Go's module cache has a copy")
         if freed:
             log.warning(
                 "low disk space; evicted zips that are also in Go's module cache", files=len(freed), bytes=sum(freed)
             )
 
     async def _held(self) -> int:
-        held = (await trio.to_thread.run_sync(self._store.statistics)).bytes
+        used_bytes = (await trio.to_thread.run_sync(self._store.statistics)).bytes
         if self._of_others:
             await trio.to_thread.run_sync(self._store.flush)
-            held -= self._bytes_for_peers()
-        return held
+            used_bytes -= self._bytes_for_peers()
+        return used_bytes
 
     async def _evict_surplus(self, held: int, limit: int) -> None:
         files = size = 0
@@ -191,10 +201,10 @@ class DiskLimiter:
         try:
             for start in range(0, len(chosen), self._limits.evicted):
                 await self._wait_calm()
-                for gone in await trio.to_thread.run_sync(
+                for freed in await trio.to_thread.run_sync(
                     self._evict, chosen[start : start + self._limits.evicted], reason
                 ):
-                    files, size = files + 1, size + gone
+                    files, size = files + 1, size + freed
         finally:
             if files:
                 log.warning(
@@ -208,14 +218,14 @@ class DiskLimiter:
     async def _choose(self, size: int) -> list[HeldZip]:
         ordered = await trio.to_thread.run_sync(self._evictable)
         if self._is_cut_off():
-            elsewhere = await self._held_elsewhere(ordered, size)
-            ordered = await trio.to_thread.run_sync(last_copies_last, ordered, elsewhere)
+            on_peers = await self._held_elsewhere(ordered, size)
+            ordered = await trio.to_thread.run_sync(last_copies_last, ordered, on_peers)
         return enough(ordered, size)
 
     def _evictable(self) -> list[HeldZip]:
-        """The zips that may be evicted, in that order. Blocks."""
-        own = (one for one in self._all_zips() if one.key not in self._of_others)
-        return in_order(own, now=self._clock(), in_use=self._store.limits.in_use)
+        """Return the zips that may be evicted, in eviction order. Blocks."""
+        candidates = (entry for entry in self._all_zips() if entry.key not in self._of_others)
+        return in_order(candidates, now=self._clock(), in_use=self._store.limits.in_use)
 
     def _all_zips(self) -> list[HeldZip]:
         """Return all zips in the store that were not published here. Blocks."""
@@ -229,23 +239,24 @@ class DiskLimiter:
         return found
 
     async def _held_elsewhere(self, ordered: list[HeldZip], size: int) -> set[FileKey]:
-        """The zips that other nodes hold too, until `size` bytes are found. Private paths are not asked about."""
+        """Return zips that peers also have, stopping once `size` bytes are found. Private paths are not sent."""
         found: set[FileKey] = set()
-        size -= sum(one.size for one in ordered if one.is_cached)
-        rest = [one for one in ordered if not one.is_cached]
+        size -= sum(entry.size for entry in ordered if entry.is_cached)
+        rest = [entry for entry in ordered if not entry.is_cached]
         with trio.move_on_after(self._limits.locating):
             while rest and size > 0:
                 batch, rest = rest[: self._limits.located], rest[self._limits.located :]
-                found.update(await self._locate([one.key for one in batch]))
-                size -= sum(one.size for one in batch if one.key in found)
+                found.update(await self._locate([entry.key for entry in batch]))
+                size -= sum(entry.size for entry in batch if entry.key in found)
         return found
 
     def _evict(self, zips: list[HeldZip], reason: str) -> list[int]:
-        gone = []
-        for one in zips:
+        """Evict `zips` and return the size of each that was removed. Blocks."""
+        freed = []
+        for entry in zips:
             try:
-                if size := self._store.evict(one, reason):
-                    gone.append(size)
+                if size := self._store.evict(entry, reason):
+                    freed.append(size)
             except StoreError as error:
-                log.warning("failed to evict a zip", file=str(one.key), error=str(error))
-        return gone
+                log.warning("failed to evict a zip", file=str(entry.key), error=str(error))
+        return freed

@@ -1,5 +1,7 @@
-"""Background work on the files: scan the module cache, fetch missing proofs, find damaged files, and keep the store
-within its limit."""
+"""The node's background tasks on its files.
+
+They scan Go's module cache, fetch missing proofs, find damaged files and keep the store within its size limit.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +29,7 @@ log = structlog.get_logger()
 
 
 class Upkeep:
-    """Runs all of it. `is_scanned` is set after the first scan of the module cache."""
+    """Runs the background tasks. `is_scanned` becomes true after the first scan of Go's module cache."""
 
     def __init__(
         self,
@@ -45,7 +47,7 @@ class Upkeep:
         self.is_scanned = module_cache is None
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Run until cancelled; after a disk error, try again later."""
+        """Run all tasks until canceled. A task that hits a disk error tries again later."""
         task_status.started()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(supervised, "the verification queue", self._proofs.run)
@@ -58,7 +60,7 @@ class Upkeep:
                 nursery.start_soon(supervised, "the module cache scan", self._watch, self._module_cache)
 
     async def _forget_module_cache(self) -> None:
-        """The setting may have been on in an earlier run: stop serving files that only the module cache has."""
+        """Stop serving files that only Go's module cache has. An earlier run may have had that source enabled."""
         try:
             await trio.to_thread.run_sync(self._store.forget_module_cache)
         except StoreError as error:
@@ -76,7 +78,7 @@ class Upkeep:
                 )
                 self.is_scanned = True
                 log.debug("scanned Go's module cache", files=report.files, new=report.new, gone=report.gone)
-                # Counts waiting for the disk too, which builds need.
+                # Use wall-clock time here, so that disk time, which builds also need, is throttled too.
                 if await trio.to_thread.run_sync(
                     scanner.verify, _resting(time.monotonic, self._limits.share, after=after)
                 ):
@@ -88,16 +90,16 @@ class Upkeep:
             await trio.sleep(self._limits.rescan)
 
     async def _look_at_disk(self) -> None:
-        """Notice when a full disk has room again, so that new files are stored."""
-        before: str | None = None
+        """Check the disk periodically, so that caching resumes when a full disk has space again."""
+        previous: str | None = None
         while True:
-            trouble = await trio.to_thread.run_sync(self._store.look_at_disk)
-            if trouble != before and trouble is not None:
-                log.warning("cannot cache new files; serving them without keeping a copy", reason=trouble)
-            elif trouble != before:
+            problem = await trio.to_thread.run_sync(self._store.look_at_disk)
+            if problem != previous and problem is not None:
+                log.warning("cannot cache new files; serving them without keeping a copy", reason=problem)
+            elif problem != previous:
                 log.info("the disk has space for new files again")
-            before = trouble
-            await trio.sleep(self._limits.look_unwritable if trouble else self._limits.look)
+            previous = problem
+            await trio.sleep(self._limits.look_unwritable if problem else self._limits.look)
 
     async def _scrub(self) -> None:
         await trio.sleep(self._limits.first_scrub)
@@ -113,16 +115,16 @@ class Upkeep:
 
 
 def _resting(clock: Callable[[], float], share: float, *, after: float) -> Callable[[], None]:
-    """A function for a worker thread to call between two parts of its work: it rests as `share` demands.
+    """Return a function that throttles a worker thread to `duty_cycle` when called between units of work.
 
-    `clock` measures the work; from `after` on, a monotonic time, there are rests.
+    `clock` measures the work. Throttling starts at the monotonic time `after`.
     """
-    began: float | None = None
+    started_at: float | None = None
 
-    def rest() -> None:
-        nonlocal began
-        if began is not None and time.monotonic() > after:
-            trio.from_thread.run(trio.sleep, (clock() - began) * (1 / share - 1))
-        began = clock()
+    def throttle() -> None:
+        nonlocal started_at
+        if started_at is not None and time.monotonic() > after:
+            trio.from_thread.run(trio.sleep, (clock() - started_at) * (1 / share - 1))
+        started_at = clock()
 
-    return rest
+    return throttle

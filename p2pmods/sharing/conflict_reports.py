@@ -1,7 +1,8 @@
-"""What members tell of two signed contents of one private version, within limits.
+"""Rate-limited handling of teammates' reports that a private version has two conflicting manifests.
 
-Anybody in a swarm can make up versions, and keys that sign them. So a notice raises an alarm only about a version of
-which something is here, and only so often for each member. What this node finds by itself has no such limits.
+Any member of a swarm can invent versions, and keys to sign them. So a report raises an alarm only if this node has a
+file or manifest of that version, and each teammate's reports are rate limited. Conflicts that this node finds itself
+are not limited.
 """
 
 from __future__ import annotations
@@ -22,54 +23,57 @@ if TYPE_CHECKING:
     from p2pmods.store.store import Store
     from p2pmods.trust.manifest import Manifest
 
-# A rate in notices a second, and how many at once: of those that are read at all, of the true ones that are news
-# here, and of these those that are passed on. The last are fewest: so what one member makes up leaves room at the
-# others for what the members between them find.
+# Rate limits, as reports per second and burst size, at three stages: reports that are parsed, valid new reports that
+# are accepted, and accepted reports that are forwarded. The forwarding limit is the lowest, so that one teammate's
+# fabricated reports cannot use up a forwarding node's allowance at other nodes, which it needs for the conflicts that
+# it finds itself.
 READ_OF_EACH: Final = (1.0, 100.0)
 READ_OF_ALL: Final = (10.0, 1000.0)
 HEARD_OF_EACH: Final = (1 / 600, 20.0)
 HEARD_OF_ALL: Final = (1 / 60, 200.0)
 PASSED_ON_OF_EACH: Final = (1 / 600, 5.0)
 PASSED_ON_OF_ALL: Final = (1 / 60, 50.0)
-_REMEMBERED: Final = 1000  # pairs of manifests that were passed on
+_REMEMBERED: Final = 1000  # Pairs of manifests that are remembered as already reported.
 
 
 class Notices:
-    """Takes the notices of members about manifests that differ."""
+    """Handles teammates' reports of conflicting manifests."""
 
     def __init__(self, store: Store, fetcher: Fetcher, manifests: Manifests) -> None:
         self._store = store
         self._fetcher = fetcher
         self._manifests = manifests
-        self._turn = trio.Lock()  # or else many notices at once would pass the limits
+        self._turn = trio.Lock()  # Without it, concurrent reports could exceed the rate limits.
         self._read = PeerLimits(READ_OF_EACH, READ_OF_ALL)
         self._heard = PeerLimits(HEARD_OF_EACH, HEARD_OF_ALL)
         self._passed_on = PeerLimits(PASSED_ON_OF_EACH, PASSED_ON_OF_ALL)
         self._told: BoundedDict[frozenset[Manifest], None] = BoundedDict(_REMEMBERED)
 
     async def heard(self, peer: str, module: ModuleVersion, first: bytes, second: bytes) -> bool:
-        """`peer` says that these two differ. Whether to pass it on: it is true, and new here."""
+        """Handle `peer`'s report that two manifests conflict. Return whether it is valid, new and may be
+        forwarded.
+        """
         async with self._turn:
             now = trio.current_time()
             if not self._heard.is_left(peer, now=now) or not self._read.admits(peer, now=now):
                 return False
             try:
-                one, other = open_manifest(first, module), open_manifest(second, module)
+                signed_first, signed_second = open_manifest(first, module), open_manifest(second, module)
             except MalformedData:
                 return False
-            both = frozenset((one.manifest, other.manifest))
+            pair = frozenset((signed_first.manifest, signed_second.manifest))
             if self._has_any(module):
-                is_new = await self._manifests.differ(one, other)
+                is_new = await self._manifests.differ(signed_first, signed_second)
             else:
-                is_new = both not in self._told and one.manifest.contradicts(other.manifest)
+                is_new = pair not in self._told and signed_first.manifest.contradicts(signed_second.manifest)
             if not is_new:
                 return False
-            self._told[both] = None
+            self._told[pair] = None
             self._heard.admits(peer, now=now)
             return self._passed_on.admits(peer, now=now)
 
     def _has_any(self, module: ModuleVersion) -> bool:
-        """Whether this node has a file of the version, or believed a manifest of it."""
+        """Return whether this node has a file of the version, or has accepted a manifest for it."""
         if self._manifests.read(module) is not None or self._store.pinned.of(module):
             return True
         keys = [FileKey(module, kind) for kind in FileKind]

@@ -1,6 +1,7 @@
-"""The files that this node gives to peers: those that the checksum database proves, even if not committed yet.
+"""The files that this node uploads to peers: those verified by the checksum database, even if not yet committed.
 
-An `.info` is given only for a version with a proof, and only with its Version and Time.
+An `.info` is sent only for a version that has a proof, and is reduced to its Version and Time. A teammate that knows
+a file's hash can also get an unverified file.
 """
 
 from __future__ import annotations
@@ -34,11 +35,14 @@ if TYPE_CHECKING:
     from p2pmods.store.store import Store
     from p2pmods.store.types import StoredFile
 
-MOST_LISTED: Final = 200  # versions of one module in an answer to a peer
+MOST_LISTED: Final = 200  # Versions of one module in a response to a peer.
 
 
 class PeerFiles:
-    """`checksums` has the proofs, also those made for other nodes, and looks up records anonymously."""
+    """Finds and opens the files that peers may download under one sharing policy.
+
+    `sumdb` has the cached proofs, including those fetched for peers, and looks up records anonymously.
+    """
 
     def __init__(
         self,
@@ -58,7 +62,10 @@ class PeerFiles:
         self._fetcher = fetcher
 
     def open_file(self, key: FileKey, sha256: str | None) -> OpenFile | None:
-        """A proven file that may be given, with this `sha256` if that is not None. The caller closes it."""
+        """Open a verified file that may be uploaded, or return None. The caller must close it.
+
+        If `sha256` is not None, the file must have that hash.
+        """
         if not self._policy.may_ask(key.module.path):
             return None
         for stored in self._store.held(key):
@@ -66,46 +73,50 @@ class PeerFiles:
                 try:
                     return OpenFile(stored.size, stored.sha256, self._store.open_file(stored))
                 except StoreError:
-                    continue  # the file changed on disk: see look_again
-        served = self._fetcher.get_uncommitted(key)
-        if served is None or sha256 not in (None, served.sha256) or not self._is_proven(served):
+                    continue  # The file changed on disk. It is verified again if no other copy is found.
+        result = self._fetcher.get_uncommitted(key)
+        if result is None or sha256 not in (None, result.sha256) or not self._is_proven(result):
             return None
-        return _open_served(served)
+        return _open_served(result)
 
     async def open_by_hash(self, key: FileKey, h1: str) -> OpenFile | None:
-        """A `.mod` or zip with this hash, proven or not, from wherever it lies here. The caller closes it.
+        """Open the `.mod` or zip with this hash, wherever it is on this machine. The caller must close it.
 
-        Strangers get what is offered to all, and no other file is read for them.
+        A teammate gets the file even if it is unverified. A peer in the public swarm gets only files that are offered
+        to everyone, and no other file is read on its behalf.
         """
         if not self._policy.may_ask(key.module.path):
             return None
         if not self._policy.is_public:
-            served = await self._fetcher.held.find(key, h1)
-            return None if served is None else _open_served(served)
+            result = await self._fetcher.held.find(key, h1)
+            return None if result is None else _open_served(result)
         if not await trio.to_thread.run_sync(self._fetcher.held.has, key, h1):
             return None
         return self._open_offered(key, h1) or await self._prove_and_open(key, h1)
 
     def _open_offered(self, key: FileKey, h1: str) -> OpenFile | None:
         files: list[StoredFile | Served | None] = [*self._store.held(key), self._fetcher.get_uncommitted(key)]
-        right = (self.open_file(key, file.sha256) for file in files if file is not None and file.h1 == h1)
-        return next((opened for opened in right if opened is not None), None)
+        matching = (self.open_file(key, file.sha256) for file in files if file is not None and file.h1 == h1)
+        return next((opened for opened in matching if opened is not None), None)
 
     async def _prove_and_open(self, key: FileKey, h1: str) -> OpenFile | None:
-        """A file that is held without a proof is offered once that has been fetched."""
+        """Fetch the proof for a cached but unverified file, then open the file if it can now be offered."""
         with trio.move_on_after(self._checksums.limits.proof), suppress(SourceError, SumdbError):
             await self._fetcher.attach_proof(key.module, await self._checksums.start(key.module).wait())
         return self._open_offered(key, h1)
 
     def has_by_hash(self, key: FileKey, h1: str) -> bool:
-        """Whether `open_by_hash` would probably find it. Blocks a little."""
+        """Return whether `open_by_hash` would probably find the file. Blocks briefly."""
         return self._policy.may_ask(key.module.path) and self._fetcher.held.has(key, h1)
 
     async def look_again(self, module: ModuleVersion) -> bool:
-        """Verify the files again that changed on disk, as after a copy or restore of the store. Whether any did."""
+        """Verify again any files of `module` that changed on disk, and return whether there were any.
+
+        Files change, for example, when the store is copied or restored from a backup.
+        """
         changed = [key for kind in (FileKind.MOD, FileKind.ZIP) if self._has_changed(key := FileKey(module, kind))]
         if self._checksums.held_proof(module) is None:
-            return False  # without it, verifying would ask the database with this user's settings
+            return False  # Without a cached proof, verifying would query the database with this user's settings.
         for key in changed:
             with suppress(FetchFailed, StoreError):
                 await self._fetcher.get(key, only_held=True)
@@ -121,12 +132,12 @@ class PeerFiles:
         return False
 
     def versions(self, path: str) -> list[str]:
-        """The versions of a module that may be given, at most MOST_LISTED of the highest."""
+        """Return the versions of a module that may be uploaded, limited to the highest MAX_LISTED_VERSIONS."""
         if not self._policy.may_ask(path) or not self._policy.gives:
             return []
         highest = in_order(self._holdings.deliverable(path))[-MOST_LISTED:]
         if self._policy.owns(path):
-            return highest  # the asker believes those that somebody signed
+            return highest  # The requester accepts only versions that have a signed manifest.
         return [version for version in highest if self._gives_all(ModuleVersion(path, version))]
 
     def _gives_all(self, module: ModuleVersion) -> bool:
@@ -135,18 +146,23 @@ class PeerFiles:
         )
 
     def held_small(self, question: GetSmall) -> SmallFilesBody | None:
-        """The `.info` and `.mod` that are held and may be given; None when the requested one is not among them."""
+        """Return the cached `.info` and `.mod` that may be uploaded, or None if the requested one is not among
+        them.
+        """
         key = question.key
-        small = self._collect(key.module, question)
-        wanted = small.files.info if key.kind is FileKind.INFO else small.files.mod
-        return small if wanted is not None else None
+        metadata = self._collect(key.module, question)
+        requested = metadata.files.info if key.kind is FileKind.INFO else metadata.files.mod
+        return metadata if requested is not None else None
 
     async def fetch_small(self, question: GetSmall) -> SmallFilesBody | None:
-        """As `held_small`, after an anonymous fetch from upstream. None when that fails, or the line is metered."""
+        """Fetch the requested metadata anonymously from the upstream, then return it as if it were cached.
+
+        Returns None if the fetch fails or the connection is metered.
+        """
         if self._policy.is_metered:
             return None
         key = question.key
-        proof = self._checksums.start(key.module)  # at the same time as the file: the peer needs both
+        proof = self._checksums.start(key.module)  # In parallel with the file, because the peer needs both.
         try:
             await self._fetcher.get_for_peer(key)
             with trio.move_on_after(self._checksums.limits.proof):
@@ -176,8 +192,13 @@ class PeerFiles:
             return opened.read(0, opened.size)
 
     def info(self, module: ModuleVersion) -> bytes | None:
-        """Version and Time of a version whose `.mod` or zip may be given, else None. Nothing proves the Time."""
-        files = [held for kind in (FileKind.MOD, FileKind.ZIP) for held in self._store.held(FileKey(module, kind))]
+        """Return an `.info` with only Version and Time, or None if neither the `.mod` nor the zip may be uploaded.
+
+        The Time cannot be verified.
+        """
+        files = [
+            stored for kind in (FileKind.MOD, FileKind.ZIP) for stored in self._store.held(FileKey(module, kind))
+        ]
         if not any(map(self._policy.may_give, files)):
             return None
         return self._info(module) or format_info(synthesise_info(module))
@@ -194,9 +215,9 @@ class PeerFiles:
         return body if len(body) <= MAX_SMALL else None
 
     def _small_bytes(self, key: FileKey) -> bytes | None:
-        served = self._fetcher.get_uncommitted(key)
-        if served is not None:
-            return served.body
+        result = self._fetcher.get_uncommitted(key)
+        if result is not None:
+            return result.body
         for stored in self._store.held(key):
             try:
                 return self._read(stored)
@@ -212,7 +233,7 @@ class PeerFiles:
             os.close(descriptor)
 
     def _is_proven(self, served: Served) -> bool:
-        """Whether it was proven when it was verified, or by a proof that came since."""
+        """Return whether the file was verified when it was ingested, or by a proof that has arrived since."""
         if served.proven:
             return True
         proof = self._checksums.held_proof(served.key.module)
@@ -228,7 +249,7 @@ def public_files(
     fetcher: Fetcher,
     vouching: Vouching,
 ) -> PeerFiles:
-    """What anybody may get, whatever the meshes of this node share now."""
+    """Return the files that anyone may download, regardless of what this node's meshes currently share."""
     policy = SharingPolicy(checksums.name, is_private, is_public=True)
     return PeerFiles(store, checksums, policy, holdings, fetcher, vouching)
 

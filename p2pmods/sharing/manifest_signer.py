@@ -1,4 +1,7 @@
-"""Signs manifests, when a member asks, for the private module versions that this node got from their origin."""
+"""Signs manifests for the private module versions that this node downloaded from their origin.
+
+`p2pmods/ingest/manifests.py` explains what manifests are for.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +37,10 @@ ORIGINS: Final = frozenset({SourceKind.UPSTREAM, SourceKind.VCS, SourceKind.PUBL
 
 
 class Vouching:
-    """`key` returns the node's private key."""
+    """Creates this node's manifests and answers teammates' requests for them.
+
+    `key` returns the node's private key.
+    """
 
     def __init__(
         self,
@@ -53,15 +59,19 @@ class Vouching:
         self.warned = Notices(store, fetcher, manifests).heard
 
     async def vouch(self, module: ModuleVersion) -> Vouched | None:
-        """The manifest that this node signs, or else the one that it has from others; None without either."""
+        """Return the manifest to send to a teammate, or None if there is none.
+
+        This node signs the manifest if it got the version from its origin. Otherwise it sends the stored one.
+        """
         signed = await self._sign(module) or self._manifests.read(module)
         return None if signed is None else Vouched(signed.note, await self._info(module))
 
     async def _sign(self, module: ModuleVersion) -> SignedManifest | None:
-        own = await self._from_origin(module)
-        if own is None or self._store.marks(module):  # it may have been removed while it was being fetched
+        manifest = await self._from_origin(module)
+        # The version may have been blocked while it was downloading.
+        if manifest is None or self._store.marks(module):
             return None
-        return await self._manifests.add(sign_manifest(own, self._key()))
+        return await self._manifests.add(sign_manifest(manifest, self._key()))
 
     async def _from_origin(self, module: ModuleVersion) -> Manifest | None:
         mod_h1, zip_h1 = [await self._h1(FileKey(module, kind)) for kind in (FileKind.MOD, FileKind.ZIP)]
@@ -71,36 +81,41 @@ class Vouching:
 
     async def _mod_h1_by_zip(self, module: ModuleVersion) -> str | None:
         with suppress(FetchFailed, StoreError, OSError):
-            served = await self._fetcher.get(FileKey(module, FileKind.ZIP), only_held=True)
-            file = os.fdopen(served.open(), "rb") if served.open is not None else io.BytesIO(served.body or b"")
+            result = await self._fetcher.get(FileKey(module, FileKind.ZIP), only_held=True)
+            file = os.fdopen(result.open(), "rb") if result.open is not None else io.BytesIO(result.body or b"")
             return await trio.to_thread.run_sync(mod_h1_by_zip, module, file)
         return None
 
     def _held(self, key: FileKey) -> tuple[str, str] | None:
-        """See Manifests."""
+        """Return the hash and the source of a file that is already on this machine, or None."""
         pending = self._fetcher.get_uncommitted(key)
         if pending is not None and pending.h1 is not None:
             return pending.h1, pending.source.value
-        counted = (held for held in self._store.held(key) if self._store.still_counts(held))
-        return next(((held.h1, held.source.id) for held in counted if held.h1 is not None), None)
+        servable = (stored for stored in self._store.held(key) if self._store.still_counts(stored))
+        return next(((stored.h1, stored.source.id) for stored in servable if stored.h1 is not None), None)
 
     async def _h1(self, key: FileKey) -> str | None:
-        """The hash of a file that came from its origin; None for one from a colleague."""
+        """Return the hash of a file that came from its origin, or None if it came from a teammate."""
         pending = self._fetcher.get_uncommitted(key)
         if pending is not None:
             return pending.h1 if pending.source in ORIGINS else None
         with suppress(FetchFailed, StoreError):
-            await self._fetcher.get(key, only_held=True)  # hashes what lies only in the module cache
+            await self._fetcher.get(key, only_held=True)  # This hashes a file that is only in Go's module cache.
             rows = self._store.held(key)
-            for held in rows:
-                is_own = held.source.kind is SourceKind.MODULE_CACHE and self._is_from_origin(key.module)
-                if held.h1 == rows[0].h1 and (is_own or held.source.kind in ORIGINS):  # go may have taken another one
-                    return held.h1
+            for stored in rows:
+                is_direct_download = stored.source.kind is SourceKind.MODULE_CACHE and self._is_from_origin(
+                    key.module
+                )
+                # The `go` command may have downloaded different content.
+                if stored.h1 == rows[0].h1 and (is_direct_download or stored.source.kind in ORIGINS):
+                    return stored.h1
         return None
 
     def _is_from_origin(self, module: ModuleVersion) -> bool:
-        """Whether go itself put the version into its module cache: its `.info` has an Origin then, and none if the
-        files came from a colleague through this node."""
+        """Return whether the `go` command downloaded the version into its module cache directly from the origin.
+
+        In that case its `.info` has an Origin field. It has none if the files came from a teammate through this node.
+        """
         path = None if self._module_cache is None else self._module_cache.find(FileKey(module, FileKind.INFO))
         with suppress(OSError, MalformedData):
             if path is not None:
@@ -111,7 +126,7 @@ class Vouching:
     async def _info(self, module: ModuleVersion) -> bytes:
         info = synthesise_info(module)
         with suppress(FetchFailed, StoreError, MalformedData):
-            served = await self._fetcher.get(FileKey(module, FileKind.INFO), only_held=True)
-            if served.body is not None:
-                info = version_and_time(parse_info(served.body))
+            result = await self._fetcher.get(FileKey(module, FileKind.INFO), only_held=True)
+            if result.body is not None:
+                info = version_and_time(parse_info(result.body))
         return format_info(info)

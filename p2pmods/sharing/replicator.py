@@ -1,7 +1,7 @@
-"""On a seed: copies what other nodes fetched, so that it stays available when those nodes leave.
+"""Replication on a seed: copies what other nodes have downloaded, so that it stays available when they leave.
 
-Copies come from peers and never from an upstream, and are verified like all files from peers. Two module versions are
-copied at once. Copying waits while this node serves many peers, and stops while it may not upload.
+Copies come from peers, never from an upstream, and are verified like any other file from a peer. Two module versions
+are copied at a time. Copying waits while this node is serving many peers, and stops while it may not upload.
 """
 
 from __future__ import annotations
@@ -44,14 +44,18 @@ if TYPE_CHECKING:
     from p2pmods.store.store import Store
     from p2pmods.sumdb_client.interface import Checksums
 
-NOT_OURS: Final = FIRST_OWN_CODE  # the error code for a request from outside this network
+NOT_OURS: Final = FIRST_OWN_CODE  # The error code for a request from outside this network.
 
 log = structlog.get_logger()
 
 
 @dataclass(frozen=True, slots=True)
 class ReplicatorStatistics:
-    """`copied`: zips, over all runs. `waiting`: module versions queued. `problem`: why none is copied now."""
+    """A snapshot of a seed's replication. The field names are JSON keys.
+
+    `copied` counts the zips copied over all runs, and `waiting` the queued module versions. `problem` says why
+    nothing is being copied now.
+    """
 
     copied: int
     waiting: int
@@ -59,7 +63,11 @@ class ReplicatorStatistics:
 
 
 class Replicator:
-    """Copies are evicted like all other files when the store is too large, see `disk_limiter`."""
+    """Queues peers' replication requests on a seed, and downloads the files.
+
+    Copies are evicted like any other file when the store is too large. `peer_sumdb` is set in the public swarm, where
+    anyone may request copies.
+    """
 
     def __init__(
         self,
@@ -74,7 +82,6 @@ class Replicator:
         clock: Callable[[], float],
         limits: SeedLimits,
     ) -> None:
-        """`checksums_for_peers` is set in the public swarm, where anybody may request copies."""
         self._store = store
         self._intake = intake
         self._checksums = checksums
@@ -94,7 +101,7 @@ class Replicator:
         self._mesh: Mesh
 
     def serve(self, mesh: Mesh) -> None:
-        """Take requests for copies from this mesh, and get the copies there."""
+        """Accept replication requests from `mesh`, and download the copies through it."""
         self._mesh = mesh
         mesh.links.on(Entrust, self._entrusted)
 
@@ -102,7 +109,7 @@ class Replicator:
         return ReplicatorStatistics(self._copied, len(self._queue), self._problem)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Until cancelled."""
+        """Restore the saved queue and copy files until canceled."""
         self._copied, waiting = await trio.to_thread.run_sync(self._file.read)
         self._queue.restore(waiting, now=trio.current_time())
         task_status.started()
@@ -118,17 +125,17 @@ class Replicator:
         if self._mesh.policy.is_public and not self._mesh.presence.is_within(call.host):
             await call.refuse(NOT_OURS, "this seed copies modules only for its own network")
             return
-        now, at, taken = trio.current_time(), self._clock(), 0
+        now, at, accepted = trio.current_time(), self._clock(), 0
         for name in call.message.files:
-            with suppress(InvalidPath, InvalidVersion):  # counts as taken: no such file exists
+            with suppress(InvalidPath, InvalidVersion):  # No such file can exist, so the name counts as accepted.
                 if not self._queue.put(file_of_name(name), call.peer, now=now, at=at):
                     break
-            taken += 1
+            accepted += 1
         self._turn()
-        await call.reply(Entrusted(taken))
+        await call.reply(Entrusted(accepted))
 
     def _turn(self) -> None:
-        """The queue changed: save it soon, and wake the workers."""
+        """Mark the queue as unsaved and wake the workers."""
         self._is_saved = False
         self._changed.unpark_all()
 
@@ -157,14 +164,14 @@ class Replicator:
             await trio.sleep(self._limits.look)
         self._problem = None
         with trio.move_on_after(self._limits.busy_for):
-            while self._mesh.sender.statistics().now >= self._limits.busy:  # noqa: ASYNC110 - no event tells of fewer
+            while self._mesh.sender.statistics().now >= self._limits.busy:  # noqa: ASYNC110 - no event to wait for
                 await trio.sleep(self._limits.busy_for / 40)
 
     def _why_not(self) -> str | None:
         policy = self._mesh.policy
         if not policy.gives:
             return f"uploads are off ({policy.reluctance or 'paused'})"
-        if policy.is_metered:  # `upload_limit` may let it give all the same
+        if policy.is_metered:  # With `upload_limit`, uploads may be on even so.
             return "the connection is metered"
         if (problem := self._disk_limiter.why_full()) is not None:
             return problem
@@ -175,7 +182,7 @@ class Replicator:
         return None
 
     async def _try(self, copy: Copy) -> bool:
-        """Whether the copy is done, or not wanted after all."""
+        """Attempt one copy. Return True if it succeeded or is no longer wanted."""
         with border("seed replication", module=str(copy.module)):
             try:
                 with trio.fail_after(self._limits.copy):
@@ -187,15 +194,17 @@ class Replicator:
         return False
 
     async def _copy(self, copy: Copy) -> None:
-        """Raises PeerError, SourceError, SumdbError, StoreError."""
+        """Copy the missing files of one version. Raises PeerError, SourceError, SumdbError or StoreError."""
         if not self._mesh.policy.may_look_up(copy.module.path) or self._store.marks(copy.module):
             return
         missing = [key for key in copy.names if not self._is_held(key)]
         if not missing:
             return
         found = await self._mesh.peers.locate_all(copy.names)
-        holders = {key: [one for one in ones if self._may_give(one)] for key, ones in found.items()}
-        await self._copy_small(copy, [one.node for ones in holders.values() for one in ones])
+        holders = {
+            key: [holder for holder in candidates if self._may_give(holder)] for key, candidates in found.items()
+        }
+        await self._copy_small(copy, [holder.node for candidates in holders.values() for holder in candidates])
         for key in missing:
             if key.kind is FileKind.ZIP:
                 await self._copy_zip(key, holders.get(key, []))
@@ -208,7 +217,7 @@ class Replicator:
         return holder.node != self._mesh.node_id and not self._mesh.blame.is_struck(holder.node)
 
     async def _copy_small(self, copy: Copy, nodes: Sequence[str]) -> None:
-        """Copy the `.mod`, the `.info` and the record that proves all files of the version."""
+        """Copy the `.mod`, the `.info` and the record that verifies all files of the version."""
         mod, info = FileKey(copy.module, FileKind.MOD), FileKey(copy.module, FileKind.INFO)
         if self._is_held(mod) and self._checksums.held_proof(copy.module) is not None:
             return
@@ -216,33 +225,33 @@ class Replicator:
             mod, list(dict.fromkeys(nodes))[: self._mesh.context.limits.receiving.holders], held_only=True
         )
         if found is None:
-            if copy.with_zip:  # the zip's holders may lack the `.mod`
+            if copy.with_zip:  # Peers that have the zip may lack the `.mod`.
                 return
             raise PeerError("", "no peer has its go.mod file")
         if found[1].record is None:
             await self._look_up(copy.module)
         for key in (mod, info):
             if not self._store.held(key):
-                node, small = found
-                blame, at = self._mesh.blame, self._clock()
-                await take_peer_small(self._intake, self._checksums, blame, key, node, small, at=at)
+                node, metadata = found
+                bans, at = self._mesh.blame, self._clock()
+                await take_peer_small(self._intake, self._checksums, bans, key, node, metadata, at=at)
 
     async def _look_up(self, module: ModuleVersion) -> None:
-        """Look up the record anonymously first, so that the intake does not ask this user's own upstreams."""
+        """Look up the record anonymously first, so that the ingester does not query this user's own upstreams."""
         if self._checksums_for_peers is not None and self._checksums.held_proof(module) is None:
             await self._checksums_for_peers.start(module).wait()
 
     async def _copy_zip(self, key: FileKey, holders: list[Holder]) -> None:
-        if (problem := self._disk_limiter.why_full(max((one.size for one in holders), default=0))) is not None:
+        if (problem := self._disk_limiter.why_full(max((holder.size for holder in holders), default=0))) is not None:
             raise StoreError(problem)
         await self._look_up(key.module)
         with self._gate_proofs.from_peers(self._mesh, key) as gate:
             buffer = PieceBuffer(Spool(self._store.temp), gate)
             try:
-                givers = await self._mesh.receiving.from_holders(key, holders, buffer, None)
+                providers = await self._mesh.receiving.from_holders(key, holders, buffer, None)
                 content, at = buffer.storage.content(), self._clock()
                 await take_peer_zip(
-                    self._intake, self._mesh.blame, key, content, giver=givers[-1], culprit=givers[0], at=at
+                    self._intake, self._mesh.blame, key, content, giver=providers[-1], culprit=providers[0], at=at
                 )
             except BaseException:
                 buffer.discard()

@@ -1,6 +1,6 @@
-"""Tells peers that the upstream has withdrawn a version, and handles their reports.
+"""Reports to and from peers that the upstream has withdrawn a version.
 
-A report proves nothing, so it only makes the receiver ask its own upstream, and only about a zip that it has.
+A report proves nothing, so it only makes the receiver check with its own upstream, and only for a zip that it has.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class WithdrawalReports:
         for index, mesh in enumerate(self._meshes()):
             if mesh.policy.may_ask(module.path) and not mesh.peers.is_alone:
                 self._notify(mesh, module, senders)
-                if index == 0 and mesh.policy.may_look_up(module.path):  # only the first mesh has a directory
+                if index == 0 and mesh.policy.may_look_up(module.path):  # Only the first mesh has a directory.
                     self._nursery.start_soon(self._notify_holders, mesh, module, senders)
 
     async def _notify_holders(self, mesh: Mesh, module: ModuleVersion, notified: set[str]) -> None:
