@@ -1,4 +1,7 @@
-"""Go's strings.Fields and strings.TrimSpace. Python also counts four control characters as white space."""
+"""Go's strings.Fields and strings.TrimSpace.
+
+Python's equivalents cannot be used, because they also treat four control characters as white space.
+"""
 
 from __future__ import annotations
 
@@ -10,15 +13,15 @@ _FIELD: Final = re.compile(f"[^{_SPACE}]+")
 
 
 def fields(text: str) -> list[str]:
-    """The parts of `text` between runs of white space (strings.Fields)."""
+    """Split `text` around runs of white space (strings.Fields)."""
     return _FIELD.findall(text)
 
 
 def trim_space(text: str) -> str:
-    """`text` without white space around it (strings.TrimSpace)."""
+    """Return `text` without leading and trailing white space (strings.TrimSpace)."""
     return text.strip(_SPACE)
 
 
 def has_space(text: str) -> bool:
-    """Whether `text` contains white space."""
+    """Return whether `text` contains white space."""
     return any(character in _SPACE for character in text)

@@ -1,4 +1,4 @@
-"""Parse GOPROXY, the ordered list of module proxies, as cmd/go's modfetch.proxyList does."""
+"""Parsing and formatting of GOPROXY, the ordered list of module proxies (cmd/go's modfetch.proxyList)."""
 
 from __future__ import annotations
 
@@ -19,11 +19,13 @@ _ENTRY: Final = re.compile(r"([^,|]*)([,|]?)")
 
 @dataclass(frozen=True, slots=True)
 class ProxyStep:
-    """One entry. `fall_through_any`: a `|` follows, so the next entry is tried after any failure; after a `,` only
-    after a 404 or 410.
+    """One entry of a GOPROXY list.
 
-    `url` is http, https or file, and set exactly when `kind` is "url". It may contain credentials, so show `redacted`
-    instead: the URL without user, password and query, or `direct` or `off`.
+    `fall_through_any` is true if a `|` follows the entry, so that the next one is tried after any failure. After a
+    `,`, it is tried only after a 404 or 410.
+
+    `url` is an http, https or file URL, and is set exactly when `kind` is "url". It may contain credentials, so
+    display `redacted` instead: the URL without user, password and query, or `direct` or `off`.
     """
 
     kind: Literal["url", "direct", "off"]
@@ -41,10 +43,12 @@ class ProxyStep:
 
 
 def parse_goproxy(text: str) -> tuple[ProxyStep, ...]:
-    """The steps up to the first `direct` or `off`. Raises MalformedData as go would, naming no credentials.
+    """Return the entries up to and including the first `direct` or `off`.
 
-    An entry without a scheme gets `https://` if it contains a dot, a slash or a colon. Unlike go, this refuses a URL
-    without a host at once, not at the first request.
+    An entry without a scheme gets `https://` if it contains a dot, a slash or a colon.
+
+    Raises MalformedData for a list that the `go` command rejects. The message contains no credentials. A URL without
+    a host is rejected here, whereas the `go` command fails only at the first request.
     """
     steps: list[ProxyStep] = []
     for entry, separator in _ENTRY.findall(text):
@@ -63,25 +67,25 @@ def parse_goproxy(text: str) -> tuple[ProxyStep, ...]:
 
 
 def format_goproxy(steps: Iterable[ProxyStep]) -> str:
-    """The inverse of `parse_goproxy`. The text includes credentials."""
+    """Return the GOPROXY text for `steps`, including any credentials. This is the inverse of `parse_goproxy`."""
     text = "".join(f"{step.url or step.kind}{'|' if step.fall_through_any else ','}" for step in steps)
     return text.removesuffix(",")
 
 
 def shown_goproxy(text: str) -> str:
-    """A GOPROXY list as it was written, for people: without the secrets in it."""
-    shown = []
+    """Return a GOPROXY list for display: as it was written, but without secrets."""
+    entries = []
     for entry, separator in _ENTRY.findall(text):
         url = _with_scheme(trim_space(entry))
         if not _is_clear(url):
             return without_login(text)
-        told = without_secrets(url)
-        shown.append(f"{entry if told == url else told}{separator}")
-    return "".join(shown)
+        redacted_url = without_secrets(url)
+        entries.append(f"{entry if redacted_url == url else redacted_url}{separator}")
+    return "".join(entries)
 
 
 def _is_clear(entry: str) -> bool:
-    """Whether an @ in it can only follow a user and password."""
+    """Return whether `entry` is well formed, so that an @ in it can only follow a user and password."""
     if entry in ("", "direct", "off"):
         return True
     try:

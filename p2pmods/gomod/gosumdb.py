@@ -1,4 +1,4 @@
-"""Parse GOSUMDB, the name, key and URL of the checksum database, as cmd/go's modfetch dbDial does."""
+"""Parsing of GOSUMDB: the name, key and URL of the checksum database (cmd/go's modfetch.dbDial)."""
 
 from __future__ import annotations
 
@@ -13,13 +13,14 @@ from p2pmods.gomod.fields import fields, has_space
 from p2pmods.gomod.urls import parse_url
 
 PUBLIC_NAME: Final = "sum.golang.org"
-# Built into go (modfetch/key.go). Only what this key signs makes a module public.
+# This key is built into the `go` command (modfetch/key.go). A module is public only if this database lists it.
 PUBLIC_KEY: Final = "sum.golang.org+033de0ae+Ac4zctda0e5eza+HJyk9SxEdh+s3Ux18htTTAD8OuAn8"
-_MIRROR: Final = "sum.golang.google.cn"  # the same database under a name that can be reached from inside China
+_MIRROR: Final = "sum.golang.google.cn"  # The same database, under a name that is reachable from China.
 
 _ED25519: Final = 1
 _KEY: Final = re.compile(r"(?P<name>[^+]+)\+(?P<hash>[0-9A-Fa-f]{8})\+(?P<key>[0-9A-Za-z+/]{44})")
-# Beyond go: no empty element, no `.` or `..` and no escapes, for the name is a place on disk as well.
+# Stricter than the `go` command, because the name is also used as a path on disk: no empty element, no `.` or `..`,
+# and no escapes.
 _NAME: Final = re.compile(
     r"[A-Za-z0-9-]+(?:\.[A-Za-z0-9-]+)*(?::[0-9]+)?(?:/(?!\.\.?(?:/|\Z))[A-Za-z0-9._~$&:;=@!'()*,-]+)*"
 )
@@ -28,14 +29,15 @@ _MAX_NAME: Final = 255
 
 @dataclass(frozen=True, slots=True)
 class SumdbSetting:
-    """`name` is host[/path]; `verifier_key` is `name+hash+base64`; `url` is set when GOSUMDB gave one.
+    """A parsed GOSUMDB value.
 
-    With a `url` go asks only that; without, first the proxies that support the database, then https://`name`.
+    `name` is host[/path], and `verifier_key` is `name+hash+base64`. If GOSUMDB gives a `url`, the `go` command uses
+    only that. Otherwise it tries the proxies that support the database, then https://`name`.
     """
 
     name: str
     verifier_key: str
-    url: str | None = field(default=None, repr=False)  # may have a password
+    url: str | None = field(default=None, repr=False)  # May contain a password.
 
     def __post_init__(self) -> None:
         if _check_key(self.verifier_key) != self.name:
@@ -45,7 +47,9 @@ class SumdbSetting:
 
     @property
     def is_public(self) -> bool:
-        """Whether it is the database whose key is built into go: files that it proves may be given to strangers."""
+        """Whether this is the database built into the `go` command. Files that it lists may be shared with any
+        peer.
+        """
         return self.verifier_key == PUBLIC_KEY
 
     @property
@@ -55,7 +59,10 @@ class SumdbSetting:
 
 
 def parse_gosumdb(text: str) -> SumdbSetting | None:
-    """Parse a name or a verifier key, each with an optional URL; None for `off`. Raises MalformedData as go would."""
+    """Parse a name or a verifier key, either with an optional URL. Return None for `off`.
+
+    Raises MalformedData for a value that the `go` command rejects.
+    """
     if text == "off":
         return None
     parts = [PUBLIC_NAME, f"https://{_MIRROR}"] if text == _MIRROR else fields(text)
@@ -68,7 +75,7 @@ def parse_gosumdb(text: str) -> SumdbSetting | None:
 
 
 def format_gosumdb(setting: SumdbSetting | None) -> str:
-    """The shortest text that parses into this setting."""
+    """Return the shortest GOSUMDB text for this setting."""
     if setting is None:
         return "off"
     name = PUBLIC_NAME if setting.is_public else setting.verifier_key

@@ -1,4 +1,4 @@
-"""The `h1:` hash (golang.org/x/mod/sumdb/dirhash, Hash1), and go.sum, which lists those of all dependencies."""
+"""The `h1:` hash (Hash1 in golang.org/x/mod/sumdb/dirhash), and go.sum files, which list such hashes."""
 
 from __future__ import annotations
 
@@ -20,12 +20,13 @@ _PREFIX: Final = "h1:"
 
 
 def hash1(entries: Iterable[tuple[bytes, bytes]]) -> str:
-    """`h1:` + base64 of the hash over one line for each (file name, SHA-256 digest of its content).
+    """Return the `h1:` hash of files given as (name, SHA-256 digest of the content).
 
-    A name with a newline is a ValueError, as dirhash refuses it: its line could stand for two files.
+    Raises ValueError for a name that contains a newline, as dirhash does, because its line in the summary could be
+    read as two files.
     """
     summary = hashlib.sha256()
-    for name, digest in sorted(entries):  # By bytes, as Hash1 sorts.
+    for name, digest in sorted(entries):  # Hash1 sorts by bytes.
         if b"\n" in name:
             raise ValueError("file names with newlines cannot be hashed")
         summary.update(b"%b  %b\n" % (digest.hex().encode("ascii"), name))
@@ -33,12 +34,12 @@ def hash1(entries: Iterable[tuple[bytes, bytes]]) -> str:
 
 
 def h1_text(digest: bytes) -> str:
-    """The `h1:` hash with this SHA-256 digest."""
+    """Return the `h1:` text for a SHA-256 digest."""
     return _PREFIX + base64.b64encode(digest).decode("ascii")
 
 
 def h1_digest(h1: str) -> bytes | None:
-    """The digest in an `h1:` hash; None when a go.sum names something else there."""
+    """Return the digest in an `h1:` hash, or None if the text is not a valid one, as may happen in a go.sum."""
     try:
         digest = base64.b64decode(h1.removeprefix(_PREFIX), validate=True)
     except (binascii.Error, ValueError):
@@ -47,19 +48,20 @@ def h1_digest(h1: str) -> bytes | None:
 
 
 def hash_go_mod(data: bytes) -> str:
-    """The `h1:` of a go.mod file, as in a `/go.mod` line of go.sum."""
+    """Return the `h1:` hash of a go.mod file, as in a `/go.mod` line of go.sum."""
     return hash1([(b"go.mod", hashlib.sha256(data).digest())])
 
 
-MAX_GO_SUM: Final = 16 << 20  # some 150,000 lines; the largest that are public have under 10,000
+MAX_GO_SUM: Final = 16 << 20  # Bytes: about 150,000 lines. The largest public ones have under 10,000.
 _MOD: Final = "/go.mod"
-# The h1 of an empty go.mod: an old go wrote it for what was no module, and go drops it since (modfetch.readGoSum).
+# The hash of an empty go.mod. Old versions of the `go` command wrote it for code that was not a module, and current
+# ones drop it (modfetch.readGoSum).
 _EMPTY_GO_MOD: Final = "h1:G7mAYYxgmS0lVkHyy2hEOLQCFB0DlQFTMLWggykrydY="
 
 
 @dataclass(frozen=True, slots=True)
 class GoSum:
-    """The `h1:` hashes by (module path, version or `version/go.mod`), in the order of the file."""
+    """A parsed go.sum. `hashes` maps (module path, version or `version/go.mod`) to the hash, in file order."""
 
     hashes: Mapping[tuple[str, str], str]
 
@@ -67,39 +69,42 @@ class GoSum:
         return "".join(f"{path} {name} {h1}\n" for (path, name), h1 in self.hashes.items()).encode(errors="replace")
 
     def mod_h1(self, module: ModuleVersion) -> str | None:
-        """The expected hash of the module's go.mod; None when not listed."""
+        """Return the hash of the module's go.mod, or None if it is not listed."""
         return self.hashes.get((module.path, module.version + _MOD))
 
     def zip_h1(self, module: ModuleVersion) -> str | None:
-        """The expected hash of the module's zip; None when not listed."""
+        """Return the hash of the module's zip, or None if it is not listed."""
         return self.hashes.get((module.path, module.version))
 
     def h1(self, key: FileKey) -> str | None:
-        """The expected hash of a `.mod` or zip; None for an `.info`, and when not listed."""
+        """Return the hash of a `.mod` or zip, or None if it is not listed or `key` is an `.info`."""
         if key.kind is FileKind.INFO:
             return None
         return self.mod_h1(key.module) if key.kind is FileKind.MOD else self.zip_h1(key.module)
 
     def h1_to_ask_by(self, key: FileKey) -> str | None:
-        """The same, and for an `.info`, which has no hash, that of the version's `.mod` or zip."""
+        """Return the hash by which to request `key` from a peer.
+
+        An `.info` has no hash, so it is requested by that of the version's `.mod` or zip.
+        """
         if key.kind is not FileKind.INFO:
             return self.h1(key)
         return self.mod_h1(key.module) or self.zip_h1(key.module)
 
     @property
     def modules(self) -> Iterator[tuple[ModuleVersion, bool]]:
-        """Every module version, and whether its zip is listed too. Lines with an invalid module are skipped."""
+        """Every module version, with whether its zip is listed too. Lines with an invalid module are skipped."""
         for path, version in dict.fromkeys((path, name.removesuffix(_MOD)) for path, name in self.hashes):
             try:
                 yield ModuleVersion(path, version), (path, version) in self.hashes
             except (InvalidPath, InvalidVersion):
-                continue  # go keeps such lines and never uses them
+                continue  # The `go` command keeps such lines and never uses them.
 
 
 def parse_go_sum(data: bytes) -> GoSum:
-    """Read a go.sum. Raises MalformedData for a line without exactly three fields, and for two hashes of one file.
+    """Parse a go.sum. Lines with an algorithm other than `h1:` are skipped, as in the `go` command.
 
-    Lines with another algorithm than `h1:` are skipped, as in go.
+    Raises MalformedData if a line does not have exactly three fields, or if a file has two different hashes.
     """
     if len(data) > MAX_GO_SUM:
         raise MalformedData("go.sum", f"too large: {len(data)} bytes, more than {MAX_GO_SUM}")

@@ -1,10 +1,12 @@
-"""Inflate raw deflate streams, and CRC-32: EXACT (zlib) for untrusted files, FAST (isal, libdeflate) for others.
+"""Raw deflate decompression and CRC-32, in two variants: EXACT for untrusted files, and FAST for the rest.
 
-isal is twice as fast as zlib, and libdeflate another quarter faster for streams that are completely in memory. They
-return the same bytes for every stream that Go's compress/flate accepts. But they also accept streams that Go and zlib
-refuse (incomplete Huffman codes), so a stranger could distribute a zip with the right h1 that no go command can read.
-zlib and Go agreed on all of 140,000 mutated and hand-made streams. So FAST is only for files that go itself would
-have received without us.
+EXACT uses zlib. FAST uses isal, which is twice as fast, and libdeflate, which is another quarter faster for streams
+that are completely in memory. All return the same bytes for every stream that Go's compress/flate accepts.
+
+But isal and libdeflate also accept streams that Go and zlib reject (incomplete Huffman codes). A malicious peer could
+therefore distribute a zip with the correct hash that no `go` command can read. So FAST is only for files that the
+`go` command would have received without p2pmods. zlib and Go agreed on all of 140,000 mutated and specially
+constructed streams.
 """
 
 from __future__ import annotations
@@ -39,10 +41,12 @@ def _not_known(_data: Buffer, _crc: int, _size: int) -> Buffer:
 
 @dataclass(frozen=True, slots=True)
 class Inflater:
-    """`start()` begins one raw deflate stream; malformed data raises `error`.
+    """A deflate implementation.
 
-    `whole(data, crc, size)` returns the content of a stream that fills `data`, if it has `size` bytes and this
-    CRC-32; empty if not, or if that cannot be determined.
+    `start()` returns a decompressor for one raw deflate stream, which raises `error` on malformed data.
+
+    `whole(data, crc, size)` is an optional fast path. It returns the content if the stream fills `data` exactly and
+    has this size and CRC-32. It returns an empty buffer if not, or if it cannot tell.
     """
 
     start: Callable[[], Decompressor]
@@ -51,13 +55,14 @@ class Inflater:
 
 
 _GZIP_HEADER = b"\x1f\x8b\x08" + bytes(6) + b"\xff"
-_GZIP_FOOTER = Struct("<II")  # CRC, size
+_GZIP_FOOTER = Struct("<II")  # CRC, size.
 
 
 def _whole(data: Buffer, crc: int, size: int) -> Buffer:
-    """libdeflate does not report where a stream ends, but requires a gzip footer after it.
+    """Implement `Inflater.whole` with libdeflate.
 
-    So append one to `data`: if the same bytes occur nowhere earlier and the content matches, the stream fills `data`.
+    libdeflate does not report where a stream ends, but it requires a gzip footer right after it. So a footer is
+    appended to `data`. If those bytes occur nowhere earlier and the content matches, the stream fills `data`.
     """
     footer = _GZIP_FOOTER.pack(crc, size)
     member = b"".join((_GZIP_HEADER, data, footer))
@@ -74,11 +79,11 @@ EXACT = Inflater(partial(zlib.decompressobj, -zlib.MAX_WBITS), zlib.error)
 FAST: Inflater
 whole: Callable[[Buffer, int, int], Buffer]
 crc32: Callable[[Buffer, int], int]
-shrink: Callable[[bytes], bytes]  # to a raw deflate stream, as quickly as it can be done
+shrink: Callable[[bytes], bytes]  # Compresses to a raw deflate stream, as fast as possible.
 
 try:
     import deflate
-except ImportError:  # no wheel for this platform
+except ImportError:  # There is no wheel for this platform.
     whole = _not_known
 else:
     whole = _whole

@@ -1,4 +1,4 @@
-"""The `.info` of a module version: its version, its commit's time and, sometimes, its origin.
+"""The `.info` file of a module version, which has its version, its commit time and sometimes its origin.
 
 No hash covers an `.info`, so its content is never trusted.
 """
@@ -18,14 +18,16 @@ from p2pmods.gomod.semver import is_pseudo_version, pseudo_version_time
 if TYPE_CHECKING:
     from p2pmods.gomod.module import ModuleVersion
 
-MAX_INFO: Final = 1 << 20  # an .info is some hundred bytes; Origin of a huge repository stays far below
-_MAX_NESTING: Final = 64  # objects and lists in one .info; go writes at most two
-MAX_VERSION: Final = 4096  # characters; a version is part of a URL and of a file name
+# Bytes. An .info is typically a few hundred, and far below this even for a huge repository.
+MAX_INFO: Final = 1 << 20
+_MAX_NESTING: Final = 64  # Objects and lists in one .info. The `go` command writes at most two.
+MAX_VERSION: Final = 4096  # Characters. A version becomes part of a URL and of a file name.
 
 _RFC3339: Final = re.compile(
     r"([0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9]{2}:[0-9]{2}:[0-9]{2})(?:\.[0-9]{1,32})?(?:Z|([+-])([0-9]{2}):([0-9]{2}))"
 )
-# cmd/go's codehost.Origin: all strings. Anything else in one of them makes go refuse the whole answer.
+# The fields of cmd/go's codehost.Origin, which are all strings. Any other type makes the `go` command reject the
+# whole response.
 _ORIGIN_FIELDS: Final = frozenset(["vcs", "url", "subdir", "hash", "tagprefix", "tagsum", "ref", "reposum"])
 # Go's json.Marshal escapes these, so that the text is safe inside HTML and JavaScript.
 _GO_ESCAPES: Final = {ord(c): f"\\u{ord(c):04x}" for c in "<>&\u2028\u2029"}
@@ -33,9 +35,9 @@ _GO_ESCAPES: Final = {ord(c): f"\\u{ord(c):04x}" for c in "<>&\u2028\u2029"}
 
 @dataclass(frozen=True, slots=True)
 class Info:
-    """`time` is the original RFC 3339 text, or None; `origin` is Go's Origin, or None.
+    """A parsed `.info`. `time` is the original RFC 3339 text and `origin` is Go's Origin object; both are optional.
 
-    `version` is any non-empty text, as a proxy may answer a query with a version that we consider invalid.
+    `version` may be any non-empty text, because a proxy may answer a query with a version that we consider invalid.
     """
 
     version: str
@@ -50,7 +52,7 @@ class Info:
 
 
 def parse_time(text: str) -> datetime:
-    """The instant (UTC, whole seconds) of RFC 3339 text. Raises MalformedData."""
+    """Parse RFC 3339 text into a UTC time in whole seconds. Raises MalformedData."""
     found = _RFC3339.fullmatch(text)
     try:
         if found is None:
@@ -66,17 +68,17 @@ def parse_time(text: str) -> datetime:
 
 
 def time_in_utc(text: str) -> str:
-    """The same instant in UTC, as go writes the Time of an `.info`. Raises MalformedData."""
+    """Convert RFC 3339 text to UTC, as the `go` command writes the Time of an `.info`. Raises MalformedData."""
     utc = parse_time(text).replace(tzinfo=None)
     fraction = re.search(r"\.[0-9]+", text)
     return f"{utc.isoformat()}{fraction[0] if fraction else ''}Z"
 
 
-@lru_cache(4)  # the same one is parsed when it is received and when it is stored
+@lru_cache(4)  # The same file is parsed when it is received and again when it is stored.
 def parse_info(data: bytes) -> Info:
-    """Parse the `.info` of a proxy or peer. Raises MalformedData.
+    """Parse an `.info` from a proxy or peer. Raises MalformedData.
 
-    Names are case-insensitive, as in Go. Duplicate names are refused, while Go takes the last one.
+    Field names are case-insensitive, as in Go. Duplicate names are rejected, whereas Go uses the last one.
     """
     if len(data) > MAX_INFO:
         raise MalformedData("info", f"too large: {len(data)} bytes, more than {MAX_INFO}")
@@ -84,7 +86,7 @@ def parse_info(data: bytes) -> Info:
         raise MalformedData("info", "nested too deeply")
     try:
         value = json.loads(data.decode("utf-8"), object_pairs_hook=_object)
-        _dump(value)  # what cannot be written again (NaN, 1e999, half a surrogate pair) is refused here, not later
+        _dump(value)  # Reject now what could not be serialized later: NaN, 1e999, an unpaired surrogate.
     except (ValueError, RecursionError) as error:
         raise MalformedData("info", f"invalid JSON: {printable(str(error))}") from error
     if not isinstance(value, dict):
@@ -99,7 +101,7 @@ def parse_info(data: bytes) -> Info:
 
 
 def format_info(info: Info) -> bytes:
-    """The JSON as the go command writes it: compact, in this order, without None values."""
+    """Return the JSON as the `go` command writes it: compact, in field order, and without missing values."""
     value: dict[str, Any] = {"Version": info.version}
     if info.time is not None:
         value["Time"] = info.time
@@ -109,27 +111,30 @@ def format_info(info: Info) -> bytes:
 
 
 def synthesise_info(module: ModuleVersion) -> Info:
-    """An `.info` derived from the version alone, for when the real one is missing. Never store it as upstream's."""
+    """Return an `.info` derived from the version alone, for use when the real one is missing.
+
+    It must never be stored as if it came from the upstream.
+    """
     if not is_pseudo_version(module.version):
         return Info(module.version)
     try:
         time = pseudo_version_time(module.version).replace(tzinfo=None)
     except InvalidVersion:
-        return Info(module.version)  # the form of a pseudo-version around digits that are no date
+        return Info(module.version)  # It has the form of a pseudo-version, but the digits are not a date.
     return Info(module.version, f"{time.isoformat()}Z")
 
 
 def version_and_time(info: Info) -> Info:
-    """The part of an `.info` that is exchanged with peers: Version and Time.
+    """Return the part of an `.info` that is exchanged with peers: Version and Time.
 
-    Raises MalformedData when a pseudo-version's Time is not the one in its name.
+    Raises MalformedData if a pseudo-version's Time differs from the time in its name.
     """
     if info.time is not None and is_pseudo_version(info.version):
         try:
-            stated = pseudo_version_time(info.version)
+            version_time = pseudo_version_time(info.version)
         except InvalidVersion as error:
             raise MalformedData("info", str(error)) from error
-        if parse_time(info.time) != stated:
+        if parse_time(info.time) != version_time:
             raise MalformedData("info", f"Time {info.time} does not match {printable(info.version)}")
     return Info(info.version, info.time)
 

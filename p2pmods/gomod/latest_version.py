@@ -1,4 +1,7 @@
-"""Find `@latest`, `@v1` or `@<v1.5.0` in a list of versions, as modload's queryMatcher and CheckAllowed do."""
+"""Resolution of queries such as `@latest`, `@v1` and `@<v1.5.0` against a module's version list.
+
+This follows queryMatcher and CheckAllowed in cmd/go's modload.
+"""
 
 from __future__ import annotations
 
@@ -22,9 +25,10 @@ _SIGNS: Final = {"": (), "<": (-1,), "<=": (-1, 0), ">=": (0, 1), ">": (1,)}
 
 
 async def latest_of_list(path: str, body: bytes, read_mod: ReadMod) -> str:
-    """The version that go would pick from the list `body` of module `path`; never a retracted one.
+    """Return the version that the `go` command would pick for `@latest`, given the version list `body`.
 
-    `read_mod` returns the bytes of a go.mod. Raises MalformedData, and whatever `read_mod` raises.
+    Retracted versions are never picked. `read_mod` returns the content of a go.mod. Raises MalformedData, and
+    whatever `read_mod` raises.
     """
     versions = await preferred(path, [version for version, _ in parse_list(body, path)], read_mod)
     highest = latest(versions)
@@ -37,23 +41,25 @@ async def latest_of_list(path: str, body: bytes, read_mod: ReadMod) -> str:
 
 
 def is_of_list(query: str) -> bool:
-    """Whether go looks for the version in the module's list: `v1`, `v1.2`, `<v1.5.0`, `>=v1.2.0`."""
+    """Return whether `query` is resolved from the version list, as `v1`, `v1.2`, `<v1.5.0` and `>=v1.2.0` are."""
     return query.startswith(("<", ">")) or _is_prefix(query)
 
 
 async def chosen_of_list(path: str, body: bytes, read_mod: ReadMod, query: str) -> str:
-    """The version that go would pick for a query that `is_of_list`: in a range the one next to its bound.
+    """Return the version that the `go` command would pick for a query that satisfies `is_list_query`.
 
-    Raises as `latest_of_list`, also for a range without a clear bound, and when no version matches.
+    For a range, that is the version nearest its bound. Raises the same errors as `resolve_latest`. An ambiguous
+    range, or one that matches no version, is MalformedData.
     """
-    admits, bound = _matcher(query)
+    matches, bound = _matcher(query)
     versions = [version for version, _ in parse_list(body, path)]
-    found = [version for version in versions if admits(version)]
+    found = [version for version in versions if matches(version)]
     highest = latest(await preferred(path, versions, read_mod)) if found else None
     if highest is not None:
         found = await without_retracted(path, highest, found, read_mod)
     with contextlib.suppress(InvalidPath, InvalidVersion):
-        check_path_major(path, bound)  # a bound of another major version can only mean `+incompatible` ones
+        # A bound with another major version can only refer to `+incompatible` versions.
+        check_path_major(path, bound)
         found = await preferred(path, found, read_mod)
     if query.startswith(">"):
         found = ([version for version in found if not prerelease(version)] or found)[:1]
@@ -64,16 +70,16 @@ async def chosen_of_list(path: str, body: bytes, read_mod: ReadMod, query: str) 
 
 
 def _matcher(query: str) -> tuple[Callable[[str], bool], str]:
-    """Which versions match, and the version in `query`."""
+    """Return a predicate for the versions that match `query`, and the version that `query` contains."""
     bound = query.lstrip("<>").removeprefix("=")
-    how = query.removesuffix(bound)
-    if how not in _SIGNS or not is_valid(bound):
+    operator = query.removesuffix(bound)
+    if operator not in _SIGNS or not is_valid(bound):
         raise MalformedData("range", "must be of the form >=v1.2.0")
-    if how in ("<=", ">") and _is_prefix(bound):
+    if operator in ("<=", ">") and _is_prefix(bound):
         raise MalformedData("range", f"ambiguous: {bound}.9 may or may not be included")
-    if not how:
+    if not operator:
         return lambda version: version.startswith(f"{bound}.") and compare(version, bound) >= 0, bound
-    return lambda version: compare(version, bound) in _SIGNS[how], bound
+    return lambda version: compare(version, bound) in _SIGNS[operator], bound
 
 
 def _is_prefix(query: str) -> bool:
@@ -81,16 +87,16 @@ def _is_prefix(query: str) -> bool:
 
 
 async def without_retracted(path: str, highest: str, versions: Collection[str], read_mod: ReadMod) -> list[str]:
-    """Those of `versions` that the go.mod of `highest` does not retract. Raises as `latest_of_list`."""
+    """Return those of `versions` that the go.mod of `highest` does not retract. Raises like `resolve_latest`."""
     retracts = parse_go_mod(await read_mod(ModuleVersion(path, highest))).retracts
     return [version for version in versions if not any(version in interval for interval in retracts)]
 
 
 async def preferred(path: str, versions: list[str], read_mod: ReadMod) -> list[str]:
-    """`versions`, in order, without `+incompatible` ones if the highest of the others has a go.mod of its own."""
+    """Return the sorted `versions`, without `+incompatible` ones if the highest compatible version has a go.mod."""
     compatible = [version for version in versions if not version.endswith(INCOMPATIBLE)]
     if not compatible or len(compatible) == len(versions):
         return versions
-    synthesised = f"module {path}\n".encode()  # what a proxy answers for a version without a go.mod
-    has_mod = await read_mod(ModuleVersion(path, compatible[-1])) != synthesised
+    synthesized = f"module {path}\n".encode()  # What a proxy serves for a version that has no go.mod.
+    has_mod = await read_mod(ModuleVersion(path, compatible[-1])) != synthesized
     return compatible if has_mod else versions

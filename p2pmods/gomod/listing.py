@@ -1,4 +1,4 @@
-"""The `@v/list` of a module: its versions, one a line."""
+"""A module's version list, `@v/list`, which has one version per line."""
 
 from __future__ import annotations
 
@@ -14,25 +14,26 @@ from p2pmods.gomod.semver import is_pseudo_version, pseudo_version_time
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-MAX_LIST: Final = 8 << 20  # some 400,000 versions; the longest public lists have under 20,000
+MAX_LIST: Final = 8 << 20  # Bytes: about 400,000 versions. The longest public lists have under 20,000.
 MAX_LINES: Final = 400_000
-_MAX_LINE: Final = 2 * MAX_VERSION  # characters read of a line; a version cut here is too long anyway
+_MAX_LINE: Final = 2 * MAX_VERSION  # Characters read from a line. A version that is cut off here is too long anyway.
 
 
 class Listed(NamedTuple):
-    """One line: a canonical version and the time (RFC 3339) that the proxy stated for it."""
+    """One line of a version list: a canonical version, and the RFC 3339 time that the proxy gave for it."""
 
     version: str
     time: str | None
 
 
 def parse_list(data: bytes, path: str) -> list[Listed]:
-    """The versions of module `path` in semver order, without duplicates, including pseudo-versions and retracted
-    ones.
+    """Return the versions of module `path` in semver order, without duplicates.
 
-    Skips lines without a canonical version that fits `path`, or with one longer than MAX_VERSION, as go skips invalid
-    versions, and ignores a time that is not RFC 3339. Raises InvalidPath for the path, MalformedData for data that is
-    not a list.
+    Pseudo-versions and retracted versions are included. Like the `go` command, this skips invalid lines: those
+    without a canonical version that suits `path`, or with one longer than MAX_VERSION. A time that is not RFC 3339 is
+    ignored.
+
+    Raises InvalidPath if `path` is invalid, and MalformedData if `data` is not a version list.
     """
     check_path(path)
     if len(data) > MAX_LIST or data.count(b"\n") > MAX_LINES:
@@ -40,7 +41,8 @@ def parse_list(data: bytes, path: str) -> list[Listed]:
             "list", f"too large: {len(data)} bytes (the limits are {MAX_LIST} bytes and {MAX_LINES} lines)"
         )
     if data.lstrip().startswith(b"<"):
-        raise MalformedData("list", "got an HTML page")  # a login page; as an empty list it would hide every version
+        # Probably a login page. Reading it as an empty list would hide every version.
+        raise MalformedData("list", "got an HTML page")
     found: dict[str, str | None] = {}
     for line in data.decode("utf-8", "surrogateescape").split("\n"):
         parts = fields(line[:_MAX_LINE])
@@ -50,17 +52,17 @@ def parse_list(data: bytes, path: str) -> list[Listed]:
 
 
 def format_list(versions: Iterable[str]) -> bytes:
-    """The text of a list: in semver order, without times, with pseudo-versions only if there is no tag."""
+    """Return the text of a list: in semver order, without times, and with pseudo-versions only if there is no tag."""
     ordered = in_order(set(versions))
     tags = [version for version in ordered if not is_pseudo_version(version)]
     return "".join(f"{version}\n" for version in tags or ordered).encode("ascii")
 
 
 def latest(versions: Iterable[str]) -> str | None:
-    """The version for `@latest`: the highest release, else the highest pre-release, else the newest pseudo-version.
+    """Return the version for `@latest`, or None if there are no versions.
 
-    None without versions. go ignores `+incompatible` versions if the highest compatible one has a go.mod; that is up
-    to the caller.
+    That is the highest release, or else the highest pre-release, or else the newest pseudo-version. The `go` command
+    also ignores `+incompatible` versions if the highest compatible one has a go.mod. The caller must do that.
     """
     ordered = in_order(versions)
     tags = [version for version in ordered if not is_pseudo_version(version)]
@@ -72,7 +74,7 @@ def latest(versions: Iterable[str]) -> str | None:
 
 
 def in_order(versions: Iterable[str]) -> list[str]:
-    """By precedence and, where that is equal, by text (semver.Sort)."""
+    """Return the versions sorted by precedence, with ties broken by text (semver.Sort)."""
     return sorted(versions, key=lambda version: (semver.sort_key(version), version))
 
 

@@ -1,6 +1,6 @@
-"""Parse a go.mod as go parses that of a dependency (x/mod/modfile.ParseLax): unknown directives are ignored.
+"""A go.mod parser that, like x/mod/modfile.ParseLax for dependencies, ignores unknown directives.
 
-Unlike go, this also reads `toolchain` and `replace`, if they are well formed.
+Unlike ParseLax, it also reads `toolchain` and `replace` directives if they are well formed.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ _SIMPLE: Final = dict(zip('abfnrtv\\"', '\a\b\f\n\r\t\v\\"', strict=True))
 
 
 class ModStatement(NamedTuple):
-    """One line, or one line of a block: `verb` and the words after it, still quoted."""
+    """One directive, or one line of a block: its `verb` and its arguments, which are still quoted."""
 
     line: int
     verb: str
@@ -46,33 +46,36 @@ class ModStatement(NamedTuple):
 
 
 def read_statements(text: str) -> Iterator[ModStatement]:
-    """The statements in order. Blocks with more than one word before the `(` are ignored, as in go.
+    """Yield the statements in order. Raises MalformedData for a syntax error.
 
-    Raises MalformedData for a syntax error.
+    A block with more than one word before the `(` is ignored, as in the `go` command.
     """
     block: list[str] = []
-    opened = 0
+    block_line = 0
     for number, line in enumerate(text.split("\n"), 1):
         tokens = _tokens(line, number)
         if not tokens:
             continue
-        if not opened:
+        if not block_line:
             if len(tokens) > 1 and tokens[-1] == "(":
-                block, opened = tokens[:-1], number
+                block, block_line = tokens[:-1], number
             elif not (len(tokens) > 2 and tokens[-2:] == ["(", ")"]):
                 yield ModStatement(number, tokens[0], tokens[1:], False)
         elif tokens[0] == ")":
             if len(tokens) > 1:
                 raise MalformedData("go.mod", f"line {number}: expected newline after closing paren")
-            opened = 0
+            block_line = 0
         elif len(block) == 1:
             yield ModStatement(number, block[0], tokens, True)
-    if opened:
-        raise MalformedData("go.mod", f"line {opened}: unterminated block")
+    if block_line:
+        raise MalformedData("go.mod", f"line {block_line}: unterminated block")
 
 
 def unquote(token: str) -> str:
-    """The text of a word or a double-quoted string. Raises MalformedData, also for other quotes (reserved)."""
+    """Return the text of a word or a double-quoted string.
+
+    Raises MalformedData for an invalid escape, and for other kinds of quotes, which are reserved.
+    """
     if not token.startswith('"'):
         if any(quote in token for quote in "\"'`"):
             raise MalformedData("string", "an unquoted string cannot contain a quote")
@@ -100,14 +103,14 @@ def _unescaped(found: re.Match[str]) -> str:
         return _SIMPLE[found["simple"]]
     if byte := found["x"] or found["octal"]:
         code = int(byte, 16 if found["x"] else 8)
-        return chr(code) if code < 0x80 else chr(0xDC00 + code)  # the byte, as surrogateescape writes it
+        return chr(code) if code < 0x80 else chr(0xDC00 + code)  # A raw byte, as surrogateescape represents it.
     code = int(found["u"] or found["U"] or "110000", 16)
     if code > 0x10FFFF or 0xD800 <= code < 0xE000:
         raise MalformedData("string", "invalid escape")
     return chr(code)
 
 
-MAX_GO_MOD: Final = 16 << 20  # bytes, also of a LICENSE; x/mod/zip.MaxGoMod, MaxLICENSE
+MAX_GO_MOD: Final = 16 << 20  # Bytes, for a go.mod or a LICENSE (x/mod/zip.MaxGoMod and MaxLICENSE).
 
 _GO: Final = re.compile(r"[1-9][0-9]*\.(?:0|[1-9][0-9]*)(?:\.(?:0|[1-9][0-9]*))?(?:[a-z]+[0-9]+)?")
 _LAX_GO: Final = re.compile(r"v?([1-9][0-9]*\.(?:0|[1-9][0-9]*))[^0-9].*")
@@ -118,8 +121,11 @@ _DIRECTORY: Final = re.compile(r"\.{1,2}(?:[/\\]|\Z)|[/\\]|[A-Za-z]:")
 
 @dataclass(frozen=True, slots=True)
 class Replace:
-    """A replace line. `old_version` None: all versions; `new_version` None: `new_path` is a directory, or the version
-    is one of `ModFile.queries`."""
+    """A `replace` directive.
+
+    `old_version` is None if all versions are replaced. `new_version` is None if `new_path` is a directory, or if the
+    version is a query (see `ModFile.queries`).
+    """
 
     old_path: str
     old_version: str | None
@@ -140,11 +146,13 @@ class Interval:
 
 @dataclass(frozen=True, slots=True)
 class ModFile:
-    """A parsed go.mod. `module_path` is "", and `go` and `toolchain` are None, if the file lacks them.
+    """A parsed go.mod. If the file lacks them, `module_path` is "", and `go` and `toolchain` are None.
 
-    `nameless` are the (path, version) of requirements that no proxy can serve, so that they need a replace.
-    `retracts` counts only in the highest version of a module. `queries` are the (path, query) of requirements and
-    replacements without a version, such as `main` or `latest`, which go resolves when it reads the file.
+    - `unfetchable` lists the (path, version) of requirements whose path no proxy can serve, and which therefore need
+      a `replace`.
+    - `retracts` applies only if this is the go.mod of the module's highest version.
+    - `queries` lists the (path, query) of requirements and replacements that give a query such as `main` or `latest`
+      instead of a version. The `go` command resolves these when it reads the file.
     """
 
     module_path: str
@@ -158,7 +166,10 @@ class ModFile:
 
     @property
     def required(self) -> list[ModuleVersion]:
-        """`requires` of a main module, each replaced as for its version, else as for all; no directories."""
+        """A main module's requirements after replacement, omitting those that are replaced by a directory.
+
+        A replacement for the exact version takes precedence over one for all versions.
+        """
         replaces = {(item.old_path, item.old_version): item for item in self.replaces}
         found = []
         for module in self.requires:
@@ -171,19 +182,20 @@ class ModFile:
 
     @property
     def is_pruned(self) -> bool:
-        """Whether it names all that go needs to know of its requirements, as it does from Go 1.17 on."""
+        """Whether the file lists all transitive requirements that a build needs, as it does from Go 1.17 on."""
         return self.go is not None and not _UNPRUNED.match(self.go)
 
 
 def is_directory_path(path: str) -> bool:
-    """Whether the new path of a replace is a directory (modfile.IsDirectoryPath)."""
+    """Return whether the target of a `replace` is a directory (modfile.IsDirectoryPath)."""
     return _DIRECTORY.match(path) is not None
 
 
 def parse_go_mod(data: bytes, *, is_main: bool = False) -> ModFile:
-    """Parse a go.mod. Raises MalformedData, with the line, when go would refuse it in a dependency.
+    """Parse a go.mod. Raises MalformedData, with the line number, if the `go` command would reject it in a
+    dependency.
 
-    Only the file of a main module may have `queries`, as people type them before `go mod tidy`.
+    Only a main module's file may contain `queries`, which people write before they run `go mod tidy`.
     """
     if len(data) > MAX_GO_MOD:
         raise MalformedData("go.mod", f"too large: {len(data)} bytes, more than {MAX_GO_MOD}")
@@ -207,7 +219,7 @@ def parse_go_mod(data: bytes, *, is_main: bool = False) -> ModFile:
 
 @dataclass(slots=True)
 class _Reader:
-    """Gathers the statements of one file."""
+    """Accumulates the statements of one file."""
 
     is_main: bool
     module_path: str | None = None
@@ -268,7 +280,8 @@ class _Reader:
             self.nameless.append((path, version))
 
     def _read_replace(self, arguments: Sequence[str]) -> None:
-        with contextlib.suppress(MalformedData, InvalidVersion):  # go ignores replace in a dependency
+        # The `go` command ignores `replace` in a dependency.
+        with contextlib.suppress(MalformedData, InvalidVersion):
             self.replaces.append(self._replace(arguments))
 
     def _read_retract(self, arguments: Sequence[str]) -> None:
@@ -279,11 +292,11 @@ class _Reader:
                 self._retract(version, version)
 
     def _retract(self, low: str, high: str) -> None:
-        with contextlib.suppress(MalformedData):  # go reports this in a main module only
+        with contextlib.suppress(MalformedData):  # The `go` command reports this only in a main module.
             self.retracts.append(Interval(unquote(low), unquote(high)))
 
     def _version(self, arguments: Sequence[str]) -> str | None:
-        """The version of a path; None for a query."""
+        """Return the version from a (path, version) pair, or None if it is a query, which is then recorded."""
         path, text = map(unquote, arguments)
         version = canonical_version(text)
         if self.is_main and version != text:

@@ -1,6 +1,6 @@
-"""A module version, and the files that a Go module proxy serves for it.
+"""Module versions, and the files that a Go module proxy serves for each.
 
-In URLs and file names uppercase letters are escaped as `!x`.
+In URLs and file names, an uppercase letter is escaped as `!` followed by the lowercase letter.
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ _BANG: Final = re.compile(r"!([a-z])")
 
 @lru_cache(512)
 def escape_path(path: str) -> str:
-    """`github.com/!azure/x` for `github.com/Azure/x`. Raises InvalidPath for an invalid module path."""
+    """Escape a module path: `github.com/Azure/x` becomes `github.com/!azure/x`. Raises InvalidPath."""
     check_path(path)
     return _escape(path)
 
 
 def unescape_path(escaped: str) -> str:
-    """The inverse of `escape_path`. Raises InvalidPath for a wrong escape or an invalid module path."""
+    """Reverse `escape_path`. Raises InvalidPath for an invalid escape or an invalid module path."""
     if not _ESCAPED.fullmatch(escaped):
         raise InvalidPath(escaped, "invalid escaped module path")
     path = _unescape(escaped)
@@ -37,7 +37,7 @@ def unescape_path(escaped: str) -> str:
 
 @lru_cache(512)
 def escape_version(version: str) -> str:
-    """`v1.0.0-!r!c1` for `v1.0.0-RC1`; also for branch names and hashes. Raises InvalidVersion."""
+    """Escape a version, branch name or hash: `v1.0.0-RC1` becomes `v1.0.0-!r!c1`. Raises InvalidVersion."""
     if "!" in version or not version.isascii():
         raise InvalidVersion("", version, "disallowed version string")
     _check_version_element(version)
@@ -45,7 +45,7 @@ def escape_version(version: str) -> str:
 
 
 def unescape_version(escaped: str) -> str:
-    """The inverse of `escape_version`. Raises InvalidVersion for a wrong escape or an invalid file name."""
+    """Reverse `escape_version`. Raises InvalidVersion for an invalid escape or an invalid file name."""
     if not _ESCAPED.fullmatch(escaped):
         raise InvalidVersion("", escaped, "invalid escaped version")
     version = _unescape(escaped)
@@ -70,7 +70,7 @@ def _unescape(text: str) -> str:
 
 @dataclass(frozen=True, slots=True, order=True)
 class ModuleVersion:
-    """A module path and a canonical version that fit each other, as `module.Check` of golang.org/x/mod demands."""
+    """A module path and a canonical version that are valid together (module.Check in golang.org/x/mod)."""
 
     path: str
     version: str
@@ -83,7 +83,7 @@ class ModuleVersion:
 
 
 class FileKind(StrEnum):
-    """The three immutable files of a module version; the value is the file name's ending."""
+    """The three immutable files of a module version. The value is the file name's extension."""
 
     INFO = "info"
     MOD = "mod"
@@ -92,7 +92,7 @@ class FileKind(StrEnum):
 
 @dataclass(frozen=True, slots=True, order=True)
 class FileKey:
-    """Names one immutable file of the module proxy protocol."""
+    """Identifies one immutable file of the module proxy protocol."""
 
     module: ModuleVersion
     kind: FileKind
@@ -102,6 +102,6 @@ class FileKey:
 
     @property
     def url_path(self) -> str:
-        """`<escaped path>/@v/<escaped version>.<kind>`: its place below a proxy's URL and below cache/download."""
+        """The file's path under a proxy's URL or under cache/download: `<path>/@v/<version>.<kind>`, escaped."""
         escaped = f"{escape_path(self.module.path)}/@v/{escape_version(self.module.version)}"
         return f"{escaped}.{self.kind.value}"

@@ -1,6 +1,6 @@
-"""The rules for module paths and file paths of golang.org/x/mod/module.
+"""The rules for module paths and file paths, from golang.org/x/mod/module.
 
-Go's rules are about bytes and ours about `str`; a lone surrogate is what invalid UTF-8 turns into, and is refused.
+Go's rules apply to bytes, and these apply to `str`. Invalid UTF-8 decodes to lone surrogates, which are rejected.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ TOOLCHAIN_PATH: Final = "golang.org/toolchain"
 
 
 class _Kind(NamedTuple):
-    """What may stand in one element of a path."""
+    """The rules for the elements of one kind of path."""
 
     name: str
     ascii_element: re.Pattern[str]
@@ -48,9 +48,9 @@ _WINDOWS_NAMES: Final = frozenset(
 )
 
 
-@lru_cache(512)  # one request checks its path five times, on its way from text to value to file name
+@lru_cache(512)  # One request checks its path five times, on the way from URL to value to file name.
 def check_path(path: str) -> None:
-    """Raises InvalidPath unless `path` may be a module path (module.CheckPath)."""
+    """Raise InvalidPath unless `path` is a valid module path (module.CheckPath)."""
     _check(path, _MODULE)
     first = path.partition("/")[0]
     if "." not in first:
@@ -62,9 +62,9 @@ def check_path(path: str) -> None:
 
 
 def paths_above(path: str) -> Iterator[str]:
-    """The paths of the modules that may contain the package `path`, the longest first.
+    """Yield the proper prefixes of the package `path` that are valid module paths, longest first.
 
-    Not every prefix is one: `gonum.org/v1` and `gopkg.in/user` are no module paths.
+    Not every prefix is one: `gonum.org/v1` and `gopkg.in/user` are not.
     """
     while "/" in path:
         path = path.rpartition("/")[0]
@@ -74,26 +74,27 @@ def paths_above(path: str) -> Iterator[str]:
 
 
 def check_file_path(path: str) -> None:
-    """Raises InvalidPath unless `path` may name a file in a module zip (module.CheckFilePath).
+    """Raise InvalidPath unless `path` is a valid file name in a module zip (module.CheckFilePath).
 
-    Which characters beyond ASCII are letters is said by this Python's Unicode tables, and by those of the go
-    command for go: code points that were assigned between the two versions of Unicode are judged differently.
+    This uses Python's Unicode tables to decide which non-ASCII characters are letters, and the `go` command uses its
+    own. They disagree on code points that were assigned between their two Unicode versions.
     """
     _check(path, _FILE)
 
 
 def check_file_element(element: str) -> None:
-    """Raises InvalidPath unless `element` may be one element of a file path."""
+    """Raise InvalidPath unless `element` is a valid element of a file path."""
     reason = _element_fault(element, _FILE)
     if reason:
         raise InvalidPath(element, reason)
 
 
 def split_path_version(path: str) -> tuple[str, str] | None:
-    """`("a.com/m", "/v2")` of `a.com/m/v2`, `("gopkg.in/yaml", ".v3")`, `(path, "")` when it names no major version.
+    """Split `path` into a prefix and a major version suffix (module.SplitPathVersion).
 
-    None when its end looks like a major version but may not be one: `/v1`, `/v02`, `/v1.2`, any gopkg.in path
-    without `.vN` (module.SplitPathVersion's ok = false).
+    `a.com/m/v2` gives `("a.com/m", "/v2")`, `gopkg.in/yaml.v3` gives `("gopkg.in/yaml", ".v3")`, and a path without a
+    suffix gives `(path, "")`. Returns None for an invalid suffix (`/v1`, `/v02`, `/v1.2`), and for a gopkg.in path
+    without `.vN`.
     """
     if path.startswith("gopkg.in/"):
         return _split_gopkg_in(path)
@@ -109,18 +110,19 @@ def split_path_version(path: str) -> tuple[str, str] | None:
 def _split_gopkg_in(path: str) -> tuple[str, str] | None:
     unsuffixed = path.removesuffix("-unstable")
     stem = unsuffixed.rstrip(_DIGITS)
-    number = path[len(stem) :]  # with -unstable, and then go accepts no digits at all, as we do
+    # This includes any "-unstable", in which case the digits may be missing, as in the `go` command.
+    number = path[len(stem) :]
     if not stem.endswith(".v") or not number or (number[0] == "0" and number != "0"):
         return None
     return stem[:-2], f".v{number}"
 
 
 def check_path_major(path: str, version: str) -> None:
-    """Raises InvalidVersion unless the major version in `path` (module.CheckPathMajor) is that of `version`."""
+    """Raise InvalidVersion unless `version` matches the major version in `path` (module.CheckPathMajor)."""
     split = split_path_version(path)
     path_major = split[1].removesuffix("-unstable") if split else ""
     if path_major == ".v1" and version.startswith("v0.0.0-"):
-        return  # an old bug of go made such pseudo-versions for gopkg.in/….v1, and they are in use
+        return  # An old bug in the `go` command generated such versions for gopkg.in/….v1, and they are still in use.
     major = semver.major(version)
     if path_major:
         if major != path_major[1:]:
@@ -130,7 +132,7 @@ def check_path_major(path: str, version: str) -> None:
 
 
 def check_module(path: str, version: str) -> None:
-    """Raises InvalidPath or InvalidVersion as module.Check does. `v1` and `v1.0.0+meta` pass."""
+    """Raise InvalidPath or InvalidVersion where module.Check fails. `v1` and `v1.0.0+meta` are accepted."""
     check_path(path)
     if not semver.is_valid(version):
         raise InvalidVersion(path, version, "not a semantic version")
@@ -139,20 +141,20 @@ def check_module(path: str, version: str) -> None:
 
 @lru_cache(512)
 def check_module_version(path: str, version: str) -> None:
-    """`check_module`, and the version must be canonical: only such a version names files that never change."""
+    """Check like `check_module`, and also require a canonical version. Only those identify immutable files."""
     check_module(path, version)
     if version != canonical_version(version):
         raise InvalidVersion(path, version, f"not canonical (should be {canonical_version(version)})")
 
 
 def canonical_version(version: str) -> str:
-    """`semver.canonical` that keeps the suffix `+incompatible`; "" when invalid."""
+    """Return `semver.canonical(version)`, but keep the suffix `+incompatible`. Return "" if it is invalid."""
     suffix = "+incompatible"
     return semver.canonical(version) + (suffix if semver.build(version) == suffix else "")
 
 
 def is_toolchain(path: str) -> bool:
-    """Whether it is the module that holds Go's own toolchains, for which a checksum-database proof is a must."""
+    """Return whether `path` is the module of Go's toolchains, which always requires a checksum database proof."""
     return path == TOOLCHAIN_PATH
 
 
@@ -201,7 +203,7 @@ def _first_bad_character(element: str, kind: _Kind) -> str | None:
 
 
 def _windows_fault(short: str, kind: _Kind) -> str | None:
-    # No letter of these names has a case variant outside ASCII, so upper() of ASCII is Go's EqualFold here.
+    # No letter in these names has a non-ASCII case variant, so upper() on ASCII matches Go's EqualFold.
     if len(short) <= 4 and short.isascii() and short.upper() in _WINDOWS_NAMES:
         return f"'{short}' disallowed as path element component on Windows"
     if not kind.short_names and _SHORT_NAME.search(short):

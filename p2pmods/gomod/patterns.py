@@ -1,8 +1,8 @@
-"""Match the comma-separated path patterns of GOPRIVATE, GONOPROXY and GONOSUMDB (module.MatchPrefixPatterns).
+r"""The comma-separated path patterns of GOPRIVATE, GONOPROXY and GONOSUMDB (module.MatchPrefixPatterns).
 
-Unlike fnmatch, `*` and `?` do not match a `/`, `[^…]` negates, `\\` escapes, spaces are significant, and a pattern
-with N slashes is compared with the first N+1 elements of a path. As in path.Match, a `*` takes the shortest text
-after which the next part fits, without backtracking.
+Unlike in fnmatch, `*` and `?` do not match a `/`, `[^…]` negates, `\\` escapes, and spaces are significant. A pattern
+with N slashes is compared with the first N+1 elements of a path. As in path.Match, a `*` consumes the shortest text
+after which the next part matches, without backtracking.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from typing import Final, NamedTuple, Protocol
 
 from p2pmods.errors import MalformedData
 
-# Characters of a module path (module.CheckPath); its first element is a host name.
+# The characters allowed in a module path (module.CheckPath), whose first element is a host name.
 _HOST: Final = string.ascii_lowercase + string.digits + "-."
 _ELEMENT: Final = string.ascii_letters + string.digits + "-._~"
-_KEPT: Final = 1 << 14  # cached results, as the same paths are checked again and again
-_SHORTEST_HOST: Final = 3  # characters: a.b
+_KEPT: Final = 1 << 14  # Match results to cache. The same paths are checked repeatedly.
+_SHORTEST_HOST: Final = 3  # Characters, as in "a.b".
 
 
 class PathMatcher(Protocol):
@@ -28,7 +28,7 @@ class PathMatcher(Protocol):
 
 
 class _Class(NamedTuple):
-    """One character of a path: any of `ranges`, or none of them. `?` is everything but `/`."""
+    """Matches one character that is in `ranges`, or not in them if `negated`. `?` is anything but `/`."""
 
     negated: bool
     ranges: tuple[tuple[str, str], ...]
@@ -41,7 +41,7 @@ _ANY: Final = _Class(True, (("/", "/"),))
 
 
 class _Part(NamedTuple):
-    """The part of a pattern after a `*` or at the beginning: one class for each character of the name."""
+    """The part of a pattern at its start or after a `*`, with one class for each character that it matches."""
 
     after_star: bool
     classes: tuple[_Class, ...]
@@ -52,6 +52,8 @@ class _Part(NamedTuple):
 
 
 class _Glob(NamedTuple):
+    """One compiled pattern."""
+
     slashes: int
     parts: tuple[_Part, ...]
 
@@ -71,7 +73,7 @@ class _Glob(NamedTuple):
 
 
 def _find(part: _Part, name: str, at: int, *, to_the_end: bool) -> int | None:
-    """The first place from `at` where `part` fits, the star before it taking nothing with a `/`."""
+    """Return the first offset from `at` where `part` matches. A preceding `*` cannot skip a `/`."""
     for start in range(at, len(name) + 1):
         if part.fits(name, start) and (not to_the_end or start + len(part.classes) == len(name)):
             return start
@@ -82,10 +84,11 @@ def _find(part: _Part, name: str, at: int, *, to_the_end: bool) -> int | None:
 
 @dataclass(frozen=True, slots=True)
 class Patterns:
-    """A list of patterns. `str()` gives the text it was made of; false when it holds none.
+    """A list of patterns. `str()` returns the original text, and an empty list is false.
 
-    Never raises: go ignores a malformed pattern, it matches nothing. `malformed` lists those, to warn of.
-    `also` are more patterns that count: what a text was meant to say that go reads in another way.
+    The constructor never raises. As in the `go` command, a malformed pattern matches nothing; `malformed` lists them
+    so that the caller can warn. `also` has additional patterns: what the text was probably meant to say, where the
+    `go` command reads it differently.
     """
 
     text: str = ""
@@ -106,7 +109,7 @@ class Patterns:
         object.__setattr__(self, "_globs", tuple(globs))
 
     def matches(self, path: str) -> bool:
-        """Whether any pattern matches the beginning of `path`, whole elements only."""
+        """Return whether any pattern matches a prefix of `path` that consists of whole elements."""
         return _matches(self, path)
 
     def __bool__(self) -> bool:
@@ -122,19 +125,19 @@ def _matches(patterns: Patterns, path: str) -> bool:
 
 
 def can_match(pattern: str) -> bool:
-    """Whether any module path that go accepts could be matched by this one pattern."""
+    """Return whether this single pattern could match any valid module path."""
     try:
         elements = [_characters(element) for element in pattern.removesuffix("/").split("/")]
     except MalformedData:
         return False
     host, *others = elements
-    has_dot = any(one is None or one.matches(".") for one in host)
+    has_dot = any(char is None or char.matches(".") for char in host)
     is_long_enough = None in host or len(host) >= _SHORTEST_HOST
-    return has_dot and is_long_enough and _fits(host, _HOST) and all(_fits(one, _ELEMENT) for one in others)
+    return has_dot and is_long_enough and _fits(host, _HOST) and all(_fits(char, _ELEMENT) for char in others)
 
 
 def _characters(element: str) -> list[_Class | None]:
-    """Of one element of a pattern; None for a `*`."""
+    """Return the character classes of one element of a pattern, with None for a `*`."""
     found: list[_Class | None] = []
     at = 0
     while at < len(element):
@@ -142,21 +145,21 @@ def _characters(element: str) -> list[_Class | None]:
             found.append(None)
             at += 1
         else:
-            one, at = _one_character(element, at)
-            found.append(one)
+            char, at = _one_character(element, at)
+            found.append(char)
     return found
 
 
 def _fits(element: list[_Class | None], allowed: str) -> bool:
-    """Whether these can be an element of a path: not empty, of allowed characters, no dot at either end."""
-    if not all(one is None or any(map(one.matches, allowed)) for one in element):
+    """Return whether `element` can match a path element: non-empty, of `allowed` characters, no dot at either end."""
+    if not all(char is None or any(map(char.matches, allowed)) for char in element):
         return False
     inner = allowed.replace(".", "")
-    return bool(element) and all(one is None or any(map(one.matches, inner)) for one in (element[0], element[-1]))
+    return bool(element) and all(char is None or any(map(char.matches, inner)) for char in (element[0], element[-1]))
 
 
 def _compile(glob: str) -> tuple[_Part, ...]:
-    """Raises MalformedData where path.Match says ErrBadPattern."""
+    """Compile one pattern. Raises MalformedData where path.Match returns ErrBadPattern."""
     parts: list[_Part] = []
     after_star, classes, at = False, list[_Class](), 0
     while at < len(glob):
@@ -165,8 +168,8 @@ def _compile(glob: str) -> tuple[_Part, ...]:
                 parts.append(_Part(after_star, tuple(classes)))
             after_star, classes, at = True, [], at + 1
             continue
-        one, at = _one_character(glob, at)
-        classes.append(one)
+        char, at = _one_character(glob, at)
+        classes.append(char)
     return (*parts, _Part(after_star, tuple(classes)))
 
 

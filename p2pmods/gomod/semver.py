@@ -1,12 +1,12 @@
-"""Semantic versions as in golang.org/x/mod/semver: with a leading `v`, and `v1` and `v1.2` as shorthands.
+"""Semantic versions as in golang.org/x/mod/semver: with a leading `v`, and with `v1` and `v1.2` as shorthands.
 
-Pseudo-versions are names for untagged commits that carry the commit's time and hash (module.PseudoVersion…):
+A pseudo-version names an untagged commit by its time and hash (module.PseudoVersion). It has three forms:
 
-vX.0.0-yyyymmddhhmmss-abcdef123456                      no tag before the commit
-vX.Y.(Z+1)-0.yyyymmddhhmmss-abcdef123456                after the tag vX.Y.Z
-vX.Y.Z-pre.0.yyyymmddhhmmss-abcdef123456                after the tag vX.Y.Z-pre
+    vX.0.0-yyyymmddhhmmss-abcdef123456                      no tag before the commit
+    vX.Y.(Z+1)-0.yyyymmddhhmmss-abcdef123456                after the tag vX.Y.Z
+    vX.Y.Z-pre.0.yyyymmddhhmmss-abcdef123456                after the tag vX.Y.Z-pre
 
-The last two may end in `+incompatible`, as their tag does.
+The last two end in `+incompatible` if their tag does.
 """
 
 from __future__ import annotations
@@ -29,18 +29,18 @@ _VERSION: Final = re.compile(
     r")?)?"
 )
 
-_Part: TypeAlias = tuple[int, int, str]  # (0, digits, number) or (1, 0, text): numbers sort below text
+_Part: TypeAlias = tuple[int, int, str]  # (0, length, digits) or (1, 0, text), so that numbers sort before text.
 SortKey: TypeAlias = tuple[int, tuple[_Part, ...], int, tuple[_Part, ...]]
 _INVALID: Final[SortKey] = (0, (), 0, ())
 
 
 def is_valid(version: str) -> bool:
-    """Whether `version` is a semantic version or a shorthand."""
+    """Return whether `version` is a semantic version or a shorthand."""
     return _VERSION.fullmatch(version) is not None
 
 
 def canonical(version: str) -> str:
-    """`version` with `.MINOR` and `.PATCH` filled in and the build suffix removed; "" when invalid."""
+    """Return `version` with `.MINOR` and `.PATCH` filled in and the build suffix removed, or "" if invalid."""
     found = _VERSION.fullmatch(version)
     if found is None:
         return ""
@@ -48,38 +48,41 @@ def canonical(version: str) -> str:
 
 
 def major(version: str) -> str:
-    """`v2` of `v2.1.0`; "" when invalid."""
+    """Return the major version, such as `v2` for `v2.1.0`, or "" if `version` is invalid."""
     found = _VERSION.fullmatch(version)
     return f"v{found['major']}" if found else ""
 
 
 def prerelease(version: str) -> str:
-    """`-pre` of `v2.1.0-pre+meta`; "" when there is none."""
+    """Return the pre-release suffix, such as `-pre` for `v2.1.0-pre+meta`, or "" if there is none."""
     found = _VERSION.fullmatch(version)
     return (found["prerelease"] or "") if found else ""
 
 
 def build(version: str) -> str:
-    """`+meta` of `v2.1.0-pre+meta`; "" when there is none."""
+    """Return the build suffix, such as `+meta` for `v2.1.0-pre+meta`, or "" if there is none."""
     found = _VERSION.fullmatch(version)
     return (found["build"] or "") if found else ""
 
 
 def compare(a: str, b: str) -> int:
-    """-1, 0 or 1 by precedence, ignoring builds. Invalid versions are equal to each other and below valid ones."""
+    """Return -1, 0 or 1 by precedence, ignoring build suffixes.
+
+    Invalid versions are equal to each other and less than all valid ones.
+    """
     key_a, key_b = sort_key(a), sort_key(b)
     return (key_a > key_b) - (key_a < key_b)
 
 
 def sort_key(version: str) -> SortKey:
-    """A key that sorts as `compare` does. Numbers stay text, so they may have any length."""
+    """Return a key that sorts like `compare`. Numbers remain text, so they may have any length."""
     found = _VERSION.fullmatch(version)
     if found is None:
         return _INVALID
     numbers = tuple(_part(found[name] or "0") for name in ("major", "minor", "patch"))
     suffix = found["prerelease"]
     if suffix is None:
-        return (1, numbers, 1, ())  # a release is above all of its pre-releases
+        return (1, numbers, 1, ())  # A release sorts after all of its pre-releases.
     return (1, numbers, 0, tuple(_part(part) for part in suffix[1:].split(".")))
 
 
@@ -93,12 +96,12 @@ _PSEUDO: Final = re.compile(
 
 
 def is_pseudo_version(version: str) -> bool:
-    """Whether `version` has the form of a pseudo-version. Its time may still be invalid."""
+    """Return whether `version` has the form of a pseudo-version. Its time may still be invalid."""
     return _time_of(version) is not None
 
 
 def pseudo_version_time(version: str) -> datetime:
-    """The time of the commit (UTC, whole seconds). Raises InvalidVersion, also for a date that does not exist."""
+    """Return a pseudo-version's commit time in UTC. Raises InvalidVersion, also for a date that does not exist."""
     digits = _time_of(version)
     if digits is None:
         raise InvalidVersion("", version, "not a pseudo-version")
@@ -109,7 +112,7 @@ def pseudo_version_time(version: str) -> datetime:
 
 
 def pseudo_version_base(version: str) -> str:
-    """The version of the tag before the commit, as the pseudo-version `version` says; "" when it names none."""
+    """Return the tag on which a pseudo-version is based, or "" if it has none."""
     found = _PSEUDO.fullmatch(version)
     base = found["base"] if found else ""
     before, dash, pre = base.partition("-")

@@ -1,4 +1,4 @@
-"""Parse URLs of proxies and databases; accepts only URLs that Go's net/url and HTTP clients interpret alike."""
+"""Parsing of proxy and database URLs. Only URLs that Go's net/url and HTTP clients read alike are accepted."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f]")
 
 
 class Url(NamedTuple):
-    """A URL's parts as written, still percent-encoded; "" for missing ones. `host` includes the port."""
+    """A URL's parts as written, still percent-encoded. Missing parts are "". `host` includes the port."""
 
     scheme: str
     user: str
@@ -36,7 +36,7 @@ class Url(NamedTuple):
         return f"{self.scheme}://{self.host}{self.path}"
 
 
-@lru_cache(64)  # the few URLs in the settings are parsed for each request
+@lru_cache(64)  # The few URLs in the settings are parsed again for each request.
 def parse_url(text: str) -> Url:
     """Parse an http, https or file URL. Raises ValueError, whose text contains no credentials."""
     found = _URL.fullmatch(text)

@@ -1,7 +1,8 @@
 """The strict reader of module zips. A zip that passes has the same content for Go and for every other reader.
 
-It reads the file once, in order, through `pread` windows, so that memory use does not grow with the zip. The rules
-are those of golang.org/x/mod/zip (checkZip, Unzip) and dirhash.HashZip; in addition every byte must be unambiguous.
+The rules are those of golang.org/x/mod/zip (checkZip, Unzip) and dirhash.HashZip. In addition, every byte must be
+unambiguous. The file is read once, in order, through a sliding window, so that memory use does not grow with the size
+of the zip.
 """
 
 from __future__ import annotations
@@ -24,26 +25,28 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 
-_NAME_COST = 128  # of an object, and its places in the sets
+_NAME_COST = 128  # Estimated bytes of overhead per name: the object and its slots in the sets.
 
-# An ASCII path element that check_file_path accepts: most of them, without its cost. Never a superset.
+# A fast path that matches most of the ASCII path elements that check_file_path accepts. It must never match one that
+# check_file_path rejects.
 _PLAIN = rb"!#$%&()+,\-=@\[\]^_{}~ 0-9A-Za-z"
-_RESERVED = rb"(?i:con|prn|aux|nul|com[1-9]|lpt[1-9])"  # by Windows
+_RESERVED = rb"(?i:con|prn|aux|nul|com[1-9]|lpt[1-9])"  # Reserved by Windows.
 _PLAIN_ELEMENT = re.compile(rb"(?!" + _RESERVED + rb"(?:\.|\Z))[" + _PLAIN + rb".]*[" + _PLAIN + rb"]").fullmatch
 
 _SLASH = 0x2F
 
-# Code points that fold together since Unicode 15.1, so for newer Go only; refused for both.
+# Code points that fold together since Unicode 15.1, and so only in newer versions of Go. They always count as
+# colliding.
 _FOLDS_LATELY = {"\ufb05": "\ufb06", "\u1fd3": "\u0390", "\u1fe3": "\u03b0"}
 
 
 def fold(name: str) -> str:
-    """A key that is equal for two names exactly if strings.EqualFold of Go (or of a newer Go) holds."""
+    """Return a key that is equal for two names exactly when strings.EqualFold is true in current or newer Go."""
     return "".join(map(_fold_character, name)) if not name.isascii() else name.lower()
 
 
 def _fold_character(character: str) -> str:
-    """Simple case folding, from one code point to one; never ß to ss."""
+    """Apply simple case folding, which maps one code point to one. For example, ß never becomes ss."""
     character = _FOLDS_LATELY.get(character, character)
     folded = character.casefold()
     if len(folded) != 1:
@@ -52,24 +55,26 @@ def _fold_character(character: str) -> str:
 
 
 class NameChecker:
-    """Checks the names of one zip, in order and without the `path@version/` prefix, as golang.org/x/mod/zip does
-    (checkZip, collisionChecker, strToFold)."""
+    """Checks the entry names of one zip like golang.org/x/mod/zip (checkZip, collisionChecker, strToFold).
 
-    __slots__ = ("_cost", "_directories", "_folded", "_most")
+    Names are added in order, without the `path@version/` prefix.
+    """
+
+    __slots__ = ("_cost", "_directories", "_folded", "_max_cost")
 
     def __init__(self, limits: ZipLimits = ZIP_LIMITS) -> None:
-        self._most = limits.names
+        self._max_cost = limits.names
         self._directories: set[bytes] = {b""}
         self._folded: set[bytes] = set()
         self._cost = 0
 
     def add(self, name: bytes) -> None:
-        """One entry's name; one that ends in `/` is a directory."""
+        """Check and record one entry's name, which ends in `/` for a directory. Raises ZipRefused."""
         directory, _, base = name.rpartition(b"/")
         if directory not in self._directories:
             self._add_directory(directory)
         if not base:
-            return  # A directory, which may come again: by itself it adds nothing to the tree.
+            return  # A directory entry may be repeated, because it adds nothing to the tree by itself.
         if not _PLAIN_ELEMENT(base) or name[0] == _SLASH:
             _check(name)
         if base.lower() == b"go.mod" and name != b"go.mod":
@@ -78,7 +83,7 @@ class NameChecker:
         self._add_folded(name)
 
     def _add_directory(self, name: bytes) -> None:
-        """A directory and those above it; `name` has no slash at its end."""
+        """Record a directory and its parents. `name` has no trailing slash."""
         _check(name)
         while name not in self._directories:
             self._directories.add(name)
@@ -91,9 +96,9 @@ class NameChecker:
             raise ZipRefused(f"{printable(name)!r}: duplicate name (ignoring case), or both a file and a directory")
         self._folded.add(
             name if folded == name else folded
-        )  # One object in both sets: most names fold to themselves.
+        )  # Most names fold to themselves, so both sets can share one object.
         self._cost += _NAME_COST + len(name)
-        if self._cost > self._most:
+        if self._cost > self._max_cost:
             raise ZipTooLarge("file and directory names exceed the memory limit of p2pmods")
 
 
@@ -106,12 +111,12 @@ def _check(name: bytes) -> None:
         raise ZipRefused(f"{printable(name)!r}: {error.reason}") from error
 
 
-MAX_UNPACKED = MAX_ZIP  # bytes of all files together; x/mod/zip.MaxZipFile
+MAX_UNPACKED = MAX_ZIP  # Total bytes of all files (x/mod/zip.MaxZipFile).
 
 
 @dataclass(frozen=True, slots=True)
 class ZipSummary:
-    """A zip that passed: its `h1:`, the SHA-256 (hex) of its bytes, the number of entries and their total size."""
+    """The result of a successful check: the `h1:` hash, the zip's hex SHA-256, and its entry count and total size."""
 
     h1: str
     sha256: str
@@ -127,11 +132,13 @@ def check_module_zip(
     inflater: Inflater = EXACT,
     limits: ZipLimits = ZIP_LIMITS,
 ) -> ZipSummary:
-    """Check the zip of `size` bytes that `pread(offset, length)` reads; raises ZipRefused with the reason.
+    """Check and hash the zip of `size` bytes that `pread(offset, length)` reads.
 
-    Use `inflater` FAST only for files that go itself would have received without us (see inflate.py). Without a
-    module, the first entry's name determines it. All before the directory is read in order.
-    Errors of `pread` pass through.
+    If `module` is None, it is taken from the first entry's name. Pass FAST as `inflater` only for files that the `go`
+    command would have received without p2pmods (see `inflate.py`). Everything before the central directory is read
+    sequentially.
+
+    Raises ZipRefused if the zip is invalid. Exceptions from `pread` propagate.
     """
     directory = read_directory(size, pread, limits)
     names, headers, sizes = parse_entries(directory)
@@ -148,7 +155,7 @@ def check_module_zip(
 
 
 def module_of_zip(size: int, pread: Callable[[int, int], bytes]) -> ModuleVersion:
-    """The module version that the name of the first entry begins with. Raises ZipRefused."""
+    """Return the module version in the name of the zip's first entry. Raises ZipRefused."""
     return _module_of(parse_entries(read_directory(size, pread)).names)
 
 
@@ -177,7 +184,7 @@ def _check_names(prefix: bytes, names: list[bytes], limits: ZipLimits) -> None:
 
 
 def _check_sizes(prefix: bytes, names: list[bytes], sizes: list[int]) -> int:
-    """Check sizes before anything is inflated, as the directory's sizes limit the output; returns their total."""
+    """Check the declared sizes, which bound the inflated output, before inflating anything. Return their total."""
     unpacked = sum(sizes)
     if unpacked > MAX_UNPACKED:
         raise ZipTooLarge(f"uncompressed size of {unpacked} bytes exceeds Go's limit of {MAX_UNPACKED}")

@@ -1,4 +1,4 @@
-"""Hash the content of a zip's entries in one pass over the file, checking every header and descriptor."""
+"""Hashes the content of a zip's entries in one pass over the file, checking every header and descriptor."""
 
 from __future__ import annotations
 
@@ -16,37 +16,41 @@ if TYPE_CHECKING:
     from p2pmods.gomod.ziplimits import ZipLimits
 
 
-# Of a directory header: flags, method, CRC, packed, size, offset.
+# From a central directory header: flags, method, CRC, compressed size, size, offset.
 _HEADER = Struct("<8xHH4xIII14xI")
 _LOCAL_SIGNATURE = b"PK\x03\x04"
-# signature, flags, method, CRC, packed, size, name length, extra length; passed over: needed, time, date.
+# Signature, flags, method, CRC, compressed size, size, name length, extra length. Skips the version needed, time and
+# date.
 _LOCAL = Struct("<4s2xHH4xIIIHH")
 _LOCAL_SIZE = _LOCAL.size
 _DESCRIPTOR_SIGNATURE = b"PK\x07\x08"
 _DESCRIPTOR_SIZE = 16
-_NOTHING_YET = bytes(12)  # a local header's CRC and sizes, where a descriptor will state them
+_NOTHING_YET = bytes(12)  # A local header's CRC and sizes when a data descriptor follows.
 _WRONG_CRC = "CRC mismatch"
 _WRONG_LENGTH = "deflate data length does not match the header"
 
 
 class PackedReader:
-    """Reads the bytes before the directory once and in order; `sha256` covers all that was read."""
+    """Reads everything before the central directory, once and in order. `sha256` hashes all that it has read."""
 
     __slots__ = ("_end", "_pread", "_view", "_window_at", "at", "inflater", "limits", "sha256", "window")
 
     def __init__(self, pread: Callable[[int, int], bytes], end: int, inflater: Inflater, limits: ZipLimits) -> None:
         self._pread = pread
         self._end = end
-        self._window_at = 0  # the offset of the window's first byte
+        self._window_at = 0  # File offset of the window's first byte.
         self.window = b""
         self._view = memoryview(self.window)
-        self.at = 0  # the offset of the next byte
+        self.at = 0  # File offset of the next byte.
         self.inflater = inflater
         self.limits = limits
         self.sha256 = hashlib.sha256()
 
     def find(self, length: int) -> int:
-        """The position of the next bytes in `window`: `length` or a window of them, or fewer before the directory."""
+        """Return the position of the next byte in `window`, refilling it if fewer than `length` bytes remain.
+
+        Fewer bytes may still be available if `length` exceeds the window size or reaches the central directory.
+        """
         start = self.at - self._window_at
         if start + length > len(self.window) and self.at + length <= self._end:
             self._refill()
@@ -54,7 +58,10 @@ class PackedReader:
         return start
 
     def take(self, length: int) -> int:
-        """Like `find`, and advance; `length` is at most a window, and that many bytes must exist."""
+        """Consume `length` bytes, at most a window, and return their position in `window`.
+
+        Raises ZipRefused if they do not exist.
+        """
         start = self.find(length)
         if start + length > len(self.window):
             raise ZipRefused("entry overlaps the central directory")
@@ -62,7 +69,7 @@ class PackedReader:
         return start
 
     def part(self, start: int, end: int) -> memoryview:
-        """A part of `window`, without copying."""
+        """Return a slice of `window` without copying it."""
         return self._view[start:end]
 
     def _refill(self) -> None:
@@ -78,7 +85,7 @@ class PackedReader:
 
 
 def read_entries(reader: PackedReader, names: list[bytes], headers: list[bytes]) -> list[bytes]:
-    """The SHA-256 of each entry's content. `headers` are those of the directory; the local ones must match."""
+    """Return the SHA-256 of each entry's content. Local headers must match the central directory's `headers`."""
     return [
         _read_ordinary(reader, name, header) or _read_any(reader, name, header)
         for name, header in zip(names, headers, strict=True)
@@ -86,14 +93,14 @@ def read_entries(reader: PackedReader, names: list[bytes], headers: list[bytes])
 
 
 def _read_ordinary(reader: PackedReader, name: bytes, header: bytes) -> bytes | None:
-    """A faster `_read_any` for entries as Go writes them that fit into one window.
+    """Read an entry that is in the form that Go writes and fits into one window. This is a fast path for `_read_any`.
 
-    None for any other entry, with nothing read yet.
+    Returns None, having consumed nothing, for any other entry.
     """
     flags, method, crc, packed, size, offset = _HEADER.unpack(header)
     data_at = _LOCAL_SIZE + len(name)
     length = data_at + packed + _DESCRIPTOR_SIZE
-    # The descriptor of an empty file may be longer than it looks: see _read_descriptor.
+    # An empty file's descriptor may be longer than it looks. See _read_descriptor.
     if offset != reader.at or not flags & FLAG_DESCRIPTOR or method == STORED or not 0 < size <= reader.limits.piece:
         return None
     start = reader.find(length)
@@ -110,7 +117,7 @@ def _read_ordinary(reader: PackedReader, name: bytes, header: bytes) -> bytes | 
 
 
 def _read_any(reader: PackedReader, name: bytes, header: bytes) -> bytes:
-    """Read one entry of any form, from its local header to its end; the SHA-256 of its content."""
+    """Read one entry of any form, starting at its local header, and return the SHA-256 of its content."""
     flags, method, crc, packed, size, offset = _HEADER.unpack(header)
     if offset != reader.at:
         raise ZipRefused("entries overlap, leave a gap or are not in central directory order")
@@ -134,15 +141,15 @@ def _read_any(reader: PackedReader, name: bytes, header: bytes) -> bytes:
 def _read_local_header(
     reader: PackedReader, name: bytes, flags: int, method: int, numbers: tuple[int, int, int]
 ) -> None:
-    """Check the local header against the directory; `numbers` are the directory's CRC, packed size and size."""
+    """Check the local header against the central directory, whose CRC, compressed size and size are `expected`."""
     start = reader.take(_LOCAL_SIZE + len(name))
-    signature, own_flags, own_method, crc, packed, size, name_length, extra_length = _LOCAL.unpack_from(
+    signature, local_flags, local_method, crc, packed, size, name_length, extra_length = _LOCAL.unpack_from(
         reader.window, start
     )
     if (
         signature != _LOCAL_SIGNATURE
-        or (own_flags ^ flags) & ~FLAGS_OF_DEFLATE
-        or own_method != method
+        or (local_flags ^ flags) & ~FLAGS_OF_DEFLATE
+        or local_method != method
         or name_length != len(name)
         or not reader.window.startswith(name, start + _LOCAL_SIZE)
     ):
@@ -152,23 +159,23 @@ def _read_local_header(
         zip64 = read_extra(reader.window[start : start + extra_length], name)
         if zip64 is not None:
             size, packed = widen(zip64, size, packed)
-    own = (crc, packed, size)
-    # If a descriptor follows, each of these may be 0 here; some tools know only the size.
-    if own != numbers and not (
-        flags & FLAG_DESCRIPTOR and all(a in (0, b) for a, b in zip(own, numbers, strict=True))
+    actual = (crc, packed, size)
+    # If a descriptor follows, each of these may be 0 here. Some tools fill in only the size.
+    if actual != numbers and not (
+        flags & FLAG_DESCRIPTOR and all(a in (0, b) for a, b in zip(actual, numbers, strict=True))
     ):
         raise _refused(name, "CRC or size in the local header does not match the central directory")
 
 
 def _read_descriptor(reader: PackedReader, name: bytes, crc: int, packed: int, size: int) -> None:
-    """Accept a descriptor with or without signature, and with 64-bit or 32-bit sizes, as archive/zip does.
+    """Read a data descriptor with or without a signature, and with 64-bit or 32-bit sizes, as archive/zip does.
 
-    Tries the longest form first: for an empty file the short one is a prefix of it, and the next record begins with
-    `PK`.
+    The longest form is tried first, because for an empty file the short form is a prefix of it. This is unambiguous
+    because the next record begins with `PK`.
     """
     for numbers in (Struct("<IQQ").pack(crc, packed, size), Struct("<III").pack(crc, packed, size)):
         signed = _DESCRIPTOR_SIGNATURE + numbers
-        # A CRC with the value of the signature is ambiguous.
+        # A CRC that equals the signature would be ambiguous without one.
         for form in (signed, numbers) if not numbers.startswith(_DESCRIPTOR_SIGNATURE) else (signed,):
             start = reader.find(len(form))
             if reader.window.startswith(form, start):
@@ -195,7 +202,7 @@ def _read_stored(reader: PackedReader, name: bytes, packed: int, size: int) -> t
 def _inflate(inflater: Inflater, data: memoryview, name: bytes, crc: int, size: int) -> bytes:
     stream = inflater.start()
     try:
-        # One byte more than allowed, so that the stream can reach its end; 0 would mean no limit.
+        # Allow one extra byte so that the stream can reach its end. A limit of 0 would mean no limit.
         content = stream.decompress(data, size + 1)
     except inflater.error as error:
         raise _refused(name, f"malformed deflate data ({error})") from error

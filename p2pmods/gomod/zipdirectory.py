@@ -1,9 +1,10 @@
-"""Read the end record and the central directory of a module zip, and refuse anything ambiguous.
+"""Reads the end record and the central directory of a module zip, and rejects anything ambiguous.
 
-Go's archive/zip searches for the end record backwards, shifts offsets by the length of data before the archive, and
-accepts counts modulo 65536. A zip that depends on this may have different content for different readers. So here
-nothing after the end record may look like another one, the directory must end where the end record begins, and the
-entries must fill it exactly. Sizes and offsets may also be in zip64 records, needed or not, if they are the same.
+Go's archive/zip searches backward for the end record, shifts offsets by the length of any data before the archive,
+and accepts entry counts modulo 65536. A zip that depends on this may have different content for different readers. So
+here, nothing after the end record may look like another one, the directory must end where the end record begins, and
+the entries must fill it exactly. Sizes and offsets may also be given in zip64 records, whether needed or not, as long
+as they agree.
 """
 
 from __future__ import annotations
@@ -20,44 +21,45 @@ if TYPE_CHECKING:
 
     PRead = Callable[[int, int], bytes]
 
-MAX_ZIP = 500 << 20  # bytes of the zip itself; x/mod/zip.MaxZipFile
-MAX_FIELDS = 16  # extra fields of one header; our own: no tool writes more than five
+MAX_ZIP = 500 << 20  # Bytes of the zip itself (x/mod/zip.MaxZipFile).
+MAX_FIELDS = 16  # Extra fields per header. This limit is our own; no tool writes more than five.
 
-# signature, disk, disk of the directory, entries on this disk, entries, size, offset, comment length
+# Signature, disk, disk of the directory, entries on this disk, entries, size, offset, comment length.
 _END = Struct("<4sHHHHIIH")
 _END_SIGNATURE = b"PK\x05\x06"
-_END_WITHIN = 65 << 10  # bytes from the end of the file; as far as archive/zip looks
-# signature, disk of the record, offset of the record, number of disks
+_END_WITHIN = 65 << 10  # Bytes from the end of the file that archive/zip searches.
+# Signature, disk of the record, offset of the record, number of disks.
 _LOCATOR = Struct("<4sIQI")
 _LOCATOR_SIGNATURE = b"PK\x06\x07"
-# signature, length of the rest, made by, needed, disk, disk of the directory, entries here, entries, size, offset
+# Signature, remaining length, version made by, version needed, disk, disk of the directory, entries on this disk,
+# entries, size, offset.
 _END64 = Struct("<4sQHHIIQQQQ")
 _END64_SIGNATURE = b"PK\x06\x06"
 _ANY_SIGNATURE = re.compile(rb"PK(?:\x01\x02|\x03\x04|\x05\x06|\x06[\x06\x07]|\x07\x08)")
-# signature, flags, method, size, name length, extra length, comment length, disk;
-# passed over: made by, needed, time, date, CRC, packed size, internal and external attributes, offset
+# Signature, flags, method, size, name length, extra length, comment length, disk. Skips the versions, time, date,
+# CRC, compressed size, attributes and offset.
 _HEADER = Struct("<I4xHH12xIHHHH10x")
 _HEADER_SIGNATURE = 0x02014B50
-_PACKED_AND_SIZE = Struct("<II")  # at 20 in a header
-_OFFSET = Struct("<I")  # at 42, the last of it
+_PACKED_AND_SIZE = Struct("<II")  # At offset 20 in a header.
+_OFFSET = Struct("<I")  # At offset 42, the last field of a header.
 _EXTRA = Struct("<HH")
 
-FLAG_DESCRIPTOR = 0x0008  # CRC and sizes follow the data
-FLAGS_OF_DEFLATE = 0x0006  # how hard it tried
-_FLAGS_KNOWN = FLAG_DESCRIPTOR | FLAGS_OF_DEFLATE | 0x0800  # the last: the name is UTF-8
+FLAG_DESCRIPTOR = 0x0008  # The CRC and sizes follow the data.
+FLAGS_OF_DEFLATE = 0x0006  # The compression level.
+_FLAGS_KNOWN = FLAG_DESCRIPTOR | FLAGS_OF_DEFLATE | 0x0800  # 0x0800 means that the name is UTF-8.
 STORED = 0
 DEFLATED = 8
 
-ELSEWHERE: Final = 0xFFFFFFFF  # in place of a size or an offset: it stands in the zip64 field
+ELSEWHERE: Final = 0xFFFFFFFF  # Replaces a size or offset whose value is in the zip64 field.
 _ZIP64 = 0x0001
 _UNICODE_PATH = 0x7075
-# All other fields are times, owners, padding: no tree depends on them, and Go passes them over. But from these some
-# readers take a name or a cipher.
+# Extra fields from which some readers take a file name or a cipher. All others hold times, owners or padding, which
+# do not affect the extracted tree and which Go skips.
 _EXTRAS_REFUSED = {0x0008, 0x0017, 0x2605, 0x554E, 0x9901}
 
 
 class Directory(NamedTuple):
-    """Where the central directory stands, its bytes, how many entries it should hold, and the bytes behind it."""
+    """The central directory: its offset, its bytes, its declared entry count, and the bytes that follow it."""
 
     offset: int
     data: bytes
@@ -66,10 +68,10 @@ class Directory(NamedTuple):
 
 
 class Entries(NamedTuple):
-    """The entries in order: raw names, 46-byte headers, sizes. Nothing that the garbage collector has to follow:
-    an object for each entry would cost more than the rest of the reading.
+    """The entries in order, as parallel lists of raw names, 46-byte headers and sizes.
 
-    What a zip64 field says of an entry is put into its header.
+    An object per entry would cost the garbage collector more than the rest of the reading costs. Values from an
+    entry's zip64 field are written into its header.
     """
 
     names: list[bytes]
@@ -78,7 +80,7 @@ class Entries(NamedTuple):
 
 
 def read_exact(pread: PRead, offset: int, length: int) -> bytes:
-    """`length` bytes at `offset`; a file that has become shorter is refused."""
+    """Return `length` bytes from `offset`. Raises ZipRefused if the file has become shorter."""
     data = pread(offset, length)
     if len(data) != length:
         raise ZipRefused(f"truncated: {len(data)} of {length} bytes at offset {offset}")
@@ -86,14 +88,14 @@ def read_exact(pread: PRead, offset: int, length: int) -> bytes:
 
 
 def read_directory(size: int, pread: PRead, limits: ZipLimits = ZIP_LIMITS) -> Directory:
-    """Find the directory of a zip of `size` bytes and read all of it into memory."""
+    """Find the central directory of a zip of `size` bytes and read all of it into memory."""
     if size > MAX_ZIP:
         raise ZipTooLarge(f"size of {size} bytes exceeds Go's limit of {MAX_ZIP}")
     if size < _END.size:
         raise ZipRefused("too short to be a zip")
     before, tail = _read_end(size, pread)
-    _, disk, dir_disk, here, entries, length, offset, _ = _END.unpack_from(tail)
-    if disk or dir_disk or here != entries:
+    _, disk, dir_disk, disk_entries, entries, length, offset, _ = _END.unpack_from(tail)
+    if disk or dir_disk or disk_entries != entries:
         raise ZipRefused("multi-disk archives are not supported")
     at = size - len(tail)
     if len(before) == _LOCATOR.size and before.startswith(_LOCATOR_SIGNATURE):
@@ -112,7 +114,7 @@ def read_directory(size: int, pread: PRead, limits: ZipLimits = ZIP_LIMITS) -> D
 
 
 def _read_end(size: int, pread: PRead) -> tuple[bytes, bytes]:
-    """The end record with all that follows it, and before it the bytes where a zip64 locator may stand."""
+    """Return the bytes where a zip64 locator may be, and the end record with everything that follows it."""
     last = read_exact(pread, max(0, size - _END.size - _LOCATOR.size), min(size, _END.size + _LOCATOR.size))
     at = len(last) - _END.size
     if not last.startswith(_END_SIGNATURE, at) or last[-2:] != b"\0\0":
@@ -121,10 +123,10 @@ def _read_end(size: int, pread: PRead) -> tuple[bytes, bytes]:
         at = last.rfind(_END_SIGNATURE)
         if at < 0 or at + _END.size > len(last):
             raise ZipRefused("no end record (not a zip file, or truncated)")
-        behind = last[at + _END.size :]
-        if int.from_bytes(last[at + _END.size - 2 : at + _END.size], "little") > len(behind):
+        trailing = last[at + _END.size :]
+        if int.from_bytes(last[at + _END.size - 2 : at + _END.size], "little") > len(trailing):
             raise ZipRefused("truncated archive comment")
-        if _ANY_SIGNATURE.search(behind):
+        if _ANY_SIGNATURE.search(trailing):
             raise ZipRefused("archive comment or trailing data contains a zip signature")
     return last[max(0, at - _LOCATOR.size) : at], last[at:]
 
@@ -132,29 +134,29 @@ def _read_end(size: int, pread: PRead) -> tuple[bytes, bytes]:
 def _read_zip64(
     pread: PRead, end_at: int, locator: bytes, short: tuple[int, int, int]
 ) -> tuple[bytes, int, int, int]:
-    """The zip64 end record, and what it says: entries, length, offset."""
+    """Return the zip64 end record, and the entry count, length and offset that it gives for the directory."""
     at = end_at - _LOCATOR.size - _END64.size
     _, disk, record_at, disks = _LOCATOR.unpack(locator)
     if disk or disks != 1 or record_at != at:
         raise ZipRefused("zip64 locator does not point to the preceding record")
     record = read_exact(pread, at, _END64.size)
-    signature, rest, _, _, disk, dir_disk, here, *said = _END64.unpack(record)
-    entries, length, offset = said
-    if signature != _END64_SIGNATURE or rest != _END64.size - 12 or disk or dir_disk or here != entries:
+    signature, rest, _, _, disk, dir_disk, disk_entries, *wide_values = _END64.unpack(record)
+    entries, length, offset = wide_values
+    if signature != _END64_SIGNATURE or rest != _END64.size - 12 or disk or dir_disk or disk_entries != entries:
         raise ZipRefused("malformed zip64 end record")
-    deferring = (0xFFFF, ELSEWHERE, ELSEWHERE)
-    if any(own not in (wide, marker) for own, wide, marker in zip(short, said, deferring, strict=True)):
+    markers = (0xFFFF, ELSEWHERE, ELSEWHERE)
+    if any(narrow not in (wide, marker) for narrow, wide, marker in zip(short, wide_values, markers, strict=True)):
         raise ZipRefused("end record does not match the zip64 end record")
-    # archive/zip does not look at the zip64 record for the length alone.
+    # archive/zip ignores the zip64 record if only the length refers to it.
     if short[1] == ELSEWHERE and short[0] != 0xFFFF and short[2] != ELSEWHERE:
         raise ZipRefused("end record defers to the zip64 end record for the directory size only")
     return record, entries, length, offset
 
 
 def parse_entries(directory: Directory) -> Entries:
-    """The entries, each checked by itself; they fill the directory exactly."""
+    """Parse and check each entry's header. Together they must fill the directory exactly."""
     data, end = directory.data, len(directory.data)
-    unpack, length = _HEADER.unpack, _HEADER.size  # what a loop over all entries asks for often
+    unpack, length = _HEADER.unpack, _HEADER.size  # Hoisted out of the loop for speed.
     names, headers, sizes = entries = Entries([], [], [])
     at = 0
     for _ in range(directory.entries):
@@ -193,9 +195,10 @@ def _refuse_header(flags: int, method: int) -> None:
 
 
 def read_extra(extra: bytes, name: bytes) -> bytes | None:
-    """What the zip64 field holds, if there is one, of a header's extra fields; `name` is the header's.
+    """Check the extra fields of the entry `name`, and return the content of its zip64 field, if any.
 
-    Fields from which a reader could take another name are refused, and all that do not fill `extra` exactly.
+    Raises ZipRefused for a field from which a reader could take a different name, and if the fields do not fill
+    `extra` exactly.
     """
     zip64 = None
     at = 0
@@ -217,9 +220,10 @@ def read_extra(extra: bytes, name: bytes) -> bytes | None:
 
 
 def widen(zip64: bytes, *stated: int) -> list[int]:
-    """The numbers of a header (size, packed size, and in the directory the offset) of which some are ELSEWHERE.
+    """Return a header's `values`, with each ZIP64_MARKER replaced from the zip64 field.
 
-    The zip64 field holds these, in that order. One that holds all of them is fine if it says the same.
+    The values are the size, the compressed size and, in the central directory, the offset. The field lists the
+    replaced values in that order. It may also list all of them, as long as they agree with the header.
     """
     numbers = [int.from_bytes(zip64[at : at + 8], "little") for at in range(0, len(zip64), 8)]
     absent = stated.count(ELSEWHERE)
@@ -233,7 +237,10 @@ def widen(zip64: bytes, *stated: int) -> list[int]:
 
 
 def _widen_header(header: bytes, zip64: bytes) -> tuple[bytes, int]:
-    """The header with the zip64 field's numbers in place, and the size. What does not fit stays beyond all limits."""
+    """Return the header with the zip64 field's values written into it, and the entry's size.
+
+    A value that does not fit in 32 bits is clamped, which still exceeds every limit.
+    """
     packed, size = _PACKED_AND_SIZE.unpack_from(header, 20)
     size, packed, offset = widen(zip64, size, packed, _OFFSET.unpack_from(header, 42)[0])
     sizes = _PACKED_AND_SIZE.pack(min(packed, ELSEWHERE), min(size, ELSEWHERE))

@@ -1,4 +1,4 @@
-"""Choose the files of a source tree that go into its module zip, as golang.org/x/mod/zip does (checkFiles)."""
+"""Selects the files of a source tree that go into its module zip (checkFiles in golang.org/x/mod/zip)."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _LANGUAGE: Final = re.compile(r"([0-9]+)\.([0-9]+)")
 
 
 class SourceFile(NamedTuple):
-    """`name` is relative to the module's directory. `is_regular` is False for a symbolic link."""
+    """A file in a source tree. `name` is relative to the module root. `is_regular` is False for a symbolic link."""
 
     name: bytes
     size: int
@@ -25,27 +25,27 @@ class SourceFile(NamedTuple):
 
 
 def choose_files(files: Iterable[SourceFile], go: str | None) -> list[SourceFile]:
-    """Those that go puts into the zip: no nested modules, vendored packages or links.
+    """Return the files that the `go` command puts into the zip: no nested modules, vendored packages or links.
 
-    `go` is the version on the go line of the module's go.mod. Raises ZipRefused, naming the first file that go would
-    refuse, and ZipTooLarge.
+    `go` is the version in the `go` directive of the module's go.mod. Raises ZipRefused for the first file that the
+    `go` command would reject, and ZipTooLarge.
     """
     found = list(files)
     modules = {_directory(file.name) for file in found if file.is_regular and _is_go_mod(file.name)} - {b""}
     language = _LANGUAGE.match(go or "")
-    is_new = language is not None and (int(language[1]), int(language[2])) >= (1, 24)
-    names, chosen, left = NameChecker(), [], MAX_UNPACKED
+    is_go_1_24 = language is not None and (int(language[1]), int(language[2])) >= (1, 24)
+    names, chosen, remaining = NameChecker(), [], MAX_UNPACKED
     for file in found:
         name = file.name
-        if _is_vendored(name, is_new=is_new) or _is_below(name, modules) or name == b".hg_archival.txt":
+        if _is_vendored(name, is_new=is_go_1_24) or _is_below(name, modules) or name == b".hg_archival.txt":
             continue
         if not file.is_regular and b"/" in name and _is_go_mod(name):
-            continue  # which would be no go.mod to go, and is one to NameChecker
+            continue  # The `go` command does not count a link as a go.mod, but NameChecker would.
         names.add(name)
         if not file.is_regular:
             continue
-        left -= file.size
-        if left < 0:
+        remaining -= file.size
+        if remaining < 0:
             raise ZipTooLarge(f"module exceeds Go's limit of {MAX_UNPACKED >> 20} MB at {printable(name)!r}")
         if file.size > MAX_GO_MOD and name in (b"go.mod", b"LICENSE"):
             raise ZipTooLarge(f"{printable(name)!r}: file exceeds Go's limit of {MAX_GO_MOD >> 20} MB")
@@ -54,7 +54,7 @@ def choose_files(files: Iterable[SourceFile], go: str | None) -> list[SourceFile
 
 
 def _directory(name: bytes) -> bytes:
-    """With its final slash; empty for the module's own."""
+    """Return the directory of `name` with its trailing slash, or b"" for the module root."""
     return name[: name.rfind(b"/") + 1]
 
 
@@ -71,8 +71,11 @@ def _is_below(name: bytes, directories: set[bytes]) -> bool:
 
 
 def _is_vendored(name: bytes, *, is_new: bool) -> bool:
-    """Whether it belongs to a vendored package. Up to Go 1.23 that was misjudged for a `vendor` below the top
-    (golang.org/issue/37397), and stays so for modules of that time, as their hashes are known."""
+    """Return whether `name` belongs to a vendored package.
+
+    Up to Go 1.23, a `vendor` directory below the top level was handled incorrectly (golang.org/issue/37397). Modules
+    of those versions keep that behavior, because their hashes are already published.
+    """
     if is_new and name == b"vendor/modules.txt":
         return True
     if name.startswith(_VENDOR):

@@ -1,4 +1,4 @@
-"""What checking a module zip may cost in memory. These are our own limits; Go has none of them."""
+"""Limits on the memory that checking a module zip may use. These are our own; the `go` command has none of them."""
 
 from __future__ import annotations
 
@@ -8,19 +8,20 @@ from typing import Final
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ZipLimits:
-    """Sizes are in bytes."""
+    """Limits for the strict zip reader. Sizes are in bytes."""
 
-    # A zip beyond these is refused. One that reaches them has files of 2 kB on average when it is as large as Go
-    # allows, or names of 200 bytes.
+    # A zip that exceeds one of these is rejected. To reach them, a zip of Go's maximum size needs files of 2 kB on
+    # average, or names of 200 bytes.
     entries: int = 1 << 18
     directory: int = 64 << 20
-    names: int = 128 << 20  # for all names and all their directories, of which deep names make very many
+    names: int = 128 << 20  # Memory for all file and directory names. Deep paths imply very many directories.
 
-    # These change no verdict. Larger ones take fewer calls, and more memory for each zip under way.
-    directory_read: int = 8 << 20  # of the directory in one read
-    window: int = 1 << 18  # of all before it; at least `piece`, and a name with an extra field: 128 KiB
-    step: int = 1 << 16  # packed, inflated in one call
-    piece: int = 1 << 18  # inflated, held at one time
+    # These do not affect the result. Larger values need fewer calls, but more memory for each zip being checked.
+    directory_read: int = 8 << 20  # Central directory bytes per read.
+    # Entry bytes per read. At least `output_chunk`, and 128 KiB for a name with an extra field.
+    window: int = 1 << 18
+    step: int = 1 << 16  # Compressed bytes inflated per call.
+    piece: int = 1 << 18  # Inflated bytes in memory at a time.
 
 
 ZIP_LIMITS: Final = ZipLimits()

@@ -1,4 +1,6 @@
 """Verification of checksum databases, without I/O: signed notes, tree heads, tiles and records.
 
-Open `tlog.py` and `tiles.py` first for the terms; `database.py` checks that a newer tree head contains an older one.
+Start with `tlog.py` and `tiles.py`, which define the terms. `database.py` has the inclusion and consistency checks,
+`note.py` and `second_key.py` verify signatures, and `records.py` parses lookup responses. The client that fetches and
+caches this data is in `p2pmods.sumdb_client`.
 """

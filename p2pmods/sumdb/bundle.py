@@ -1,7 +1,7 @@
-"""Choose the tiles to send with a record or tree head, so that a peer with another tree head can verify it.
+"""Selects the tiles to send with a record or tree head, so that a peer with a different head can verify it.
 
-The sender has a tree of size `size`, the peer one of size `asker` (0: none yet). The bundle is only a hint: the peer
-verifies it by its own rules (database.py), and requests missing tiles one by one.
+`size` is the size of the sender's tree, and `peer_size` that of the peer's, or 0 if it has none. The bundle is only
+an optimization: the peer verifies it by its own rules (`database.py`), and requests any missing tiles individually.
 """
 
 from __future__ import annotations
@@ -13,15 +13,15 @@ from p2pmods.sumdb.tiles import Tile, chain, right_edge, width_in
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-MAX_LEVELS: Final = 8  # of tiles: 256**8 records are more than any tree head can count
+MAX_LEVELS: Final = 8  # Tile levels. No tree head can count 256**8 records.
 
 
 def tiles_for_record(record: int, size: int, asker: int, levels: int = MAX_LEVELS) -> tuple[Tile, ...]:
-    """The tiles that prove record number `record` (below `size`) to the peer, the most important ones first.
+    """Return the tiles that prove `record` (which is below `size`) to the peer, most important first.
 
-    If the peer's tree contains the record, it keeps its own head. It gets the `levels` lowest tiles of the record's
-    chain, as wide as in its own tree, except those that are narrower at the sender. Otherwise it must advance to the
-    sender's tree, and gets the tiles for that too.
+    If the peer's tree contains the record, the peer keeps its own head. It gets the lowest `levels` tiles of the
+    record's chain at their width in its tree, except those that are narrower at the sender. Otherwise it must advance
+    to the sender's tree, and also gets the tiles for that.
     """
     if record < asker:
         return _as_wide_for(chain(record, min(size, asker)), asker)[:levels]
@@ -29,7 +29,10 @@ def tiles_for_record(record: int, size: int, asker: int, levels: int = MAX_LEVEL
 
 
 def tiles_for_head(size: int, asker: int) -> tuple[Tile, ...]:
-    """The tiles for advancing from the peer's tree to the sender's: `chain(size, size)` and `chain(asker, size)`."""
+    """Return the tiles for advancing from the peer's tree to the sender's.
+
+    These are `chain(size, size)` and `chain(peer_size, size)`.
+    """
     if asker >= size:
         return ()
     older = chain(asker, size) if asker else ()

@@ -1,11 +1,12 @@
-"""Advance a cached checksum database from one signed tree head to a newer one, without ever breaking a client.
+"""The inclusion and consistency checks, including the step from one signed tree head to a newer one.
 
-The cache holds the newest signed head S, the set H of heads that local clients may hold, records, and the tiles
-`chain(x, S)` for S itself, every head in H and every record x. `Advance` names the tiles that a step needs; its check
-takes their bytes, from any source, and returns what they prove.
+`p2pmods/sumdb_client/log.py` explains the invariant that a cache maintains: with S as its newest head, it stores
+`chain(x, S)` for S itself, for every older head that a client may have, and for every record x. `Advance` lists the
+tiles that a step to a newer head needs. Its `check` takes their bytes, from any source, and returns what they prove.
 
-Advancing from S to T needs `chain(S, T)` and `chain(T, T)`, and nothing for H or the records: their tiles that are
-full in S never change, and those that are partial in S are on its right edge, thus in `chain(S, T)`.
+Advancing from S to T needs only `chain(S, T)` and `chain(T, T)`. The older heads and the records need nothing more:
+their tiles that are full in S never change, and those that are partial in S lie on its right edge, and thus in
+`chain(S, T)`.
 """
 
 from __future__ import annotations
@@ -29,9 +30,9 @@ _SEAL: Final = object()
 
 @dataclass(frozen=True, slots=True)
 class ProvenHead:
-    """A tree head that was verified: its right edge hashes to its root, and it contains the previous head, if any.
+    """A verified tree head: its right edge hashes to its root, and it contains the previous head, if any.
 
-    `tiles` are the proven tiles of the step, including the right edge. Only `Advance.check` makes one.
+    `tiles` are the verified tiles of the step, including the right edge. Only `Advance.check` can create one.
     """
 
     head: TreeHead
@@ -50,7 +51,7 @@ class ProvenHead:
 
 @dataclass(frozen=True, slots=True)
 class Advance:
-    """The step from the head `old` (None: the first one ever) to `new`, which is at least as large."""
+    """The step from the head `old`, or None if there is none yet, to the head `new`, which is at least as large."""
 
     database: str
     old: TreeHead | None
@@ -64,15 +65,15 @@ class Advance:
         wanted = set(right_edge(self.new.size))
         if old_size:
             wanted.update(chain(old_size, self.new.size))
-        # From the top level down, so that each full tile comes after its parent, which proves it.
+        # Sort from the top level down, so that each full tile follows the parent that verifies it.
         object.__setattr__(self, "tiles", tuple(sorted(wanted, reverse=True)))
 
     def check(self, answers: Mapping[Tile, bytes]) -> ProvenHead:
-        """Verify the bytes of all `tiles`.
+        """Verify the content of all `tiles`, and return the verified head.
 
-        MalformedData when they do not hash to the signed root of `new`: the fault is the sender's, not the
-        database's. SumdbSecurityError when they do but `new` does not contain `old`: the database signed two
-        different logs.
+        Raises MalformedData if they do not hash to the signed root of `new`, which is the fault of the sender rather
+        than the database. Raises SumdbSecurityError if they do but `new` does not contain `old`, which means that the
+        database has signed two different logs.
         """
         proven = {tile.position: _exact(tile, answers[tile]) for tile in self.tiles}
         if tree_root(self.new.size, proven) != self.new.tree.root:
@@ -87,16 +88,16 @@ class Advance:
 
 
 def check_full_tile(position: Position, hashes: bytes, parent_hashes: bytes) -> None:
-    """Raises MalformedData unless the proven parent tile has the hash of this full tile."""
+    """Raise MalformedData unless the verified parent tile contains the hash of this full tile."""
     if len(hashes) != 256 * HASH_SIZE or subtree_hash(hashes) != entry(parent_hashes, position[1]):
         level, index = position
         raise MalformedData("tile", f"{Tile(level, index, 256).path} does not match its hash in the tree")
 
 
 def check_contains(database: str, newer: TreeHead, older: TreeHead, tiles: Mapping[Position, bytes]) -> None:
-    """The consistency check: raises SumdbSecurityError unless `older` is a prefix of `newer`.
+    """Check consistency: raise SumdbSecurityError unless `older` is a prefix of `newer`.
 
-    `tiles` contain `chain(older.size, newer.size)`, proven for `newer`.
+    `tiles` must contain `chain(older.size, newer.size)`, already verified against `newer`.
     """
     root = tree_root(older.size, tiles)
     if root != older.tree.root:
@@ -108,14 +109,14 @@ def check_contains(database: str, newer: TreeHead, older: TreeHead, tiles: Mappi
 
 
 def check_record(record: Record, tile: bytes) -> None:
-    """The inclusion check: raises MalformedData unless the proven level-0 tile above `record` has its hash."""
-    wanted = entry(tile, record.id)
-    if len(wanted) != HASH_SIZE or record.leaf != wanted:
+    """Check inclusion: raise MalformedData unless the verified level-0 `tile` contains the record's hash."""
+    expected = entry(tile, record.id)
+    if len(expected) != HASH_SIZE or record.leaf != expected:
         raise MalformedData("record", f"text does not match record {record.id} of the log")
 
 
 def edge_position(position: Position, size: int) -> bool:
-    """Whether the tile at `position` is partial, thus on the right edge, in a tree of `size` records."""
+    """Return whether the tile at `position` is partial, and thus on the right edge, in a tree of `size` records."""
     return 0 < width_in(position, size) < 256
 
 

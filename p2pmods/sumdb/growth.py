@@ -1,6 +1,7 @@
-"""Date the records of a log: those in a signed tree head that was seen on some day were there on that day.
+"""Dating of records by the log's growth.
 
-So a record's number tells how old it is at least, and nobody can backdate it.
+If a signed tree head was seen on some day, all its records existed on that day. A record's number therefore gives a
+lower bound on its age, which nobody can backdate.
 """
 
 from __future__ import annotations
@@ -16,27 +17,27 @@ from p2pmods.errors import MalformedData
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-MAX_DAYS: Final = 400  # kept: more than the longest cooldown
-MAX_GROWTH: Final = 64 << 10  # bytes of the file; a day takes some 30
+MAX_DAYS: Final = 400  # Days of history to keep. More than the longest cooldown.
+MAX_GROWTH: Final = 64 << 10  # Bytes of the saved file. Each day takes about 30.
 
 
 @dataclass(frozen=True, slots=True)
 class LogGrowth:
-    """`sizes`: the largest tree that was seen on each day. Days are UTC, in the count of `date.toordinal`."""
+    """The history of a log's size. `sizes` maps each UTC day, as `date.toordinal`, to the largest tree seen on it."""
 
     sizes: Mapping[int, int] = field(default_factory=dict)
 
     def with_head(self, size: int, day: int) -> LogGrowth:
-        """The same with a tree head that was seen on `day`. Returns `self` when it tells nothing new."""
+        """Return a copy that includes a tree head seen on `day`, or `self` if that adds nothing."""
         if size <= self.sizes.get(day, 0):
             return self
         return LogGrowth(dict(sorted({**self.sizes, day: size}.items())[-MAX_DAYS:]))
 
     def first_day(self, record: int, *, today: int) -> int | None:
-        """The first day on which `record` is known to have been in the log; None when on no day until `today`.
+        """Return the first day on which `record` is known to have existed, or None if there is none up to `today`.
 
-        A log only grows. So a day before one with a smaller tree was noted by a wrong clock, as was one after today,
-        and neither counts.
+        A log only grows. So a day that has a larger tree than a later day was recorded by a wrong clock, as was any
+        day after `today`. Such days are ignored.
         """
         found, size_after = None, math.inf
         for day in sorted((day for day in self.sizes if day <= today), reverse=True):
@@ -47,13 +48,13 @@ class LogGrowth:
 
 
 def format_growth(growth: LogGrowth) -> bytes:
-    """The JSON in which it is kept."""
+    """Serialize `growth` as JSON."""
     sizes = {date.fromordinal(day).isoformat(): size for day, size in growth.sizes.items()}
     return json.dumps({"format": 1, "sizes": sizes}, indent=1).encode()
 
 
 def parse_growth(data: bytes) -> LogGrowth:
-    """The inverse of `format_growth`. Raises MalformedData."""
+    """Parse the output of `format_growth`. Raises MalformedData."""
     try:
         sizes = {date.fromisoformat(day).toordinal(): int(size) for day, size in json.loads(data)["sizes"].items()}
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:

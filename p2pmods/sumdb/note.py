@@ -21,8 +21,8 @@ from p2pmods.sumdb import second_key
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-MAX_SIGNATURES: Final = 100  # note.Open
-MAX_NOTE: Final = 512 << 10  # bytes; 100 post-quantum signatures are 350,000
+MAX_SIGNATURES: Final = 100  # The limit in note.Open.
+MAX_NOTE: Final = 512 << 10  # Bytes. 100 post-quantum signatures take 350,000.
 
 _ED25519: Final = b"\x01"
 _HEX8: Final = re.compile(r"[0-9a-fA-F]{8}")
@@ -32,7 +32,7 @@ _DASH: Final = "— "
 
 @dataclass(frozen=True, slots=True)
 class Verifier:
-    """The public key of a database called `name`. `key_hash` is the 4 bytes that its signatures begin with."""
+    """The public key of the database `name`. `key_hash` is the 4-byte prefix of its signatures."""
 
     name: str
     key_hash: bytes
@@ -42,7 +42,7 @@ class Verifier:
         return _format_key(self.name, self.key_hash, self.public_key)
 
     def is_signed(self, text: bytes, signature: bytes) -> bool:
-        """Whether `signature` (64 bytes) over `text` is this key's."""
+        """Return whether the 64-byte `signature` is this key's signature of `text`."""
         try:
             Ed25519PublicKey.from_public_bytes(self.public_key).verify(signature, text)
         except InvalidSignature:
@@ -58,7 +58,7 @@ class Signer:
     seed: bytes = field(repr=False)
 
     def sign(self, text: bytes) -> bytes:
-        """The whole note. `text` must end in a newline."""
+        """Return the signed note for `text`, which must end in a newline."""
         if not text.endswith(b"\n"):
             raise ValueError("note text must end with a newline")
         signature = Ed25519PrivateKey.from_private_bytes(self.seed).sign(text)
@@ -67,14 +67,14 @@ class Signer:
 
 
 def make_signer(name: str, seed: bytes) -> Signer:
-    """The signer called `name` whose private key is made of `seed` (32 bytes)."""
+    """Return the signer called `name` whose private key is derived from the 32-byte `seed`."""
     public = Ed25519PrivateKey.from_private_bytes(seed).public_key().public_bytes_raw()
     _check_name(name)
     return Signer(verifier_of(name, public), seed)
 
 
 def parse_verifier(key: str) -> Verifier:
-    """The verifier of a `name+hash+key` text. Raises MalformedData."""
+    """Parse a verifier key of the form `name+hash+key`. Raises MalformedData."""
     name, _, rest = key.partition("+")
     hash16, _, key64 = rest.partition("+")
     _check_name(name)
@@ -89,15 +89,15 @@ def parse_verifier(key: str) -> Verifier:
 
 
 def verifier_of(name: str, public_key: bytes) -> Verifier:
-    """The verifier called `name` with this Ed25519 key of 32 bytes."""
+    """Return the verifier called `name` for a 32-byte Ed25519 public key."""
     return Verifier(name, _key_hash(name, public_key), public_key)
 
 
 def open_note(note: bytes, verifier_for: Callable[[str], Verifier | None]) -> tuple[bytes, dict[str, str]]:
-    """The signed text, and the right signature lines by the names of their keys. Raises MalformedData.
+    """Verify a note, and return its text and its valid signature lines by key name. Raises MalformedData.
 
-    As note.Open: `verifier_for` returns the key of a name, and signatures of keys that it does not know are passed
-    over; of several by one key the first decides; a wrong one spoils the note.
+    This follows note.Open. `verifier_for` returns the key for a name, and signatures by unknown keys are ignored.
+    Only the first signature by each key is checked, and an invalid one fails the whole note.
     """
     if len(note) > MAX_NOTE:
         raise MalformedData("note", f"larger than {MAX_NOTE} bytes")
@@ -127,10 +127,10 @@ def open_note(note: bytes, verifier_for: Callable[[str], Verifier | None]) -> tu
 
 
 def trim_note(note: bytes, verifier: Verifier) -> bytes:
-    """`note` with only the signatures of the database, as anybody can add others. Raises MalformedData.
+    """Verify `note` and return it with only the database's signatures, because anyone can append others.
 
-    These are the one of `verifier`, and that of its second key if it is there and right. The others must be well
-    formed too.
+    Those are the signature of `verifier` and, if present and valid, that of its second key. Raises MalformedData if
+    the first is missing or any signature line is malformed.
     """
     signed, found = open_note(note, lambda name: verifier if name == verifier.name else None)
     if not found:
@@ -139,30 +139,30 @@ def trim_note(note: bytes, verifier: Verifier) -> bytes:
 
 
 def has_all_signatures(note: bytes, verifier: Verifier) -> bool:
-    """Whether a note that `trim_note` returned has all that a database with this key gives."""
+    """Return whether a note from `trim_note` has every signature that this database is known to make."""
     return str(verifier) not in second_key.SECOND_KEYS or note.count(f"\n{_DASH}".encode()) > 1
 
 
 def _second_signature(note: bytes, text: bytes, verifier: Verifier) -> list[str]:
-    """The line with a right signature by the database's second key; none if there is none, or no such key."""
+    """Return the line with a valid signature by the database's second key, as a list of at most one."""
     key = second_key.SECOND_KEYS.get(str(verifier))
     if key is None:
         return []
     for line in note.decode().rpartition("\n\n")[2].splitlines():
         name, signature = _parse_signature(line)
-        is_its = name == verifier.name and signature[:4] == second_key.key_hash(name, key)
-        if is_its and second_key.is_signed(name, key, text, signature[4:]):
+        is_second_key = name == verifier.name and signature[:4] == second_key.key_hash(name, key)
+        if is_second_key and second_key.is_signed(name, key, text, signature[4:]):
             return [line]
     return []
 
 
 def join_note(text: bytes, lines: Iterable[str]) -> bytes:
-    """The note of a signed text and its signature lines."""
+    """Return the note that consists of `text` and its signature `lines`."""
     return text + "".join(["\n", *(f"{line}\n" for line in lines)]).encode()
 
 
 def _parse_signature(line: str) -> tuple[str, bytes]:
-    """The name of the key, and its hash followed by the signature."""
+    """Return the key name and the signature, which begins with the key hash."""
     name, _, encoded = line.removeprefix(_DASH).partition(" ")
     if not line.startswith(_DASH):
         raise MalformedData("note", "a signature line does not begin with a dash")

@@ -1,6 +1,7 @@
-"""Records of a checksum database: the go.sum lines of one module version, and the lookup answer that contains them.
+r"""Records of a checksum database, and the lookup responses that carry them.
 
-A lookup answer is `<id>\\n`, the record text, a blank line and the signed tree head.
+A record is the go.sum lines of one module version. A lookup response is `<id>\\n`, the record text, a blank line and
+the signed tree head.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from p2pmods.sumdb.tlog import leaf_hash
 if TYPE_CHECKING:
     from p2pmods.gomod.module import ModuleVersion
 
-MAX_LOOKUP: Final = MAX_NOTE + (64 << 10)  # bytes; two go.sum lines are some 300
+MAX_LOOKUP: Final = MAX_NOTE + (64 << 10)  # Bytes. Two go.sum lines take about 300.
 
 _DECIMAL: Final = re.compile(rb"0|[1-9][0-9]{0,17}")
 _HASH: Final = re.compile(r"[a-z][0-9a-z]*:[!-~]+", re.ASCII)
@@ -26,7 +27,7 @@ _HASH: Final = re.compile(r"[a-z][0-9a-z]*:[!-~]+", re.ASCII)
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """Record number `id` of the log; `text` is its go.sum lines."""
+    """Record number `id` of the log. `text` is its go.sum lines."""
 
     id: int
     text: bytes
@@ -39,7 +40,7 @@ class Record:
 
 @dataclass(frozen=True, slots=True)
 class RecordHashes:
-    """The `h1:` hashes of a module version's go.mod and zip; None if the record lacks one."""
+    """The `h1:` hashes of a module version's go.mod and zip. Either is None if the record lacks it."""
 
     mod_h1: str | None
     zip_h1: str | None
@@ -47,7 +48,7 @@ class RecordHashes:
 
 @dataclass(frozen=True, slots=True)
 class Proof:
-    """Record `record_id` of `database`, proven included in its signed tree of size `tree`, states these hashes."""
+    """The hashes in record `record_id` of `database`, whose inclusion in the signed tree of size `tree` is proven."""
 
     database: str
     record_id: int
@@ -57,12 +58,12 @@ class Proof:
 
 
 def lookup_path(module: ModuleVersion) -> str:
-    """`<escaped path>@<escaped version>`: what follows `lookup/` in URLs and file names."""
+    """Return `<escaped path>@<escaped version>`, which follows `lookup/` in URLs and file names."""
     return f"{escape_path(module.path)}@{escape_version(module.version)}"
 
 
 def parse_lookup(answer: bytes) -> tuple[Record, bytes]:
-    """The record and the note of a lookup answer, neither of them verified yet. Raises MalformedData."""
+    """Split a lookup response into its record and its note, verifying neither. Raises MalformedData."""
     if len(answer) > MAX_LOOKUP:
         raise MalformedData("lookup response", f"larger than {MAX_LOOKUP} bytes")
     number, _, rest = answer.partition(b"\n")
@@ -73,14 +74,15 @@ def parse_lookup(answer: bytes) -> tuple[Record, bytes]:
 
 
 def format_lookup(record: Record, note: bytes) -> bytes:
-    """The lookup answer that carries `record` with the tree head `note`."""
+    """Return the lookup response that carries `record` with the tree head `note`."""
     return b"%d\n%b\n%b" % (record.id, record.text, note)
 
 
 def record_hashes(record: Record, module: ModuleVersion) -> RecordHashes:
-    """The hashes of `module` in `record`. Raises MalformedData when any line is about something else.
+    """Return the hashes that `record` lists for `module`.
 
-    Also for a record without an `h1:` line, with two for one file, or with an extra word.
+    Raises MalformedData if a line is about another module or has an extra field, if there is no `h1:` line, or if
+    there are two for one file.
     """
     try:
         lines = record.text.decode("utf-8").removesuffix("\n").split("\n")

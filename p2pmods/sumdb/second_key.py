@@ -1,7 +1,7 @@
-"""The second signature of the public checksum database, by an ML-DSA-44 key: Go 1.26.12, 1.27.5 and later want both.
+"""The public checksum database's second signature, by an ML-DSA-44 key. Go 1.26.12, 1.27.5 and later require both.
 
-What is signed is no text but the structure `subtree/v1` (cmd/go's modfetch/sumdb_mldsa.go). The signature is 8 bytes
-of Unix time in seconds, and 2420 of ML-DSA-44.
+It signs the structure `subtree/v1` rather than the note's text (see cmd/go's modfetch/sumdb_mldsa.go). The signature
+is 8 bytes of Unix time in seconds, followed by 2420 bytes of ML-DSA-44.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.mldsa import MLDSA44PublicKey
 
 _ML_DSA_44: Final = b"\x06"
-_TIME: Final = 8  # bytes
-# modfetch/key.go
+_TIME: Final = 8  # Bytes.
+# From cmd/go's modfetch/key.go.
 _PUBLIC: Final = """
 BjyK38Wvx91l/CPqPVRHgDgf+rabx7zGT36P7NdCmNXM6+rCZk6v9WdNxHntHWHwZAB5lDBTv3uxgOl8mpeDbKX/VXY991yo62slcnoNhfjIR6gT
 5oxK2KxOwZMDeLPhvh+G0Ny8ehSKrRvZYZ2XNZUvEUmN/jU++vV+/Ts035az2yRTt4s0Io1LKK+tvfQ22T6734wPEDrV1ZcPwQv9kADPjQn/FxUo
@@ -37,21 +37,21 @@ kSRu8C3tLmxRKmsqyepm/GAQdAGO6+M43eER2JwDgGQLXGUdF3WZ/ziBkIaTGE2mp84yXdeFjqArBQ8T
 kcE1N7V3tXpKZKwcar715OdvGYKDQlcqz7uZRgjU+LRv4FqEjTmRccsYX52nkhYNXHOYyAdODq1SkFErCYwIpf+HxaJRWDG/ovO8nUnYB6umC/vn
 J4KUoFRxFtflXquGP6EwsEQAamWlWXsgvd3vsEkpT7UB+N4TGfL9Z7yLydgU2LaKunwRAtA=
 """
-# The text of the first key of a database → its second key.
+# Maps a database's verifier key to its second key.
 SECOND_KEYS: Final = {
     "sum.golang.org+033de0ae+Ac4zctda0e5eza+HJyk9SxEdh+s3Ux18htTTAD8OuAn8": base64.b64decode(_PUBLIC)[1:]
 }
 
 
 def key_hash(name: str, key: bytes) -> bytes:
-    """The 4 bytes that the signatures by the second `key` of the database `name` begin with."""
+    """Return the 4-byte prefix of signatures by the second `key` of the database `name`."""
     return hashlib.sha256(f"{name}\n".encode() + _ML_DSA_44 + key).digest()[:4]
 
 
 def is_signed(name: str, key: bytes, text: bytes, signature: bytes) -> bool:
-    """Whether `signature`, without the key's hash, is that of `key` over the tree head `text`.
+    """Return whether `signature`, without its key hash, is the signature of the tree head `text` by `key`.
 
-    True where the system's OpenSSL cannot tell: go checks it again.
+    Returns True if the system's OpenSSL does not support ML-DSA, because the `go` command checks it again.
     """
     try:
         _load(key).verify(signature[_TIME:], signed_message(name, text, signature[:_TIME]))
@@ -63,11 +63,11 @@ def is_signed(name: str, key: bytes, text: bytes, signature: bytes) -> bool:
 
 
 def signed_message(name: str, text: bytes, time: bytes) -> bytes:
-    """What is signed for the tree head `text`, which must be three lines. Raises ValueError."""
+    """Return the message that is signed for the tree head `text`. Raises ValueError unless it has three lines."""
     origin, size, root, end = text.split(b"\n")
     if end:
         raise ValueError("tree head has extra lines")
-    names = [bytes([len(each)]) + each for each in (name.encode(), origin)]
+    names = [bytes([len(value)]) + value for value in (name.encode(), origin)]
     sizes = bytes(8) + int(size).to_bytes(8, "big")
     return b"subtree/v1\n\0" + names[0] + time + names[1] + sizes + base64.b64decode(root, validate=True)
 

@@ -23,14 +23,14 @@ FULL: Final = 256
 _PATH: Final = re.compile(
     r"8/(?P<level>0|[1-9][0-9]?)/(?P<index>(?:x[0-9]{3}/){0,6}[0-9]{3})(?:\.p/(?P<width>[1-9][0-9]{0,2}))?", re.ASCII
 )
-_MAX_LEVEL: Final = 7  # 256**8 records are more than any tree head can count
+_MAX_LEVEL: Final = 7  # No tree head can count 256**8 records.
 
 Position = tuple[int, int]  # (level, index)
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class Tile:
-    """A tile's position and width, its number of hashes (1 to 256)."""
+    """A tile's position and its width, which is its number of hashes (1 to 256)."""
 
     level: int
     index: int
@@ -46,23 +46,23 @@ class Tile:
 
     @property
     def size(self) -> int:
-        """Bytes."""
+        """The tile's size in bytes."""
         return self.width * HASH_SIZE
 
     @property
     def full(self) -> Tile:
-        """The complete tile at the same place."""
+        """The full tile at the same position."""
         return Tile(self.level, self.index, FULL)
 
     @property
     def path(self) -> str:
-        """`8/0/x001/x234/067.p/5`: what follows `tile/` in URLs and file names."""
+        """What follows `tile/` in URLs and file names, such as `8/0/x001/x234/067.p/5`."""
         ending = "" if self.is_full else f".p/{self.width}"
         return f"8/{self.level}/{format_index(self.index)}{ending}"
 
 
 def format_index(index: int) -> str:
-    """`x001/x234/067` of 1234067."""
+    """Format a tile index as a path: 1234067 becomes `x001/x234/067`."""
     groups = [f"{index % 1000:03}"]
     while index >= 1000:
         index //= 1000
@@ -71,7 +71,7 @@ def format_index(index: int) -> str:
 
 
 def parse_tile_path(path: str) -> Tile:
-    """The inverse of `Tile.path`. Raises MalformedData for any other spelling."""
+    """Parse the output of `Tile.path`. Raises MalformedData for any other spelling."""
     found = _PATH.fullmatch(path)
     if found is None or int(found["level"]) > _MAX_LEVEL:
         raise MalformedData("tile path", printable(path))
@@ -84,16 +84,17 @@ def parse_tile_path(path: str) -> Tile:
 
 
 def width_in(position: Position, size: int) -> int:
-    """How many hashes the tile at `position` holds in a tree of `size` records; 0 when it does not exist yet."""
+    """Return the width of the tile at `position` in a tree of `size` records, or 0 if it does not exist yet."""
     level, index = position
     return max(0, min(FULL, (size >> 8 * level) - FULL * index))
 
 
 def chain(record: int, size: int) -> tuple[Tile, ...]:
-    """The tiles above record number `record`, lowest first, as they are in a tree of `size` records.
+    """Return the tiles above record number `record` in a tree of `size` records, lowest first.
 
-    They prove the record when `record < size`. With the size of an older tree as `record`, they contain every hash of
-    the older tree's root; `chain(size, size)` is the right edge, from which the tree's own root is computed.
+    They prove the record if `record < size`. If `record` is the size of an older tree, they contain all the hashes
+    needed to compute that tree's root. `chain(size, size)` is the right edge, from which the tree's own root is
+    computed.
     """
     tiles = []
     level = 0
@@ -107,15 +108,15 @@ def chain(record: int, size: int) -> tuple[Tile, ...]:
 
 
 def right_edge(size: int) -> tuple[Tile, ...]:
-    """The partial tiles of a tree of `size` records, lowest first: at most one on each level."""
+    """Return the partial tiles of a tree of `size` records, lowest first. There is at most one on each level."""
     return chain(size, size)
 
 
 def tree_root(size: int, tiles: Mapping[Position, bytes]) -> bytes:
-    """The root of the tree of the first `size` records, from the tiles at `right_edge(size)`, which may be wider.
+    """Return the root hash of the first `size` records, from the tiles at `right_edge(size)`, which may be wider.
 
-    Each tile of the edge is cut to its width in that tree. Its binary digits say which complete subtrees it
-    holds, the largest first; the root joins all subtrees from right to left.
+    Each tile is cut to its width in that tree. The bits of the width say which complete subtrees the tile contains,
+    largest first. The root joins all these subtrees from right to left.
     """
     root = b""
     for tile in right_edge(size):
@@ -130,12 +131,12 @@ def tree_root(size: int, tiles: Mapping[Position, bytes]) -> bytes:
 
 
 def parent(position: Position) -> Position:
-    """The position of the tile whose entry proves the full tile at `position`."""
+    """Return the position of the tile that contains the hash of the full tile at `position`."""
     level, index = position
     return (level + 1, index >> 8)
 
 
 def entry(tile: bytes, number: int) -> bytes:
-    """The hash of child tile or record `number` in the tile above it."""
+    """Return the hash of child tile or record `number` from `tile`, its parent."""
     at = (number & 0xFF) * HASH_SIZE
     return tile[at : at + HASH_SIZE]

@@ -18,17 +18,17 @@ if TYPE_CHECKING:
     from p2pmods.sumdb.note import Verifier
 
 HASH_SIZE: Final = 32
-EMPTY_ROOT: Final = hashlib.sha256(b"").digest()  # RFC 6962, 2.1
+EMPTY_ROOT: Final = hashlib.sha256(b"").digest()  # RFC 6962, section 2.1.
 
 _FIRST_LINE: Final = "go.sum database tree"
-_DECIMAL: Final = re.compile(r"0|[1-9][0-9]{0,17}", re.ASCII)  # all below 2**63
+_DECIMAL: Final = re.compile(r"0|[1-9][0-9]{0,17}", re.ASCII)  # At most 18 digits, so below 2**63.
 
 _SEAL: Final = object()
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class Tree:
-    """A log's state: the number of records in it and the hash over all of them."""
+    """A state of the log: its number of records and their root hash."""
 
     size: int
     root: bytes
@@ -36,7 +36,7 @@ class Tree:
 
 @dataclass(frozen=True, slots=True)
 class TreeHead:
-    """A tree and its signed note, with only the database's signatures. Only `open_head` makes one."""
+    """A tree and its signed note, which has only the database's signatures. Only `open_head` can create one."""
 
     tree: Tree
     note: bytes
@@ -54,7 +54,7 @@ class TreeHead:
 def open_head(note: bytes, verifier: Verifier) -> TreeHead:
     """Verify `note` and return its tree head. Raises MalformedData.
 
-    Drops signatures by keys that are not the database's: nobody verifies them, and many heads are stored and sent.
+    Signatures by other keys are dropped, because nobody verifies them and many heads are stored and sent.
     """
     signed = trim_note(note, verifier)
     text = signed.rpartition(b"\n\n")[0] + b"\n"
@@ -62,12 +62,12 @@ def open_head(note: bytes, verifier: Verifier) -> TreeHead:
 
 
 def format_tree(tree: Tree) -> bytes:
-    """The text of the note for `tree`."""
+    """Return the text of the note for `tree`."""
     return f"{_FIRST_LINE}\n{tree.size}\n{base64.b64encode(tree.root).decode()}\n".encode()
 
 
 def parse_tree(text: bytes) -> Tree:
-    """The inverse of `format_tree`; further lines are allowed and ignored. Raises MalformedData."""
+    """Parse the output of `format_tree`, ignoring any further lines. Raises MalformedData."""
     lines = text.decode("utf-8", "replace").split("\n")
     if len(lines) < 4 or lines[0] != _FIRST_LINE:
         raise MalformedData("tree head", f"does not begin with {_FIRST_LINE!r} and two more lines")
@@ -83,17 +83,17 @@ def parse_tree(text: bytes) -> Tree:
 
 
 def leaf_hash(text: bytes) -> bytes:
-    """The hash of a record's text."""
+    """Return the leaf hash of a record's text."""
     return hashlib.sha256(b"\x00" + text).digest()
 
 
 def node_hash(left: bytes, right: bytes) -> bytes:
-    """The hash of a node with these two children."""
+    """Return the hash of an interior node from the hashes of its children."""
     return hashlib.sha256(b"\x01" + left + right).digest()
 
 
 def subtree_hash(hashes: bytes) -> bytes:
-    """The hash over a complete subtree, given its row of 1, 2, 4, … 256 hashes as one byte string."""
+    """Return the root hash of a complete subtree, given its row of 1, 2, 4, … 256 concatenated hashes."""
     sha256 = hashlib.sha256
     while len(hashes) > HASH_SIZE:
         pairs = range(0, len(hashes), 2 * HASH_SIZE)
