@@ -1,4 +1,4 @@
-"""What the running node tells of its alarms, and what clearing them does to it."""
+"""Tests for what a running node reports about its alarms, and for the effects of clearing them."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 import pytest
-import trio
 
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.testing.modzips import make_module_zip
+from tests.polling import wait_until
 from tests.world import WIDGET, Client, World, zip_h1
 
 if TYPE_CHECKING:
@@ -25,12 +25,12 @@ async def alarms(node: Client) -> list[dict[str, Any]]:
 
 
 async def shown(node: Client) -> tuple[int, bool]:
-    """The number of alarms in `status`, and whether the metric has the same."""
+    """Return the number of alarms in `status`, and whether the metric agrees."""
     count = len((await node.status())["alarms"])
     return count, f"\np2pmods_alarms {count}.0\n" in (await node.get("/-/metrics")).text
 
 
-async def test_an_alarm_tells_hashes_record_and_source(world: World) -> None:
+async def test_alarm_reports_both_hashes_the_record_and_the_source(world: World) -> None:
     world.publish()
     world.upstream.files[f"/{ZIP.url_path}"] = EVIL
     async with world.node() as node:
@@ -44,15 +44,15 @@ async def test_an_alarm_tells_hashes_record_and_source(world: World) -> None:
     assert facts["served_to"] == []
 
 
-async def test_a_cleared_alarm_is_gone_until_the_bytes_come_again(world: World, tmp_path: Path) -> None:
+async def test_cleared_alarm_stays_cleared_until_the_bad_zip_is_seen_again(world: World, tmp_path: Path) -> None:
     world.publish()
     world.upstream.files[f"/{ZIP.url_path}"] = EVIL
     async with world.node() as node:
         await node.get(ZIP)
         [alarm] = await alarms(node)
         assert await shown(node) == (1, True)
-        done = await node.control("POST", "clear", {"alarms": [alarm["short"]]})
-        assert [one["id"] for one in done["cleared"]] == [alarm["id"]]
+        report = await node.control("POST", "clear", {"alarms": [alarm["short"]]})
+        assert [item["id"] for item in report["cleared"]] == [alarm["id"]]
         assert await shown(node) == (0, True)
         assert (await node.why(WIDGET))["alarms"] == []
     assert (tmp_path / "node" / "evidence" / alarm["evidence"] / "refused.zip").read_bytes() == EVIL
@@ -79,7 +79,7 @@ async def test_clearing_a_poisoned_version_serves_it_again(world: World) -> None
         assert (await node.get(ZIP)).content == world.zips[WIDGET]
 
 
-async def test_a_database_keeps_its_alarm_while_it_is_frozen(world: World, tmp_path: Path) -> None:
+async def test_sumdb_alarm_cannot_be_cleared_while_the_database_is_frozen(world: World, tmp_path: Path) -> None:
     world.publish()
     async with world.node() as node:
         await node.get(ZIP)
@@ -90,14 +90,12 @@ async def test_a_database_keeps_its_alarm_while_it_is_frozen(world: World, tmp_p
         fork.add(newer, zip_h1(newer, world.zips[newer]), None)
         world.upstream._sumdb = fork.answer
         await node.file(newer, "zip")
-        with trio.fail_after(20):
-            while not (found := await alarms(node)):  # noqa: ASYNC110 - HTTP brings no event
-                await trio.sleep(0.02)
-        [alarm] = found
+        [alarm] = await wait_until(lambda: alarms(node))
         assert (alarm["facts"]["ours"]["tree"], alarm["facts"]["theirs"]["tree"]) == (1, 601)
-        (tmp_path / "node" / "sumdb" / world.log.name / "frozen.json").unlink()  # too early: the node goes on
-        done = await node.control("POST", "clear", {"alarms": [alarm["id"]]})
-        assert ([one["id"] for one in done["frozen"]], done["cleared"]) == ([alarm["id"]], [])
+        # The running node stays frozen even without this file.
+        (tmp_path / "node" / "sumdb" / world.log.name / "frozen.json").unlink()
+        report = await node.control("POST", "clear", {"alarms": [alarm["id"]]})
+        assert ([item["id"] for item in report["frozen"]], report["cleared"]) == ([alarm["id"]], [])
         assert await shown(node) == (1, True)
     async with world.node() as node:
         assert (await alarms(node))[0]["facts"]["frozen"] is False
@@ -116,10 +114,10 @@ async def test_a_database_keeps_its_alarm_while_it_is_frozen(world: World, tmp_p
         ("POST", "clear", {}),
     ],
 )
-async def test_an_id_of_nothing_is_refused(world: World, method: str, path: str, body: Any) -> None:
+async def test_unknown_or_malformed_alarm_id_is_rejected(world: World, method: str, path: str, body: Any) -> None:
     async with world.node() as node:
-        answer = await node.http.request(
+        response = await node.http.request(
             method, f"/-/api/v1/{path}", json=body, headers={"Authorization": f"Bearer {node.secret}"}
         )
-        assert answer.status_code == 400
-        assert "ID" in answer.text
+        assert response.status_code == 400
+        assert "ID" in response.text
