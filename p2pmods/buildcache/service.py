@@ -72,8 +72,8 @@ class BuildCache:
 
     `meshes` returns all the node's meshes, and `key` its current private key. Methods raise UserError and StoreError.
 
-    The component that watches the user's processes fills `history` and sets `caches_in_use`. Until then, no entry
-    counts as observed and every cache counts as busy.
+    The component that watches the user's processes fills `history`; until it does, no entry counts as observed.
+    `caches_in_use` returns those of the given caches that a build is using. By default every cache counts as busy.
     """
 
     def __init__(
@@ -85,10 +85,12 @@ class BuildCache:
         alarms: Alarms,
         tasks: Tasks,
         limits: CompiledLimits,
+        *,
+        caches_in_use: Callable[[set[GoCache]], set[GoCache]] = set,
     ) -> None:
         self.limits = limits
         self.history = BuildHistory()
-        self.caches_in_use: Callable[[set[GoCache]], set[GoCache]] = set
+        self.caches_in_use = caches_in_use
         self.scratch = Layout(data).tmp
         self._data = data
         self._meshes = meshes

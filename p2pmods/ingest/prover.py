@@ -86,7 +86,8 @@ class _Round:
 class Proofs:
     """Looks up proofs in the checksum database and compares them with the cached files.
 
-    Concurrent lookups of the same module version are merged.
+    Concurrent lookups of the same module version are merged. `record_home` returns the nearby node to ask first for a
+    record that no client is waiting for, so that a LAN downloads most records only once.
     """
 
     def __init__(
@@ -100,6 +101,7 @@ class Proofs:
         is_public: Callable[[str], bool],
         nursery: Tasks,
         limits: ProofLimits | None = None,
+        record_home: Callable[[ModuleVersion], str | None] = lambda _module: None,
     ) -> None:
         self._limits = limits or ProofLimits()
         self._store = store
@@ -112,9 +114,7 @@ class Proofs:
         self._woken = trio.Event()
         self._burst = burst
         self._off = checksums.statistics().state == "off"
-        # Returns the nearby node to ask first for a record that no client is waiting for, so that a LAN downloads
-        # most records only once.
-        self.record_home: Callable[[ModuleVersion], str | None] = lambda _module: None
+        self.record_home = record_home
         self._pinned_due: dict[ModuleVersion, float] = {}  # When to retry the lookup for each pinned file.
         self._backoff = Backoff(self._limits.unreached)
         self._queue_retry = Retry("verify cached modules against the checksum database", self._backoff)

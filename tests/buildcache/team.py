@@ -92,7 +92,7 @@ class Machine:
 
     def hold_downloads(self) -> trio.Event:
         """Make `go` wait for its modules until the returned event is set."""
-        go_on, fetcher = trio.Event(), self.client.node.swarms._parts.fetcher
+        go_on, fetcher = trio.Event(), self.client.node.fetcher
         get = fetcher.get
 
         async def late(*arguments: Any, **more: Any) -> Any:
