@@ -9,5 +9,5 @@ Start with `ingester.py`, which describes the pipeline. The other modules are it
 - `outcome.py` defines what a fetch returns or raises.
 
 `burst_detector.py` tells the prover and the write-behind queue when to yield to a running build. `stream_prover.py`
-and `peer_prover.py` look up records on behalf of peers.
+and `peer_sumdb.py` look up records on behalf of peers.
 """

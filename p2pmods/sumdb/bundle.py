@@ -1,7 +1,8 @@
 """Selects the tiles to send with a record or tree head, so that a peer with a different head can verify it.
 
 `size` is the size of the sender's tree, and `peer_size` that of the peer's, or 0 if it has none. The bundle is only
-an optimization: the peer verifies it by its own rules (`database.py`), and requests any missing tiles individually.
+an optimization: the peer verifies it by its own rules (`consistency.py`), and requests any missing tiles
+individually.
 """
 
 from __future__ import annotations
