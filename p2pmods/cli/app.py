@@ -11,7 +11,7 @@ from typing import Final
 
 import click
 
-from p2pmods.cli import inspect_commands, subcommands
+from p2pmods.cli import subcommands
 from p2pmods.cli.client.context import version_check_pending
 from p2pmods.cli.help_format import AppGroup, complete_commands, show_help
 from p2pmods.cli.options import Flags, complete_files, data_option, json_option, with_default, with_settings
@@ -258,14 +258,14 @@ def publish(flags: Flags, version: str | None, directory: Path, is_public: bool,
       p2pmods publish v1.2.3
       p2pmods publish v1.2.3 ~/src/lib
     """
-    from p2pmods.cli.commands import publish as command
+    from p2pmods.cli.commands import publish as publish_command
 
     if token:
-        command.show_token(flags)
+        publish_command.show_token(flags)
     elif version is None:
         raise UsageError(f"missing argument VERSION\nhint: specify a version, as in `{hint('publish v1.2.3')}`")
     else:
-        command.publish(flags, version, directory, is_public=is_public, as_json=as_json)
+        publish_command.publish(flags, version, directory, is_public=is_public, as_json=as_json)
 
 
 @app.command()
@@ -299,6 +299,131 @@ def resume(data: Path | None, as_json: bool) -> None:
     from p2pmods.cli.commands.peers import pause
 
     pause(data, paused=False, as_json=as_json)
+
+
+@app.command()
+@data_option
+@json_option
+def status(data: Path | None, as_json: bool) -> None:
+    """Show the state of the node, its cache and its peers.
+
+    Also shows where modules came from, recent `go` commands, alarms and failed downloads. The node does not have to
+    be running.
+
+    Examples:
+      p2pmods status
+      p2pmods status --json
+    """
+    from p2pmods.cli.commands.status import status
+
+    status(data, as_json=as_json)
+
+
+@app.command(name="open")
+@click.option("--print", "show", is_flag=True, help="Print the link instead of opening a browser.")
+@data_option
+def open_(data: Path | None, show: bool) -> None:
+    """Open the dashboard in your browser.
+
+    The dashboard is a live, read-only view of the running node's peers, transfers and cache. Each link to it works
+    once and expires after five minutes.
+
+    Examples:
+      p2pmods open
+      p2pmods open --print
+    """
+    from p2pmods.cli.commands.open_dashboard import open_page
+
+    open_page(data, show=show)
+
+
+@app.command()
+@data_option
+@json_option
+def peers(data: Path | None, as_json: bool) -> None:
+    """List peers and the traffic exchanged with them.
+
+    Shows each peer's name, state, address, round-trip time and version. If there are no peers, it explains why.
+
+    Examples:
+      p2pmods peers
+    """
+    from p2pmods.cli.commands.peers import peers
+
+    peers(data, as_json=as_json)
+
+
+@app.command()
+@data_option
+@json_option
+def offered(data: Path | None, as_json: bool) -> None:
+    """List the files that this node offers to peers.
+
+    Any peer can download these files from the running node. Teammates can also download a file whose hash is in
+    their go.sum.
+
+    Examples:
+      p2pmods offered
+    """
+    from p2pmods.cli.commands.peers import offered
+
+    offered(data, as_json=as_json)
+
+
+@app.command()
+@click.argument("module", metavar="MODULE[@VERSION]")
+@data_option
+@json_option
+def why(module: str, data: Path | None, as_json: bool) -> None:
+    """Show where a module came from and how it was verified.
+
+    With a version, shows the source, hashes and verification of each file. Without one, lists the cached versions
+    of MODULE, or else the cached modules whose path contains that text. For a package in the shared build cache,
+    shows who compiled it.
+
+    Examples:
+      p2pmods why golang.org/x/text@v0.3.0
+      p2pmods why cobra     # search the cache
+      p2pmods why net/http  # see who compiled a package
+    """
+    from p2pmods.cli.commands.why import why
+
+    why(module, data, as_json=as_json)
+
+
+@app.command()
+@data_option
+@json_option
+def doctor(data: Path | None, as_json: bool) -> int:
+    """Diagnose configuration and network problems.
+
+    Checks your Go settings and the disk and, if the node is running, its upstream, clock, network and peers.
+    Suggests a fix for each problem, and exits with status 1 if it finds any.
+
+    Examples:
+      p2pmods doctor
+    """
+    from p2pmods.cli.commands.doctor import doctor
+
+    return doctor(data, as_json=as_json)
+
+
+@app.command()
+@json_option
+@with_settings
+def config(flags: Flags, as_json: bool) -> None:
+    """Show the effective settings and their sources.
+
+    In order of precedence, a setting comes from a flag, a P2PMODS_* environment variable, config.toml, `go env` or
+    its default. Secrets are hidden. A running node keeps the settings that it was started with.
+
+    Examples:
+      p2pmods config
+      p2pmods config --json
+    """
+    from p2pmods.cli.commands.config import show
+
+    show(flags, as_json=as_json)
 
 
 @app.command()
@@ -376,18 +501,18 @@ def setup(flags: Flags, strict: bool, undo: bool, show: bool, as_json: bool) -> 
       p2pmods setup --print  # preview the change
       p2pmods setup --undo   # restore your previous GOPROXY
     """
-    from p2pmods.cli.commands import setup as setupcmd
+    from p2pmods.cli.commands import setup as setup_command
 
     if undo and (strict or show):
         raise UsageError(f"--undo cannot be combined with --strict or --print\nhint: run `{hint('setup --undo')}`")
     if as_json and not show:
         raise UsageError(f"--json requires --print\nhint: run `{hint('setup --print --json')}`")
     if show:
-        setupcmd.show(flags, strict=strict, as_json=as_json)
+        setup_command.show(flags, strict=strict, as_json=as_json)
     elif undo:
-        setupcmd.undo(flags)
+        setup_command.undo(flags)
     else:
-        setupcmd.setup(flags, strict=strict)
+        setup_command.setup(flags, strict=strict)
 
 
 @app.command()
@@ -453,13 +578,6 @@ def help_(ctx: click.Context, command: tuple[str, ...]) -> None:
     show_help(ctx, command)
 
 
-app.add_command(inspect_commands.status)
-app.add_command(inspect_commands.open_)
-app.add_command(inspect_commands.peers)
-app.add_command(inspect_commands.offered)
-app.add_command(inspect_commands.why)
-app.add_command(inspect_commands.doctor)
-app.add_command(inspect_commands.config)
 app.add_command(subcommands.swarm)
 app.add_command(subcommands.build_cache)
 app.add_command(subcommands.alarms)

@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.cli.client.context import data_directory
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.commands import build_cache, service
-from p2pmods.cli.commands import setup as setupcmd
+from p2pmods.cli.commands import setup as setup_command
 from p2pmods.cli.service.systemd_unit import unit_of
 from p2pmods.cli.terminal.output import FailureLine, confirmed, note, plural, say, size, table
 from p2pmods.config.build_cache import is_on
-from p2pmods.config.setup_record import FILE_NAME as SETUP_RECORD
+from p2pmods.config.setup_record import FILE_NAME as SETUP_RECORD_FILE
 from p2pmods.config.sources import default_data, user_config_file
 from p2pmods.errors import P2pmodsError, UsageError, UserError, printable, words
 from p2pmods.hints import command_line, hint
@@ -95,9 +95,10 @@ def _running(directories: Iterable[Path]) -> Iterator[_Part]:
 
 def _settings_of_go(directories: Iterable[Path]) -> Iterator[_Part]:
     for directory in directories:
-        if setupcmd.is_in_go_settings(directory):
-            undo = partial(setupcmd.undo, {"data": str(directory)}, everything=True)
-            by_hand = f"check `go env`; {_shown(directory / SETUP_RECORD)} is kept and may contain your old GOPROXY"
+        if setup_command.is_in_go_settings(directory):
+            undo = partial(setup_command.undo, {"data": str(directory)}, everything=True)
+            record = _shown(directory / SETUP_RECORD_FILE)
+            by_hand = f"check `go env`; {record} is kept and may contain your old GOPROXY"
             text = "p2pmods's changes to GOPROXY and GOPRIVATE"
             yield _Part("Go settings", text, undo, by_hand, "restore your Go settings")
         if is_on(directory):
@@ -109,7 +110,7 @@ def _files(data: Mapping[Path, Contents]) -> Iterator[_Part]:
     for directory, found in data.items():
         held = "" if found.modules is None else f" ({plural(found.modules, 'module')}, {size(found.size)})"
         # The record is gone when go's settings are what they were.
-        remove = partial(delete, directory, keep=SETUP_RECORD)
+        remove = partial(delete, directory, keep=SETUP_RECORD_FILE)
         yield _Part("Data directory", f"{_shown(directory)}{held}", remove, "delete the directory manually")
     config = user_config_file()
     if config.is_file() and config.parent not in data:
