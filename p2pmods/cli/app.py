@@ -1,7 +1,7 @@
-"""The signatures and help of the commands. A command's code is imported when it runs, so that `--help` stays quick.
+"""The flags and help of every command. Command groups such as `swarm` are in `subcommands.py`.
 
-More are in `inspect_commands.py` and `subcommands.py`. A docstring here is the command's help: a summary that starts
-with a verb, a description, and an `Examples:` section.
+A command's implementation is imported only when it runs, so that `--help` stays fast. A docstring here is the
+command's help: a summary that starts with a verb, a description, and an `Examples:` section.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from p2pmods.cli.options import Flags, complete_files, data_option, json_option,
 from p2pmods.errors import UsageError
 from p2pmods.hints import hint
 
-# Of `--help`. A command that is in none of them stands under the last one.
+# The sections of `--help`. A command that is in none of them is listed in the last one.
 SECTIONS: Final = {
     "Build": ("run", "get", "check", "export", "import"),
     "Share": ("up", "swarm", "build-cache", "publish", "share", "pause", "resume"),

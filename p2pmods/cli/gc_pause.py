@@ -1,4 +1,4 @@
-"""Import the many modules of a node quickly."""
+"""Speed up importing the node's many modules by pausing the garbage collector."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ if TYPE_CHECKING:
 
 @contextmanager
 def paused_gc() -> Iterator[None]:
-    """Pause the garbage collector, and exempt objects made in the block from later collections.
+    """Pause the garbage collector, and exempt the objects created in the block from later collections.
 
-    Importing creates some hundred thousand objects that stay; scanning them repeatedly takes 7 % of the time.
+    Importing creates a few hundred thousand permanent objects, and scanning them repeatedly takes 7% of the time.
     """
     gc.disable()
     try:

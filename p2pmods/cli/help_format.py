@@ -1,4 +1,4 @@
-"""How `--help` shows commands and settings, and hints for commands that do not exist, such as `start`."""
+"""The click classes that lay out `--help`, and the hints for commands that do not exist, such as `start`."""
 
 from __future__ import annotations
 
@@ -61,10 +61,10 @@ class NodeCommand(DocumentedCommand):
         return super().get_params(ctx)
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        options = [one for one in self.get_params(ctx) if isinstance(one, click.Option)]
-        settings = [one for one in options if isinstance(one, SettingOption)]
+        options = [param for param in self.get_params(ctx) if isinstance(param, click.Option)]
+        settings = [param for param in options if isinstance(param, SettingOption)]
         with formatter.section("Options"):
-            _write_options([one for one in options if one not in settings], ctx, formatter)
+            _write_options([param for param in options if param not in settings], ctx, formatter)
         if not settings:
             return
         with formatter.section("Node flags"):
@@ -78,11 +78,11 @@ class NodeCommand(DocumentedCommand):
 
 
 def _write_options(options: Sequence[click.Option], ctx: click.Context, formatter: click.HelpFormatter) -> None:
-    formatter.write_dl([row for one in options if (row := one.get_help_record(ctx)) is not None])
+    formatter.write_dl([row for option in options if (row := option.get_help_record(ctx)) is not None])
 
 
 class CommandGroup(DocumentedCommand, click.Group):
-    """Lists its commands, each with its whole first sentence."""
+    """A group of commands whose help lists each command with its whole first sentence."""
 
     command_class = NodeCommand
 
@@ -92,25 +92,28 @@ class CommandGroup(DocumentedCommand, click.Group):
     def write_commands(self, formatter: click.HelpFormatter, title: str, names: list[str]) -> None:
         shown = [(name, self.commands[name]) for name in names if not self.commands[name].hidden]
         with formatter.section(title):
-            longest = max(map(len, self.commands))  # all sections have the same columns
+            longest = max(map(len, self.commands))  # Align the columns across all sections.
             formatter.write_dl(
-                [(name.ljust(longest), one.get_short_help_str(limit=1000).removesuffix(".")) for name, one in shown]
+                [
+                    (name.ljust(longest), command.get_short_help_str(limit=1000).removesuffix("."))
+                    for name, command in shown
+                ]
             )
 
 
 class AppGroup(CommandGroup):
-    """`p2pmods` itself: its commands in sections, and what to type instead of one that people expect."""
+    """The `p2pmods` command. Its help lists the commands in sections, and it redirects those in _COMMAND_HINTS."""
 
     def __init__(self, *args: Any, sections: Mapping[str, tuple[str, ...]], **more: Any) -> None:
         super().__init__(*args, **more)
         self._sections = sections
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """In the order in which they are written."""
+        """Return the commands in the order in which they were defined."""
         return list(self.commands)
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """The commands come first: nobody starts with a flag."""
+        """List the commands before the flags, because they are what a new user looks for."""
         self.format_commands(ctx, formatter)
         click.Command.format_options(self, ctx, formatter)
 
@@ -131,7 +134,7 @@ class AppGroup(CommandGroup):
 
 
 class AlarmGroup(CommandGroup):
-    """`p2pmods alarms`, for which many will type an id where a command belongs."""
+    """`p2pmods alarms`, with a hint for users who type an alarm ID in place of a subcommand."""
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
@@ -145,20 +148,20 @@ class AlarmGroup(CommandGroup):
 
 
 def show_help(ctx: click.Context, names: tuple[str, ...]) -> None:
-    """Print the help of the command that `names` lead to from the one above `ctx`, as `help swarm join` does."""
-    above = ctx.parent
-    assert above is not None
+    """Print the help of the command at the path `names` below the parent of `ctx`, as for `help swarm join`."""
+    parent_ctx = ctx.parent
+    assert parent_ctx is not None
     for name in names:
-        group = above.command
+        group = parent_ctx.command
         if not isinstance(group, click.Group):
-            above.fail(f"`{above.command_path}` has no subcommands")
-        _, command, _ = group.resolve_command(above, [name])
-        assert command is not None  # else it has complained
-        above = command.context_class(command, info_name=name, parent=above)
-    click.echo(above.get_help())
+            parent_ctx.fail(f"`{parent_ctx.command_path}` has no subcommands")
+        _, command, _ = group.resolve_command(parent_ctx, [name])
+        assert command is not None  # resolve_command raises for an unknown name.
+        parent_ctx = command.context_class(command, info_name=name, parent=parent_ctx)
+    click.echo(parent_ctx.get_help())
 
 
 def complete_commands(ctx: click.Context, _param: click.Parameter, incomplete: str) -> list[CompletionItem[str]]:
-    """Have the shell complete the names of commands."""
+    """Return the shell completions for a command name."""
     assert ctx.parent is not None
     return ctx.parent.command.shell_complete(ctx.parent, incomplete)

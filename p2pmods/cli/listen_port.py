@@ -42,17 +42,17 @@ def keep_free_port(flags: Mapping[str, object]) -> None:
     if port is None:
         return
     data = data_directory_of_flags(flags)
-    taken = _current_port(data)
+    old_port = _current_port(data)
     try:
         make_data_directory(data)
         write_whole(data / LISTEN_PORT_FILE, f"{port}\n".encode())
     except OSError:
         return  # The command itself reports the unusable directory or the port.
-    note(f"p2pmods: port {taken} is in use by another user or program, so your node uses port {port} from now on")
+    note(f"p2pmods: port {old_port} is in use by another user or program, so your node uses port {port} from now on")
     try:
-        _move_goproxy(data, taken, port)
+        _move_goproxy(data, old_port, port)
     except UserError as error:
-        warn(f"GOPROXY still points to port {taken}: {error}\nhint: run `{hint('setup')}` again")
+        warn(f"GOPROXY still points to port {old_port}: {error}\nhint: run `{hint('setup')}` again")
 
 
 def replacement_port(flags: Mapping[str, object]) -> int | None:
@@ -76,7 +76,7 @@ def replacement_port(flags: Mapping[str, object]) -> int | None:
 
 
 def is_free(port: int) -> bool:
-    """Report whether a node could bind this port. Windows answers EACCES for exclusive and reserved ports."""
+    """Return whether a node could bind this port. Windows reports EACCES for exclusive and reserved ports."""
     with socket.socket() as probe:
         if os.name != "nt":
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

@@ -1,4 +1,4 @@
-"""Entry point of the `p2pmods` command: turns every error into a message on stderr and an exit status."""
+"""The entry point of the `p2pmods` command, which turns every error into a message on stderr and an exit status."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from p2pmods.cli.terminal.streams import flush_or_give_up, give_up_stdout, has_l
 from p2pmods.errors import P2pmodsError, UsageError, UserError, leaves, printable, words
 from p2pmods.system.onefile import free_children, hold_unpacked
 
-COMPLETE: Final = "_P2PMODS_COMPLETE"  # as click names it; set by a shell at each TAB
+COMPLETE: Final = "_P2PMODS_COMPLETE"  # The variable that a shell sets to request completions, as click names it.
 FAILED: Final = 1
 USAGE: Final = 2
 
@@ -32,14 +32,17 @@ def main() -> NoReturn:
 
 
 def run(arguments: list[str]) -> int:
-    """Run one command line and return its exit status. Which node its hints are for is forgotten afterwards."""
+    """Run one command line and return its exit status.
+
+    It runs in a copy of the context, so that its choice of node for hints does not affect later calls.
+    """
     return copy_context().run(_run, arguments)
 
 
 def _run(arguments: list[str]) -> int:
     set_user_directory()
     try:
-        from p2pmods.cli.app import app  # inside `try`, as a Ctrl-C may come during this import
+        from p2pmods.cli.app import app  # Inside `try`, because Ctrl-C may interrupt this import.
 
         if instruction := os.environ.get(COMPLETE):
             return _complete(app, instruction)
@@ -48,8 +51,8 @@ def _run(arguments: list[str]) -> int:
         sys.stdout.flush()
     except KeyboardInterrupt:
         return interrupted()
-    except click.exceptions.Exit as over:  # after --help
-        status = over.exit_code
+    except click.exceptions.Exit as exit_request:  # Raised after --help.
+        status = exit_request.exit_code
     except SystemExit as error:
         return error.code if isinstance(error.code, int) else FAILED
     except (click.UsageError, P2pmodsError, OSError, BaseExceptionGroup) as error:
@@ -58,22 +61,22 @@ def _run(arguments: list[str]) -> int:
 
 
 def set_user_directory() -> None:
-    """Set HOME if it is missing, as in many containers: without it go builds nothing, and git knows no settings.
+    """Set HOME if it is missing, as in many containers. Without it `go` cannot build and Git finds no settings.
 
-    It is the user's own directory if that can be written, else one in P2PMODS_DATA.
+    HOME becomes the user's home directory if that is writable, or else a directory in P2PMODS_DATA.
     """
     if os.name == "nt" or os.environ.get("HOME"):
         return
     os.environ.pop("HOME", None)
-    own, data = os.path.expanduser("~"), os.environ.get("P2PMODS_DATA")  # noqa: PTH111 - it raises nothing
-    if own != "~" and os.access(own, os.W_OK):
-        os.environ["HOME"] = own
+    home, data = os.path.expanduser("~"), os.environ.get("P2PMODS_DATA")  # noqa: PTH111 - never raises
+    if home != "~" and os.access(home, os.W_OK):
+        os.environ["HOME"] = home
     elif data:
         os.environ["HOME"] = str(Path(data).absolute() / "home")
 
 
 def _complete(app: click.Group, instruction: str) -> int:
-    """Print what could come next, or for `bash_source` and the like the script that has a shell ask for that."""
+    """Print the completions or, for `bash_source` and the like, the script that makes a shell request them."""
     from click.shell_completion import shell_complete
 
     if shell_complete(app, {}, "p2pmods", COMPLETE, instruction):
@@ -83,7 +86,7 @@ def _complete(app: click.Group, instruction: str) -> int:
 
 
 def _explain(error: BaseException) -> int:
-    """Print the error in one line. Raises it again if it is a bug: neither a P2pmodsError nor an OSError."""
+    """Print the error and return the exit status. A bug (neither a P2pmodsError nor an OSError) is raised again."""
     found = list(leaves(error))
     if any(isinstance(leaf, KeyboardInterrupt) for leaf in found):
         return interrupted()
@@ -100,10 +103,10 @@ def _explain(error: BaseException) -> int:
 
 
 def _explain_system(error: BaseException, leaf: OSError) -> int:
-    """Print an unexpected OSError in one line; with debug logging, raise it for its traceback."""
+    """Print an unexpected OSError in one line and return the exit status. With debug logging, raise it instead."""
     from p2pmods.config.settings import LOG_VARIABLE
 
-    if has_lost_reader(leaf):  # which is not an error
+    if has_lost_reader(leaf):  # The reader has exited, which needs no message.
         give_up_stdout()
         return FAILED
     if os.environ.get(LOG_VARIABLE) == "debug":
@@ -115,7 +118,7 @@ def _explain_system(error: BaseException, leaf: OSError) -> int:
 
 def _complain(text: str, status: int) -> int:
     problem, *hints = text.split("\nhint: ")
-    with contextlib.suppress(OSError):  # stderr cannot be written to
+    with contextlib.suppress(OSError):  # stderr may be unwritable.
         print(shown(FailureLine(f"p2pmods: {' '.join(problem.split())}"), sys.stderr), file=sys.stderr)
         for advice in hints:
             print(shown(f"hint: {' '.join(advice.split())}", sys.stderr), file=sys.stderr)

@@ -1,4 +1,4 @@
-"""Flags that several commands share, and the settings flags as one argument."""
+"""Flags that several commands share, and the decorator that passes all the settings flags as one argument."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ Flags = dict[str, Any]
 
 
 def _directory(text: str) -> Path:
-    """Refuse "", which Path takes for the current directory: `--data "$DIR"` with an unset DIR."""
+    """Parse a directory name. Reject "", which `--data "$DIR"` gives if DIR is unset and which Path reads as "."."""
     if not text:
         raise click.BadParameter("the directory name is empty")
     return Path(text)
 
 
 def complete_files(_ctx: click.Context, _param: click.Parameter, incomplete: str) -> list[CompletionItem[str]]:
-    """Have the shell complete the names of files and directories."""
+    """Tell the shell to complete the names of files and directories."""
     from click.shell_completion import CompletionItem
 
     return [CompletionItem(incomplete, type="file")]
@@ -51,11 +51,14 @@ json_option = click.option("--json", "as_json", is_flag=True, help="Print the re
 
 
 class SettingOption(click.Option):
-    """A setting of the node that a command starts."""
+    """The flag for one setting of the node that a command starts."""
 
 
 def setting_options() -> Iterator[SettingOption]:
-    """Those beside `--data`. They are made only for a command that is used: `p2pmods --help` has to be quick."""
+    """Yield the flag of every setting except `--data`.
+
+    They are created only for the command that is used, to keep `p2pmods --help` fast.
+    """
     from p2pmods.config.settings import SETTINGS
 
     for setting in SETTINGS:
@@ -71,7 +74,7 @@ def setting_options() -> Iterator[SettingOption]:
 
 
 def with_settings(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Have NodeCommand add the flags of all settings to `command`, which gets them as the parameter `flags`.
+    """Make NodeCommand add the flags of all settings to `command`, which receives them as the parameter `flags`.
 
     `flags` maps each setting's key to the given value, or None, as `load_config` expects.
     """

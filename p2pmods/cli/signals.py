@@ -1,4 +1,4 @@
-"""Let commands clean up when a signal ends them: Ctrl-C, SIGTERM or SIGHUP."""
+"""Let commands clean up when they are terminated by Ctrl-C, SIGTERM or SIGHUP."""
 
 from __future__ import annotations
 
@@ -14,25 +14,30 @@ if TYPE_CHECKING:
 
 
 def known(*names: str) -> tuple[int, ...]:
-    """Those of these signals that this system has."""
+    """Return the numbers of those signals in `names` that exist on this system."""
     return tuple(getattr(signal, name) for name in names if hasattr(signal, name))
 
 
-END_SIGNALS: Final = known("SIGTERM", "SIGHUP", "SIGBREAK")  # the last is Windows' Ctrl-Break
+END_SIGNALS: Final = known("SIGTERM", "SIGHUP", "SIGBREAK")  # SIGBREAK is Ctrl-Break on Windows.
 ALL_END_SIGNALS: Final = (*END_SIGNALS, *known("SIGINT", "SIGQUIT"))
-DUPLICATE_WINDOW: Final = 0.5  # seconds; a launcher may forward a signal that its whole process group also got
+# Seconds in which a repeated signal counts as the same one. A launcher may forward a signal that its whole process
+# group also received.
+DUPLICATE_WINDOW: Final = 0.5
 _received: list[int] = []
 
 
 def not_ignored(numbers: Iterable[int]) -> list[int]:
-    """Those of these signals that this process does not ignore, as it would under nohup."""
+    """Return the signals in `numbers` that this process does not ignore.
+
+    Under nohup, for example, it ignores SIGHUP.
+    """
     return [number for number in numbers if signal.getsignal(number) is not signal.SIG_IGN]
 
 
 def treat_sigterm_as_ctrl_c() -> None:
     """Handle SIGTERM and SIGHUP like Ctrl-C, unless they are ignored.
 
-    If Ctrl-C itself is ignored (a script's background job), both still end the process at once.
+    If Ctrl-C itself is ignored, as in a script's background job, both still terminate the process immediately.
     """
     if signal.getsignal(signal.SIGINT) is not signal.default_int_handler:
         return
@@ -42,17 +47,17 @@ def treat_sigterm_as_ctrl_c() -> None:
 
 
 def record_signal(number: int) -> None:
-    """Remember that this signal asked the process to end."""
+    """Record that this signal asked the process to terminate."""
     _received.append(number)
 
 
 def was_signalled() -> bool:
-    """Whether a signal has asked this process to end."""
+    """Return whether a signal has asked this process to terminate."""
     return bool(_received)
 
 
 def interrupted() -> int:
-    """The exit status of a command ended by a signal, as shells report it: 128 + its number."""
+    """Return the exit status of a command that a signal terminated, as shells report it."""
     return 128 + (_received[0] if _received else signal.SIGINT)
 
 
@@ -63,11 +68,11 @@ def _pass_on(number: int, _frame: Any) -> None:
 
 @asynccontextmanager
 async def cancel_on_signal(on_repeat: Callable[[], None] = lambda: None) -> AsyncIterator[None]:
-    """Cancel the block when a signal asks this process to end, and call `on_repeat` for each further signal.
+    """Cancel the block when a signal asks this process to terminate, and call `on_repeat` for each further signal.
 
-    A KeyboardInterrupt could be raised in any line of a node instead, even in the middle of its clean-up.
+    A KeyboardInterrupt would not do, because it can be raised in any line of the node, even during cleanup.
     """
-    import trio  # here, because other commands must start quickly
+    import trio  # Imported late, so that other commands start quickly.
 
     with trio.open_signal_receiver(signal.SIGINT, *not_ignored(END_SIGNALS)) as received:
         async with trio.open_nursery() as nursery:

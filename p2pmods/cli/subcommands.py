@@ -1,4 +1,4 @@
-"""The signatures of the commands that have commands of their own, as `swarm` has. See `app.py`."""
+"""The flags and help of the command groups: `swarm`, `build-cache`, `alarms` and `service`. See `app.py`."""
 
 from __future__ import annotations
 
@@ -218,7 +218,8 @@ def alarms(ctx: click.Context, data: Path | None, as_json: bool) -> None:
 
     if ctx.invoked_subcommand is None:
         list_alarms(data, as_json=as_json)
-    ctx.default_map = {name: {"data": data, "as_json": as_json} for name in alarms.commands}  # given before its name
+    # Pass on the flags that were given before the subcommand's name.
+    ctx.default_map = {name: {"data": data, "as_json": as_json} for name in alarms.commands}
 
 
 @alarms.command(name="show")

@@ -1,4 +1,4 @@
-"""Temporary directories of commands."""
+"""Temporary directories for commands."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 @contextlib.contextmanager
 def scratch_directory(purpose: str) -> Iterator[Path]:
-    """A new directory named `p2pmods-PURPOSE-…`, removed at the end with all that a command has put there."""
+    """Yield a new directory named `p2pmods-PURPOSE-…`, and remove it with all its contents afterward."""
     directory = Path(tempfile.mkdtemp(prefix=f"p2pmods-{purpose}-"))
     try:
         yield directory

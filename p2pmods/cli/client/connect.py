@@ -1,4 +1,4 @@
-"""Whom to ask for the commands of `control/commands.py`: the running node, or else its data directory."""
+"""Choose where the commands of `control/commands.py` run: in the running node, or directly on its data directory."""
 
 from __future__ import annotations
 
@@ -18,15 +18,18 @@ if TYPE_CHECKING:
 
 
 class TooOld(Exception):
-    """An answer lacks what the nodes of this version say."""
+    """A response lacks a field that nodes of this version always send."""
 
 
 @contextmanager
 def node_of(data: Path) -> Iterator[RunningNode | NodeAtRest]:
-    """UserError when a running node does not know what the block asks."""
+    """Yield the node that is running on `data`, or a StoppedNode if there is none.
+
+    Raises UserError if the running node is too old for a request that the block makes.
+    """
     node = find_node(data)
     if node is None:
-        from p2pmods.cli.client.stopped_node import NodeAtRest  # here, as it is slow to load
+        from p2pmods.cli.client.stopped_node import NodeAtRest  # Imported late, because it is slow to load.
 
         yield NodeAtRest(data)
         return

@@ -1,4 +1,4 @@
-"""What most commands need first: the settings, the data directory, or its store when no node runs."""
+"""Load what most commands need first: the settings, the data directory and, if no node is running, the store."""
 
 from __future__ import annotations
 
@@ -18,16 +18,16 @@ if TYPE_CHECKING:
     from p2pmods.config import Config
     from p2pmods.store.store import Store
 
-# While this is true, the next lookup of the data directory also compares the node's version with the program's.
+# If true, the next lookup of the data directory also warns if the node's version differs from this program's.
 version_check_pending: ContextVar[bool] = ContextVar("version_check_pending", default=False)
 
 
 def load(flags: Mapping[str, object], *, show_notices: bool = True) -> Config:
-    """The settings in force for `flags` and this process's environment; notices go to stderr."""
+    """Return the effective settings for `flags` and this process's environment, and print any warnings on stderr."""
     from p2pmods.config.load import GO_KEYS, load_config
     from p2pmods.gocmd.env import go_env_reader
 
-    data_directory_of_flags(flags)  # what is said of the settings may hold hints
+    data_directory_of_flags(flags)  # First, because messages about the settings may contain hints.
     config = load_config(flags, os.environ, go_env_reader(GO_KEYS, os.environ))
     for text in config.notices if show_notices else ():
         warn(text)
@@ -35,12 +35,12 @@ def load(flags: Mapping[str, object], *, show_notices: bool = True) -> Config:
 
 
 def data_directory(data: Path | None) -> Path:
-    """The data directory alone, without running `go env`."""
+    """Return the data directory, without loading the other settings or running `go env`."""
     return data_directory_of_flags({"data": str(data) if data else None})
 
 
 def data_directory_of_flags(flags: Mapping[str, object]) -> Path:
-    """Like `data_directory`, from the settings given as flags."""
+    """Return the data directory for the settings in `flags`, and make later hints refer to its node."""
     from p2pmods.config.sources import data_directory_of
 
     data = data_directory_of({"data": flags.get("data")}, os.environ)
@@ -54,19 +54,22 @@ def data_directory_of_flags(flags: Mapping[str, object]) -> Path:
 
 
 def speak_of(data: Path) -> None:
-    """Have hints name the node of `data`."""
+    """Make the commands that hints suggest address the node on `data`."""
     from p2pmods.config.sources import selection_of
 
     select(*selection_of(data, os.environ))
 
 
 class NoStore(UserError):
-    """No node ever ran on the data directory."""
+    """The data directory has no store, because no node has ever run on it."""
 
 
 @contextlib.contextmanager
 def opened_store(data: Path) -> Iterator[Store]:
-    """The store of `data`. NoStore when no node ever ran there, as this must not create one."""
+    """Open the store in `data` for the duration of the block.
+
+    Raises NoStore instead of creating a store if no node has ever run there.
+    """
     from p2pmods.store.store import Store
 
     if not (data / "modules").is_dir():

@@ -1,4 +1,4 @@
-"""Find the node that runs on a data directory, and call its control API on loopback."""
+"""Find the node that is running on a data directory, and call its control API over loopback."""
 
 from __future__ import annotations
 
@@ -23,17 +23,18 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
     from pathlib import Path
 
-MAX_ANSWER: Final = 256 << 20  # bytes; `check` for a hundred thousand modules needs far less
-BLOCK: Final = 256 << 10  # bytes of an upload that are sent at once
-MAX_HINTS: Final = 3  # hints that are kept of one error
-MAX_PID: Final = 2**31 - 1  # C's int, as kill(2) takes it
+MAX_ANSWER: Final = 256 << 20  # Maximum size of a response, in bytes. `check` needs far less for 100,000 modules.
+BLOCK: Final = 256 << 10  # Bytes of an upload that are sent at a time.
+MAX_HINTS: Final = 3  # Maximum number of hints that are kept from one error response.
+MAX_PID: Final = 2**31 - 1  # The largest C int, which is what kill(2) accepts.
 
 
 @dataclass(frozen=True, slots=True)
 class RunningNode:
-    """The content of node.json: process id, API base URL without a trailing slash, control token.
+    """A client for the control API of a running node, built from its node.json.
 
-    Raises ValueError for values that no node can have written.
+    `api` is the base URL without a trailing slash, `token` is the control token and `peer` is the node's peer
+    address. The constructor raises ValueError for values that no node could have written.
     """
 
     pid: int
@@ -41,7 +42,7 @@ class RunningNode:
     token: str
     peer: str | None
     node_id: str
-    is_lasting: bool = True  # it does not end with this command
+    is_lasting: bool = True  # False if this command started the node only for its own use.
 
     def __post_init__(self) -> None:
         if not 0 <= self.pid <= MAX_PID or parse_url(self.api).scheme != "http":
@@ -50,15 +51,18 @@ class RunningNode:
             raise ValueError("invalid characters in the address or token")
 
     def get(self, path: str, query: Mapping[str, str] | None = None) -> Any:
-        """GET /-/api/v1/`path` and return the answer's JSON. Raises NodeRefused for a status other than 200."""
+        """GET /-/api/v1/`path` and return the decoded JSON response.
+
+        Raises NodeRefused if the node responds with an error, and UserError if it does not respond.
+        """
         return self._ask("GET", path + (f"?{urlencode(query, quote_via=quote)}" if query else ""), None)
 
     def post(self, path: str, body: object, *, deadline: float = LIMITS.answer) -> Any:
-        """POST JSON, otherwise as `get`."""
+        """POST `body` as JSON. Returns and raises like `get`."""
         return self._ask("POST", path, json.dumps(body).encode(), deadline)
 
     def post_for_lines(self, path: str, body: object) -> Iterator[Any]:
-        """POST JSON, and yield each line of the answer's JSON as it comes, however long that takes."""
+        """POST `body` as JSON and yield each JSON line of the response as it arrives. There is no timeout."""
         headers = {"Authorization": f"Bearer {self.token}", "Content-Type": "application/json"}
         data = json.dumps(body).encode()
         try:
@@ -71,11 +75,11 @@ class RunningNode:
             raise UserError(with_retry_hint(f"lost the connection to {node}: {words(error)}")) from error
 
     def delete(self, path: str) -> Any:
-        """DELETE, otherwise as `get`."""
+        """Send a DELETE request. Returns and raises like `get`."""
         return self._ask("DELETE", path, None)
 
     def upload(self, session: str, target: str, user: str, file: IO[bytes]) -> Any:
-        """PUT the whole open file to `target` below the URL of a session, as `user`; otherwise as `get`."""
+        """PUT all of `file` to `target` under the URL of a session, as `user`. Returns and raises like `get`."""
         credentials = b64encode(f"{user}:{self.token}".encode()).decode()
         size = os.fstat(file.fileno()).st_size
         headers = {"Authorization": f"Basic {credentials}", "Content-Length": str(size)}
@@ -97,21 +101,21 @@ class RunningNode:
         deadline: float,
     ) -> Any:
         try:
-            status, answer = exchange(base, method, path, headers, body, deadline)
+            status, response = exchange(base, method, path, headers, body, deadline)
         except OSError as error:
             node = f"the node (process {self.pid}, {self.api})"
             advice = "try again; if the node still does not respond, terminate its process"
             raise UserError(f"{node} is not responding: {words(error)}{HINT}{advice}") from error
         if status not in (200, 201):
-            raise NodeRefused(status, _reason(answer))
+            raise NodeRefused(status, _reason(response))
         try:
-            return json.loads(answer)
+            return json.loads(response)
         except (ValueError, RecursionError) as error:
             raise UserError(f"the node (process {self.pid}) returned invalid JSON for {path}") from error
 
 
 class NodeRefused(UserError):
-    """The node answered with an error; `status` is HTTP's."""
+    """The node responded with an error. `status` is the HTTP status code."""
 
     def __init__(self, status: int, reason: str) -> None:
         super().__init__(reason or f"the node returned HTTP {status}")
@@ -119,10 +123,12 @@ class NodeRefused(UserError):
 
 
 def find_node(data: Path, limits: CommandLimits = LIMITS) -> RunningNode | None:
-    """The node that runs on `data`; None without one, even if a dead node left a node.json.
+    """Return the node that is running on `data`, or None if there is none.
 
-    A CI cache may bring such a file from another machine; then its process id and port belong to other programs here.
-    UserError when a node runs but does not answer.
+    A node.json alone proves nothing. A dead node may have left it behind, or a CI cache may have restored it from
+    another machine, in which case its process ID and port belong to unrelated programs.
+
+    Raises UserError if a node is running but does not respond.
     """
     node = read_node_file(data)
     if node is None or not _is_alive(node.pid):
@@ -134,7 +140,7 @@ def find_node(data: Path, limits: CommandLimits = LIMITS) -> RunningNode | None:
             from p2pmods.store.datadir.prepare import is_locked
 
             if not is_locked(data):
-                return None  # the program that does not answer there is not a node
+                return None  # The unresponsive program on that port is not this directory's node.
             return node if _accepts_token(node, limits.health) else None
     except TimeoutError as error:
         raise UserError(
@@ -151,30 +157,30 @@ def find_node(data: Path, limits: CommandLimits = LIMITS) -> RunningNode | None:
 
 
 class _Overloaded(Exception):
-    """The server refused a request with a 503."""
+    """The server rejected a request with status 503."""
 
 
 def _accepts_token(node: RunningNode, deadline: float) -> bool:
-    """Whether a node answers at this address and accepts this token. Raises OSError and _Overloaded."""
-    status, answer = exchange(node.api, "GET", "/-/healthz", {}, None, deadline)
+    """Return whether a node responds at this address and accepts this token. Raises OSError and _Overloaded."""
+    status, response = exchange(node.api, "GET", "/-/healthz", {}, None, deadline)
     if status == 200:
-        headers = {"Authorization": f"Bearer {node.token}"}  # requests a session that does not exist
-        status, answer = exchange(node.api, "GET", "/-/api/v1/sessions/none", headers, None, deadline)
+        headers = {"Authorization": f"Bearer {node.token}"}  # Test the token on a session that does not exist.
+        status, response = exchange(node.api, "GET", "/-/api/v1/sessions/none", headers, None, deadline)
     if status == 503:
         raise _Overloaded
-    return status == 404 and _reason(answer) == "no such session"
+    return status == 404 and _reason(response) == "no such session"
 
 
 def read_node_file(data: Path) -> RunningNode | None:
-    """Read node.json, whether its node still runs or not."""
-    other = elsewhere(data)  # a node writes it there when its disk is full
-    directory = other if is_ours(other) and (other / NODE_FILE).is_file() else data
+    """Read node.json without checking that its node is still running. Return None if it is missing or invalid."""
+    fallback = elsewhere(data)  # A node writes the file there when its disk is full.
+    directory = fallback if is_ours(fallback) and (fallback / NODE_FILE).is_file() else data
     try:
         with stream_regular(directory / NODE_FILE) as file:
-            table = json.loads(file.read(MAX_NODE_FILE))
-        peer = table["peer"]
-        api = str(table["api"]).rstrip("/")
-        return RunningNode(int(table["pid"]), api, str(table["token"]), peer and str(peer), str(table["node_id"]))
+            fields = json.loads(file.read(MAX_NODE_FILE))
+        peer = fields["peer"]
+        api = str(fields["api"]).rstrip("/")
+        return RunningNode(int(fields["pid"]), api, str(fields["token"]), peer and str(peer), str(fields["node_id"]))
     except PermissionError as error:
         raise UserError(
             f"cannot read {data / NODE_FILE}: the node belongs to another user\n"
@@ -192,7 +198,10 @@ def exchange(
     body: bytes | IO[bytes] | None,
     deadline: float,
 ) -> tuple[int, bytes]:
-    """One HTTP exchange with a node at `base` (never through a proxy). OSError when it fails."""
+    """Send one HTTP request to the node at `base`, never through a proxy, and return the status and the body.
+
+    Raises OSError if the request fails.
+    """
     with _response(base, method, target, headers, body, deadline) as response:
         return response.status, response.read(MAX_ANSWER)
 
@@ -206,11 +215,11 @@ def _response(
     body: bytes | IO[bytes] | None,
     deadline: float | None,
 ) -> Iterator[http.client.HTTPResponse]:
-    """The head of the answer; its body can be read within the block. OSError when either fails."""
+    """Send a request and yield the response, whose body can be read inside the block. Raises OSError on failure."""
     parts = urlsplit(base)
     connection = http.client.HTTPConnection(parts.hostname or "", parts.port, timeout=deadline, blocksize=BLOCK)
     try:
-        with contextlib.suppress(BrokenPipeError, ConnectionResetError):  # a refusal may come before the body's end
+        with contextlib.suppress(BrokenPipeError, ConnectionResetError):  # The node may reject an upload early.
             connection.request(method, parts.path.rstrip("/") + target, body, dict(headers))
         yield connection.getresponse()
     except http.client.HTTPException as error:
@@ -220,7 +229,7 @@ def _response(
 
 
 def _reason(answer: bytes) -> str:
-    """The text of an error answer: `{"error": …}` or plain text."""
+    """Return the message in the body of an error response, which is either `{"error": …}` or plain text."""
     try:
         text = str(json.loads(answer)["error"])
     except (ValueError, KeyError, TypeError, RecursionError):
@@ -229,10 +238,13 @@ def _reason(answer: bytes) -> str:
 
 
 def _is_alive(pid: int) -> bool:
-    """Whether a process has this id. Windows would take two seconds to tell that nobody listens at its port."""
+    """Return whether a process with this ID exists.
+
+    This is checked before connecting, because Windows takes two seconds to report that nothing listens on a port.
+    """
     if pid <= 0:
         return False
-    if sys.platform == "win32":  # where os.kill(pid, 0) is a Ctrl-C
+    if sys.platform == "win32":  # On Windows, os.kill(pid, 0) sends a Ctrl-C.
         import psutil
 
         return psutil.pid_exists(pid)

@@ -1,4 +1,4 @@
-"""How long a command waits for its node. Times are in seconds."""
+"""Timeouts for a command's dealings with its node."""
 
 from __future__ import annotations
 
@@ -8,17 +8,20 @@ from typing import Final
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CommandLimits:
-    """Longer bears a slower machine, and keeps the user waiting for a node that hangs."""
+    """How long a command waits for its node, in seconds.
 
-    first_look: float = 0.2  # without an answer, until the lock is asked whether a node runs at all
-    health: float = 5.0  # for the first answer of one that does
-    answer: float = 60.0  # between two bytes of any other
-    upload: float = 600.0  # the same while the node reads all of a large zip, and may ask the checksum database
-    verify: float = 24 * 3600.0  # the same while it reads its store, which takes hours on a slow disk
-    start: float = 60.0  # until a new node is ready: it may have to rebuild a large index; then it is killed
-    stop: float = 15.0  # until it has ended, for which it takes 10 s at most to write; then it is killed
-    busy: float = 30.0  # for another command's node to become ready or to end, with a new start after each …
-    between_starts: float = 0.5  # … pause of this length
+    Larger values tolerate a slower machine, but keep the user waiting longer when a node hangs.
+    """
+
+    first_look: float = 0.2  # First health check. After it, the lock file shows whether a node is running.
+    health: float = 5.0  # Second health check, once a node is known to be running.
+    answer: float = 60.0  # Longest silence during an ordinary request.
+    upload: float = 600.0  # Longest silence while the node reads a large zip and looks up its checksum.
+    verify: float = 24 * 3600.0  # Longest silence while the node checks its store: hours on a slow disk.
+    start: float = 60.0  # A new node, which may have to rebuild a large index, is killed if not ready by then.
+    stop: float = 15.0  # A stopping node, which needs at most 10 s to finish writing, is killed after this.
+    busy: float = 30.0  # Total wait for another command's node to become ready or to exit.
+    between_starts: float = 0.5  # Pause between attempts to start a node while the data directory is busy.
 
 
 LIMITS: Final = CommandLimits()

@@ -1,8 +1,11 @@
-"""Use the node that runs on the data directory, or start one for the duration of this command.
+"""Use the node that is running on the data directory, or start one for the duration of this command.
 
-A started node is a child process whose standard input is a pipe from this process, so it notices when this process
-ends, however that happens. It keeps running while other commands use it: each holds a lease, a locked file of its own
-in DATA/leases.
+A node that a command starts must not outlive its users, even if the command is killed. It is therefore a child
+process whose standard input is a pipe from the command, and it sees the pipe close however the command exits.
+
+Other commands may have started to use the node by then. Each of them holds a lease, which is a locked file of its own
+in DATA/leases, and the node keeps running while any lease is held. These leases are unrelated to the download leases
+of the mesh.
 """
 
 from __future__ import annotations
@@ -35,13 +38,16 @@ from p2pmods.system.onefile import one_file, own_arguments
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-BUSY: Final = 75  # exit status of a node whose data directory is in use: EX_TEMPFAIL of sysexits.h
+BUSY: Final = 75  # Exit status of a node whose data directory is in use: EX_TEMPFAIL in sysexits.h.
 READY: Final = b"ready "
 
 
 @contextlib.contextmanager
 def leased_node(flags: Mapping[str, object]) -> Iterator[RunningNode]:
-    """A node for the duration of the block. `flags` are the settings given to this command."""
+    """Yield a running node for the duration of the block.
+
+    `flags` are the settings that were given to this command.
+    """
     data = data_directory_of_flags(flags)
     lease = NodeLease(data)
     process: subprocess.Popen[bytes] | None = None
@@ -61,31 +67,34 @@ def leased_node(flags: Mapping[str, object]) -> Iterator[RunningNode]:
 
 
 def _mention_ignored(flags: Mapping[str, object]) -> None:
-    applied = ("data", "private", "offline")  # the session tells the node of the last two
-    given = [
+    applied = ("data", "private", "offline")  # The session passes the last two to the node.
+    ignored = [
         BY_KEY[key].flag.replace("--", "--no-" if value is False else "--")
         for key, value in flags.items()
         if key not in applied and value not in (None, [])
     ]
-    if given:
+    if ignored:
         advice = f"to change the node's settings, run `{hint('stop')}` first"
-        warn(f"ignoring {', '.join(given)} because the node is already running\nhint: {advice}")
+        warn(f"ignoring {', '.join(ignored)} because the node is already running\nhint: {advice}")
 
 
 def _start_or_find(data: Path, flags: Mapping[str, object]) -> tuple[RunningNode, subprocess.Popen[bytes] | None]:
-    """A new node and its process; or the node that another command started at the same moment, and None."""
+    """Start a node and return it with its process.
+
+    If another command starts a node at the same moment, return that node and None instead.
+    """
     deadline = time.monotonic() + LIMITS.busy
     while True:
-        with tempfile.TemporaryFile() as complaints:
-            process = _start(data, flags, complaints)
+        with tempfile.TemporaryFile() as stderr_file:
+            process = _start(data, flags, stderr_file)
             node = _wait_ready(data, process)
             if node is not None:
                 return node, process
-            process.communicate()  # closes the pipes
+            process.communicate()  # Closes the pipes.
             status = process.returncode
             if status != BUSY or time.monotonic() > deadline:
-                kind = UsageError if status == UsageError.exit_code else UserError  # keep the exit status
-                raise kind(f"failed to start the node: {_last_line(complaints)}")
+                error_type = UsageError if status == UsageError.exit_code else UserError  # Keep the exit status.
+                raise error_type(f"failed to start the node: {_last_line(stderr_file)}")
         node = _wait_for_another(data)
         if node is not None:
             return node, None
@@ -98,19 +107,19 @@ def _start(data: Path, flags: Mapping[str, object], complaints: IO[bytes]) -> su
         stdout=subprocess.PIPE,
         stderr=complaints,
         env=_environment(flags),
-        start_new_session=os.name != "nt",  # so that the terminal's Ctrl-C does not reach the node
+        start_new_session=os.name != "nt",  # Keep the terminal's Ctrl-C from reaching the node.
         creationflags=getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0),
     )
 
 
 def node_command(data: Path, flags: Mapping[str, object]) -> list[str]:
-    """`p2pmods up` with the same settings, on a free port.
+    """Return the command line that runs `p2pmods up` with the settings in `flags`, by default on a free port.
 
-    Secrets are left out: see `_environment`.
+    Secret settings are left out; `_environment` passes them.
     """
     command = [sys.executable, *own_arguments(), "up", "--with-parent", "--data", str(data)]
-    given = {"listen": "127.0.0.1:0", **{key: value for key, value in flags.items() if value is not None}}
-    for key, value in given.items():
+    settings = {"listen": "127.0.0.1:0", **{key: value for key, value in flags.items() if value is not None}}
+    for key, value in settings.items():
         name = key.replace("_", "-")
         if isinstance(value, bool):
             command.append(f"--{name}" if value else f"--no-{name}")
@@ -122,8 +131,10 @@ def node_command(data: Path, flags: Mapping[str, object]) -> list[str]:
 
 
 def _environment(flags: Mapping[str, object]) -> dict[str, str]:
-    """This process's environment, with this package's directory first in PYTHONPATH, and with the flags that are
-    secret, as the list of processes shows arguments to everybody."""
+    """Return the node's environment: this process's, with this package's directory first in PYTHONPATH.
+
+    It also carries the secret settings, because any user can see command-line arguments in the process list.
+    """
     secret = {BY_KEY[key].variable: str(value) for key, value in flags.items() if value and holds_secret(key, value)}
     if one_file() is not None:
         return {**os.environ, **secret}
@@ -133,7 +144,10 @@ def _environment(flags: Mapping[str, object]) -> dict[str, str]:
 
 
 def _wait_ready(data: Path, process: subprocess.Popen[bytes], limits: CommandLimits = LIMITS) -> RunningNode | None:
-    """Read the node's stdout up to the `ready` line, for at most `limits.start`; None if it ended before that."""
+    """Wait for the node's `ready` line and return the node, or None if it exits first.
+
+    A node that is not ready within `limits.start_timeout` is killed.
+    """
     timer = threading.Timer(limits.start, _kill, [process])
     try:
         timer.start()
@@ -148,7 +162,10 @@ def _wait_ready(data: Path, process: subprocess.Popen[bytes], limits: CommandLim
 
 
 def _wait_for_another(data: Path) -> RunningNode | None:
-    """The node of another command on the same data; None if it is not ready soon, as it may be ending."""
+    """Wait briefly for the node that another command started on `data`.
+
+    Return None if it does not become ready, since it may be shutting down.
+    """
     deadline = time.monotonic() + LIMITS.between_starts
     while time.monotonic() < deadline:
         node = find_node(data)
@@ -159,6 +176,7 @@ def _wait_for_another(data: Path) -> RunningNode | None:
 
 
 def _last_line(complaints: IO[bytes]) -> str:
+    """Return the error that a failed node printed last, with its hint."""
     complaints.seek(0)
     lines = complaints.read(64 << 10).decode("utf-8", "replace").strip().splitlines()
     advice = f"\n{printable(lines.pop(), 500)}" if len(lines) > 1 and lines[-1].startswith("hint: ") else ""
@@ -170,7 +188,7 @@ def _last_line(complaints: IO[bytes]) -> str:
 
 
 def _stop(data: Path, process: subprocess.Popen[bytes], limits: CommandLimits = LIMITS) -> None:
-    """Close the pipe, and wait for the node to end, unless other commands still use it."""
+    """Close the node's standard input and wait for it to exit, unless other commands are still using it."""
     assert process.stdin is not None
     assert process.stdout is not None
     with contextlib.suppress(OSError):
@@ -186,9 +204,10 @@ def _stop(data: Path, process: subprocess.Popen[bytes], limits: CommandLimits = 
 
 
 def _kill(process: subprocess.Popen[bytes]) -> None:
-    """Kill the node. The one file runs it in a child of `process`, which leads a session of its own."""
+    """Kill the node's whole process group, because the standalone binary runs the node in a child of `process`."""
     if sys.platform == "win32":
         process.kill()
     else:
-        with contextlib.suppress(ProcessLookupError, PermissionError):  # it has ended; the latter on macOS
+        # It has already exited. macOS reports that as PermissionError.
+        with contextlib.suppress(ProcessLookupError, PermissionError):
             os.killpg(process.pid, signal.SIGKILL)

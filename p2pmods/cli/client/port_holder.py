@@ -1,4 +1,4 @@
-"""Find out which program listens on a TCP port of this machine, as far as the system shows it."""
+"""Find out which program is listening on a local TCP port, as far as the operating system reveals it."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _ANY: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 - compared, not bound
 
 
 def find_listener(host: str, port: int) -> str | None:
-    """Like `who_listens`; None when nothing listens there."""
+    """Return a description of the program that is listening on the port, or None if nothing is."""
     try:
         socket.create_connection((host, port), HEALTH_DEADLINE).close()
     except OSError:
@@ -26,22 +26,28 @@ def find_listener(host: str, port: int) -> str | None:
 
 
 def who_listens(host: str, port: int) -> str:
-    """`another p2pmods node`, `process 123 (name)`, or `another program`."""
+    """Describe the program on a port that is in use.
+
+    The result is `another p2pmods node`, `process 123 (name)` or `another program`.
+    """
     name = process_on(host, port)
-    asked = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
     with contextlib.suppress(OSError):
-        status, body = exchange(f"http://{asked}", "GET", "/-/healthz", {}, None, HEALTH_DEADLINE)
+        status, body = exchange(f"http://{address}", "GET", "/-/healthz", {}, None, HEALTH_DEADLINE)
         if status == 200 and body.strip() == b"ok":
             return f"another p2pmods node{f', {name}' if name else ''}"
     return name or "another program"
 
 
 def process_on(host: str, port: int) -> str | None:
-    """`process PID (name)` that listens there; None where the system does not tell, as of another user's."""
+    """Return `process PID (name)` for the listener on the port.
+
+    Return None if the system does not reveal it, as with another user's process.
+    """
     with contextlib.suppress(psutil.Error, *EXITING_PROCESS_ERRORS):
         address = host if ":" in host else socket.gethostbyname(host)
-        for one in psutil.net_connections("tcp"):
-            is_there = one.laddr and one.laddr.port == port and len({address, one.laddr.ip} - _ANY) <= 1
-            if is_there and one.status == psutil.CONN_LISTEN and one.pid is not None:
-                return f"process {one.pid} ({printable(psutil.Process(one.pid).name(), 40)})"
+        for conn in psutil.net_connections("tcp"):
+            matches = conn.laddr and conn.laddr.port == port and len({address, conn.laddr.ip} - _ANY) <= 1
+            if matches and conn.status == psutil.CONN_LISTEN and conn.pid is not None:
+                return f"process {conn.pid} ({printable(psutil.Process(conn.pid).name(), 40)})"
     return None

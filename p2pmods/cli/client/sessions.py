@@ -1,4 +1,8 @@
-"""A session: one command's use of a node, with a proxy URL of its own and a report of what came from where."""
+"""The client side of a session.
+
+A session is one command's use of a node. It has its own proxy URL, and ends with a report of where each module came
+from.
+"""
 
 from __future__ import annotations
 
@@ -22,14 +26,15 @@ if TYPE_CHECKING:
     from p2pmods.gomod.h1 import GoSum
     from p2pmods.gomod.module import FileKey
 
-FILES_PER_REQUEST: Final = 5_000  # files in one request to the node, which accepts 100,000
+FILES_PER_REQUEST: Final = 5_000  # Files in one fetch request. The node accepts up to 100,000.
 
 
 @dataclass(frozen=True, slots=True)
 class ProxySession:
-    """An open session: `url` is the GOPROXY value to use.
+    """An open session on a node.
 
-    `patterns` are those of the private paths that the node's swarms share, or that were published on it.
+    `url` is the value to use for GOPROXY. `patterns` match the private module paths that the node's teams share or
+    that were published on the node.
     """
 
     node: RunningNode
@@ -38,35 +43,38 @@ class ProxySession:
     patterns: str = ""
 
     def go_variables(self, environ: Mapping[str, str]) -> dict[str, str]:
-        """What makes go in the shell `environ` ask the node for private modules too; nothing where none are shared.
+        """Return the variables that make the `go` command request private modules from the node too.
 
-        go asks no proxy for what is in GONOPROXY, and the checksum database for all that is not in GONOSUMDB.
+        They are needed because `go` bypasses the proxy for paths in GONOPROXY, and queries the checksum database for
+        every path that is not in GONOSUMDB. `environ` is the environment that `go` will run in. The result is empty
+        if no private modules are shared.
         """
         if not self.patterns:
             return {}
         go = GoSettings(environ)
-        known = go.get("GONOSUMDB") or go.get("GOPRIVATE")
-        return {"GONOPROXY": "none", "GONOSUMDB": ",".join(filter(None, (known, self.patterns)))}
+        no_sumdb = go.get("GONOSUMDB") or go.get("GOPRIVATE")
+        return {"GONOPROXY": "none", "GONOSUMDB": ",".join(filter(None, (no_sumdb, self.patterns)))}
 
     def fetch(self, files: Sequence[FileKey]) -> Iterator[tuple[FileKey, str | None]]:
-        """Have the node fetch these. Yields each one when it is held there, with None, or with why it failed."""
+        """Make the node download `files`. Yield each as it finishes, with None if it is cached or else the error."""
         for start in range(0, len(files), FILES_PER_REQUEST):
-            some = {
+            batch = {
                 (key.module.path, key.module.version, key.kind.value): key
                 for key in files[start:][:FILES_PER_REQUEST]
             }
             try:
                 for path, version, kind, text in self.node.post_for_lines(
-                    "fetch", {"session": self.token, "files": list(some)}
+                    "fetch", {"session": self.token, "files": list(batch)}
                 ):
-                    yield some[path, version, kind], None if text is None else reason_of(text)
+                    yield batch[path, version, kind], None if text is None else reason_of(text)
             except NodeRefused as error:
                 if error.status != HTTPStatus.NOT_FOUND:
                     raise
-                for key in some.values():  # an older node, which runs since before an upgrade
+                for key in batch.values():  # A node from before an upgrade lacks the fetch route.
                     yield key, self._ask_for(key)
 
     def _ask_for(self, key: FileKey) -> str | None:
+        """Make the node download one file by requesting its first byte. Return None on success, or else the error."""
         try:
             status, body = exchange(self.url, "GET", f"/{key.url_path}", {"Range": "bytes=0-0"}, None, LIMITS.upload)
         except OSError as error:
@@ -74,12 +82,15 @@ class ProxySession:
         return None if status in (200, 206) else reason_of(body.decode("utf-8", "replace")) or f"HTTP status {status}"
 
     def progress(self) -> dict[str, Any]:
-        """What the command waits for now, and what it got: see Tally.progress."""
-        now: dict[str, Any] = self.node.get(f"progress/{self.token}")
-        return now
+        """Return what the command is waiting for and what it has received so far. See `Tally.progress`."""
+        progress: dict[str, Any] = self.node.get(f"progress/{self.token}")
+        return progress
 
     def end(self, *, pass_on: bool = False) -> dict[str, Any]:
-        """Close the session and return its report. `pass_on`: programs that still have its URL keep it."""
+        """Close the session and return its report.
+
+        With `pass_on`, programs that still have the session's URL can continue to use it.
+        """
         report: dict[str, Any] = self.node.delete(f"sessions/{self.token}{'?pass_on' * pass_on}")
         return report
 
@@ -97,16 +108,20 @@ def open_session(
     tells_why: bool = False,
     uses_reserve: bool = False,
 ) -> ProxySession:
-    """Open a session, pinned to the hashes in `go_sum` (of the file `origin`) unless that is None.
+    """Open a session on `node`.
 
-    From then on the node names modules that match `private` to nobody. `is_offline`: it makes no outside request for
-    the session. `environ`: the environment in which it fetches private modules. Its page lists `project`.
-    `is_launcher`: go commands get sessions of their own; for those that it cannot see, `project` is fetched ahead.
-    `tells_why`: the command is told only that something failed, as its last line will say why.
-    `uses_reserve`: the node caches its files even when the disk is low on space.
+    - `go_sum` has the hashes to pin the session to, if any, and `origin` names the file that they came from.
+    - `private` lists patterns of module paths that the node must not reveal to anyone from now on.
+    - `is_offline` forbids upstream requests for this session.
+    - `environ` is the environment in which the node downloads private modules.
+    - `project` is the project that the dashboard lists.
+    - `is_launcher` means that this command starts `go` commands, which get sessions of their own. For those that the
+      node cannot identify, it prefetches `project`.
+    - `tells_why` means that this command's summary explains failures, so the node reports only that a request failed.
+    - `uses_reserve` makes the node cache the session's files even when disk space is low.
     """
     private = tuple(private)
-    answer = node.post(
+    response = node.post(
         "sessions",
         {
             "go_sum": go_sum and bytes(go_sum).decode(),
@@ -116,7 +131,7 @@ def open_session(
             "closed": ",".join(str(lists.private) for lists in private if lists.is_explicit),
             "offline": is_offline,
             "environ": None if environ is None else dict(environ),
-            "process": None if environ is None else os.getpid(),  # whose lease tells how long to keep it
+            "process": None if environ is None else os.getpid(),  # The node keeps it as long as this process's lease.
             "build": list(map(str, project.required)) if project and is_launcher else [],
             "launcher": is_launcher,
             "tells_why": tells_why,
@@ -125,17 +140,20 @@ def open_session(
             "selected": list(map(str, project.selected)) if project else [],
         },
     )
-    if is_offline and answer.get("offline") is not True:
+    if is_offline and response.get("offline") is not True:
         raise UserError(
             "cannot run offline: the running node is an older version that would still contact the upstream"
             "\nhint: restart the node"
         )
-    patterns = str(answer.get("patterns", ""))  # a node of an earlier version has none
-    return ProxySession(node, str(answer["token"]), str(answer["url"]), patterns)
+    patterns = str(response.get("patterns", ""))  # Older nodes omit this key.
+    return ProxySession(node, str(response["token"]), str(response["url"]), patterns)
 
 
 def reason_of(answer: str) -> str:
-    """The node's error text in one line, without its prefix `p2pmods: NAME:`; a `hint:` stays on its own line."""
+    """Reduce an error response to one line, without its `p2pmods: NAME:` prefix.
+
+    A hint stays on a line of its own.
+    """
     lines = [printable(line, 300) for line in answer.splitlines() if line.strip()]
     advice = [line for line in lines[1:] if line.startswith("hint: ")]
     text = "; ".join([line for line in lines if line not in advice][:3])

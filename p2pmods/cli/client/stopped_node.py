@@ -1,4 +1,4 @@
-"""Stands in for a node where none runs: the commands of `control/commands.py`, on its data directory."""
+"""Run the commands of `control/commands.py` directly on the data directory when no node is running."""
 
 from __future__ import annotations
 
@@ -35,7 +35,10 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class NodeAtRest:
-    """As RunningNode. The store is open only while a command works on it."""
+    """A stand-in for RunningNode that runs each request in this process.
+
+    The store is open only while a request is being handled.
+    """
 
     data: Path
 
@@ -50,15 +53,15 @@ class NodeAtRest:
 
     def _ask(self, method: str, path: str, query: Mapping[str, str], body: object) -> Any:
         name, _, rest = path.partition("/")
-        asked = Asked(unquote(rest), query, json.dumps(body).encode())
+        request = Asked(unquote(rest), query, json.dumps(body).encode())
 
-        async def answer() -> object:
+        async def handle() -> object:
             with ExitStack() as opened:
                 async with open_tasks() as tasks:
-                    return await COMMANDS[method, name](_Directory(self.data, opened, tasks), asked)
+                    return await COMMANDS[method, name](_Directory(self.data, opened, tasks), request)
 
         try:
-            return trio.run(answer)
+            return trio.run(handle)
         except BaseExceptionGroup as group:
             error = next(leaves(group))
             raise (NodeRefused(HTTPStatus.NOT_FOUND, str(error)) if isinstance(error, Unknown) else error) from None
@@ -66,13 +69,15 @@ class NodeAtRest:
 
 @dataclass(frozen=True)
 class _Directory:
+    """The state that a command works on, opened on first use. `opened` closes it when the command is done."""
+
     data: Path
     opened: ExitStack
     tasks: Tasks
 
     @cached_property
     def held(self) -> StoreState:
-        """Where the settings cannot be read, what depends on them is not told."""
+        """The state of the store. If the settings cannot be read, the parts that depend on them are unknown."""
         store, config = self.opened.enter_context(opened_store(self.data)), None
         with suppress(UserError):
             config = load({"data": str(self.data)}, show_notices=False)
@@ -92,7 +97,7 @@ class _Directory:
     def swarms(self) -> Swarms:
         from p2pmods.node.swarms import SwarmsAtRest
 
-        read_own_swarms(self.data)  # a node goes on when that is damaged, a command says so
+        read_own_swarms(self.data)  # A node tolerates a damaged file, but a command should report it.
         config = load({"data": str(self.data)}, show_notices=False)
         return SwarmsAtRest(config, Privacy(config, GoSettings(os.environ)), self.tasks)
 

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 def warn_if_node_differs(data: Path) -> None:
-    """Print a warning if a node of another version runs on `data`. A current node costs no request."""
+    """Print a warning if a node of another version is running on `data`. No request is sent if the versions match."""
     with suppress(OSError, ValueError, AttributeError, RecursionError, UserError):  # The command reports these.
         if not (data / NODE_FILE).is_file():
             return
@@ -35,7 +35,7 @@ def warn_if_node_differs(data: Path) -> None:
 
 
 def describe_mismatch(running: str) -> str:
-    """Say how the running node's version relates to the installed one."""
+    """Describe how the running node's version relates to the installed one."""
     installed = installed_version()
     relation = "a different version from"
     if is_older(running, installed):

@@ -1,4 +1,4 @@
-"""`p2pmods alarms`: list alarms, show what is known of one, and clear them. Through the running node, or on disk."""
+"""`p2pmods alarms`: list, show and clear alarms, through the running node or directly on disk."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ FAILED: Final = 1
 
 
 def list_alarms(data: Path | None, *, as_json: bool) -> None:
-    """Print a line for each alarm that nobody has cleared, the newest last."""
+    """Print the alarms that have not been cleared, newest last."""
     directory = data_directory(data)
     report = _open_alarms(directory)
     if as_json:
@@ -58,7 +58,7 @@ def _listing(alarms: Sequence[dict[str, Any]]) -> list[str]:
 
 
 def show_alarm(name: str, data: Path | None, *, as_json: bool) -> None:
-    """Print all that is known of one alarm, cleared or not."""
+    """Print the details of one alarm, whether or not it has been cleared."""
     directory = data_directory(data)
     with node_of(directory) as node:
         alarm = node.get("alarms", {"id": name})
@@ -69,7 +69,7 @@ def show_alarm(name: str, data: Path | None, *, as_json: bool) -> None:
 
 
 def clear(names: Sequence[str], data: Path | None, *, everything: bool, as_json: bool) -> int:
-    """Clear alarms; 1 when one has to stay, as its database is still frozen."""
+    """Clear alarms. Return 1 if one cannot be cleared because its checksum database is still frozen."""
     if everything == bool(names):
         raise UsageError(f"expected either alarm IDs or --all\nhint: list the IDs with `{hint('alarms')}`")
     directory = data_directory(data)
@@ -109,7 +109,7 @@ def _say_cleared(report: dict[str, Any], data: Path) -> None:
 
 
 def _is_wanted(ids: Sequence[str]) -> bool:
-    """Ask on a terminal; without one, the command line has said it."""
+    """Ask for confirmation on a terminal. Without a terminal, `--all` is confirmation enough."""
     if not sys.stdin.isatty():
         return True
     poisoned = sum(name.startswith("poisoned:") for name in ids)
@@ -124,13 +124,13 @@ def _open_alarms(data: Path) -> Any:
 
 
 def human(alarm: dict[str, Any], data: Path) -> list[str]:
-    """All that is known, for a person."""
+    """Format the details of an alarm, followed by the steps to take unless it has been cleared."""
     facts = alarm["facts"] or {}
     rows = [("Raised", f"{date(alarm['since'])} ({ago(alarm['since'])})")]
     if "found" in facts:
         rows += _contradiction(facts)
     elif "signed" in facts:
-        rows += [row for one in facts["signed"] for row in _signed(one)]
+        rows += [row for signature in facts["signed"] for row in _signed(signature)]
     elif "projects" in facts:
         rows.append(("Upstream response", printable(facts["reason"], 2000)))
         rows += [("Used by", printable(project, 1000)) for project in facts["projects"]]
@@ -138,12 +138,12 @@ def human(alarm: dict[str, Any], data: Path) -> list[str]:
         rows.append(("Package", f"{printable(facts['package'], 500)} in {printable(facts['module'], 500)}"))
         rows += [
             ("Build result", printable(text))
-            for one in facts["results"]
-            for text in (one["sha256"], f"compiled by {one['by']}")
+            for result in facts["results"]
+            for text in (result["sha256"], f"compiled by {result['by']}")
         ]
     else:
         rows += [("Reason", printable(alarm["text"], 2000)), *_trees(facts)]
-    rows += [("Evidence", place) for place in _evidence(alarm["evidence"], data / "evidence")]
+    rows += [("Evidence", path) for path in _evidence(alarm["evidence"], data / "evidence")]
     rows.append(("Status", "cleared" if alarm["cleared"] else "active"))
     labels = [label for label, _ in rows]
     cells = [("" if i and label == labels[i - 1] else label, text) for i, (label, text) in enumerate(rows)]
@@ -152,7 +152,7 @@ def human(alarm: dict[str, Any], data: Path) -> list[str]:
 
 
 def _contradiction(facts: dict[str, Any]) -> list[tuple[str, str]]:
-    served = [f"{printable(one['client'], 500)}, {date(one['at'])}" for one in facts["served_to"]]
+    served = [f"{printable(delivery['client'], 500)}, {date(delivery['at'])}" for delivery in facts["served_to"]]
     record = f"record {facts['record']:,}, tree size {facts['tree']:,}"
     return [
         ("Expected hash", printable(facts["stated"])),
@@ -164,7 +164,7 @@ def _contradiction(facts: dict[str, Any]) -> list[tuple[str, str]]:
 
 
 def _signed(one: dict[str, Any]) -> list[tuple[str, str]]:
-    return [("Hash", printable(one["h1"])), *(("Hash", f"from {printable(who, 500)}") for who in one["by"])]
+    return [("Hash", printable(one["h1"])), *(("Hash", f"from {printable(signer, 500)}") for signer in one["by"])]
 
 
 def _trees(facts: dict[str, Any]) -> list[tuple[str, str]]:
@@ -176,7 +176,7 @@ def _trees(facts: dict[str, Any]) -> list[tuple[str, str]]:
 
 
 def _evidence(names: str | None, folder: Path) -> list[str]:
-    """The folder of one alarm, or the common one with the names of the files there."""
+    """Return where an alarm's evidence is: its one path, or the evidence directory and the file names."""
     found = [printable(name, 500) for name in (names or "").split(", ") if name]
     if not found:
         return ["could not be saved"]
@@ -184,7 +184,7 @@ def _evidence(names: str | None, folder: Path) -> list[str]:
 
 
 def _steps(alarm: dict[str, Any], data: Path) -> list[str]:
-    """What to do, one thing after the other."""
+    """Return the steps that resolve an alarm, in order."""
     facts = alarm["facts"] or {}
     done = f"when it is resolved, run `{hint('alarms clear ' + alarm['short'])}`"
     if "found" in facts:
@@ -193,10 +193,10 @@ def _steps(alarm: dict[str, Any], data: Path) -> list[str]:
     if not facts.get("frozen"):
         return [what_to_do(alarm), done]
     name = printable(facts["database"])
-    own, public = data / "sumdb" / name, data / "modules" / "sumdb" / name
+    state_dir, served_dir = data / "sumdb" / name, data / "modules" / "sumdb" / name
     return [
         f"find out which tree other users of {name} see, then run `{hint('stop')}`",
-        f"if they see the local tree, delete {own / 'frozen.json'}",
-        f"if they see the conflicting tree, delete {own} and {public}",
+        f"if they see the local tree, delete {state_dir / 'frozen.json'}",
+        f"if they see the conflicting tree, delete {state_dir} and {served_dir}",
         done,
     ]

@@ -1,4 +1,4 @@
-"""`p2pmods build-cache on|off`: let this machine take and give compiled packages, or no longer."""
+"""`p2pmods build-cache on|off`: enable or disable sharing compiled packages with teammates."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ TRIMPATH: Final = (
 def on(data: Path | None, *, trimpath: bool | None, is_sure: bool = False) -> None:
     """Enable sharing. On a terminal, ask for consent first unless `is_sure`.
 
-    `trimpath` says whether to add -trimpath to Go's env file. If it is None, that is a second question.
+    `trimpath` is whether to add -trimpath to Go's env file. If it is None, the user is asked that too.
     """
     directory, may_ask = data_directory(data), sys.stdin.isatty() and not is_sure
     say(f"{TAKING}\n\n{GIVING}\n")
@@ -73,11 +73,11 @@ def off(data: Path | None) -> None:
 
 
 def undo(data: Path) -> str:
-    """Take back all that `on` led to, and say what that was. Raises UserError, StoreError."""
+    """Undo everything that resulted from `on`, and return a description of it. Raises UserError and StoreError."""
     from p2pmods.api.build_processes import caches_in_use
     from p2pmods.buildcache.index import CompiledIndex
 
-    if had_written := wrote_trimpath(data):
+    if added_trimpath := wrote_trimpath(data):
         remove_trimpath(goflags_edit(data), os.environ)
     try:
         switch_off(data)
@@ -85,7 +85,7 @@ def undo(data: Path) -> str:
         raise UserError(f"cannot write to {data}: {words(error)}") from error
     evicted = CompiledIndex(data).tidy(0, caches_in_use).evicted
     removed = f"removed {plural(evicted, 'downloaded package')} from the build cache"
-    return f"{removed}, and removed -trimpath from GOFLAGS" if had_written else removed
+    return f"{removed}, and removed -trimpath from GOFLAGS" if added_trimpath else removed
 
 
 def _enable_with_trimpath(data: Path) -> None:

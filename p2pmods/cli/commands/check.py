@@ -1,7 +1,8 @@
-"""`p2pmods check [DIR]`: would `go build ./...` and `go test ./...` pass if everything outside were gone?
+"""`p2pmods check [DIR]`: find out whether `go build ./...` and `go test ./...` would work offline.
 
-go decides it: it loads the packages with an empty module cache and a proxy that serves only files on this machine.
-Without a go command or a package to load, the answer is yes if the files of every go.sum line are here.
+The `go` command itself decides: it loads the packages with an empty module cache, through a proxy that serves only
+files on this machine. If there is no `go` command or no package to load, the project is ready when every file in its
+go.sum is cached.
 """
 
 from __future__ import annotations
@@ -38,26 +39,31 @@ if TYPE_CHECKING:
 
 WOULD_BUILD: Final = 0
 WOULD_NOT: Final = 1
-MAX_SHOWN: Final = 20  # missing files on a terminal; --json has all
-MAX_COMPLAINTS: Final = 5  # error lines of go shown
-MAX_HOLDERS: Final = 3  # nodes named for each file
+MAX_SHOWN: Final = 20  # Maximum number of missing files to print. --json lists all of them.
+MAX_COMPLAINTS: Final = 5  # Maximum number of error lines from `go` to print.
+MAX_HOLDERS: Final = 3  # Maximum number of peers named for each file.
 
-# Errors of go that `go mod tidy` fixes.
+# Fragments of the `go` errors that `go mod tidy` fixes.
 _UNTIDY: Final = (
     "missing go.sum entry",
     "updates to go.",
     "no required module provides",
     "cannot find module",
-    '" invalid: reading ',  # of a branch or hash in the place of a version
+    '" invalid: reading ',  # A branch or commit hash is given instead of a version.
 )
 
 
 @dataclass(frozen=True, slots=True)
 class BuildVerdict:
-    """The result. `needs` are the files of the build; `complaints` are go's errors if it fails with no file missing.
+    """The result of a check.
 
-    `needs_network`: in that case a network would help, as go requested a version list or a checksum record that is
-    not held. `why_not_go` says why go.sum decided instead of go, if so.
+    - `required` are the files that the build needs.
+    - `states` lists them by where they are: `here`, `peer` or `nowhere`.
+    - `holders` has the node IDs for each file on a peer, or is None if peers were not checked.
+    - `go_errors` are the errors of a build that fails although no file is missing.
+    - `needs_network` is set if being online would help such a build, because `go` requested a version list or a
+      checksum record that is not cached.
+    - `fallback_reason` explains why go.sum decided instead of `go`, if it did.
     """
 
     builds: bool
@@ -70,14 +76,14 @@ class BuildVerdict:
 
 
 def check(directory: Path, data: Path | None, *, as_json: bool) -> int:
-    """Print the verdict, and where each needed file is; 0 only when the build would pass."""
+    """Print whether the project can build offline, and which files are missing. Return 0 only if it can."""
     if not directory.is_dir():
         raise UserError(f"cannot check {directory}: not a directory\nhint: pass the directory that contains go.mod")
     files = find_go_files(directory, os.environ)
     if files is None:
         raise no_project(directory)
-    place = data_directory(data)
-    verdict = _by_go(files, directory, place) or _by_go_sum(files, place)
+    data_dir = data_directory(data)
+    verdict = _by_go(files, directory, data_dir) or _by_go_sum(files, data_dir)
     if as_json:
         name, file = verdict.needs.toolchain, verdict.needs.toolchain_file
         say_json(
@@ -94,46 +100,46 @@ def check(directory: Path, data: Path | None, *, as_json: bool) -> int:
         )
     else:
         holders = {node for nodes in (verdict.holders or {}).values() for node in nodes}
-        for line in human(verdict, directory, told_apart(read_names(place), holders)):
+        for line in human(verdict, directory, told_apart(read_names(data_dir), holders)):
             say(line)
     return WOULD_BUILD if verdict.builds else WOULD_NOT
 
 
 def _by_go(files: GoFiles, directory: Path, data: Path) -> BuildVerdict | None:
-    """The verdict of go; None without a go command, a go.mod or a package."""
+    """Let the `go` command decide. Return None if there is no `go` command, no go.mod or no package."""
     go = find_go(os.environ)
     if go is None or not files.mods:
         return None
     node, project = find_node(data), files.read()
     if node is not None:
-        node.post("check", {"keys": [], "toolchain": None})  # returns once all files that it served are on disk
-        open_session(node, project.sums, str(files.root), project=project).end()  # so that its page lists it
+        node.post("check", {"keys": [], "toolchain": None})  # Wait until served files are on disk.
+        open_session(node, project.sums, str(files.root), project=project).end()  # List it on the dashboard.
     cache = load({"data": str(data)}, show_notices=False).module_cache
-    places = [data / "modules", *([cache / "cache" / "download"] if cache else [])]
-    with scratch_directory("go") as scratch, local_proxy(places) as (url, held):
+    roots = [data / "modules", *([cache / "cache" / "download"] if cache else [])]
+    with scratch_directory("go") as scratch, local_proxy(roots) as (url, proxy):
         loader = GoLoader(go, url, scratch, os.environ)
         if cache is not None:
             loader.link_unpacked(cache, (module for module, has_zip in project.sums.modules if has_zip))
         loaded = loader.load_project(directory)
     if loaded.is_complete:
-        return _all_here(loaded, held.given) if loaded.packages else None
-    lacked = [key for key in held.lacked if key.kind is not FileKind.INFO]
-    if not lacked:
+        return _all_here(loaded, proxy.given) if loaded.packages else None
+    missing = [key for key in proxy.lacked if key.kind is not FileKind.INFO]
+    if not missing:
         states: dict[str, list[str]] = {"here": [], "peer": [], "nowhere": []}
-        return BuildVerdict(False, Needs((), None, None), states, None, loaded.complaints, held.lacks_answers)
-    # go stops at a missing go.mod or zip, so go.sum has to say which other files are needed.
-    needs = _needs(dict.fromkeys([*held.given, *lacked, *listed_files(project.sums)]))
-    states, holders = _states(data, needs, files)
-    return BuildVerdict(False, needs, states, holders)
+        return BuildVerdict(False, Needs((), None, None), states, None, loaded.complaints, proxy.lacks_answers)
+    # `go` stops at the first missing go.mod or zip, so use go.sum to find the other required files.
+    required = _needs(dict.fromkeys([*proxy.given, *missing, *listed_files(project.sums)]))
+    states, holders = _states(data, required, files)
+    return BuildVerdict(False, required, states, holders)
 
 
 def _all_here(loaded: Loaded, given: Iterable[FileKey]) -> BuildVerdict:
-    needs = _needs(dict.fromkeys([*given, *(FileKey(module, FileKind.ZIP) for module in loaded.modules)]))
-    return BuildVerdict(True, needs, {"here": [str(key) for key in needs.all], "peer": [], "nowhere": []})
+    required = _needs(dict.fromkeys([*given, *(FileKey(module, FileKind.ZIP) for module in loaded.modules)]))
+    return BuildVerdict(True, required, {"here": [str(key) for key in required.all], "peer": [], "nowhere": []})
 
 
 def _needs(keys: Iterable[FileKey]) -> Needs:
-    """Without the `.info` files, which a build does not need."""
+    """Return `keys` as RequiredFiles, without the `.info` files, which a build does not need."""
     wanted = [key for key in keys if key.kind is not FileKind.INFO]
     toolchain = next((key for key in wanted if key.module.path == TOOLCHAIN_PATH), None)
     files = tuple(key for key in wanted if key.module.path != TOOLCHAIN_PATH)
@@ -141,18 +147,17 @@ def _needs(keys: Iterable[FileKey]) -> Needs:
 
 
 def _by_go_sum(files: GoFiles, data: Path) -> BuildVerdict:
-    """The verdict without go: the files of every go.sum line must be here."""
-    needs = needs_of(files, os.environ)
-    states, holders = _states(data, needs, files)
+    """Decide without the `go` command, by requiring every file in go.sum to be cached."""
+    required = needs_of(files, os.environ)
+    states, holders = _states(data, required, files)
     why = "the project has no Go packages" if find_go(os.environ) else "the `go` command was not found"
-    return BuildVerdict(not states["peer"] and not states["nowhere"], needs, states, holders, why_not_go=why)
+    return BuildVerdict(not states["peer"] and not states["nowhere"], required, states, holders, why_not_go=why)
 
 
 def _states(data: Path, needs: Needs, files: GoFiles) -> tuple[dict[str, list[str]], dict[str, list[str]] | None]:
-    """The needed files by state (`here`, `peer`, `nowhere`), in the order of go.sum; and the holders of those on
-    peers.
+    """Return the required files by state (`here`, `peer`, `nowhere`) in go.sum order, and the peers that have each.
 
-    The latter is None when no node runs.
+    The second result is None if no node is running.
     """
     node = find_node(data)
     if node is None:
@@ -166,11 +171,11 @@ def _states(data: Path, needs: Needs, files: GoFiles) -> tuple[dict[str, list[st
     session = open_session(node, files.read().sums, "go.sum", load_private({"data": str(data)}, os.environ))
     try:
         for start in range(0, len(keys) or 1, FILES_PER_REQUEST):
-            some = keys[start : start + FILES_PER_REQUEST]
-            answer = node.post("check", {"keys": some, "toolchain": needs.toolchain, "session": session.token})
+            batch = keys[start : start + FILES_PER_REQUEST]
+            response = node.post("check", {"keys": batch, "toolchain": needs.toolchain, "session": session.token})
             for state, names in states.items():
-                names += [_name(item) for item in answer[state]]
-            holders |= {_name(item): item[3] for item in answer["peer"]}
+                names += [_name(item) for item in response[state]]
+            holders |= {_name(item): item[3] for item in response["peer"]}
     finally:
         session.end()
     return states, holders
@@ -182,7 +187,7 @@ def _name(item: Any) -> str:
 
 
 def _here_on_disk(data: Path, keys: Iterable[FileKey]) -> set[str]:
-    """The names of the files in the store of `data` or in the module cache."""
+    """Return the names of those `keys` that are in the store of `data` or in Go's module cache."""
     from p2pmods.cli.client.context import opened_store
     from p2pmods.fetch.local_files import HeldVersions
     from p2pmods.store.module_cache import ModuleCache
@@ -196,18 +201,18 @@ def _here_on_disk(data: Path, keys: Iterable[FileKey]) -> set[str]:
 
 
 def human(verdict: BuildVerdict, directory: Path, called: Mapping[str, str]) -> list[str]:
-    """The verdict and the counts, then the missing files with their holders, and the command that fetches them.
+    """Format the verdict, the missing files with the peers that have them, and the command that downloads them.
 
-    `called`: the names of holders by node id.
+    `peer_names` maps node IDs to display names.
     """
     if verdict.complaints:
         return _complaint_lines(verdict, directory)
     checked = "Checked every module in go.sum instead of only those that the build needs"
     notes = [f"{checked}, because {verdict.why_not_go}."] if verdict.why_not_go else []
-    needs, states = verdict.needs, verdict.states
+    required, states = verdict.needs, verdict.states
     if verdict.builds:
-        what = joined([*count_parts(needs.files), *_toolchain(needs, map(str, needs.all))])
-        cached = f"{what} {_is_or_are(needs.all)} cached" if what else "the project needs no downloads"
+        contents = joined([*count_parts(required.files), *_toolchain(required, map(str, required.all))])
+        cached = f"{contents} {_is_or_are(required.all)} cached" if contents else "the project needs no downloads"
         return [f"Ready to build offline: {cached}.", *notes]
     missing = counted_files([*states["peer"], *states["nowhere"]])
     nowhere = {name.rpartition(".")[0] for name in states["nowhere"]}
@@ -215,7 +220,7 @@ def human(verdict: BuildVerdict, directory: Path, called: Mapping[str, str]) -> 
     elsewhere = [name for name in missing if name.rpartition(".")[0] in nowhere]
     verdict_text = "Possibly not ready" if verdict.why_not_go else "Not ready"
     peers = f" (peers have {len(on_peers):,})" if on_peers else ""
-    lines: list[str] = [FailureLine(f"{verdict_text} to build offline: {_missing(needs, missing)}{peers}.")]
+    lines: list[str] = [FailureLine(f"{verdict_text} to build offline: {_missing(required, missing)}{peers}.")]
     unknown = "" if verdict.holders is None else "not on any peer"
     rows = [(display_name(name), _held(name, verdict.holders, called)) for name in on_peers[:MAX_SHOWN]]
     rows += [(display_name(name), unknown) for name in elsewhere[:MAX_SHOWN]]
@@ -228,7 +233,7 @@ def human(verdict: BuildVerdict, directory: Path, called: Mapping[str, str]) -> 
 
 
 def _missing(needs: Needs, missing: list[str]) -> str:
-    """`3 of 4 modules, 2 go.mod files and the go1.26.1 toolchain are missing`."""
+    """Describe what is missing: `3 of 4 modules, 2 go.mod files and the go1.26.1 toolchain are missing`."""
     modules, go_mods = count_files(name for name in missing if name != str(needs.toolchain_file))
     parts = [f"{modules:,} of {plural(count_files(needs.files)[0], 'module')}"] if modules else []
     parts += [plural(go_mods, "go.mod file")] if go_mods else []
@@ -236,7 +241,7 @@ def _missing(needs: Needs, missing: list[str]) -> str:
 
 
 def _toolchain(needs: Needs, names: Iterable[str]) -> list[str]:
-    """Name the toolchain if its zip is among `names`."""
+    """Return the toolchain's description, as a list, if its zip is among `names`."""
     return [f"the {needs.toolchain} toolchain"] if needs.toolchain and str(needs.toolchain_file) in names else []
 
 
@@ -245,7 +250,7 @@ def _is_or_are(files: Iterable[object]) -> str:
 
 
 def _complaint_lines(verdict: BuildVerdict, directory: Path) -> list[str]:
-    """The lines for a build that fails although no module file is missing."""
+    """Format the verdict for a build that fails although no module file is missing."""
     problem = "Not ready to build offline" if verdict.needs_network else "The project does not build, even online"
     lines: list[str] = [FailureLine(f"{problem}. The `go` command reports:")]
     lines += [f"  {line}" for line in verdict.complaints[:MAX_COMPLAINTS]]
@@ -266,5 +271,5 @@ def _cure(directory: Path) -> str:
 def _held(name: str, holders: dict[str, list[str]] | None, called: Mapping[str, str]) -> str:
     nodes = (holders or {}).get(name, [])
     more = f" and {len(nodes) - MAX_HOLDERS} more" if len(nodes) > MAX_HOLDERS else ""
-    who = ", ".join(called.get(node, short(node)) for node in nodes[:MAX_HOLDERS])
-    return f"available from {who or 'a peer'}{more}"
+    listed = ", ".join(called.get(node, short(node)) for node in nodes[:MAX_HOLDERS])
+    return f"available from {listed or 'a peer'}{more}"

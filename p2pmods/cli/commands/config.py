@@ -1,4 +1,4 @@
-"""`p2pmods config`: the settings in force, and where each value came from."""
+"""`p2pmods config`: show the effective settings and where each value came from."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ if TYPE_CHECKING:
 
 
 def show(flags: Mapping[str, object], *, as_json: bool) -> None:
-    """Print all settings as a table, or as JSON {key: {value, origin}}. Values of secrets are hidden."""
+    """Print all settings as a table, or as JSON of the form {key: {value, origin}}. Secrets are hidden."""
     config = load(flags)
-    shown = config.to_json()
+    settings = config.to_json()
     if as_json:
-        say_json(shown)
+        say_json(settings)
         return
-    rows = [(key, f"{printable(one['value'], 1000) or '-'} ({one['origin']})") for key, one in shown.items()]
+    rows = [(key, f"{printable(entry['value'], 1000) or '-'} ({entry['origin']})") for key, entry in settings.items()]
     for line in table(rows):
         say(printable(line, 2000))

@@ -1,4 +1,4 @@
-"""`p2pmods demo`: shows what nodes do for each other, with three real ones on this machine."""
+"""`p2pmods demo`: show how nodes share modules, using three real nodes on this machine."""
 
 from __future__ import annotations
 
@@ -32,17 +32,17 @@ if TYPE_CHECKING:
     from p2pmods.config import Config
     from p2pmods.node import Node
 
-DEADLINE: Final = 60.0  # seconds for the whole story
+DEADLINE: Final = 60.0  # Seconds for the whole demo.
 
 
 def demo() -> int:
-    """Run the demo. UserError when a step does not go as announced."""
+    """Run the demo. Raises UserError if a step does not have the announced result."""
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.CRITICAL))
-    with scratch_directory("demo") as place:
+    with scratch_directory("demo") as root:
         say("This demo shows how p2pmods nodes share Go modules, reject tampered ones and keep working offline.")
         say("It runs three nodes on this machine, needs no network and changes none of your settings.")
-        say(f"Its files are in {place} and are removed at the end.")
-        trio.run(_with_deadline, place)
+        say(f"Its files are in {root} and are removed at the end.")
+        trio.run(_with_deadline, root)
     if was_signalled():
         return interrupted()
     say("")
@@ -54,7 +54,7 @@ def demo() -> int:
 
 
 def typed(program: str) -> str:
-    """How a shell finds this program from any directory: by its name, or else by where it lies."""
+    """Return how to invoke this program from any directory: by its name if it is on PATH, or else by its path."""
     path = Path(program).absolute()
     return "p2pmods" if path.stem != "p2pmods" or look_path("p2pmods", os.environ) else quoted(str(path))
 
@@ -89,17 +89,17 @@ async def _story(place: Path) -> None:
 
 
 async def _run_upstream(world: DemoWorld, *, task_status: trio.TaskStatus[Callable[[], Awaitable[None]]]) -> None:
-    """Serve the upstream. Yields a function that stops it, and returns once its port is closed."""
-    gone = trio.Event()
+    """Serve the mock upstream. The start value is a function that stops it and waits until its port is closed."""
+    stopped = trio.Event()
     async with trio.open_nursery() as nursery:
         await nursery.start(world.upstream.serve)
 
         async def stop() -> None:
             nursery.cancel_scope.cancel()
-            await gone.wait()
+            await stopped.wait()
 
         task_status.started(stop)
-    gone.set()
+    stopped.set()
 
 
 async def _run_node(config: Config, *, task_status: trio.TaskStatus[tuple[Node, trio.CancelScope]]) -> None:
@@ -109,9 +109,9 @@ async def _run_node(config: Config, *, task_status: trio.TaskStatus[tuple[Node, 
 
 
 def _config(data: Path, world: DemoWorld, swarm: str, known: tuple[DemoNode, ...]) -> Config:
-    """A node of the demo's own: nothing of this user's settings, nor of the go command's, gets in.
+    """Return the settings of a demo node, which ignore the user's p2pmods and Go settings.
 
-    And no swarm but the demo's, on loopback, with a secret that was made a moment ago.
+    The node is only in the demo's swarm, which runs on loopback and has a newly generated secret.
     """
     flags = {
         "data": str(data),

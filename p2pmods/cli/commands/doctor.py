@@ -1,4 +1,4 @@
-"""`p2pmods doctor`: what can be wrong, a line each, from go's settings, the disk, and the node's status."""
+"""`p2pmods doctor`: check the Go settings, the disk and the node's status, and print one line for each check."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ _LABELS: Final = {
 
 
 def doctor(data: Path | None, *, as_json: bool) -> int:
-    """Print what was found; 1 when something is wrong. Never starts a node."""
+    """Run the checks and print the results. Return 1 if any fails. Never starts a node."""
     findings = list(_findings(data))
     if as_json:
         say_json(
@@ -102,7 +102,7 @@ def _findings(data: Path | None) -> Iterator[Finding]:
         config = load_config({"data": str(directory)}, os.environ, lambda: go)
         node = find_node(directory)
         report = status_of(directory)
-    except P2pmodsError as error:  # a wrong setting, a node that does not answer, a store in use or damaged
+    except P2pmodsError as error:  # An invalid setting, an unresponsive node, or a locked or damaged store.
         yield wrong("node", str(error), f"fix this first, then run `{hint('doctor')}` again")
         return
     yield check_notices(config.notices)
@@ -121,23 +121,23 @@ def _findings(data: Path | None) -> Iterator[Finding]:
 
 
 def _go_env() -> Mapping[str, str] | None:
-    """What `go env` says; None without a go command."""
+    """Return the variables that `go env` reports, or None if there is no `go` command."""
     try:
         return go_env_reader((*GO_KEYS, "GOFLAGS"), os.environ)()
-    except UserError:  # a version manager's `go` outside a project
+    except UserError:  # For example, a version manager's `go` shim that fails outside a project.
         return GoSettings(os.environ).like_go_env()
 
 
 def check_notices(notices: tuple[str, ...]) -> Finding:
-    """What `up` says of the settings when it starts."""
-    others = [text for text in notices if "can never match a module path" not in text]  # see check_private
+    """Report the first warning about the settings that `up` would print."""
+    others = [text for text in notices if "can never match a module path" not in text]  # check_private reports those.
     if others:
         return wrong("settings", others[0], f"run `{hint('config')}` to see where each setting comes from")
     return fine("settings", "valid")
 
 
 def check_port(config: Config, node: RunningNode | None) -> Finding:
-    """Whether a node could listen."""
+    """Check that the node is listening on its proxy port, or would be able to."""
     if node is not None:
         return fine("port", f"the node is listening on {node.api}")
     holder = find_listener(config.listen.host, config.listen.port) if config.listen.port else None
@@ -145,13 +145,13 @@ def check_port(config: Config, node: RunningNode | None) -> Finding:
         return fine("port", f"{config.listen} is in use by {holder}; the node will pick a free port")
     if holder is not None:
         other = f"{str(config.listen).rpartition(':')[0]}:{config.listen.port - 1}"
-        cure = f"stop that program, or choose another port with `export P2PMODS_LISTEN={other}`"
-        return wrong("port", f"{config.listen} is in use by {holder}", cure)
+        remedy = f"stop that program, or choose another port with `export P2PMODS_LISTEN={other}`"
+        return wrong("port", f"{config.listen} is in use by {holder}", remedy)
     return fine("port", f"{config.listen} is free")
 
 
 def check_goproxy(config: Config, go: Mapping[str, str], node: RunningNode | None) -> Finding:
-    """Whether go asks the node that `setup` put before its proxies, and finds it there."""
+    """Check that GOPROXY is usable and, after `setup`, that it lists the running node first."""
     record, value = read_setup_record(config.data), go.get("GOPROXY", "")
     shown = printable(shown_value(value, config), 300)
     if go.get("GONOPROXY") == BY_NODE and (record is None or not record.strict or value != record.written):
@@ -182,7 +182,7 @@ def check_goproxy(config: Config, go: Mapping[str, str], node: RunningNode | Non
 
 
 def check_goflags(go: Mapping[str, str]) -> Finding:
-    """Whether go asks a proxy at all."""
+    """Check that GOFLAGS does not keep the `go` command from using a proxy."""
     flags = go.get("GOFLAGS", "")
     if _has_vendor(flags):
         text = "-mod=vendor makes `go` build from vendor/ without using any proxy"
@@ -195,33 +195,33 @@ def _has_vendor(flags: str) -> bool:
 
 
 def check_private(go: Mapping[str, str]) -> Finding:
-    """Whether GOPRIVATE and the like name what they should."""
+    """Check that GOPRIVATE, GONOPROXY and GONOSUMDB are well formed and do not match public modules."""
     for name in GO_NAMES:
         found = _wrong_patterns(name, go.get(name, ""))
         if found is not None:
-            text, meant = found
-            cure = set_go(name, meant) if meant else reset_go(name, partial(_wrong_patterns, name))
-            return fixable(name, text, cure)
+            text, intended = found
+            remedy = set_go(name, intended) if intended else reset_go(name, partial(_wrong_patterns, name))
+            return fixable(name, text, remedy)
     return fine("GOPRIVATE", printable(go.get("GOPRIVATE", "")) or "not set")
 
 
 def _wrong_patterns(name: str, text: str) -> tuple[str, str] | None:
-    """What is wrong with the value of GOPRIVATE or the like, and what was meant; None when nothing is."""
+    """Return the problem with a list of private patterns and the probable intended value, or None if it is fine."""
     if (problem := problem_of_gos(name, text)) is not None:
         return problem.partition(HINT)[0], ",".join(understand(text).patterns)
     for pattern in filter(None, text.split(",")):
         if why_too_wide(pattern) is not None:
-            lost = "then bypass every proxy" if name == "GONOPROXY" else "are then neither verified nor shared"
-            shown = f"{printable(pattern)!r} matches public modules, which {lost}"
+            consequence = "then bypass every proxy" if name == "GONOPROXY" else "are then neither verified nor shared"
+            shown = f"{printable(pattern)!r} matches public modules, which {consequence}"
             return shown, ",".join(p for p in text.split(",") if not why_too_wide(p))
     return None
 
 
 def check_certificates(environ: Mapping[str, str]) -> Finding:
-    """Whether the files are there that should vouch for servers."""
+    """Check that SSL_CERT_FILE and SSL_CERT_DIR point to paths that exist."""
     for name in ("SSL_CERT_FILE", "SSL_CERT_DIR"):
-        for place in filter(None, environ.get(name, "").split(os.pathsep)):
-            if not Path(place).exists():
-                text = f"{name} points to {printable(place)}, which does not exist, so TLS verification will fail"
+        for path in filter(None, environ.get(name, "").split(os.pathsep)):
+            if not Path(path).exists():
+                text = f"{name} points to {printable(path)}, which does not exist, so TLS verification will fail"
                 return fixable(name, text, f"unset {name}")
     return fine("SSL_CERT_FILE", printable(environ.get("SSL_CERT_FILE", "")) or "system trust store")

@@ -1,8 +1,10 @@
-"""`p2pmods export DIR [TARGET…]`: write what projects need to a disk, from which go builds without p2pmods.
+"""`p2pmods export DIR [TARGET…]`: write a project's dependencies to a directory that `go` can use without p2pmods.
 
-Everything comes from the node, as go would get it, so it is verified. The records of the checksum database that are
-written together have one tree head. The tiles beside them prove the records, and connect that head with the one that
-the disk had: a go command that saw the older one accepts the new one.
+Every file comes from the node exactly as `go` would get it, so it is verified.
+
+The export includes enough of the checksum database to verify the modules offline. All records that are written
+together carry the same tree head. The tiles prove those records, and also prove that the new head is consistent with
+the one that the directory had before, so a `go` command that saw the older head accepts the new one.
 """
 
 from __future__ import annotations
@@ -38,7 +40,7 @@ if TYPE_CHECKING:
     from p2pmods.sumdb.records import Record
 
 NOTE: Final = "HOW-TO-BUILD.txt"
-MAX_SHOWN: Final = 5  # private modules that are named
+MAX_SHOWN: Final = 5  # Maximum number of private modules named in the warning.
 _RECORDS: Final = "cannot export the checksum records"
 _TEXT: Final = """\
 This directory contains Go modules, exported by p2pmods. The `go` command can use it as a
@@ -63,7 +65,7 @@ If p2pmods is installed, you can copy the modules into its cache instead:
 
 
 class NotGiven(P2pmodsError):
-    """The node did not give a file; `status` is HTTP's, 0 when it hung up."""
+    """The node did not serve a file. `status` is the HTTP status code, or 0 if the connection was lost."""
 
     def __init__(self, reason: str, status: int = 0) -> None:
         super().__init__(reason)
@@ -71,14 +73,14 @@ class NotGiven(P2pmodsError):
 
 
 class SessionFiles:
-    """What the node serves at the URL of a session."""
+    """Reads the files that the node serves under the URL of a session."""
 
     def __init__(self, client: httpx.Client, url: str) -> None:
         self._client = client
         self._url = url
 
     def stream(self, name: str) -> Iterator[bytes]:
-        """The file in pieces; it is requested with the first. Raises NotGiven."""
+        """Yield a file in chunks. The request is sent when iteration starts. Raises NotServed."""
         try:
             with self._client.stream("GET", f"{self._url}/{name}") as response:
                 if response.status_code != HTTPStatus.OK:
@@ -89,18 +91,18 @@ class SessionFiles:
             raise NotGiven(with_retry_hint(f"lost the connection to the node: {words(error)}")) from error
 
     def read(self, name: str) -> bytes:
-        """All of it. Raises NotGiven."""
+        """Return a whole file. Raises NotServed."""
         return b"".join(self.stream(name))
 
 
 def export(flags: Mapping[str, object], directory: Path, targets: list[str]) -> int:
-    """Fetch what `targets` need, and write it to `directory`; 1 when something could not be had."""
+    """Download what `targets` need and write it to `directory`. Return 1 if anything could not be exported."""
     tree = ProxyTree(directory)
     tree.check_writable()
     sumdb = load(flags, show_notices=False).sumdb
-    with fetched(flags, targets, must_prove=True) as found, _files_of(found.session.url) as files:
-        node = found.session.node
-        served = node.get(f"served/{found.session.token}")
+    with fetched(flags, targets, must_prove=True) as result, _files_of(result.session.url) as files:
+        node = result.session.node
+        served = node.get(f"served/{result.session.token}")
         sizes = {FileKey(ModuleVersion(path, version), FileKind(kind)): length
                  for path, version, kind, length in served["files"]}  # fmt: skip
         modules = list(dict.fromkeys(key.module for key in sizes))
@@ -112,19 +114,19 @@ def export(flags: Mapping[str, object], directory: Path, targets: list[str]) -> 
         if sumdb is not None:
             failed |= _write_records(tree, files, parse_verifier(sumdb.verifier_key), modules)
         tree.sync()
-        report = found.session.end()
-    failed = {**found.failed, **failed}
-    there = [key for key in sizes if str(key) not in failed]
-    total = size(sum(sizes[key] for key in there))
-    say(f"Exported {count_text(there)} ({total}) to {printable(str(directory), 500)}.")
-    if unchanged := count_parts(key for key in there if key.module not in written):
+        report = result.session.end()
+    failed = {**result.failed, **failed}
+    exported = [key for key in sizes if str(key) not in failed]
+    total = size(sum(sizes[key] for key in exported))
+    say(f"Exported {count_text(exported)} ({total}) to {printable(str(directory), 500)}.")
+    if unchanged := count_parts(key for key in exported if key.module not in written):
         say(f"Unchanged since the last export: {joined(unchanged)}.")
     say(f"See {NOTE} in that directory for how to build from it.")
     if private:
         more = f" and {len(private) - MAX_SHOWN} more" if len(private) > MAX_SHOWN else ""
         names = ", ".join(map(str, private[:MAX_SHOWN]))
         warn(f"anyone with access to the directory can read these private modules: {names}{more}")
-    note_failures(failed, report["missing"], action="export", is_offline=found.is_offline)
+    note_failures(failed, report["missing"], action="export", is_offline=result.is_offline)
     return FAILED if failed else 0
 
 
@@ -136,7 +138,10 @@ def _files_of(url: str) -> Iterator[SessionFiles]:
 
 
 def _text(*, has_private: bool) -> bytes:
-    """The note; where private modules are there, go must not pass the directory by for them."""
+    """Return the text of the instructions file.
+
+    For private modules, GONOPROXY must not make `go` skip the directory.
+    """
     extra = {"unix": " GONOPROXY=none", "powershell": '; $env:GONOPROXY = "none"', "cmd": " && set GONOPROXY=none"}
     return _TEXT.format_map(extra if has_private else dict.fromkeys(extra, "")).encode()
 
@@ -160,7 +165,7 @@ def _write_files(
 
 
 def _write_manifests(tree: ProxyTree, modules: Path, private: Sequence[ModuleVersion]) -> None:
-    """The signed manifests of private modules, as far as this node has any."""
+    """Write the signed manifests that this node has for the private modules."""
     for module in private:
         signed = read_manifest(modules, module)
         if signed is not None:
@@ -170,32 +175,32 @@ def _write_manifests(tree: ProxyTree, modules: Path, private: Sequence[ModuleVer
 def _write_records(
     tree: ProxyTree, files: SessionFiles, verifier: Verifier, modules: Sequence[ModuleVersion]
 ) -> dict[str, str]:
-    """Write the records of `modules`, what proves them, and the tree head. Returns the failures."""
+    """Write the checksum records of `modules`, the tiles that prove them and the tree head. Return the failures."""
     database = f"sumdb/{verifier.name}"
     failed: dict[str, str] = {}
     records: dict[ModuleVersion, Record] = {}
-    older = 0
-    with suppress(MalformedData):  # none there, or a forged one
-        older = open_head(tree.read(f"{database}/latest", MAX_NOTE), verifier).size
+    old_size = 0
+    with suppress(MalformedData):  # The directory has no tree head, or an invalid one.
+        old_size = open_head(tree.read(f"{database}/latest", MAX_NOTE), verifier).size
     try:
-        if older:  # has the node go on to this tree, if its own is older
+        if old_size:  # Make the node catch up with the directory's tree if its own is older.
             with suppress(NotGiven):
-                files.read(f"{database}/tile/{right_edge(older)[0].path}")
+                files.read(f"{database}/tile/{right_edge(old_size)[0].path}")
         for module in modules:
             try:
                 records[module] = parse_lookup(files.read(f"{database}/lookup/{lookup_path(module)}"))[0]
             except NotGiven as error:
-                if error.status != HTTPStatus.FORBIDDEN:  # private: the database is not asked
+                if error.status != HTTPStatus.FORBIDDEN:  # 403 means that the module is private, so it has no record.
                     failed[f"sumdb lookup/{module}"] = str(error)
         head = files.read(f"{database}/latest")
-        newest = open_head(head, verifier).size
-        if newest < older:
+        new_size = open_head(head, verifier).size
+        if new_size < old_size:
             return {
                 _RECORDS: "the directory has a newer copy of the checksum database than this node"
                 "\nhint: export again while you are online, or export to an empty directory"
             }
-        tiles = {tile for record in records.values() for tile in chain(record.id, newest)}
-        for tile in sorted(tiles.union(tiles_for_head(newest, 0), tiles_for_head(newest, older))):
+        tiles = {tile for record in records.values() for tile in chain(record.id, new_size)}
+        for tile in sorted(tiles.union(tiles_for_head(new_size, 0), tiles_for_head(new_size, old_size))):
             tree.put(f"{database}/tile/{tile.path}", files.read(f"{database}/tile/{tile.path}"))
     except (NotGiven, MalformedData) as error:
         return {**failed, _RECORDS: str(error)}

@@ -1,4 +1,4 @@
-"""`p2pmods get TARGET…`: fetch modules before they are needed."""
+"""`p2pmods get TARGET…`: download modules into the cache before they are needed."""
 
 from __future__ import annotations
 
@@ -42,32 +42,32 @@ if TYPE_CHECKING:
     from p2pmods.gomod.h1 import GoSum
 
 FAILED: Final = 1
-MAX_REQUESTS: Final = 24  # concurrent requests; the node itself limits those to one upstream
-MAX_TEXT: Final = 16 << 20  # bytes of an .info or a list
-MAX_SHOWN: Final = 20  # failures on a terminal; --json has all
+MAX_REQUESTS: Final = 24  # Maximum number of concurrent requests. The node has its own limit per upstream.
+MAX_TEXT: Final = 16 << 20  # Maximum size of a metadata file or version list, in bytes.
+MAX_SHOWN: Final = 20  # Maximum number of failures to print. --json lists all of them.
 _JSON_COUNTS: Final = ("modules", "bytes", "sources", "zips", "go_mods", "unproven")
-CONNECT_DEADLINE: Final = 10.0  # seconds, on loopback. The node has its own deadlines for answers
+CONNECT_DEADLINE: Final = 10.0  # Seconds to connect over loopback. The node applies its own response timeouts.
 
 
-# Errors that leave a query unresolved: of the node, the network, or a malformed answer.
+# Errors that leave a query unresolved: node errors, network errors and malformed responses.
 _UNRESOLVED: Final = (httpx.HTTPError, httpx.InvalidURL, UserError, MalformedData, InvalidPath, InvalidVersion)
 
 
 @dataclass(slots=True)
 class GetRun:
-    """One run, and the failures so far by name."""
+    """One run of `get`. `failed` maps the name of each file or query that has failed so far to the reason."""
 
     client: httpx.AsyncClient
     session: ProxySession
     failed: dict[str, str] = field(default_factory=dict)
 
     async def fetch(self, files: Sequence[FileKey]) -> None:
-        """Have the node hold all of these, or record why it cannot."""
+        """Make the node cache `files`, and record the reason for each that fails."""
         if files:
             await trio.to_thread.run_sync(self._fetch, files, abandon_on_cancel=True)
 
     def _fetch(self, files: Sequence[FileKey]) -> None:
-        # Small files first, so that the node looks for the zips' proofs while the zips arrive.
+        # Metadata first, so that the node looks up the checksum records while the zips download.
         files = sorted(files, key=lambda key: key.kind is FileKind.ZIP)
         with progress("downloading", files) as step:
             for key, reason in self.session.fetch(files):
@@ -76,9 +76,9 @@ class GetRun:
                 step(key)
 
     async def resolve(self, query: Query) -> ModuleVersion | None:
-        """The current version for a query; None, with the failure recorded, if it cannot be resolved.
+        """Resolve a query to a module version. If that fails, record the failure and return None.
 
-        The path may be that of a package: then its parent paths are tried too.
+        The path may name a package, so its parent paths are tried too.
         """
         try:
             return await self._resolve_exactly(query)
@@ -89,14 +89,14 @@ class GetRun:
             return found
 
     async def resolve_above(self, query: Query) -> ModuleVersion | None:
-        """The module with the longest parent path of `query` that has such a version."""
+        """Return the module with the longest parent path of `query` that has a matching version, or None."""
         for parent in query.parents():
             with contextlib.suppress(*_UNRESOLVED):
                 return await self._resolve_exactly(parent)
         return None
 
     async def requirements(self, module: ModuleVersion) -> tuple[ModuleVersion, ...]:
-        """What the go.mod of `module` requires; empty when it cannot be read."""
+        """Return the requirements in the go.mod of `module`, or none if it cannot be read."""
         with contextlib.suppress(*_UNRESOLVED):
             return parse_go_mod(await self._read_mod(module)).requires
         return ()
@@ -111,7 +111,7 @@ class GetRun:
         return ModuleVersion(query.path, version)
 
     async def _listed(self, query: Query) -> str:
-        """As go: the version of a range or with a prefix (`v1`, `v1.2`), or else the branch named like the prefix."""
+        """Resolve a range or a prefix (`v1`, `v1.2`) as `go` does: from the version list, or as a branch."""
         try:
             return await chosen_of_list(
                 query.path, await self._read_well(query.list_path), self._read_mod, query.query
@@ -122,7 +122,7 @@ class GetRun:
             raise
 
     async def _latest(self, query: Query) -> str:
-        """As go: the latest tag in the list, else `@latest`, else the latest pseudo-version in the list."""
+        """Resolve `latest` as `go` does: the latest tag, else `@latest`, else the latest pseudo-version."""
         listed = None
         with contextlib.suppress(UserError, MalformedData):
             listed = await latest_of_list(query.path, await self._read_well(query.list_path), self._read_mod)
@@ -142,12 +142,12 @@ class GetRun:
         return await self._read_well(FileKey(module, FileKind.MOD).url_path)
 
     async def _read_well(self, path: str) -> bytes:
-        """The body of a 200. UserError with the node's reason for any other status."""
+        """GET `path` and return the body. Raises UserError with the node's reason unless the status is 200."""
         body = bytearray()
         async with self.client.stream("GET", f"{self.session.url}/{path}") as response:
-            async for piece in response.aiter_raw():
+            async for chunk in response.aiter_raw():
                 if len(body) < MAX_TEXT:
-                    body += piece
+                    body += chunk
         if response.status_code != 200:
             raise UserError(reason_of(body.decode("utf-8", "replace")) or f"HTTP status {response.status_code}")
         return bytes(body)
@@ -155,7 +155,10 @@ class GetRun:
 
 @dataclass(frozen=True, slots=True)
 class Fetched:
-    """What `fetched` brought: `failed` maps names to reasons, `unproven` counts files (None: that is not known)."""
+    """The outcome of `fetch_targets`.
+
+    `failed` maps names to reasons. `unproven` is the number of unverified files, or None if that is unknown.
+    """
 
     session: ProxySession
     failed: dict[str, str]
@@ -166,38 +169,38 @@ class Fetched:
 
 
 def get(flags: Mapping[str, object], targets: list[str], *, build: bool = False, as_json: bool) -> int:
-    """Fetch all of `targets`, and what they need, through the node; 1 when anything failed."""
-    with fetched(flags, targets) as found:
-        compiled = {"compiled": _compiled(found)} if build and not found.failed else {}
+    """Download `targets` and their dependencies through the node. Return 1 if anything failed."""
+    with fetched(flags, targets) as outcome:
+        compiled = {"compiled": _compiled(outcome)} if build and not outcome.failed else {}
         with waiting("verifying checksums"):
-            report = found.session.end()
-        failed, unproven = found.failed, found.unproven
+            report = outcome.session.end()
+        failed, unproven = outcome.failed, outcome.unproven
         if _has_downloaded(report) and (trouble := report.get("trouble")):
             cause = printable(trouble.partition("\nhint: ")[0], 500)
             advice = "hint: run this again once the data directory is writable and has free space"
             failed = {**failed, "cache": f"{cause}\n{advice}"}
         if unproven is not None:
-            report["unproven"] = min(report["unproven"], unproven)  # some got their proof since they were served
+            report["unproven"] = min(report["unproven"], unproven)  # Some were verified after they were served.
         if as_json:
             failures = [{"name": name, "reason": reason} for name, reason in failed.items()]
             counts = {name: report[name] for name in _JSON_COUNTS if name in report}  # An older node lacks some.
             say_json({**counts, "failed": failures, **compiled})
         elif (text := summary(report)) or not failed:
             say(text or "no modules to download")
-        for taken in () if as_json else compiled.values():
-            say(f"{plural(taken['taken'], 'compiled package')} from teammates ({size(taken['bytes'])})")
-        note_failures({} if as_json else failed, report["missing"], is_offline=found.is_offline)
-        sys.stdout.flush()  # before the node ends, which takes a while
+        for downloaded in () if as_json else compiled.values():
+            say(f"{plural(downloaded['taken'], 'compiled package')} from teammates ({size(downloaded['bytes'])})")
+        note_failures({} if as_json else failed, report["missing"], is_offline=outcome.is_offline)
+        sys.stdout.flush()  # Show the result before the node stops, which takes a while.
     return FAILED if failed else 0
 
 
 def _has_downloaded(report: Mapping[str, Any]) -> bool:
-    """Whether the session got any module that was not on this machine already."""
+    """Return whether the session got any module that was not already on this machine."""
     return bool(report["sources"].keys() - {SourceKind.STORE, SourceKind.MODULE_CACHE})
 
 
 def _compiled(found: Fetched) -> Counter[str]:
-    """Have the node take what members compiled of the projects' packages, and return its counts."""
+    """Make the node download the projects' packages that teammates have compiled, and return its counts."""
     go, counts = find_go(os.environ), Counter[str]()
     if go is None:
         raise UserError("--build needs the `go` command\nhint: install Go, or add it to PATH")
@@ -205,22 +208,23 @@ def _compiled(found: Fetched) -> Counter[str]:
         raise UserError(f"--build needs a project directory\nhint: run `{hint('get --build .')}` in your project")
     with waiting("downloading compiled packages"):
         for directory in found.projects:
-            wanted = {"go": str(go.absolute()), "directory": str(directory.absolute()), "environ": dict(os.environ)}
-            counts.update(*found.node.post_for_lines("compiled", wanted))
+            body = {"go": str(go.absolute()), "directory": str(directory.absolute()), "environ": dict(os.environ)}
+            counts.update(*found.node.post_for_lines("compiled", body))
     return counts
 
 
 @contextlib.contextmanager
 def fetched(flags: Mapping[str, object], targets: list[str], *, must_prove: bool = False) -> Iterator[Fetched]:
-    """Fetch all of `targets`, and what they need; the session that did it is open during the block.
+    """Download `targets` and their dependencies, and yield the outcome while the session is still open.
 
-    A node that goes on running proves later what a go.sum vouches for, unless `must_prove`.
+    This waits for the files to be verified. Unless `must_prove` is set, a node that outlives this command is left to
+    verify the files in go.sum later.
     """
     private = load_private(flags, os.environ)
     is_offline = load_offline(flags, os.environ)
     plan = plan_targets(targets or ["."])
     pins, origin = _pins(plan)
-    only = find_go_files(next(iter(plan.projects)), os.environ) if len(plan.projects) == 1 else None
+    sole_project = find_go_files(next(iter(plan.projects)), os.environ) if len(plan.projects) == 1 else None
     with leased_node(flags) as node:
         session = open_session(
             node,
@@ -229,7 +233,7 @@ def fetched(flags: Mapping[str, object], targets: list[str], *, must_prove: bool
             private,
             is_offline=is_offline,
             environ=os.environ,
-            project=only.read() if only else None,
+            project=sole_project.read() if sole_project else None,
             uses_reserve=True,
         )
         allow = lambda modules: node.post("allow", {"modules": [str(module) for module in modules]})  # noqa: E731
@@ -240,14 +244,14 @@ def fetched(flags: Mapping[str, object], targets: list[str], *, must_prove: bool
         if node.is_lasting and pins is not None and not must_prove:
             files = [key for key in files if pins.h1_to_ask_by(key) is None]
         modules = [str(module) for module in dict.fromkeys(key.module for key in files)]
-        wanted = {"modules": modules, **({"offline": True} if is_offline else {})}
+        body = {"modules": modules, **({"offline": True} if is_offline else {})}
         with waiting("verifying checksums"):
-            unproven = node.post("prove", wanted)["unproven"] if modules else 0
+            unproven = node.post("prove", body)["unproven"] if modules else 0
         yield Fetched(session, failed, unproven, node, list(plan.projects), is_offline)
 
 
 def _pins(plan: GetPlan) -> tuple[GoSum | None, str | None]:
-    """All go.sum files in the plan as one, and a name for it; None when they contradict each other."""
+    """Return the plan's go.sum files merged into one, and a name for it. Both are None if the files conflict."""
     origin = next(map(str, plan.sums), None)
     try:
         return load_go_sum(b"".join(map(bytes, plan.sums.values())), origin) if origin else None, origin
@@ -263,7 +267,7 @@ def note_failures(
     action: str = "download",
     is_offline: bool = False,
 ) -> None:
-    """Print the failures on stderr. `missing`, from the session's report, adds what each source answered."""
+    """Print the failures on stderr. `missing`, from the session's report, adds each source's response."""
     details = {failure["name"]: failure for failure in missing}
     failures = [details.get(name, {"name": name, "reason": reason}) for name, reason in failed.items()]
     for line in failure_lines(failures, action=action, limit=MAX_SHOWN, is_offline=is_offline):
@@ -273,9 +277,10 @@ def note_failures(
 async def _download(
     plan: GetPlan, session: ProxySession, allow: Callable[[list[ModuleVersion]], Any]
 ) -> dict[str, str]:
-    """Resolve the queries, remove tombstones (the user asked for these modules), and fetch the files.
+    """Resolve the plan's queries, download its files, and return the failures by name.
 
-    Then fetch what the go.mod of each named module requires. Returns the failures, by name.
+    Blocks from `p2pmods rm` are lifted first, because the user asked for these modules. Afterward, the requirements
+    of each module named on the command line are downloaded too.
     """
     limits = httpx.Limits(max_connections=MAX_REQUESTS, max_keepalive_connections=MAX_REQUESTS)
     timeout = httpx.Timeout(None, connect=CONNECT_DEADLINE)
@@ -286,7 +291,8 @@ async def _download(
                 for query in plan.queries:
                     nursery.start_soon(_add_resolved, download, query, plan)
         await trio.to_thread.run_sync(allow, plan.modules)
-        # A typed path may be a package. Finding its module first keeps its .mod and .zip out of the node's failures.
+        # A path on the command line may be a package. Finding its module first keeps the package's .mod and .zip out
+        # of the node's list of failures.
         infos = [FileKey(module, FileKind.INFO) for module in plan.named]
         await download.fetch(infos)
         with waiting("resolving versions"):
@@ -294,9 +300,9 @@ async def _download(
                 if download.failed.get(str(key), "").startswith("not found"):
                     await _replace_package(download, plan, key.module)
         await download.fetch([key for key in plan.files if key not in infos])
-        for further in (_modules_above, _required):
+        for follow_up in (_modules_above, _required):
             with waiting("resolving dependencies"):
-                files = await further(download, plan)
+                files = await follow_up(download, plan)
             await download.fetch(files)
         return download.failed
 
@@ -312,7 +318,10 @@ async def _add_resolved(download: GetRun, query: Query, plan: GetPlan) -> None:
 
 
 async def _modules_above(download: GetRun, plan: GetPlan) -> list[FileKey]:
-    """Named modules may turn out to be packages: find the modules that contain them, and return their files."""
+    """Replace the named modules that turned out to be packages with the modules that contain them.
+
+    Return the new files.
+    """
     files = []
     for module in list(plan.named):
         if all(str(FileKey(module, kind)) in download.failed for kind in FileKind):
@@ -322,18 +331,18 @@ async def _modules_above(download: GetRun, plan: GetPlan) -> list[FileKey]:
 
 async def _replace_package(download: GetRun, plan: GetPlan, package: ModuleVersion) -> list[FileKey]:
     """Replace `package` in the plan by the module that contains it, if there is one, and return the new files."""
-    above = await download.resolve_above(Query(package.path, package.version))
-    if above is None:
+    parent = await download.resolve_above(Query(package.path, package.version))
+    if parent is None:
         return []
     path = plan.named[package]
     plan.drop(package)
     for kind in FileKind:
         download.failed.pop(str(FileKey(package, kind)), None)
-    return plan.name(above, path)
+    return plan.name(parent, path)
 
 
 async def _required(download: GetRun, plan: GetPlan) -> list[FileKey]:
-    """The files of the modules that the named ones require."""
+    """Add the requirements of the named modules to the plan, and return their files."""
     files = []
     for module in plan.named:
         if str(FileKey(module, FileKind.MOD)) not in download.failed:

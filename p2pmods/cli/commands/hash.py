@@ -1,4 +1,4 @@
-"""`p2pmods hash FILE.zip [MODULE@VERSION]`: the `h1:` hash of a module zip, as in go.sum."""
+"""`p2pmods hash FILE.zip [MODULE@VERSION]`: print the `h1:` hash of a module zip, as go.sum records it."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 def hash_zip(file: Path, module: str | None, *, as_json: bool) -> None:
-    """Print the `h1:` of a module zip. UserError for a zip that Go refuses, or that it might read differently."""
+    """Print the `h1:` hash of a module zip. Raises UserError for a zip that Go rejects or might read differently."""
     wanted = parse_module_version(module) if module else None
     try:
         with file.open("rb", buffering=0) as opened:

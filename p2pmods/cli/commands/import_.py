@@ -1,4 +1,4 @@
-"""`p2pmods import DIR`: have the node take in the modules on a disk, each verified as one from a peer is."""
+"""`p2pmods import DIR`: import the modules in a directory. The node verifies each as it would one from a peer."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ if TYPE_CHECKING:
 
     from p2pmods.gomod.module import FileKey
 
-FILES_PER_STEP: Final = 50  # of the progress bar, or some more: those of one version stay together
+FILES_PER_STEP: Final = 50  # Files per request and progress update. A batch grows to keep a version's files together.
 
 
 def import_directory(flags: Mapping[str, object], directory: Path) -> int:
-    """Take in all of `directory`; 1 when a file was refused, which ends nothing."""
+    """Import every module file in `directory`, continuing past rejected files. Return 1 if any was rejected."""
     tree = ProxyTree(directory)
     keys = tree.module_files()
     if not keys:
@@ -37,42 +37,42 @@ def import_directory(flags: Mapping[str, object], directory: Path) -> int:
         )
     outcomes: dict[str, str] = {}
     refused: dict[str, str] = {}
-    taken = 0
+    imported_bytes = 0
     with leased_node(flags) as node, progress("importing", keys) as step:
-        for some in _parts(keys):
-            wanted = {
+        for batch in _parts(keys):
+            body = {
                 "directory": str(tree.root),
-                "files": [[key.module.path, key.module.version, key.kind.value] for key in some],
+                "files": [[key.module.path, key.module.version, key.kind.value] for key in batch],
                 "offline": load_offline(flags, os.environ),
             }
-            for name, outcome, length, reason in node.post("import", wanted, deadline=LIMITS.upload)["files"]:
+            for name, outcome, length, reason in node.post("import", body, deadline=LIMITS.upload)["files"]:
                 outcomes[name] = outcome
-                taken += length if outcome == "taken" else 0
+                imported_bytes += length if outcome == "taken" else 0
                 if reason:
                     refused[name] = reason
             if refused and not tree.is_there():
-                place = printable(str(directory), 500)
+                path = printable(str(directory), 500)
                 raise UserError(
-                    f"cannot read {place}: it disappeared during the import"
+                    f"cannot read {path}: it disappeared during the import"
                     "\nhint: reconnect the disk and run the command again (modules already imported are kept)"
                 )
-            for key in some:
+            for key in batch:
                 step(key)
-    for line in _summary(outcomes, taken):
+    for line in _summary(outcomes, imported_bytes):
         say(line)
     note_failures(refused, action="import")
     return FAILED if refused else 0
 
 
 def _parts(keys: Sequence[FileKey]) -> Iterator[list[FileKey]]:
-    part: list[FileKey] = []
+    batch: list[FileKey] = []
     for _, files in groupby(keys, key=lambda key: key.module):
-        part += files
-        if len(part) >= FILES_PER_STEP:
-            yield part
-            part = []
-    if part:
-        yield part
+        batch += files
+        if len(batch) >= FILES_PER_STEP:
+            yield batch
+            batch = []
+    if batch:
+        yield batch
 
 
 def _summary(outcomes: Mapping[str, str], taken: int) -> list[str]:

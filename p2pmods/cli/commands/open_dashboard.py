@@ -1,4 +1,4 @@
-"""`p2pmods open`: the node's page, in the browser or as a link."""
+"""`p2pmods open`: open the node's dashboard in a browser, or print a link to it."""
 
 from __future__ import annotations
 
@@ -17,10 +17,13 @@ if TYPE_CHECKING:
 
 
 def open_page(data: Path | None, *, show: bool) -> None:
-    """Open the page, or print its link: when asked to, over ssh, and without a browser. UserError without a node."""
+    """Open the dashboard. Print its link instead if `show` is set, over SSH, or if there is no browser.
+
+    Raises UserError if no node is running.
+    """
     node = running(data)
     if not show and _has_screen(os.environ):
-        # Other users see a browser's arguments, so this link is good for this user alone.
+        # Other users can see the browser's arguments, so restrict this link to the current user.
         user = os.getuid() if hasattr(os, "getuid") else None
         if webbrowser.open(node.post("links", {"user": user})["url"]):
             say(f"Opened the dashboard ({node.api}/) in your browser.")
@@ -33,7 +36,7 @@ def open_page(data: Path | None, *, show: bool) -> None:
 
 
 def _has_screen(environ: Mapping[str, str]) -> bool:
-    """Whether a browser would have a window here: without one a text browser might take the terminal."""
+    """Return whether a browser could open a window. If not, a text browser might take over the terminal."""
     if environ.get("SSH_CONNECTION"):
         return False
     return sys.platform in ("win32", "darwin") or bool(environ.get("DISPLAY") or environ.get("WAYLAND_DISPLAY"))

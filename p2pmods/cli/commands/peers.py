@@ -1,4 +1,4 @@
-"""`p2pmods peers`, `offered`, `pause` and `resume`: the mesh of the running node."""
+"""`p2pmods peers`, `offered`, `pause` and `resume`: inspect and control the running node's peer sharing."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ _STATES: Final = {
 def peers(data: Path | None, *, as_json: bool) -> None:
     """Print the peers. Never starts a node."""
     node = find_node(data_directory(data))
-    nothing = {"mesh": {"state": "off", "problem": NOT_RUNNING}, "peers": []}
-    report = nothing if node is None else node.get("peers")
+    empty_report = {"mesh": {"state": "off", "problem": NOT_RUNNING}, "peers": []}
+    report = empty_report if node is None else node.get("peers")
     if as_json:
         say_json(report)
         return
@@ -39,16 +39,21 @@ def peers(data: Path | None, *, as_json: bool) -> None:
 
 
 def human_peers(report: dict[str, Any], own: str | None, width: int | None = None) -> list[str]:
-    """`report` for a person. `own`: this node's address. A table wider than `width` columns is shortened."""
-    mesh, found = report["mesh"], report["peers"]
+    """Format the peers report.
+
+    `own_address` is this node's peer address. The table is shortened to fit in `width`.
+    """
+    mesh, peers = report["mesh"], report["peers"]
     if mesh.get("problem") == NOT_RUNNING:
         return ["p2pmods is not running.", *hint_lines(start_hint())]
     lines, advice = table(mesh_rows(report, own)), hint_lines(*mesh_advice(report))
-    if not found:
+    if not peers:
         return [*lines, *advice]
     head = ("PEER", "STATE", "ADDRESS", "LATENCY", "SENT", "RECEIVED", "VERSION")
-    ordered = sorted(found, key=lambda peer: (peer not in living(found), peer["rtt_ms"] is None, peer["rtt_ms"]))
-    full, brief = ([head, *(_peer_row(peer, amount) for peer in ordered)] for amount in (_counts, _bytes))
+    ordered = sorted(peers, key=lambda peer: (peer not in living(peers), peer["rtt_ms"] is None, peer["rtt_ms"]))
+    full, brief = (
+        [head, *(_peer_row(peer, format_traffic) for peer in ordered)] for format_traffic in (_counts, _bytes)
+    )
     layouts = table(full), table(brief), table(row[:-1] for row in brief)
     rows = next((rows for rows in layouts if width is None or max(map(len, rows)) <= width), layouts[-1])
     return [*lines, "", *rows, *advice]
@@ -75,7 +80,7 @@ def _peer_row(peer: dict[str, Any], amount: Callable[[dict[str, int]], str]) -> 
 
 
 def offered(data: Path | None, *, as_json: bool) -> None:
-    """Print what peers can get from the running node. UserError when none runs."""
+    """Print what peers can download from the running node. Raises UserError if no node is running."""
     report = running(data).get("offered")
     if as_json:
         say_json(report)
@@ -85,7 +90,7 @@ def offered(data: Path | None, *, as_json: bool) -> None:
 
 
 def human_offered(report: dict[str, Any]) -> list[str]:
-    """A line for each module version with its file kinds and bytes, then the total; or why nothing is offered."""
+    """Format a line for each offered module version and a total, or the reason why nothing is offered."""
     mesh, files = report["mesh"], report["files"]
     if mesh["state"] == "off":
         problem, advice = split_hint(mesh["problem"] or "")
@@ -115,7 +120,7 @@ def human_offered(report: dict[str, Any]) -> list[str]:
 
 
 def pause(data: Path | None, *, paused: bool, as_json: bool) -> None:
-    """Pause or resume uploads. UserError when no node runs, or one without a mesh."""
+    """Pause or resume uploads. Raises UserError if no node is running or peer sharing is off."""
     mesh = running(data).post("pause", {"paused": paused})["mesh"]
     if mesh["state"] == "off":
         problem, advice = split_hint(mesh["problem"] or "")
@@ -131,7 +136,7 @@ def pause(data: Path | None, *, paused: bool, as_json: bool) -> None:
 
 
 def running(data: Path | None) -> RunningNode:
-    """The node that runs on `data`. Raises UserError."""
+    """Return the node that is running on `data`. Raises UserError if there is none."""
     node = find_node(data_directory(data))
     if node is None:
         raise UserError(f"{NOT_RUNNING}{HINT}{start_hint()}")

@@ -1,4 +1,4 @@
-"""`p2pmods publish VERSION [DIR]`: give a module version to the node, which no version control host or proxy has."""
+"""`p2pmods publish VERSION [DIR]`: add a module version to the node directly, without a Git host or a proxy."""
 
 from __future__ import annotations
 
@@ -27,7 +27,10 @@ _ROUTE: Final = "/api/packages/-/go/upload"
 
 
 def publish(flags: Mapping[str, object], version: str, directory: Path, *, is_public: bool, as_json: bool) -> None:
-    """Hand the zip to the node, and say how others get it. UserError when go would not take it, or has another."""
+    """Build the module zip, upload it to the node and print how others can get it.
+
+    Raises UserError if `go` would reject the zip, or if the version already exists with different content.
+    """
     private = load_private(flags, os.environ)
     is_offline = load_offline(flags, os.environ)
     tree = open_tree(directory)
@@ -48,7 +51,7 @@ def publish(flags: Mapping[str, object], version: str, directory: Path, *, is_pu
 def _user() -> str:
     try:
         return getpass.getuser()
-    except (OSError, KeyError):  # a container's user without a name
+    except (OSError, KeyError):  # A container's user may have no name.
         return "somebody"
 
 
@@ -73,5 +76,5 @@ def _explain(report: dict[str, Any]) -> None:
 
 
 def show_token(flags: Mapping[str, object]) -> None:
-    """Print the password for a PUT by other programs, made now if there is none."""
+    """Print the token with which other programs can upload modules, creating it if there is none."""
     say(make_publish_token(data_directory_of_flags(flags)))

@@ -29,13 +29,13 @@ if TYPE_CHECKING:
     from p2pmods.cli.client.sessions import ProxySession
     from p2pmods.gocmd.project import Project
 
-UNSEEN: Final = 1.5  # seconds that a command has the terminal for itself alone
-_ERRORS_AS_DATA: Final = frozenset({"-e", "-json"})  # with these go goes on, and prints what it was told
-_RUNS_PROGRAMS: Final = frozenset({"run", "test", "tool", "generate"})  # go's commands that others' output comes from
+UNSEEN: Final = 1.5  # Seconds before the progress line appears below the command's output.
+_ERRORS_AS_DATA: Final = frozenset({"-e", "-json"})  # With these flags, `go` prints the node's errors and continues.
+_RUNS_PROGRAMS: Final = frozenset({"run", "test", "tool", "generate"})  # `go` commands that run other programs.
 
 
 def run(flags: Mapping[str, object], command: list[str], *, fresh: bool) -> int:
-    """Run the command and return its exit status. A last line on stderr says which source served how much."""
+    """Run the command and return its exit status. Afterward, print a summary of its downloads on stderr."""
     program = find_program(command[0], os.environ)
     private = load_private(flags, os.environ)
     is_offline = load_offline(flags, os.environ)
@@ -53,18 +53,19 @@ def run(flags: Mapping[str, object], command: list[str], *, fresh: bool) -> int:
             environ=os.environ,
             is_launcher=True,
             project=project,
-            tells_why=is_go and not _ERRORS_AS_DATA.intersection(command),  # else go prints it first, for each file
+            # Otherwise `go` would print the explanation first, once for each file.
+            tells_why=is_go and not _ERRORS_AS_DATA.intersection(command),
         )
         changes |= session.go_variables(os.environ)
-        if is_offline:  # otherwise go would bypass the node for private modules, and ask version control
+        if is_offline:  # Otherwise `go` would bypass the node for private modules and contact version control.
             changes["GONOPROXY"] = "none"
         is_quiet = is_go and go.name not in _RUNS_PROGRAMS
         interrupts: list[int] = []
-        doing = SessionText(" ".join([Path(program).stem, *command[1:2]]), session, always=is_quiet)
-        with outage_noted(session), shown_while(doing, BottomRow, after=UNSEEN):
+        progress_text = SessionText(" ".join([Path(program).stem, *command[1:2]]), session, always=is_quiet)
+        with outage_noted(session), shown_while(progress_text, BottomRow, after=UNSEEN):
             environ = {**os.environ, **changes, "GOPROXY": session.url}
             status = execute(program, command, environ, on_signal=interrupts.append)
-        was_interrupted = status != 0 and interrupts  # go ends with 1 then
+        was_interrupted = status != 0 and interrupts  # `go` exits with 1 when it is interrupted.
         outcome = 128 + interrupts[0] if was_interrupted else status
         lines = _end(session, outcome, fresh=fresh, is_offline=is_offline, pass_on=not is_quiet)
         if flags.get("peers"):
@@ -85,14 +86,17 @@ def _end(session: ProxySession, status: int, *, fresh: bool, is_offline: bool, p
 
 
 def _note_unreached(node: RunningNode) -> None:
-    """Print the configured peers that do not answer."""
+    """Warn about each configured peer that the node cannot connect to."""
     with contextlib.suppress(UserError):
         for text in unreached(node.get("peers")["mesh"]):
             warn(text)
 
 
 def _project(go: GoCommand) -> Project | None:
-    """For a node that cannot see the go command. If it cannot be read, go will report that."""
+    """Return the project that `go` will build, for a node that cannot inspect the `go` process itself.
+
+    Return None if it has no go.sum or cannot be read, which `go` will report.
+    """
     try:
         files = go.find_files()
         return files.read() if files is not None and files.sums else None
@@ -103,12 +107,12 @@ def _project(go: GoCommand) -> Project | None:
 
 @contextlib.contextmanager
 def _module_cache(*, fresh: bool) -> Iterator[dict[str, str]]:
-    """Environment variables for a temporary module cache, removed at the end; none unless `fresh`."""
+    """Yield the variables for a temporary module cache that is removed afterward, or none unless `fresh`."""
     if not fresh:
         yield {}
         return
-    with contextlib.ExitStack() as at_end:
-        directory = at_end.enter_context(scratch_directory("fresh"))
+    with contextlib.ExitStack() as cleanup:
+        directory = cleanup.enter_context(scratch_directory("fresh"))
         yield {"GOMODCACHE": str(directory)}
         with waiting("removing the temporary module cache"):
-            at_end.close()
+            cleanup.close()

@@ -1,4 +1,4 @@
-"""`p2pmods service`: have the system start the node at login and after a crash. And `p2pmods stop`."""
+"""`p2pmods service` and `p2pmods stop`: run the node as a service that starts at login, and stop a running node."""
 
 from __future__ import annotations
 
@@ -37,11 +37,11 @@ if TYPE_CHECKING:
     from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.cli.service.managers import ServiceManager
 
-START_DEADLINE: Final = 20.0  # seconds until the service's node answers
-STOP_DEADLINE: Final = 360.0  # seconds; longer than a stopping node waits for downloads (`ServerLimits.grace`)
-STOP_NOTICE_DELAY: Final = 3.0  # seconds until the user is told why stopping takes longer
-BETWEEN_LOOKS: Final = 0.1  # seconds
-BETWEEN_STARTS: Final = 10.0  # seconds, as with systemd and launchd
+START_DEADLINE: Final = 20.0  # Seconds to wait for the service's node to respond.
+STOP_DEADLINE: Final = 360.0  # Seconds. Longer than a stopping node waits for downloads (see `ServerLimits`).
+STOP_NOTICE_DELAY: Final = 3.0  # Seconds until the user is told why stopping is taking a while.
+BETWEEN_LOOKS: Final = 0.1  # Seconds between checks on the node.
+BETWEEN_STARTS: Final = 10.0  # Seconds before a failed node is restarted, as with systemd and launchd.
 _CACHES: Final = frozenset({".cache", "cache", "caches"})
 
 
@@ -57,22 +57,22 @@ def install(flags: Mapping[str, object]) -> None:
             "cannot install the service: another p2pmods command, such as `run` or `get`, is using the node\n"
             "hint: wait for that command to finish, then try again"
         )
-    given = {key: value for key, value in flags.items() if value is not None}
-    for key in ("data", "module_cache"):  # the service starts in another directory
-        if (path := getattr(config, key)) is not None and (key in given or key == "data"):
-            given[key] = str(path)
+    saved_flags = {key: value for key, value in flags.items() if value is not None}
+    for key in ("data", "module_cache"):  # Save resolved paths: the service runs in another directory.
+        if (path := getattr(config, key)) is not None and (key in saved_flags or key == "data"):
+            saved_flags[key] = str(path)
     with _nothing_left_of_a_failure(manager):
-        write_settings(ServiceSettings(given, kept_environment(os.environ)))
+        write_settings(ServiceSettings(saved_flags, kept_environment(os.environ)))
         if node is not None:
             end(node, config.data)
-        place = manager.install(program)
+        location = manager.install(program)
     node = wait_for_node(config.data)
     if node is None:
         raise UserError(
             f"the service was installed, but the node is not responding\nhint: {_log_hint(manager, config.data)}"
         )
     rows = [
-        ("Service", place),
+        ("Service", location),
         ("Node", f"running at {node.api}"),
         ("Settings", f"{settings_file()} (your current flags and environment variables)"),
         ("", "The node also reads config.toml each time it starts."),
@@ -86,14 +86,14 @@ def install(flags: Mapping[str, object]) -> None:
 
 
 def _log_hint(manager: ServiceManager, data: Path) -> str:
-    """Say how to read the service's log, which is a file in `data` or the output of a command."""
+    """Return advice on reading the service's log, which is a file in `data` or the output of a command."""
     log = manager.log(data)
     return f"read the log in {log}" if log.endswith(LOG_FILE) else f"read the log with `{log}`"
 
 
 @contextmanager
 def _nothing_left_of_a_failure(manager: ServiceManager) -> Iterator[None]:
-    """When the block raises, remove the service, or leave an earlier one its settings."""
+    """If the block fails, remove the new service, or restore the settings of the one that was installed before."""
     before = kept_settings() if manager.installed() else None
     try:
         yield
@@ -107,7 +107,10 @@ def _nothing_left_of_a_failure(manager: ServiceManager) -> Iterator[None]:
 
 
 def lasting_program(executable: str, prefix: Path) -> Path:
-    """This Python. An upgrade by pip, pipx or uv leaves it where it is, but `uvx` and `pipx run` work in a cache."""
+    """Return the path of this Python for the service to run. Raises UserError if the path will not last.
+
+    An upgrade with pip, pipx or uv leaves the interpreter in place, but `uvx` and `pipx run` use a temporary cache.
+    """
     if is_in_cache(prefix):
         raise UserError(
             f"cannot install the service: p2pmods is running from a temporary cache ({prefix})\n"
@@ -117,12 +120,12 @@ def lasting_program(executable: str, prefix: Path) -> Path:
 
 
 def is_in_cache(prefix: Path) -> bool:
-    """Whether the program lies where `uvx` and `pipx run` put it, for a while."""
+    """Return whether the program is in a temporary cache, where `uvx` and `pipx run` put it."""
     return not _CACHES.isdisjoint(part.lower() for part in prefix.parts)
 
 
 def wait_for_node(data: Path) -> RunningNode | None:
-    """None when none answers within START_DEADLINE."""
+    """Wait for a node to respond on `data`. Return None if none does within START_TIMEOUT."""
     deadline = time.monotonic() + START_DEADLINE
     while (node := find_node(data)) is None and time.monotonic() < deadline:
         time.sleep(BETWEEN_LOOKS)
@@ -130,7 +133,7 @@ def wait_for_node(data: Path) -> RunningNode | None:
 
 
 def remove() -> None:
-    """Stop the service's node and have nothing start it again. The data stay."""
+    """Stop the service's node and remove the service. The data directory is kept."""
     if not is_there():
         say("The service is not installed.")
         return
@@ -145,12 +148,12 @@ def remove() -> None:
 
 
 def is_there() -> bool:
-    """Whether the service is installed, or something of it was left."""
+    """Return whether the service is installed, or its settings file was left behind."""
     return settings_file().exists() or service_manager().installed() is not None
 
 
 def take_away() -> ServiceSettings | None:
-    """Stop the service's node, remove the service, and return the settings that it had, if these can be read."""
+    """Stop the service's node and remove the service. Return its settings if they were readable."""
     manager, settings = service_manager(), kept_settings()
     if manager.installed() and settings is not None and (node := find_node(settings.data)) is not None:
         end(node, settings.data)
@@ -160,7 +163,10 @@ def take_away() -> ServiceSettings | None:
 
 
 def kept_settings() -> ServiceSettings | None:
-    """Those of the service; None also when they are damaged, for that hinders neither another install nor remove."""
+    """Return the service's saved settings, or None if there are none.
+
+    Damaged settings count as none, so that they block neither a reinstall nor a removal.
+    """
     try:
         return read_settings(settings_file())
     except UserError:
@@ -168,39 +174,39 @@ def kept_settings() -> ServiceSettings | None:
 
 
 def status(*, as_json: bool) -> int:
-    """Print whether the service is installed and its node runs, and since when. 1 unless both."""
+    """Print whether the service is installed and since when its node has been running. Return 1 unless it is both."""
     manager, settings = service_manager(), read_settings(settings_file())
-    place = manager.installed()
+    location = manager.installed()
     data = data_directory(None) if settings is None else settings.data
     warn_if_node_differs(data)
     node = find_node(data)
     since = None if node is None else time.time() - node.get("status")["uptime_s"]
     if as_json:
-        say_json({"installed": place, "running": node is not None, "since": since, "data": str(data)})
+        say_json({"installed": location, "running": node is not None, "since": since, "data": str(data)})
     else:
         running = "not running"
         if node is not None and since is not None:
             running = f"running at {node.api} since {date(since)} ({duration(time.time() - since)})"
-        say("The service is installed." if place else "The service is not installed.")
-        rows = [*([("Service", place)] if place else []), ("Node", running), ("Data directory", str(data))]
+        say("The service is installed." if location else "The service is not installed.")
+        rows = [*([("Service", location)] if location else []), ("Node", running), ("Data directory", str(data))]
         for line in table(rows, indent="  "):
             say(line)
-        if place is None:
+        if location is None:
             say(f"hint: install the service with `{hint('service install')}`")
         elif node is None:
             say(f"hint: start it with `{manager.start}`, or {_log_hint(manager, data)}")
-    return 0 if place is not None and node is not None else 1
+    return 0 if location is not None and node is not None else 1
 
 
 def run() -> int:
-    """Run the service's node, again after each failure: what the task does on Windows."""
+    """Run the service's node and restart it after each failure. This is what the scheduled task runs on Windows."""
     while start_without_window():
         time.sleep(BETWEEN_STARTS)
     return 0
 
 
 def stop(data: Path | None) -> None:
-    """End the running node cleanly, and say what will start it again."""
+    """Stop the running node gracefully, and print what will start it again."""
     directory = data_directory(data)
     node = _find_settled_node(directory)
     if node is None:
@@ -221,7 +227,7 @@ def stop(data: Path | None) -> None:
 
 
 def end(node: RunningNode, data: Path) -> None:
-    """Have the node finish what it does, and wait until it has left `data`. UserError when it does not end."""
+    """Ask the node to shut down gracefully, and wait until it has unlocked `data`. Raises UserError on a timeout."""
     node.post("stop", {})
     notice = f"Waiting for downloads in progress.\nhint: terminate process {node.pid} to cancel them"
     error = f"the node did not stop within {STOP_DEADLINE:.0f} s\nhint: kill process {node.pid}"
@@ -243,7 +249,10 @@ def _find_settled_node(data: Path) -> RunningNode | None:
 
 
 def _while_locked(data: Path, notice: str, error: str) -> Iterator[None]:
-    """Yield while a process has `data` open. Print `notice` if that takes long, and fail with `error` eventually."""
+    """Yield repeatedly while a process has `data` locked.
+
+    Prints `notice` after STOP_NOTICE_DELAY, and raises UserError with `error` after STOP_TIMEOUT.
+    """
     from p2pmods.store.datadir.prepare import is_locked
 
     started, is_announced = time.monotonic(), False

@@ -1,4 +1,4 @@
-"""`p2pmods setup`, `setup --undo` and `setup --print`: put the node in front of go's GOPROXY, and undo that."""
+"""`p2pmods setup`, `setup --undo` and `setup --print`: put the node first in GOPROXY, undo that, or preview it."""
 
 from __future__ import annotations
 
@@ -46,11 +46,11 @@ if TYPE_CHECKING:
     from p2pmods.config.setup_record import SetupRecord
 
 
-MAX_LINE: Final = 4096  # characters; a swarm has 2000 of patterns
+MAX_LINE: Final = 4096  # Characters in a printed line. A team's patterns can take 2,000.
 
 
 def setup(flags: Mapping[str, object], *, strict: bool) -> None:
-    """Put the node in front of GOPROXY and record the old value."""
+    """Put the node first in GOPROXY and record the old value."""
     keep_free_port(flags)
     config = load(flags, show_notices=False)
     setting, record = read_setting(os.environ), read_setup_record(config.data)
@@ -60,7 +60,8 @@ def setup(flags: Mapping[str, object], *, strict: bool) -> None:
             f"cannot set GOPROXY: the environment variable GOPROXY={shown_value(variable, config)} overrides "
             "`go env -w`\nhint: unset it (check your shell's startup files), then run this command again"
         )
-    private = [] if strict else route_private(config.data, os.environ, is_alone=False)  # before another one follows
+    # Stop routing private modules to the proxy list before a fallback proxy is added to it.
+    private = [] if strict else route_private(config.data, os.environ, is_alone=False)
     if _is_done(setting, record, wanted):
         say("The `go` command is already set up to use p2pmods.")
         rows = [("GOPROXY", shown_value(wanted.written, config))]
@@ -80,8 +81,8 @@ def setup(flags: Mapping[str, object], *, strict: bool) -> None:
         private += add_to_go(config.data, shared_paths(config.data), os.environ)
         private += route_private(config.data, os.environ, is_alone=strict)
     finally:
-        now = read_setting(os.environ)
-        manual = way_back(wanted, config, private_settings_to_restore(setting, now, strict=strict))
+        current = read_setting(os.environ)
+        manual = way_back(wanted, config, private_settings_to_restore(setting, current, strict=strict))
         _say_rows([*rows, ("Undo", f"`{hint('setup --undo')}`, or without p2pmods: {manual}")])
     say()
     _say_lines([*sharing_lines(config), *node_lines(config), *private])
@@ -102,7 +103,7 @@ def _say_lines(texts: Iterable[str]) -> None:
 
 
 def node_lines(config: Config) -> list[str]:
-    """Why go does not find the node at the address that was just set up; empty when it does."""
+    """Explain why `go` would not find the node at the address in GOPROXY. The list is empty if it would."""
     try:
         node = find_node(config.data)
     except UserError as error:
@@ -123,7 +124,7 @@ def node_lines(config: Config) -> list[str]:
 
 
 def sharing_lines(config: Config) -> list[str]:
-    """What the node requests from peers and offers to them; or why it has none."""
+    """Describe what peers can see and download, or why peer sharing is off."""
     from p2pmods.node.swarm_runner import why_no_mesh
 
     problem = why_no_mesh(config)
@@ -140,16 +141,16 @@ def sharing_lines(config: Config) -> list[str]:
 
 
 def _write_and_check(setting: GoProxySetting, wanted: SetupRecord, config: Config) -> None:
-    now = write(setting, wanted.written, os.environ)
-    if now != wanted.written:
+    current = write(setting, wanted.written, os.environ)
+    if current != wanted.written:
         raise UserError(
-            f"cannot set GOPROXY: `go env GOPROXY` still reports {shown_value(now, config)}, so something overrides "
-            f"Go's env file\nhint: undo the change with {way_back(wanted, config, {})}"
+            f"cannot set GOPROXY: `go env GOPROXY` still reports {shown_value(current, config)}, so something "
+            f"overrides Go's env file\nhint: undo the change with {way_back(wanted, config, {})}"
         )
 
 
 def _restore_record(data: Path, setting: GoProxySetting, record: SetupRecord | None) -> None:
-    """Restore the old record if go wrote nothing. If that is unknown, keep the new one, which `--undo` needs."""
+    """Restore the old record if `go` wrote nothing. If that is unknown, keep the new one, which `--undo` needs."""
     with contextlib.suppress(UserError):
         if read_setting(os.environ).in_file != setting.in_file:
             return
@@ -175,9 +176,9 @@ def undo(flags: Mapping[str, object], *, everything: bool = False) -> None:
         _undo_goproxy(config)
     finally:
         removed = remove_from_go(config.data, kept, os.environ)
-        known = GoSettings(os.environ).get("GOPRIVATE")
-        if removed and (paths := without(shared_paths(config.data), Patterns(known))):
-            private = f"{known},{paths}".lstrip(",")
+        goprivate = GoSettings(os.environ).get("GOPRIVATE")
+        if removed and (paths := without(shared_paths(config.data), Patterns(goprivate))):
+            private = f"{goprivate},{paths}".lstrip(",")
             removed.append(
                 f"warning: `go` can now send your team's private module paths ({paths}) to public servers\n"
                 f"hint: keep them private with `{set_go('GOPRIVATE', private)}`"
@@ -186,13 +187,13 @@ def undo(flags: Mapping[str, object], *, everything: bool = False) -> None:
 
 
 def is_in_go_settings(data: Path) -> bool:
-    """Whether `undo` has something to take out of go's settings."""
+    """Return whether `undo` has anything to remove from the Go settings."""
     if any(read_added(data).values()) or (data / FILE_NAME).exists():
         return True
     try:
         config, setting = load({"data": str(data)}, show_notices=False), read_setting(os.environ)
         return value_to_restore(setting, None, _own(config, None)) != setting.in_file
-    except UserError:  # there is no go command, or it keeps no settings
+    except UserError:  # There is no `go` command, or it has no env file.
         return False
 
 
@@ -201,22 +202,22 @@ def _undo_goproxy(config: Config) -> None:
     value = value_to_restore(setting, record, _own(config, record))
     if value == setting.in_file:
         delete_setup_record(config.data)
-        now = shown_value(setting.in_force, config)
+        current = shown_value(setting.in_force, config)
         say("Nothing to undo for GOPROXY: Go's env file does not list this node.")
-        _say_rows([("GOPROXY", now)])
+        _say_rows([("GOPROXY", current)])
         return
     say(f"Restoring GOPROXY with `{shown_command(value, config)}`.")
-    now = write(setting, value, os.environ)
+    current = write(setting, value, os.environ)
     delete_setup_record(config.data)
-    _say_rows([("GOPROXY", shown_value(now, config))])
+    _say_rows([("GOPROXY", shown_value(current, config))])
     if (variable := winning_variable(value or "", os.environ)) is not None:
         raise UserError(
             f"Go's settings were restored, but the environment variable GOPROXY={shown_value(variable, config)} "
             "overrides them\nhint: unset it"
         )
-    if value and now != value:
+    if value and current != value:
         raise UserError(
-            f"cannot restore GOPROXY: `go env GOPROXY` reports {shown_value(now, config)} "
+            f"cannot restore GOPROXY: `go env GOPROXY` reports {shown_value(current, config)} "
             f"instead of {shown_value(value, config)}"
         )
 
@@ -224,23 +225,23 @@ def _undo_goproxy(config: Config) -> None:
 def show(flags: Mapping[str, object], *, strict: bool, as_json: bool) -> None:
     """Print what setup would do, without changing anything."""
     config = load(flags, show_notices=False)
-    if (moved := replacement_port(flags)) is not None:
-        config = replace(config, listen=replace(config.listen, port=moved))
+    if (new_port := replacement_port(flags)) is not None:
+        config = replace(config, listen=replace(config.listen, port=new_port))
     setting, record = read_setting(os.environ), read_setup_record(config.data)
     wanted = _plan(config, setting, record, strict=strict)
     if wanted.token and (record is None or record.token is None):
-        wanted = replace(wanted, written=f"{wanted.node}/TOKEN")  # the real run creates another token
+        wanted = replace(wanted, written=f"{wanted.node}/TOKEN")  # The real run would create a different token.
     private = private_settings_to_restore(setting, setting, strict=strict)
     if as_json:
-        again = ["--data", str(config.data), "--listen", str(config.listen)]
+        node_args = ["--data", str(config.data), "--listen", str(config.listen)]
         say_json(
             {
                 "goproxy": shown_value(setting.in_force, config),
                 "in_go_env_file": setting.in_file and shown_value(setting.in_file, config),
                 "set_up": record is not None,
                 "would_be": shown_value(wanted.written, config),
-                "command": _command(wanted.written, {}, config, ["setup", *["--strict"] * strict, *again]),
-                "undo": _command(wanted.before, private, config, ["setup", "--undo", *again]),
+                "command": _command(wanted.written, {}, config, ["setup", *["--strict"] * strict, *node_args]),
+                "undo": _command(wanted.before, private, config, ["setup", "--undo", *node_args]),
             }
         )
         return
@@ -262,11 +263,11 @@ def show(flags: Mapping[str, object], *, strict: bool, as_json: bool) -> None:
 def _command(value: str | None, others: Mapping[str, str | None], config: Config, own: list[str]) -> list[str]:
     """Return the `go` command that sets GOPROXY to `value` and writes `others`.
 
-    If that would show a secret or take two commands, return the p2pmods command with the arguments `own`.
+    If that would reveal a secret or take two commands, return the p2pmods command with `fallback_args` instead.
     """
-    is_open = value is None or shown_value(value, config) == value
+    is_printable = value is None or shown_value(value, config) == value
     first, *more = restore_commands({"GOPROXY": value, **others})
-    return first if is_open and not more else ["p2pmods", *own]
+    return first if is_printable and not more else ["p2pmods", *own]
 
 
 def _is_done(setting: GoProxySetting, record: SetupRecord | None, wanted: SetupRecord) -> bool:
@@ -284,7 +285,7 @@ def _plan(config: Config, setting: GoProxySetting, record: SetupRecord | None, *
 
 
 def node_url(config: Config) -> str:
-    """The URL of this node for go. UsageError for port 0, which changes at every start."""
+    """Return the node's URL for GOPROXY. Raises UsageError for port 0, which changes at every start."""
     if config.listen.port == 0:
         raise UsageError(
             "cannot set GOPROXY: listen has port 0, which changes at every start\n"

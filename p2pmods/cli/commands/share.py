@@ -1,4 +1,4 @@
-"""`p2pmods share`: this machine's proven modules and toolchains, for machines that have only go."""
+"""`p2pmods share`: serve this machine's verified modules and toolchains to machines without p2pmods."""
 
 from __future__ import annotations
 
@@ -26,16 +26,17 @@ if TYPE_CHECKING:
 
     from p2pmods.cli.client.control_api import RunningNode
 
-EVERY: Final = 1.0  # seconds between two looks at who is there; also tells the node that this command lives
-LIST_TIME: Final = 60.0  # seconds that the node has for the list of toolchains
-SYSTEMS: Final = {"windows": "windows", "macos": "darwin", "linux": "linux"}  # name → GOOS
+EVERY: Final = 1.0  # Seconds between polls for new clients. Each poll also keeps the share open.
+LIST_TIME: Final = 60.0  # Seconds that the node has to return the list of toolchains.
+# Maps the names in --for to GOOS values.
+SYSTEMS: Final = {"windows": "windows", "macos": "darwin", "linux": "linux"}
 MACHINES: Final = ("amd64", "arm64")
-MAX_NAMED: Final = 3  # modules of one machine
+MAX_NAMED: Final = 3  # Maximum number of modules named for each client.
 _GO: Final = re.compile(r"go(1\.[0-9]+)((?:\.|rc|beta)[0-9]+)?")
 
 
 def share(flags: Mapping[str, object], wanted: list[str], systems: str, address: str | None) -> int:
-    """Share until Ctrl-C. `wanted` is fetched first: toolchains for `systems`, and targets as of `get`."""
+    """Share until Ctrl-C. First download `wanted`, which are toolchains for `systems` or targets as for `get`."""
     with leased_node(flags) as node:
         if wanted and (status := _fetch(node, {"data": flags["data"]}, wanted, systems)) != 0:
             return status
@@ -46,7 +47,7 @@ def share(flags: Mapping[str, object], wanted: list[str], systems: str, address:
         except KeyboardInterrupt:
             say()
         finally:
-            with suppress(UserError):  # the node is gone
+            with suppress(UserError):  # The node has exited.
                 report = node.delete("share") or report
             _say_who_took_what(report)
     return 0
@@ -59,7 +60,7 @@ def _fetch(node: RunningNode, flags: Mapping[str, object], wanted: list[str], sy
             f"invalid value for --for: unknown system {printable(unknown[0])!r}\n"
             f"hint: use a comma-separated list of {', '.join(SYSTEMS)}"
         )
-    machines = [LocalGo("", SYSTEMS[name], machine) for name in systems.split(",") for machine in MACHINES]
+    platforms = [LocalGo("", SYSTEMS[name], platform) for name in systems.split(",") for platform in MACHINES]
     targets = []
     for target in wanted:
         go = _GO.fullmatch(target)
@@ -67,15 +68,16 @@ def _fetch(node: RunningNode, flags: Mapping[str, object], wanted: list[str], sy
             targets.append(target)
             continue
         names = [target] if go[2] else _releases(node, go[1])
-        targets += [str(toolchain_module(name, machine)) for name in names for machine in machines]
+        targets += [str(toolchain_module(name, platform)) for name in names for platform in platforms]
     return get(flags, targets, as_json=False)
 
 
 def _releases(node: RunningNode, release: str) -> list[str]:
-    """The newest patch release of `1.26`, and those that go.mod files name, as an older go wants exactly these.
+    """Return the toolchains to download for a release such as `1.26`. Raises UserError if it has none.
 
-    `go get` writes `go 1.26.0` where a module needs 1.26, and `go mod init` the release of this machine's go. Raises
-    UserError when there is none.
+    These are the newest patch release and the ones that go.mod files are likely to name, since an older `go` requests
+    exactly those: `go get` writes `go 1.26.0` if a module needs 1.26, and `go mod init` writes the version of this
+    machine's `go`.
     """
     session = open_session(node, None, None)
     try:
@@ -106,7 +108,7 @@ def _explain(report: Mapping[str, Any], unproven: int | None) -> None:
 
 
 def _follow(node: RunningNode, report: dict[str, Any]) -> dict[str, Any]:
-    """Name each machine that begins to take something. Returns when the node has closed the share."""
+    """Announce each client when it starts to download. Return the last report once the node has closed the share."""
     known: set[str] = set()
     while True:
         for client in report["clients"]:
@@ -115,12 +117,12 @@ def _follow(node: RunningNode, report: dict[str, Any]) -> dict[str, Any]:
                 say(f"{client['address']} started downloading.")
         sys.stdout.flush()
         time.sleep(EVERY)
-        now = node.post("share", {})
-        if now is None:
+        latest = node.post("share", {})
+        if latest is None:
             say("Sharing stopped because this command was paused for too long (by Ctrl-Z or sleep).")
             say("hint: run the command again to resume sharing")
             return report
-        report = now
+        report = latest
 
 
 def _say_who_took_what(report: Mapping[str, Any]) -> None:

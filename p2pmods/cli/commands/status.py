@@ -1,4 +1,4 @@
-"""`p2pmods status`: what is held and where it came from, as the running node reports it, or else read from disk."""
+"""`p2pmods status`: report on the node's cache, peers and traffic. Without a running node, read from disk."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-MAX_SHOWN = 5  # commands, failures and alarms on a terminal; --json has all
+MAX_SHOWN = 5  # Maximum number of commands, failures and alarms to print. --json lists all of them.
 _SUMDB_STATES = {"unreached": "not contacted yet", "frozen": "frozen because it signed conflicting trees"}
 
 
@@ -54,7 +54,7 @@ def status(data: Path | None, *, as_json: bool) -> None:
 
 
 def status_of(data: Path) -> dict[str, Any]:
-    """`status --json`; `api` is null where no node runs."""
+    """Return the report of `status --json`. Its `api` is None if no node is running."""
     with suppress(NoStore), node_of(data) as node:
         return dict(node.get("status"))
     from p2pmods.control.reports import status_report
@@ -108,19 +108,21 @@ def _cache(report: dict[str, Any]) -> list[tuple[str, str]]:
         ("Unverified files", _unproven_text(held["unproven"])),
     ]
     if builds := report.get("build_cache"):
-        own, taken = builds["own"], builds["taken"]
-        downloaded = f"{taken['packages']:,} downloaded from teammates ({size(taken['bytes'])})"
-        rows.append(("Build cache", f"{plural(own['packages'], 'package')} compiled locally, {downloaded}"))
+        compiled, received = builds["own"], builds["taken"]
+        downloaded = f"{received['packages']:,} downloaded from teammates ({size(received['bytes'])})"
+        rows.append(("Build cache", f"{plural(compiled['packages'], 'package')} compiled locally, {downloaded}"))
     return rows
 
 
 def _modules(held: dict[str, Any]) -> str:
     """Count all cached modules, and those that only Go's module cache has."""
-    stored, borrowed = module_count(held), module_count(held.get("module_cache"))
-    if not borrowed:
+    stored, in_module_cache = module_count(held), module_count(held.get("module_cache"))
+    if not in_module_cache:
         return f"{stored:,}"
-    share = f"{borrowed:,} of them" if stored else "all"
-    return f"{stored + borrowed:,} ({share} served from Go's module cache, {size(held['module_cache']['bytes'])})"
+    share = f"{in_module_cache:,} of them" if stored else "all"
+    return (
+        f"{stored + in_module_cache:,} ({share} served from Go's module cache, {size(held['module_cache']['bytes'])})"
+    )
 
 
 def _disk_usage(held: dict[str, Any]) -> str:
@@ -157,22 +159,24 @@ def _sumdb(sumdb: dict[str, Any]) -> str:
 
 
 def _private(private: dict[str, Any] | None) -> list[tuple[str, str]]:
-    """The private patterns in force. Older nodes send None."""
+    """Return the rows for the effective private patterns. Older nodes send None."""
     if private is None:
         return []
-    own = [printable(private["patterns"], 500)] if private["patterns"] else []
+    configured = [printable(private["patterns"], 500)] if private["patterns"] else []
     origin = "remembered from GOPRIVATE in an earlier command, or from a team you left"
-    others = [f"{printable(text, 500)} ({origin})" for text in private["shells"]]
-    return labeled("Private patterns", [*own, *others] or ["none"])
+    remembered = [f"{printable(text, 500)} ({origin})" for text in private["shells"]]
+    return labeled("Private patterns", [*configured, *remembered] or ["none"])
 
 
 def _traffic(report: dict[str, Any]) -> list[tuple[str, str]]:
-    served = [f"{_amount(one)} from {source_name(kind)}" for kind, one in report["traffic"].items() if one["files"]]
+    served = [
+        f"{_amount(counts)} from {source_name(kind)}" for kind, counts in report["traffic"].items() if counts["files"]
+    ]
     return [*labeled("Served to builds", served or ["nothing yet"]), ("Sent to peers", _amount(report["given"]))]
 
 
 def _today(today: dict[str, Any] | None) -> list[tuple[str, str]]:
-    """Say how much did not have to be downloaded from upstream since midnight. Older nodes send None."""
+    """Return a row with the downloads that were saved since midnight. Older nodes send None."""
     if not today:
         return []
     peers, local = today["peer"]["bytes"], today["store"]["bytes"] + today["module-cache"]["bytes"]
@@ -196,22 +200,23 @@ def _problems(report: dict[str, Any]) -> list[tuple[str, str]]:
 
 def _commands(commands: list[dict[str, Any]]) -> list[str]:
     """Tabulate the latest `go` commands, with what each was missing on a line below it."""
-    rows, home = [], os.path.expanduser(f"~{os.sep}")  # noqa: PTH111 - Path's fails without a home
-    for one in commands[:MAX_SHOWN]:
-        at, place = date(one["at"]), one["directory"]
+    # Path.expanduser fails if there is no home directory.
+    rows, home = [], os.path.expanduser(f"~{os.sep}")  # noqa: PTH111
+    for command in commands[:MAX_SHOWN]:
+        at, directory = date(command["at"]), command["directory"]
         when = at[11:16] if at[:10] == date(time.time())[:10] else at[:10]
-        name = printable(one["command"], 60) + f" ({one['count']:,} commands)" * (one["count"] > 1)
-        place = f"~{os.sep}{place.removeprefix(home)}" if place.startswith(home) else place
-        waited = "running" if one["running"] else duration(one["waited_s"])
-        rows.append((when, name, printable(place), waited, origins(one)))
+        name = printable(command["command"], 60) + f" ({command['count']:,} commands)" * (command["count"] > 1)
+        directory = f"~{os.sep}{directory.removeprefix(home)}" if directory.startswith(home) else directory
+        waited = "running" if command["running"] else duration(command["waited_s"])
+        rows.append((when, name, printable(directory), waited, origins(command)))
     if not rows:
         return []
     head, *lines = table([("TIME", "COMMAND", "DIRECTORY", "WAITED", "DOWNLOADED"), *rows], indent="  ")
     result, margin = ["", "Recent commands", head], " " * head.index("COMMAND")
-    for one, line in zip(commands, lines, strict=False):
+    for command, line in zip(commands, lines, strict=False):
         result.append(line)
-        if one["missing"]:
-            result.append(FailureLine(margin + missing_text(one["missing"])))
+        if command["missing"]:
+            result.append(FailureLine(margin + missing_text(command["missing"])))
     return result
 
 
@@ -219,16 +224,16 @@ def _failures(failures: list[dict[str, Any]]) -> list[str]:
     if not failures:
         return []
     newest: dict[str, dict[str, Any]] = {}  # One row per module version, however many of its files failed.
-    for one in reversed(failures):
-        newest.setdefault(display_name(one["name"]).removesuffix("/go.mod"), one)
-    rows = [(ago(one["at"]), name, _cause(one)) for name, one in list(newest.items())[:MAX_SHOWN]]
+    for failure in reversed(failures):
+        newest.setdefault(display_name(failure["name"]).removesuffix("/go.mod"), failure)
+    rows = [(ago(failure["at"]), name, _cause(failure)) for name, failure in list(newest.items())[:MAX_SHOWN]]
     head, *lines = table([("TIME", "REQUEST", "ERROR"), *rows], indent="  ")
-    advice = hint_lines(*(printable(one.get("advice", "").removeprefix("hint: "), 300) for one in failures))
+    advice = hint_lines(*(printable(failure.get("advice", "").removeprefix("hint: "), 300) for failure in failures))
     return ["", "Recent failures", head, *map(FailureLine, lines), *advice]
 
 
 def _cause(failure: dict[str, Any]) -> str:
-    """Return the node's explanation, or else the verdict and the answer of the last source that was tried."""
+    """Return the node's explanation, or else the verdict and the response of the last source that was tried."""
     if failure["hint"] or not failure["tried"]:
         return split_hint(failure["hint"] or failure["verdict"], 300)[0]
     source, reason = failure["tried"][-1]
@@ -238,7 +243,7 @@ def _cause(failure: dict[str, Any]) -> str:
 def _alarms(alarms: list[dict[str, Any]]) -> list[str]:
     if not alarms:
         return []
-    rows = [(ago(one["since"]), printable(one["text"], 500)) for one in alarms[-MAX_SHOWN:]]
+    rows = [(ago(alarm["since"]), printable(alarm["text"], 500)) for alarm in alarms[-MAX_SHOWN:]]
     head, *lines = table([("TIME", "PROBLEM"), *rows], indent="  ")
     return [
         "",

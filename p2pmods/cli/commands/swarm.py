@@ -1,6 +1,7 @@
-"""`p2pmods swarm …`: swarms beside the one that the setting `swarm` names.
+"""`p2pmods swarm …`: manage the teams that a node is in, besides the swarm in its `swarm` setting.
 
-A running node is told at once, and keeps them itself. Without one they are written for the next start.
+A running node applies each change at once and saves it. If no node is running, the change is saved for the next
+start.
 """
 
 from __future__ import annotations
@@ -42,17 +43,18 @@ if TYPE_CHECKING:
 
     from p2pmods.gomod.patterns import Patterns
 
-MEETING_TIME: Final = 5.0  # seconds that `join` waits for the first member
+MEETING_TIME: Final = 5.0  # Seconds that `join` waits for the first teammate to connect.
 
 
 def create(name: str, data: Path | None, private: str | None) -> None:
-    """Make a swarm, or take the one that is there. The last line on stdout is for the others.
+    """Create a team, or reuse the existing one of that name, and print its invite as the last line on stdout.
 
-    `private`: patterns of the paths that its members share; None for those of GOPRIVATE, or the ones that it has.
+    `private` has the patterns of the module paths that the team shares. If it is None, a new team takes them from
+    GOPRIVATE and an existing team keeps its own.
     """
     directory = data_directory(data)
-    kept = read_own_swarms(directory)
-    swarm, notes = kept.get(name), list[str]()
+    existing = read_own_swarms(directory)
+    swarm, notes = existing.get(name), list[str]()
     if swarm is None:
         try:
             swarm = OwnSwarm(name, new_secret())
@@ -71,16 +73,16 @@ def create(name: str, data: Path | None, private: str | None) -> None:
             problem = HINT.join(filter(None, split_hint(str(error))))
             raise UsageError(f"invalid value for --private: {problem}") from error
         refuse_public(directory, swarm.patterns, os.environ)
-    if swarm != kept.get(name):
-        others = [one for one in kept.values() if one.name != name]
+    if swarm != existing.get(name):
+        others = [team for team in existing.values() if team.name != name]
         notes += SharedPaths(swarms=(*others, swarm)).notes(name)
         for other in others:
             swarm = replace(swarm, patterns=without(swarm.patterns, other.patterns))
     joined = _join(directory, swarm)
-    if name not in kept:
+    if name not in existing:
         say(f"Created team {name}.")
     else:
-        say(f"Team {name} already exists." if swarm == kept[name] else f"Updated team {name}.")
+        say(f"Team {name} already exists." if swarm == existing[name] else f"Updated team {name}.")
     _say_all(filter(None, [joined.problem]))
     _say_shared(swarm, [*notes, *joined.notes])
     if private is not None:
@@ -90,11 +92,11 @@ def create(name: str, data: Path | None, private: str | None) -> None:
 
 def _say_line(swarm: OwnSwarm) -> None:
     say("Teammates join with the command below. Anyone who has this invite can join, so keep it secret:")
-    print(f"p2pmods swarm join {format_invitation(swarm)}", flush=True)  # in one piece, however narrow the terminal
+    print(f"p2pmods swarm join {format_invitation(swarm)}", flush=True)  # Never wrap the invite.
 
 
 def invite(name: str, data: Path | None) -> None:
-    """Print the line by which others join a swarm that the node is in. UserError when it is in none of that name."""
+    """Print the invite for a team. Raises UserError if the node is not in a team of that name."""
     directory = data_directory(data)
     swarm, problem = _find(directory, name)
     if swarm is None:
@@ -107,13 +109,13 @@ def invite(name: str, data: Path | None) -> None:
 
 
 def _find(directory: Path, name: str) -> tuple[OwnSwarm | None, str | None]:
-    """The swarm with this node's addresses, and why these do not answer now, if so."""
+    """Return the team with this node's addresses, and a message if the node is not currently connected to it."""
     with node_of(directory) as node:
-        answer = node.get(f"swarms/{quote(name, safe='')}")
-        if "swarm" not in answer:
+        response = node.get(f"swarms/{quote(name, safe='')}")
+        if "swarm" not in response:
             raise TooOld
-    swarm = None if answer["swarm"] is None else OwnSwarm.from_json(answer["swarm"])
-    return swarm, _why_not_in(answer["problem"], node)
+    swarm = None if response["swarm"] is None else OwnSwarm.from_json(response["swarm"])
+    return swarm, _why_not_in(response["problem"], node)
 
 
 def _why_not_in(problem: str | None, node: object) -> str | None:
@@ -128,9 +130,9 @@ def _why_not_in(problem: str | None, node: object) -> str | None:
 
 
 def rotate(name: str, data: Path | None, without: str | None) -> None:
-    """Change the secret of a swarm, tell the connected members, and print the line for all others.
+    """Change a team's secret, send it to the connected teammates and print the new invite for the others.
 
-    `without`: the beginning of a member's node id, which is not told.
+    `without` is a prefix of the node ID of a teammate who must not get the new secret.
     """
     if without is not None and not without.strip():
         raise UsageError(
@@ -140,13 +142,13 @@ def rotate(name: str, data: Path | None, without: str | None) -> None:
     with node_of(directory) as node:
         if without and not isinstance(node, RunningNode):
             raise UserError(f"cannot send a new secret to your teammates: {NOT_RUNNING}{HINT}{start_hint()}")
-        answer = node.post(f"rotate/{quote(name, safe='')}", {"without": without and without.strip().lower()})
-    names, told = read_names(directory), answer["told"]
-    if answer["out"] is not None:
-        say(f"Revoked {identified(answer['out'], names)}.")
-    taken = sum(problem is None for problem in told.values())
-    say(f"Changed the secret of team {name} and sent it to {plural(taken, 'online teammate')}.")
-    for member, problem in told.items():
+        response = node.post(f"rotate/{quote(name, safe='')}", {"without": without and without.strip().lower()})
+    names, outcomes = read_names(directory), response["told"]
+    if response["out"] is not None:
+        say(f"Revoked {identified(response['out'], names)}.")
+    delivered = sum(problem is None for problem in outcomes.values())
+    say(f"Changed the secret of team {name} and sent it to {plural(delivered, 'online teammate')}.")
+    for member, problem in outcomes.items():
         if problem is not None:
             say(f"warning: {identified(member, names)} did not get the new secret: {printable(problem)}")
     say("Teammates without the new secret cannot connect to this node until they join again with the new invite.")
@@ -154,10 +156,10 @@ def rotate(name: str, data: Path | None, without: str | None) -> None:
 
 
 def join(line: str, data: Path | None) -> None:
-    """Join the swarm of a pasted line, and say whether anybody is there."""
+    """Join the team of a pasted invite, and print whether any teammate is online."""
     directory, swarm = data_directory(data), parse_invitation(line)
     old = read_own_swarms(directory).get(swarm.name)
-    if old is not None and not swarm.patterns:  # the line is of an earlier version, or `NAME:SECRET`
+    if old is not None and not swarm.patterns:  # The invite is from an older version, or is `NAME:SECRET`.
         swarm = replace(swarm, patterns=old.patterns)
     if old is None or swarm.patterns != old.patterns:
         refuse_public(directory, swarm.patterns, os.environ)
@@ -178,7 +180,7 @@ def join(line: str, data: Path | None) -> None:
 
 
 def _tell_go(directory: Path, new: Patterns) -> None:
-    """Add these patterns to go's settings, and take away what was added for a swarm that no longer has it."""
+    """Add `new` to Go's private patterns, and remove those that were added for a team that no longer shares them."""
     _say_all(remove_from_go(directory, shared_paths(directory), os.environ))
     _say_all(route_private(directory, os.environ, is_alone=is_strict(directory, os.environ)))
     _say_all(add_to_go(directory, new, os.environ))
@@ -199,8 +201,11 @@ def _say_all(lines: Iterable[str]) -> None:
 
 @dataclass(frozen=True, slots=True)
 class _Joined:
-    """`addresses` of this node for the members; `problem`: why it is not in the swarm yet, if so; `notes`: which of
-    the swarm's patterns share nothing here, and why."""
+    """The node's response to joining a team.
+
+    `addresses` are where teammates can reach this node. `problem` explains why it is not connected to the team yet,
+    if it is not. `notes` explain which of the team's patterns share nothing on this node.
+    """
 
     addresses: list[str]
     problem: str | None
@@ -211,22 +216,22 @@ def _join(directory: Path, swarm: OwnSwarm) -> _Joined:
     with node_of(directory) as node:
         if swarm.patterns and "patterns" not in node.get("swarms"):
             raise TooOld
-        answer = node.post("swarms", swarm.to_json())
-    return _Joined(answer["addresses"], _why_not_in(answer["problem"], node), answer.get("notes", []))
+        response = node.post("swarms", swarm.to_json())
+    return _Joined(response["addresses"], _why_not_in(response["problem"], node), response.get("notes", []))
 
 
 def _wait_for_members(directory: Path, name: str) -> int:
-    """How many members are connected, once there is one; 0 after MEETING_TIME."""
+    """Wait for a teammate to connect and return how many are connected, or 0 after JOIN_TIMEOUT."""
     deadline = time.monotonic() + MEETING_TIME
     while True:
-        members = next((one["members"] for one in _report(directory) if one["name"] == name), 0)
+        members = next((entry["members"] for entry in _report(directory) if entry["name"] == name), 0)
         if members or time.monotonic() > deadline:
             return int(members)
         time.sleep(0.1)
 
 
 def _report(directory: Path) -> list[dict[str, Any]]:
-    """`swarms` of `status --json`."""
+    """Return the `swarms` part of `status --json`."""
     with node_of(directory) as node:
         return list(node.get("swarms")["swarms"])
 
@@ -250,25 +255,25 @@ def _listing(swarms: list[dict[str, Any]], names: Mapping[str, str]) -> list[str
     """Tabulate the swarms, and then the nodes that are online in each. Older nodes report no patterns or nodes."""
     rows = [
         (
-            printable(one["name"]),
-            "public" if one["name"] == PUBLIC else "team",
-            f"{one['members']:,}",
-            printable(one["address"] or "not connected"),
-            printable(one.get("patterns") or "-", MAX_PATTERNS),
+            printable(swarm["name"]),
+            "public" if swarm["name"] == PUBLIC else "team",
+            f"{swarm['members']:,}",
+            printable(swarm["address"] or "not connected"),
+            printable(swarm.get("patterns") or "-", MAX_PATTERNS),
         )
-        for one in swarms
+        for swarm in swarms
     ]
     online = [
-        (identified(node["node_id"], names), printable(one["name"]), printable(node["address"] or "-"))
-        for one in swarms
-        for node in one.get("nodes", [])
+        (identified(node["node_id"], names), printable(swarm["name"]), printable(node["address"] or "-"))
+        for swarm in swarms
+        for node in swarm.get("nodes", [])
     ]
     lines = table([("SWARM", "TYPE", "PEERS ONLINE", "LOCAL ADDRESS", "PRIVATE MODULES"), *rows])
     return [*lines, "", *table([("PEER (NODE ID)", "SWARM", "ADDRESS"), *online])] if online else lines
 
 
 def leave(name: str, data: Path | None) -> None:
-    """Leave a swarm. UserError when it was not joined."""
+    """Leave a team. Raises UserError if the node has not joined it."""
     directory = data_directory(data)
     if name not in read_own_swarms(directory):
         raise UserError(
@@ -280,5 +285,5 @@ def leave(name: str, data: Path | None) -> None:
         node.delete(f"swarms/{name}")
     say(f"Left team {name} and deleted its secret.")
     _tell_go(directory, NO_PATTERNS)
-    if any(one["name"] == name for one in _report(directory)):
+    if any(entry["name"] == name for entry in _report(directory)):
         _say_all([f"warning: the running node stays in the team until it is restarted{HINT}{restart_hint()}"])

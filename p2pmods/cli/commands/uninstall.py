@@ -1,4 +1,4 @@
-"""`p2pmods uninstall`: take away what p2pmods has put on this machine for this user, up to the program itself."""
+"""`p2pmods uninstall`: remove everything that p2pmods has set up for this user, except the program itself."""
 
 from __future__ import annotations
 
@@ -31,15 +31,16 @@ if TYPE_CHECKING:
 
     from p2pmods.store.datadir.inventory import Contents
 
-MAX_NAMED: Final = 5  # published modules
+MAX_NAMED: Final = 5  # Maximum number of published modules named in the warning.
 START_UP: Final = (".profile", ".bashrc", ".bash_profile", ".zshrc", ".zprofile", ".config/fish/config.fish")
 
 
 @dataclass(frozen=True, slots=True)
 class _Part:
-    """Something to remove. `remove` raises P2pmodsError or OSError; `by_hand` says what to do then.
+    """One thing to remove or undo.
 
-    `action` completes "cannot …" in that error, if "remove the NAME" would be wrong.
+    `remove` raises P2pmodsError or OSError on failure, and `manual_fix` tells the user what to do then. `action`
+    completes "cannot …" in the error message if "remove the NAME" would be wrong.
     """
 
     name: str
@@ -50,16 +51,22 @@ class _Part:
 
 
 def uninstall(data: Path | None, *, is_sure: bool) -> int:
-    """Say what goes, ask, and remove it, going on after a failure; 1 when something stays."""
-    kept = service.kept_settings()
-    directories = list(dict.fromkeys([*([kept.data] if kept else []), data_directory(data)]))
+    """List what will be removed, ask for confirmation and remove it, continuing after failures.
+
+    Return 1 if anything remains.
+    """
+    service_settings = service.kept_settings()
+    directories = list(dict.fromkeys([*([service_settings.data] if service_settings else []), data_directory(data)]))
     used = [directory for directory in directories if directory.is_dir() and any(directory.iterdir())]
     foreign = {directory: reason for directory in used if (reason := why_not_own(directory)) is not None}
-    own = {directory: contents(directory) for directory in used if directory not in foreign}
-    parts = [*_running(used), *_settings_of_go(directories), *_files(own)]
+    owned = {directory: contents(directory) for directory in used if directory not in foreign}
+    parts = [*_running(used), *_settings_of_go(directories), *_files(owned)]
     if parts:
         say("This will remove or undo:")
-        for line in [*table([(part.name, part.text) for part in parts], indent="  "), *map(FailureLine, _last(own))]:
+        for line in [
+            *table([(part.name, part.text) for part in parts], indent="  "),
+            *map(FailureLine, _last(owned)),
+        ]:
             say(line)
         if not is_sure and not sys.stdin.isatty():
             raise UsageError(
@@ -68,8 +75,8 @@ def uninstall(data: Path | None, *, is_sure: bool) -> int:
             )
         if not is_sure and not confirmed("Continue?"):
             raise UserError("canceled: nothing was removed")
-    staying = [part for part in parts if not _is_removed(part)]
-    if parts and not staying:
+    remaining = [part for part in parts if not _is_removed(part)]
+    if parts and not remaining:
         say("Everything listed above was removed or undone.")
     for directory, reason in foreign.items():
         cause, _, advice = reason.partition("\nhint: ")
@@ -81,7 +88,7 @@ def uninstall(data: Path | None, *, is_sure: bool) -> int:
     if not parts and not foreign:
         say("Found no p2pmods service, settings or data to remove.")
     say(f"hint: remove the program itself with `{removal_of_program()}`")
-    return int(bool(staying or foreign))
+    return int(bool(remaining or foreign))
 
 
 def _running(directories: Iterable[Path]) -> Iterator[_Part]:
@@ -98,9 +105,9 @@ def _settings_of_go(directories: Iterable[Path]) -> Iterator[_Part]:
         if setup_command.is_in_go_settings(directory):
             undo = partial(setup_command.undo, {"data": str(directory)}, everything=True)
             record = _shown(directory / SETUP_RECORD_FILE)
-            by_hand = f"check `go env`; {record} is kept and may contain your old GOPROXY"
+            manual_fix = f"check `go env`; {record} is kept and may contain your old GOPROXY"
             text = "p2pmods's changes to GOPROXY and GOPRIVATE"
-            yield _Part("Go settings", text, undo, by_hand, "restore your Go settings")
+            yield _Part("Go settings", text, undo, manual_fix, "restore your Go settings")
         if is_on(directory):
             text = "teammates' packages in Go's build cache, and -trimpath in GOFLAGS if p2pmods added it"
             yield _Part("Shared build cache", text, partial(build_cache.undo, directory), "try `go clean -cache`")
@@ -108,17 +115,17 @@ def _settings_of_go(directories: Iterable[Path]) -> Iterator[_Part]:
 
 def _files(data: Mapping[Path, Contents]) -> Iterator[_Part]:
     for directory, found in data.items():
-        held = "" if found.modules is None else f" ({plural(found.modules, 'module')}, {size(found.size)})"
-        # The record is gone when go's settings are what they were.
+        usage = "" if found.modules is None else f" ({plural(found.modules, 'module')}, {size(found.size)})"
+        # If the setup record still exists, the Go settings were not restored, and it has their old values.
         remove = partial(delete, directory, keep=SETUP_RECORD_FILE)
-        yield _Part("Data directory", f"{_shown(directory)}{held}", remove, "delete the directory manually")
+        yield _Part("Data directory", f"{_shown(directory)}{usage}", remove, "delete the directory manually")
     config = user_config_file()
     if config.is_file() and config.parent not in data:
         yield _Part("Configuration file", _shown(config), partial(_delete_config, config), "delete the file manually")
 
 
 def _last(data: Mapping[Path, Contents]) -> Iterator[str]:
-    """What may exist nowhere else."""
+    """Yield a warning for each kind of data that may exist nowhere else."""
     for directory, found in data.items():
         if found.published:
             more = f" and {len(found.published) - MAX_NAMED} more" * (len(found.published) > MAX_NAMED)
@@ -132,8 +139,8 @@ def _is_removed(part: _Part) -> bool:
     try:
         part.remove()
     except (P2pmodsError, OSError) as error:
-        place = f"{_shown(error.filename)}: " if isinstance(error, OSError) and error.filename else ""
-        reason = f"{place}{words(error)}" if isinstance(error, OSError) else str(error)
+        prefix = f"{_shown(error.filename)}: " if isinstance(error, OSError) and error.filename else ""
+        reason = f"{prefix}{words(error)}" if isinstance(error, OSError) else str(error)
         cause, _, advice = reason.partition("\nhint: ")
         action = part.action or f"remove the {part.name.lower()}"
         note(FailureLine(f"p2pmods: cannot {action}: {cause}"))
@@ -146,7 +153,7 @@ def _stop(directory: Path) -> None:
     node = find_node(directory)
     if node is None and is_locked(directory):
         raise UserError("it is not responding")
-    if node is None:  # it was the service's
+    if node is None:  # It was the service's node, which has already been stopped.
         return
     unit = unit_of(node.pid)
     if unit is not None and unit.restarts:
@@ -156,17 +163,17 @@ def _stop(directory: Path) -> None:
 
 def _delete_config(file: Path) -> None:
     file.unlink()
-    with suppress(OSError):  # it is not empty
+    with suppress(OSError):  # The directory is not empty.
         file.parent.rmdir()
 
 
 def _left_to_the_user(removed: Iterable[Path]) -> Iterator[str]:
-    """Other data, and lines that people have written into the start-up files of their shells."""
+    """Yield hints on what the user must remove: another data directory, and lines in shell startup files."""
     if default_data() not in removed and default_data().is_dir():
         command = command_line("p2pmods", "uninstall", "--data", str(default_data()))
         yield f"hint: remove the default data directory too with `{command}`"
     for name in START_UP:
-        with suppress(OSError, RuntimeError):  # the second without a home
+        with suppress(OSError, RuntimeError):  # RuntimeError means that there is no home directory.
             file = Path.home() / name
             for number, line in enumerate(file.read_text("utf-8", "replace").splitlines(), 1):
                 if "P2PMODS_" in line:
@@ -174,7 +181,7 @@ def _left_to_the_user(removed: Iterable[Path]) -> Iterator[str]:
 
 
 def removal_of_program() -> str:
-    """The command that removes the program, by whatever installed it."""
+    """Return the command that removes the program, which depends on how it was installed."""
     file, prefix = one_file(), Path(sys.prefix)
     if file is not None:
         return command_line("del" if os.name == "nt" else "rm", str(file))

@@ -37,13 +37,16 @@ if TYPE_CHECKING:
     from p2pmods.config import Config
     from p2pmods.node import Node
 
-MAX_NAMED: Final = 4  # configured peers that are shown
-COUNTED_WITHIN: Final = 0.5  # seconds
-LEASE_POLL: Final = 0.5  # seconds between checks for leases after the starting command has ended
+MAX_NAMED: Final = 4  # Maximum number of configured peers to print.
+COUNTED_WITHIN: Final = 0.5  # Seconds to wait for the module cache scan before printing the introduction.
+LEASE_POLL: Final = 0.5  # Seconds between checks for leases, once the parent command has exited.
 
 
 def up(flags: Mapping[str, object], *, with_parent: bool) -> int:
-    """Run a node; returns 0 after SIGTERM, Ctrl-C, or (`with_parent`) when the command that started it is done."""
+    """Run a node until SIGTERM or Ctrl-C, and return 0.
+
+    With `with_parent`, the node also stops once the command that started it has exited and no other is using it.
+    """
     config = load(flags)
     configure_logs(verbose=os.environ.get(LOG_VARIABLE) == "debug")
     sys.setswitchinterval(SWITCH_INTERVAL)
@@ -55,13 +58,13 @@ def up(flags: Mapping[str, object], *, with_parent: bool) -> int:
 
 
 class Busy(UserError):
-    """Another node uses the data directory; the command that started this one will retry."""
+    """Another node is using the data directory. The command that started this node will retry."""
 
     exit_code = BUSY
 
 
 def _explained(config: Config, group: BaseExceptionGroup, *, with_parent: bool) -> BaseException:
-    """The error in `group` that a person can act on, else `group`."""
+    """Return the error in `group` that the user can act on, or else `group` itself."""
     for error in leaves(group):
         if isinstance(error, CannotListen):
             return UserError(_cannot_listen(config, error))
@@ -70,7 +73,8 @@ def _explained(config: Config, group: BaseExceptionGroup, *, with_parent: bool) 
     return group
 
 
-SWITCH_INTERVAL: Final = 0.0005  # seconds; with Python's 5 ms, threads that hash zips would delay answers
+# Seconds. With Python's default of 5 ms, threads that hash zips would delay responses.
+SWITCH_INTERVAL: Final = 0.0005
 
 
 async def _main(config: Config, with_parent: bool) -> None:
@@ -92,20 +96,20 @@ async def _main(config: Config, with_parent: bool) -> None:
         say(f"{READY.decode()}{node.url}")
         sys.stdout.flush()
         if with_parent:
-            give_up_stderr()  # the command that started this node has read what it needs
+            give_up_stderr()  # The parent command has read all that it needs.
         elif may_rewrite_lines():
             nursery.start_soon(supervised, "status line", show_live, node)
 
 
 async def _wait_counted(node: Node) -> None:
-    """Wait until the module cache is counted, but only briefly, as the node already serves."""
+    """Wait for the scan of Go's module cache, but only briefly, since the node is already serving."""
     with trio.move_on_after(COUNTED_WITHIN):
-        while not node.commands.is_scanned():  # noqa: ASYNC110 - no event tells it
+        while not node.commands.is_scanned():  # noqa: ASYNC110 - there is no event to wait for
             await trio.sleep(0.01)
 
 
 async def _stop_with_parent(config: Config, scope: trio.CancelScope) -> None:
-    """Stop once standard input is closed and no other command uses this node."""
+    """Stop the node once standard input is closed and no other command is using it."""
     ended = trio.Event()
     token, pipe = trio.lowlevel.current_trio_token(), take_stdin()
 
@@ -123,25 +127,29 @@ async def _stop_with_parent(config: Config, scope: trio.CancelScope) -> None:
 
 
 async def _wait_unused(config: Config) -> None:
-    """Wait until no lease is left. Then hide node.json and check the leases again: a new command either finds no node
-    and starts its own, or its lease is seen here and the node stays."""
+    """Wait until no command holds a lease on the node, and remove node.json.
+
+    To avoid a race, this hides node.json and then checks the leases again. A new command either finds no node and
+    starts its own, or has its lease seen here, in which case the node keeps running.
+    """
     node_file = config.data / NODE_FILE
-    aside = node_file.with_suffix(".leaving")
+    hidden = node_file.with_suffix(".leaving")
     while True:
-        while await trio.to_thread.run_sync(is_leased, config.data):  # noqa: ASYNC110 - no event tells it
+        # Poll, because there is no event to wait for.
+        while await trio.to_thread.run_sync(is_leased, config.data):  # noqa: ASYNC110
             await trio.sleep(LEASE_POLL)
         with contextlib.suppress(OSError):
-            rename(node_file, aside)
+            rename(node_file, hidden)
         if not await trio.to_thread.run_sync(is_leased, config.data):
             with contextlib.suppress(OSError):
-                unlink(aside)
+                unlink(hidden)
             return
         with contextlib.suppress(OSError):
-            rename(aside, node_file)
+            rename(hidden, node_file)
 
 
 def introduction(node: Node) -> list[str]:
-    """The lines printed at the start: what was found, what is shared, and what to type next."""
+    """Return the lines printed at startup: what the node found, what it shares and what to run next."""
     config, status = node.config, node.commands.status()
     held, mesh = status["held"], status["mesh"]
     groups = {
@@ -161,7 +169,7 @@ def introduction(node: Node) -> list[str]:
 
 
 def _module_cache(config: Config, held: dict[str, Any]) -> str:
-    """The path of go's module cache, and what is served from it."""
+    """Return the path of Go's module cache and how much is served from it."""
     if config.module_cache is None:
         return "not used"
     if not config.module_cache.is_dir():
@@ -179,7 +187,7 @@ def _mesh(node: Node, status: dict[str, Any]) -> list[tuple[str, str]]:
     config, mesh = node.config, status["mesh"]
     if mesh["state"] == "off":
         return [("Peer sharing", f"off: {split_hint(mesh['problem'])[0]}")]
-    teams = [one["name"] for one in status["swarms"][1:]]
+    teams = [swarm["name"] for swarm in status["swarms"][1:]]
     uploads = ["public modules that the checksum database has verified"]
     if teams or config.swarm.secret is not None:
         uploads.append(
@@ -209,8 +217,8 @@ def _discovery(config: Config, *, has_mdns: bool) -> str:
 def _seed(node: Node, mesh: dict[str, Any]) -> list[tuple[str, str]]:
     if mesh["seed"] is None or node.mesh is None:
         return []
-    better = "" if InterfaceKind.WIRED in node.mesh.presence.kinds else " (a wired connection is recommended)"
-    return [("Seed", f"copies the modules that peers download{better}")]
+    advice = "" if InterfaceKind.WIRED in node.mesh.presence.kinds else " (a wired connection is recommended)"
+    return [("Seed", f"copies the modules that peers download{advice}")]
 
 
 def _limit(held: dict[str, Any]) -> str:
@@ -235,7 +243,7 @@ def _upstream(config: Config) -> str:
 
 
 def _cannot_listen(config: Config, error: CannotListen) -> str:
-    """The error text; for a port in use also which program has it, and what to do."""
+    """Return the error message. For a port that is in use, add which program has it and what to do."""
     if error.errno != errno.EADDRINUSE:
         return str(error)
     holder = who_listens(config.listen.host, config.listen.port)

@@ -1,4 +1,4 @@
-"""`p2pmods verify` and `p2pmods rm`: through the running node, or directly on disk without one."""
+"""`p2pmods verify` and `p2pmods rm`, which work through the running node or directly on disk."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ FAILED: Final = 1
 
 
 def verify(names: list[str], data: Path | None, *, everything: bool, as_json: bool) -> int:
-    """Read files again and compare their hashes; 1 when any is damaged, or none of the named ones is held."""
+    """Reread cached files and compare their hashes. Return 1 if any is damaged or none of `names` is cached."""
     if everything == bool(names):
         raise UsageError(
             "expected either MODULE@VERSION arguments or --all\n"
@@ -44,14 +44,14 @@ def _say_verified(report: dict[str, Any]) -> None:
     elif not bad:
         say(f"Checked {checked}: no corruption found.")
     else:
-        rows = [(printable(f"{one['module']}.{one['file']}", 500), split_hint(one["reason"])[0]) for one in bad]
+        rows = [(printable(f"{file['module']}.{file['file']}", 500), split_hint(file["reason"])[0]) for file in bad]
         head, *lines = table([("FILE", "PROBLEM"), *rows])
         for line in (head, *map(FailureLine, lines), "", f"Checked {checked}: {len(bad):,} corrupt."):
             say(line)
 
 
 def remove(names: list[str], data: Path | None, *, as_json: bool) -> int:
-    """Remove modules and leave tombstones; 1 when any of them was not held."""
+    """Remove module versions and block them. Return 1 if any of them was not cached."""
     if not names:
         raise UsageError(f"no module specified\nhint: run `{hint('rm MODULE@VERSION')}`")
     modules = [parse_module_version(name) for name in names]

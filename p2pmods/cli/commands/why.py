@@ -1,4 +1,4 @@
-"""`p2pmods why MODULE@VERSION`: where the files of a module came from, and what proves them."""
+"""`p2pmods why MODULE@VERSION`: show where a module's files came from and how they were verified."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-_PART: Final = re.compile(r"[\w./~!+-]+")  # of a module path
+_PART: Final = re.compile(r"[\w./~!+-]+")  # A module path or part of one, without a version.
 PINNED: Final = "only builds whose go.sum lists this hash"
 _FILES: Final = {"info": ".info file", "mod": "go.mod file", "zip": "module zip"}
 _MARKS: Final = {
@@ -32,7 +32,10 @@ _MARKS: Final = {
 
 
 def why(module: str, data: Path | None, *, as_json: bool) -> None:
-    """Print the report; without a version what is held of `module`. UserError when nothing is known of it."""
+    """Print the report on a module version or, without a version, list the cached versions of `module`.
+
+    Raises UserError if the node knows nothing about it.
+    """
     directory = data_directory(data)
     if _PART.fullmatch(module):
         _list_versions(module, directory, as_json=as_json)
@@ -54,15 +57,15 @@ def why(module: str, data: Path | None, *, as_json: bool) -> None:
 
 
 def _list_versions(name: str, directory: Path, *, as_json: bool) -> None:
-    """Print the held versions of the module `name`, or else of those whose names have it in them."""
-    own = [one for one in _search(f"{name}@", directory)["modules"] if one["module"] == name]
-    found: dict[str, Any] = _search(name, directory) | ({"count": len(own), "modules": own} if own else {})
+    """Print the cached versions of the module `name`, or else of the modules whose path contains `name`."""
+    exact = [entry for entry in _search(f"{name}@", directory)["modules"] if entry["module"] == name]
+    found: dict[str, Any] = _search(name, directory) | ({"count": len(exact), "modules": exact} if exact else {})
     if as_json:
         say_json(found)
         return
     if found.get("compiled"):
         say_with_names(_compiled(found["compiled"]), directory)
-        if not own:
+        if not exact:
             return
     if not found["modules"]:
         raise UserError(
@@ -70,12 +73,12 @@ def _list_versions(name: str, directory: Path, *, as_json: bool) -> None:
         )
     rows = [
         (
-            printable(f"{one['module']}@{one['version']}"),
-            "module zip" if one.get("zip", True) else "metadata only",
-            size(one["bytes"]),
-            "yes" if one["proven"] else "no",
+            printable(f"{entry['module']}@{entry['version']}"),
+            "module zip" if entry.get("zip", True) else "metadata only",
+            size(entry["bytes"]),
+            "yes" if entry["proven"] else "no",
         )
-        for one in found["modules"]
+        for entry in found["modules"]
     ]
     for line in table([("MODULE", "CACHED", "SIZE", "VERIFIED"), *rows]):
         say(line)
@@ -90,15 +93,15 @@ def _search(text: str, directory: Path) -> Any:
 
 
 def human(report: dict[str, Any]) -> list[str]:
-    """Each file with its source, hashes and evidence; then pinned and refused files, marks and alarms."""
+    """Format each file with its source, hashes and evidence, then pinned and rejected files, blocks and alarms."""
     name = f"{printable(report['module'])}@{printable(report['version'])}"
     lines, advice = [name], []
-    if held := report.get("cooldown"):
+    if cooldown := report.get("cooldown"):
         rows = [
-            ("Age", _told(held)),
+            ("Age", _told(cooldown)),
             ("Effect", "hidden from version lists and @latest, but served if requested by exact version"),
         ]
-        lines += _block(f"Hidden by the {held['days']}-day cooldown until {printable(held['until'])}", rows)
+        lines += _block(f"Hidden by the {cooldown['days']}-day cooldown until {printable(cooldown['until'])}", rows)
     for file in report["files"]:
         lines += _block(_title(file), _file_rows(file, is_private=report.get("private", False)))
     for file in report.get("pinned", []):
@@ -116,9 +119,9 @@ def human(report: dict[str, Any]) -> list[str]:
         lines += _block(FailureLine(_MARKS.get(mark["state"], printable(mark["state"]))), rows)
         if mark["state"] == "removed":
             advice.append(f"to unblock it, run `{hint(f'get {name}')}`")
-    if given := report.get("given"):
+    if uploads := report.get("given"):
         lines += _block(
-            "Uploads", [("TIME", "TEAMMATE"), *((date(one["at"]), printable(one["to"])) for one in given)]
+            "Uploads", [("TIME", "TEAMMATE"), *((date(upload["at"]), printable(upload["to"])) for upload in uploads)]
         )
     if report.get("compiled"):
         lines += ["", "Compiled packages", *_compiled(report["compiled"], "  ")]
@@ -141,28 +144,31 @@ def _title(file: dict[str, Any]) -> str:
 
 
 def _compiled(packages: list[dict[str, Any]], indent: str = "") -> list[str]:
-    """Who compiled what go's cache has of them."""
+    """Tabulate who compiled each of these packages in Go's build cache."""
     rows = [
-        (one["package"], one["module"], date(one["at"]), ", ".join(one["by"]) or "this machine") for one in packages
+        (entry["package"], entry["module"], date(entry["at"]), ", ".join(entry["by"]) or "this machine")
+        for entry in packages
     ]
     cells = [tuple(printable(cell, 500) for cell in row) for row in rows]
     return table([("PACKAGE", "MODULE", "TIME", "COMPILED BY"), *cells], indent=indent)
 
 
 def _told(held: dict[str, Any]) -> str:
-    """What tells the age of a version that is held back."""
+    """Describe how the age of a version that the cooldown hides was determined."""
     if held["record"] is None:
         return f"published on {printable(held['since'])}, according to its .info file"
     return f"first seen in the checksum database on {printable(held['since'])} (record {held['record']:,})"
 
 
 def _counted(refused: list[dict[str, Any]]) -> list[tuple[dict[str, Any], int]]:
-    """Group refusals that differ only in time: the last one of each group and their number."""
-    alike: dict[tuple[str, ...], list[dict[str, Any]]] = {}
-    for one in refused:
-        source = one["source"]
-        alike.setdefault((one["name"], source["kind"], source["id"], one["reason"]), []).append(one)
-    return [(group[-1], len(group)) for group in alike.values()]
+    """Group rejections that differ only in time. Return the last of each group and the group's size."""
+    groups: dict[tuple[str, ...], list[dict[str, Any]]] = {}
+    for rejection in refused:
+        source = rejection["source"]
+        groups.setdefault((rejection["name"], source["kind"], source["id"], rejection["reason"]), []).append(
+            rejection
+        )
+    return [(group[-1], len(group)) for group in groups.values()]
 
 
 def _file_rows(file: dict[str, Any], *, is_private: bool) -> list[tuple[str, str]]:
@@ -171,7 +177,7 @@ def _file_rows(file: dict[str, Any], *, is_private: bool) -> list[tuple[str, str
         rows.append(("go.sum hash", printable(file["h1"])))
     proofs = [_evidence(item) for item in file["evidence"] if item["kind"] == "sumdb"]
     others = [_evidence(item) for item in file["evidence"] if item["kind"] != "sumdb"]
-    if file["name"] != "info":  # no checksum database covers an .info, so it has no proof
+    if file["name"] != "info":  # No checksum database covers .info files.
         missing = "not yet (its hash has not been found in a checksum database)"
         if is_private or any(item["kind"] == "signed" for item in file["evidence"]):
             missing = "no (private modules are not in the checksum database)"

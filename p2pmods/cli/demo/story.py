@@ -1,4 +1,4 @@
-"""The steps of the demo. It checks that everything it prints is true."""
+"""The steps of the demo. Each step checks that what it prints is true."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from p2pmods.node import Node
 
 REFUSED: Final = 403
-LOOK: Final = 0.02  # seconds between polls
+LOOK: Final = 0.02  # Seconds between polls.
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,13 +38,16 @@ class DemoNode:
 
 
 class Start(Protocol):
-    """Starts a node that knows the addresses of the nodes `known`."""
+    """Starts a node that is configured with the addresses of `peers`."""
 
     async def __call__(self, name: str, *known: DemoNode) -> DemoNode: ...
 
 
 class Story:
-    """Runs the steps; UserError when one fails. `download(url)` returns an error text, or ""."""
+    """Runs the steps of the demo, and raises UserError if one fails.
+
+    `download(url)` downloads the modules through a proxy and returns an error message, or "" on success.
+    """
 
     def __init__(
         self,
@@ -60,7 +63,7 @@ class Story:
         self._start = start
         self._stop_upstream = stop_upstream
         self._names: dict[str, str] = {}
-        self._asked = 0  # requests that the upstream had seen when the step began
+        self._asked = 0  # Number of requests that the upstream had received when the step began.
 
     async def tell(self, *, has_go: bool) -> None:
         say("\n1. Start a mock upstream. It stands in for the public Go module proxy and the checksum database.")
@@ -95,15 +98,15 @@ class Story:
         return machine
 
     async def _see_each_other(self, *machines: DemoNode) -> None:
-        for one in machines:
-            others = {other.node.node_id for other in machines} - {one.node.node_id}
-            while not others <= _alive(one):  # noqa: ASYNC110 - no event tells it
+        for machine in machines:
+            others = {other.node.node_id for other in machines} - {machine.node.node_id}
+            while not others <= _alive(machine):  # noqa: ASYNC110 - no event for this
                 await trio.sleep(LOOK)
 
     async def _see_offered(self, one: DemoNode) -> None:
-        """Wait until the directory names a holder of every zip to `one`, which takes a moment in a real mesh too."""
+        """Wait until `machine` finds a provider of every zip in the directory, which takes a moment."""
         zips = [FileKey(module, FileKind.ZIP) for module in HONEST]
-        while len(await one.node.commands.neighbours.locate(zips)) < len(zips):  # noqa: ASYNC110 - no event tells it
+        while len(await one.node.commands.neighbours.locate(zips)) < len(zips):  # noqa: ASYNC110 - no event for this
             await trio.sleep(LOOK)
 
     async def _download_all(self, one: DemoNode, expected: str) -> None:
@@ -113,7 +116,7 @@ class Story:
         if problem:
             raise UserError(f"demo failed: cannot download through {one.name}: {problem}")
         report = await trio.to_thread.run_sync(session.end)
-        await one.node.commands.wait_written()  # answers do not wait for the disk, but `why` looks there
+        await one.node.commands.wait_written()  # Responses do not wait for the disk, but `why` reads it.
         for line in table([await self._row(one, module) for module in HONEST]):
             say(f"     {line}")
         say(f"   {summary(report)}")
@@ -121,13 +124,13 @@ class Story:
             raise UserError(f"demo failed: modules came from unexpected sources: {report['sources']}")
         if report["unproven"]:
             raise UserError(f"demo failed: {plural(report['unproven'], 'file')} could not be verified")
-        asked = self._world.upstream.requests[self._asked :]
-        zips = sum(path.endswith(".zip") for path in asked)
-        counts = f"{zips} for modules, {len(asked) - zips} for metadata and checksums" if asked else "none"
+        requests = self._world.upstream.requests[self._asked :]
+        zips = sum(path.endswith(".zip") for path in requests)
+        counts = f"{zips} for modules, {len(requests) - zips} for metadata and checksums" if requests else "none"
         say(f"   Requests to the upstream: {counts}")
 
     async def _row(self, one: DemoNode, module: ModuleVersion) -> tuple[str, str, str]:
-        """The source of the module's zip, and its proof."""
+        """Return a table row with the source of the module's zip. Raises UserError unless the zip is verified."""
         report = await trio.to_thread.run_sync(why_report, one.node.store, module) or {"files": []}
         for file in report["files"]:
             proofs = [item for item in file["evidence"] if item["kind"] == "sumdb"]
@@ -154,10 +157,10 @@ class Story:
         say(f"     {self._world.upstream.url}: {printable(reason)}")
 
     async def _tell_of_files(self, *machines: DemoNode) -> None:
-        """Show that go can use a store as a file:// proxy without a node, checksum database included."""
+        """Show that `go` can use a store as a file:// proxy without a node, including the checksum database."""
         modules = machines[-1].node.store.modules
-        for one in machines:
-            one.stop.cancel()
+        for machine in machines:
+            machine.stop.cancel()
         name = machines[-1].name.title()
         say(f"\n8. Stop all nodes. The `go` command can read {name}'s cache directly, without p2pmods.")
         say(f"     GOPROXY={modules.as_uri()}")

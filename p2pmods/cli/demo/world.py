@@ -1,4 +1,4 @@
-"""The demo's surroundings: an upstream with a few modules, a checksum database that signed them, and a client."""
+"""The demo's environment: an upstream with a few modules, a checksum database that lists them, and a client."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 DATABASE: Final = "sum.demo.example"
-DEADLINE: Final = 30.0  # seconds for one download of all modules
+DEADLINE: Final = 30.0  # Seconds for one download of all modules.
 LICENCE: Final = b"Do as you like with this example.\n"
 
 HONEST: Final = (
@@ -35,7 +35,10 @@ FORGED: Final = ModuleVersion("example.org/tampered", "v1.0.0")
 
 @dataclass(frozen=True, slots=True)
 class DemoWorld:
-    """`log` has signed the hashes of all modules; `upstream` serves them, but FORGED with other bytes."""
+    """The demo's upstream and checksum database.
+
+    `log` has the true hashes of all modules. `upstream` serves them, but with different contents for TAMPERED_MODULE.
+    """
 
     upstream: FakeUpstream
     log: ForkableLog
@@ -47,9 +50,9 @@ def make_world() -> DemoWorld:
     upstream = FakeUpstream(sumdb=log.answer)
     for module in (*HONEST, FORGED):
         mod = f"module {module.path}\n\ngo 1.21\n".encode()
-        honest = _zip(module, mod, b"as its author wrote it")
-        log.add(module, _h1(module, honest), hash_go_mod(mod))
-        upstream.add(module, honest if module is not FORGED else _zip(module, mod, b"with a backdoor"), mod=mod)
+        original = _zip(module, mod, b"as its author wrote it")
+        log.add(module, _h1(module, original), hash_go_mod(mod))
+        upstream.add(module, original if module is not FORGED else _zip(module, mod, b"with a backdoor"), mod=mod)
     log.grow(5)
     return DemoWorld(upstream, log)
 
@@ -65,7 +68,10 @@ def _h1(module: ModuleVersion, data: bytes) -> str:
 
 
 def download_with_go(go: Path, url: str, log: ForkableLog, scratch: Path) -> str:
-    """Run `go mod download` for HONEST through `url`, with an empty module cache. Returns an error text, or ""."""
+    """Run `go mod download` for GOOD_MODULES through `url` with an empty module cache.
+
+    Return an error message or "".
+    """
     scratch.mkdir()
     keep = ("PATH", "SYSTEMROOT", "TEMP", "TMP", "TMPDIR")
     environ = {name: os.environ[name] for name in keep if name in os.environ} | {
@@ -89,7 +95,7 @@ def download_with_go(go: Path, url: str, log: ForkableLog, scratch: Path) -> str
 
 def _run(command: list[str], directory: Path, environ: Mapping[str, str]) -> str:
     try:
-        done = subprocess.run(
+        result = subprocess.run(
             invocation(command, environ),
             cwd=directory,
             env=dict(environ),
@@ -101,11 +107,11 @@ def _run(command: list[str], directory: Path, environ: Mapping[str, str]) -> str
         return f"`go` timed out after {DEADLINE:.0f} s"
     except OSError as error:
         return str(error)
-    return printable(done.stderr.strip(), 500) or "`go` failed" if done.returncode else ""
+    return printable(result.stderr.strip(), 500) or "`go` failed" if result.returncode else ""
 
 
 def download_without_go(url: str) -> str:
-    """Download with our own client, and compare each zip's hash with its record. Returns an error text, or ""."""
+    """Download with a built-in client, and compare each zip's hash with its record. Return an error message or ""."""
     for module in HONEST:
         for kind in FileKind:
             status, body = ask(url, FileKey(module, kind).url_path)
@@ -124,7 +130,10 @@ def download_without_go(url: str) -> str:
 
 
 def ask(url: str, path: str) -> tuple[int, bytes]:
-    """One GET below a proxy's URL: status and body; 0 and the reason without an answer."""
+    """GET `path` from the proxy at `url`.
+
+    Return the status and the body, or 0 and the reason if there is no response.
+    """
     try:
         return exchange(url, "GET", f"/{path}", {}, None, DEADLINE)
     except OSError as error:
@@ -132,7 +141,7 @@ def ask(url: str, path: str) -> tuple[int, bytes]:
 
 
 def downloader(go: Path | None, log: ForkableLog, scratch: Path) -> Callable[[str], str]:
-    """A function that downloads with an empty cache each time, by the go command if there is one, else our client."""
+    """Return a function that downloads the modules with an empty cache, using `go` if it is installed."""
     if go is None:
         return download_without_go
     attempts = iter(range(1, 100))

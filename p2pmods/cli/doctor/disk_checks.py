@@ -1,4 +1,4 @@
-"""Whether the disk of a data directory is full, slow, or on another machine."""
+"""Check whether the data directory's disk is full, slow or a network file system."""
 
 from __future__ import annotations
 
@@ -16,30 +16,30 @@ from p2pmods.system.files import remote_kind, sync
 if TYPE_CHECKING:
     from pathlib import Path
 
-LITTLE: Final = 1 << 30  # bytes that should be free
-SLOW: Final = 0.5  # seconds until one small file is on the disk; a hard disk takes some hundredths
+LITTLE: Final = 1 << 30  # Free bytes below which the disk counts as full.
+SLOW: Final = 0.5  # Seconds allowed to write and sync a small file. A hard disk needs a few hundredths.
 DISK_HINT: Final = "free up disk space, or set P2PMODS_DATA to a directory on another disk"
 
 
 def check_disk(data: Path, trouble: str | None) -> Finding:
-    """`trouble`: what keeps the store from writing, as `status` reports it."""
+    """Check the disk of `data`. `write_problem` is the reason why the store cannot write, as `status` reports it."""
     if trouble is not None:
         return wrong("disk", printable(trouble, 500), DISK_HINT)
-    place = next(path for path in (data, *data.parents) if path.is_dir())
-    if (kind := remote_kind(place)) is not None:
+    existing = next(path for path in (data, *data.parents) if path.is_dir())
+    if (kind := remote_kind(existing)) is not None:
         text = f"{data} is on a network file system ({kind}), which is slow and has unreliable locking"
         return wrong("disk", text, _move())
-    free = shutil.disk_usage(place).free
+    free = shutil.disk_usage(existing).free
     if free < LITTLE:
         return wrong("disk", f"only {size(free)} free in {data}", DISK_HINT)
-    if place == data:
+    if existing == data:
         try:
-            took = write_time(data)
+            elapsed = write_time(data)
         except OSError as error:
             advice = "fix the directory's permissions, or set P2PMODS_DATA to another directory"
             return wrong("disk", f"cannot write to {data}: {error.strerror}", advice)
-        if took > SLOW:
-            return wrong("disk", f"the disk is slow: writing a small file to {data} took {took:.1f} s", _move())
+        if elapsed > SLOW:
+            return wrong("disk", f"the disk is slow: writing a small file to {data} took {elapsed:.1f} s", _move())
     return fine("disk", f"{size(free)} free in {data}")
 
 
@@ -48,10 +48,10 @@ def _move() -> str:
 
 
 def write_time(directory: Path) -> float:
-    """Seconds until a new small file is on the disk. Raises OSError."""
-    began = time.monotonic()
+    """Return the seconds that it takes to write and sync a small file in `directory`. Raises OSError."""
+    started_at = time.monotonic()
     with tempfile.TemporaryFile(dir=directory) as file:
         file.write(b"p2pmods")
         file.flush()
         sync(file.fileno())
-    return time.monotonic() - began
+    return time.monotonic() - started_at

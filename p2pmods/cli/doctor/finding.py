@@ -1,4 +1,4 @@
-"""What `p2pmods doctor` says of one thing."""
+"""The result of one `p2pmods doctor` check, and the shell commands that fix Go settings."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ _DEFAULTS: Final = {"GOPROXY": "direct", "GOSUMDB": "sum.golang.org"}
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """The result of one check. `cure` is None if it passed, else advice, or a bare shell command if `is_command`."""
+    """The result of one check.
+
+    `remedy` is None if the check passed. Otherwise it is advice, or a bare shell command if `is_command` is set.
+    """
 
     name: str
     text: str
@@ -34,11 +37,12 @@ class Finding:
 
 
 def fine(name: str, text: str) -> Finding:
+    """Return a check that passed."""
     return Finding(name, text, None)
 
 
 def wrong(name: str, text: str, cure: str) -> Finding:
-    """Return a failed check. If `text` has a `hint:` line of its own, that replaces `cure`."""
+    """Return a failed check. If `text` has a `hint:` line of its own, that replaces `remedy`."""
     problem, _, advice = text.partition(HINT)
     return Finding(name, problem, advice or cure)
 
@@ -49,30 +53,31 @@ def fixable(name: str, text: str, command: str) -> Finding:
 
 
 def set_go(name: str, value: str) -> str:
-    """What to type for a setting of go's, which may come from the shell."""
+    """Return the shell command that sets a Go variable: `export` if `go env -w` would have no effect."""
     if os.environ.get(name) or os.environ.get("GOENV") == "off":
         return f"export {name}={quoted(value)}"
     return f"go env -w {name}={quoted(value)}"
 
 
 def reset_go(name: str, is_wrong: Callable[[str], object]) -> str:
-    """What to type so that a setting of go's is no more wrong, wherever it comes from.
+    """Return the shell commands that clear a bad value of a Go variable, wherever the value comes from.
 
-    go takes the shell's variable, else the user's file, else GOROOT/go.env, which a distribution may have changed.
-    `go env -u` changes the user's file alone, and a line there, even an empty one, goes before GOROOT/go.env.
+    The `go` command reads the environment first, then the user's go/env file, then GOROOT/go.env, which a
+    distribution may have changed. `go env -u` changes only the user's file. A line in that file, even an empty one,
+    overrides GOROOT/go.env.
     """
     steps = [f"unset {name}"] if os.environ.get(name) else []
     environ = {key: value for key, value in os.environ.items() if key != name}
     if is_wrong(_go_says(name, environ)):
         if environ.get("GOENV") == "off":
             steps.append("unset GOENV")
-        of_goroot = _go_says(name, {**environ, "GOENV": "off"})
-        steps.append(f"go env -w {name}={_DEFAULTS.get(name, '')}" if is_wrong(of_goroot) else f"go env -u {name}")
+        from_goroot = _go_says(name, {**environ, "GOENV": "off"})
+        steps.append(f"go env -w {name}={_DEFAULTS.get(name, '')}" if is_wrong(from_goroot) else f"go env -u {name}")
     return "; ".join(steps)
 
 
 def _go_says(name: str, environ: Mapping[str, str]) -> str:
     try:
         return (go_env_reader([name], environ)() or {}).get(name, "")
-    except UserError:  # a version manager's `go` outside a project
+    except UserError:  # For example, a version manager's `go` shim that fails outside a project.
         return GoSettings(environ).get(name)

@@ -1,4 +1,4 @@
-"""What a running node's status says is wrong around it: the upstream, the clock, the network, the peers."""
+"""Checks on a running node's status report: the upstream, the clock, the network and the peers."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ if TYPE_CHECKING:
 
     from p2pmods.config import Config
 
-WRONG_CLOCK: Final = 300.0  # seconds; certificates, and the ages of files, bear less
-TRIED: Final = 30.0  # seconds after which a peer has tried to reach a node
+WRONG_CLOCK: Final = 300.0  # Seconds. A larger error breaks certificate checks and file ages.
+TRIED: Final = 30.0  # Seconds of uptime after which a peer should have tried to connect to the node.
 
 
 def node_findings(report: dict[str, Any], config: Config) -> Iterator[Finding]:
-    """`report`: `status --json`."""
+    """Yield the result of every check on `report`, which is the output of `status --json`."""
     health = report.get("health")
     if health is None:
         yield wrong("versions", "the running node is older than the installed program", restart_hint())
@@ -38,9 +38,9 @@ def node_findings(report: dict[str, Any], config: Config) -> Iterator[Finding]:
     if mesh["state"] == "off":
         yield check_no_mesh(mesh["problem"], config)
         return
-    others = living(report["peers"])
-    yield check_peers(mesh, others)
-    yield check_firewall(report, others)
+    online = living(report["peers"])
+    yield check_peers(mesh, online)
+    yield check_firewall(report, online)
     yield check_neighbours(health)
     yield check_mdns(mesh, health["mdns"])
     yield check_vpn(health["vpn"])
@@ -49,6 +49,7 @@ def node_findings(report: dict[str, Any], config: Config) -> Iterator[Finding]:
 
 
 def _unreached(subject: str, text: str, cure: str) -> Finding:
+    """Return a failed connection check, blaming macOS's local network permission if the error suggests it."""
     if macos.NO_ROUTE in text and macos.guards_local_network():
         cure = f"{macos.ALLOW}, or run `{hint('up')}` in Terminal"
         text += " (macOS may be blocking access to the local network)"
@@ -56,21 +57,21 @@ def _unreached(subject: str, text: str, cure: str) -> Finding:
 
 
 def check_upstream(upstream: dict[str, Any], health: dict[str, Any]) -> Finding:
-    for one in health["failing"]:
-        reason, host = printable(one["reason"], 300), printable(one["host"])
+    for failure in health["failing"]:
+        reason, host = printable(failure["reason"], 300), printable(failure["host"])
         if "certificate" in reason:
-            cure = (
+            remedy = (
                 "if a corporate proxy inspects TLS, add its CA certificate to the system trust store or set "
                 "SSL_CERT_FILE to it, then restart the node"
             )
             if "expired" in reason or "not yet valid" in reason:
-                cure = "check that the system clock is correct"
-            return wrong("upstream", f"{host}: {reason}", cure)
+                remedy = "check that the system clock is correct"
+            return wrong("upstream", f"{host}: {reason}", remedy)
     if health["captive"]:
         return wrong("upstream", "a captive portal is intercepting downloads", "log in to the network in a browser")
     if upstream["state"] == "offline" and health["failing"]:
-        one = health["failing"][0]
-        text = printable(f"{one['host']}: {one['reason']}", 300)
+        failure = health["failing"][0]
+        text = printable(f"{failure['host']}: {failure['reason']}", 300)
         return _unreached(
             "upstream", text, "check the internet connection, and set HTTPS_PROXY if your network requires it"
         )
@@ -91,7 +92,7 @@ def check_sumdb(report: dict[str, Any], config: Config) -> Finding:
 
 
 def no_checksums(config: Config) -> Finding:
-    """The database is off, by the settings or only for the node that runs."""
+    """Report that the checksum database is disabled, either in the settings or only in the running node."""
     text = "disabled, so modules cannot be verified"
     if config.sumdb is not None:
         return wrong("checksums", text, restart_hint())
@@ -105,8 +106,8 @@ def check_clock(error: float | None) -> Finding:
         return fine("clock", "not checked (the upstream has not reported the time yet)")
     if abs(error) > WRONG_CLOCK:
         side = "ahead of" if error > 0 else "behind"
-        cure = f"enable time synchronization{' with `timedatectl set-ntp true`' * (sys.platform == 'linux')}"
-        return wrong("clock", f"{duration(abs(error))} {side} the upstream's clock", cure)
+        remedy = f"enable time synchronization{' with `timedatectl set-ntp true`' * (sys.platform == 'linux')}"
+        return wrong("clock", f"{duration(abs(error))} {side} the upstream's clock", remedy)
     return fine("clock", "in sync with the upstream")
 
 
@@ -138,8 +139,8 @@ def check_firewall(report: dict[str, Any], others: list[dict[str, Any]]) -> Find
 
 
 def check_neighbours(health: dict[str, Any]) -> Finding:
-    if silent := health["silent"]:
-        text = f"cannot connect to {plural(silent, 'peer')} discovered by mDNS; the network may isolate its clients"
+    if count := health["silent"]:
+        text = f"cannot connect to {plural(count, 'peer')} discovered by mDNS; the network may isolate its clients"
         if health["vpn"]:
             return wrong("network", text, "allow local network access in your VPN's settings")
         return wrong("network", text, "start every node with `--peer HOST`, where HOST is a node on a wired network")
@@ -162,7 +163,10 @@ def check_vpn(vpn: str | None) -> Finding:
 
 
 def check_giving(mesh: dict[str, Any], config: Config) -> Finding:
-    """A metered connection that was set is no surprise; neither is a weak battery."""
+    """Check that uploads are not suspended unexpectedly.
+
+    Only a connection that was detected as metered is a problem. The `metered` setting and a low battery are not.
+    """
     reason = mesh["reluctance"]
     if reason and "metered" in reason and config.metered is None:
         advice = "if this connection has no data cap, restart the node with `--metered no`"
@@ -171,17 +175,17 @@ def check_giving(mesh: dict[str, Any], config: Config) -> Finding:
 
 
 def check_versions(outdated: list[str], peers: list[dict[str, Any]]) -> Finding:
-    """Whether all understand each other, and which peers run another version than this command."""
+    """Check that all peers are compatible, and list those whose version differs from this program's."""
     if outdated:
         names = {peer["node_id"]: called(peer) for peer in peers}
-        who = ", ".join(names.get(node, short(node)) for node in outdated[:4])
-        text = f"{plural(len(outdated), 'peer')} too old to support some requests: {who}"
+        listed = ", ".join(names.get(node, short(node)) for node in outdated[:4])
+        text = f"{plural(len(outdated), 'peer')} too old to support some requests: {listed}"
         return wrong("versions", text, "upgrade p2pmods on those machines")
     others = [f"{called(peer)} {printable(peer['version'])}" for peer in living(peers) if differs(peer)]
-    there = f" (other versions: {', '.join(others[:4])}{', …' * (len(others) > 4)})" if others else ""
-    return fine("versions", f"{__version__}, no incompatible peers{there}")
+    suffix = f" (other versions: {', '.join(others[:4])}{', …' * (len(others) > 4)})" if others else ""
+    return fine("versions", f"{__version__}, no incompatible peers{suffix}")
 
 
 def differs(node: dict[str, Any]) -> bool:
-    """Whether a node told another version than that of this command."""
+    """Return whether a node reported a version other than this program's."""
     return node.get("version") not in (None, __version__)

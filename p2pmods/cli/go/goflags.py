@@ -1,4 +1,4 @@
-"""Adds `-trimpath` to GOFLAGS in Go's env file, and removes it again.
+"""Add `-trimpath` to GOFLAGS in Go's env file, and remove it again.
 
 The file is edited in place, because `go env -w` sorts its lines. The existing value is never parsed and rebuilt:
 GOFLAGS has no escapes, so not every flag survives being quoted again.
@@ -86,7 +86,7 @@ def _without_flag(line: str) -> str | None:
 
 
 def _saved_settings(environ: Mapping[str, str]) -> dict[str, str]:
-    """Ask `go` for GOENV and GOFLAGS, ignoring a GOFLAGS environment variable."""
+    """Return GOENV and GOFLAGS as `go` reports them, ignoring a GOFLAGS environment variable."""
     go = find_go(environ)
     return read_go_env(go, ["GOENV", "GOFLAGS"], {**environ, "GOFLAGS": ""}) if go else {}
 
@@ -101,7 +101,10 @@ def _read_lines(file: Path) -> list[str]:
 
 
 def _write_lines(file: Path, lines: list[str]) -> None:
-    """Write through a symbolic link and keep the file's mode. A full disk must not leave the file empty."""
+    """Overwrite the file in place, which follows a symbolic link and keeps its mode.
+
+    The file is truncated last, so that a full disk cannot leave it empty.
+    """
     try:
         file.parent.mkdir(parents=True, exist_ok=True)
         with file.open("r+b" if file.exists() else "wb") as opened:

@@ -1,7 +1,7 @@
-"""Add the private paths of joined swarms to go's GOPRIVATE, and take away exactly these again.
+"""Add the private patterns of joined teams to Go's GOPRIVATE, and later remove exactly those again.
 
-Otherwise the first plain `go build` of somebody who was invited names them to the public proxy and database. What was
-added stands in DATA/go-private.json.
+Without this, the first plain `go build` of someone who has just joined a team would leak its private module paths to
+the public proxy and checksum database. The patterns that were added are recorded in DATA/go-private.json.
 """
 
 from __future__ import annotations
@@ -35,14 +35,15 @@ MAX_FILE: Final = 1 << 20
 
 
 def shared_paths(data: Path) -> Patterns:
-    """The private paths of all joined swarms."""
+    """Return the private patterns of all joined teams."""
     return Patterns(SharedPaths(swarms=tuple(read_own_swarms(data).values())).patterns())
 
 
 def add_to_go(data: Path, patterns: Patterns, environ: Mapping[str, str]) -> list[str]:
-    """Add the patterns that go's settings do not have; returns a line for each thing that the user should know.
+    """Add the `patterns` that Go's settings lack, and return the messages to show to the user.
 
-    GONOPROXY and GONOSUMDB follow GOPRIVATE unless they are set. Without a go command nothing is done.
+    GONOPROXY and GONOSUMDB default to GOPRIVATE, so they are changed only if they are set. Nothing is done if there
+    is no `go` command.
     """
     go = find_go_itself(environ) if patterns else None
     if go is None:
@@ -65,7 +66,7 @@ def add_to_go(data: Path, patterns: Patterns, environ: Mapping[str, str]) -> lis
     wanted = {}
     for name in GO_NAMES:
         missing = without(patterns, Patterns(values[name]))
-        if name == "GONOPROXY":  # who has it leave out what GOPRIVATE names gets that from a company's proxy
+        if name == "GONOPROXY":  # Paths in GOPRIVATE that GONOPROXY omits are meant to come from a corporate proxy.
             missing = without(missing, Patterns(values["GOPRIVATE"]))
         if (
             not missing
@@ -92,19 +93,19 @@ def add_to_go(data: Path, patterns: Patterns, environ: Mapping[str, str]) -> lis
 
 
 def remove_from_go(data: Path, still: Patterns, environ: Mapping[str, str]) -> list[str]:
-    """Take away what was added, except what `still` has: the patterns of the swarms that are left.
+    """Remove the patterns that `add_to_go` added, and return the messages to show to the user.
 
-    Returns lines as `add_to_go`.
+    Patterns that match `keep`, those of the remaining teams, are left in place.
     """
     added = read_added(data)
-    kept = {name: [one for one in patterns if still.matches(one)] for name, patterns in added.items()}
+    kept = {name: [pattern for pattern in patterns if still.matches(pattern)] for name, patterns in added.items()}
     go = find_go_itself(environ) if added != kept else None
     if go is None or env_file(environ) is None:
         return []
     values, lines = _values(environ), list[str]()
     for name, patterns in added.items():
-        gone = set(patterns).difference(kept[name])
-        value = ",".join(one for one in values[name].split(",") if one not in gone)
+        removed = set(patterns).difference(kept[name])
+        value = ",".join(pattern for pattern in values[name].split(",") if pattern not in removed)
         if value == values[name]:
             continue
         arguments = ["env", "-w", f"{name}={value}"] if value else ["env", "-u", name]
@@ -124,14 +125,17 @@ def remove_from_go(data: Path, still: Patterns, environ: Mapping[str, str]) -> l
 
 
 def route_private(data: Path, environ: Mapping[str, str], *, is_alone: bool) -> list[str]:
-    """Have go ask the node for private modules, as under `run`, or end that. Returns lines as `add_to_go`.
+    """Set or unset GONOPROXY so that `go` requests private modules from the node, as it does under `p2pmods run`.
 
-    Only where the node `is_alone` in GOPROXY, a swarm shares some, and the node can see the logins and patterns of
-    go commands: macOS may hide them, and a node of an earlier version does not look. Raises UserError.
+    It is set only if the node is the only entry in GOPROXY (`is_only_proxy`), a team shares private modules, and the
+    node can read the credentials and patterns of `go` processes. macOS may hide those, and older nodes do not read
+    them.
+
+    Returns the messages to show to the user. Raises UserError.
     """
-    now = _values(environ)["GONOPROXY"]
+    current = _values(environ)["GONOPROXY"]
     wanted = BY_NODE if is_alone and shared_paths(data) and sys.platform != "darwin" else ""
-    if now == wanted or now not in ("", BY_NODE) or (go := find_go_itself(environ)) is None:
+    if current == wanted or current not in ("", BY_NODE) or (go := find_go_itself(environ)) is None:
         return []
     if not wanted:
         run_go(go, ["env", "-u", "GONOPROXY"], environ)
@@ -152,23 +156,23 @@ def route_private(data: Path, environ: Mapping[str, str], *, is_alone: bool) -> 
 
 
 def _values(environ: Mapping[str, str]) -> dict[str, str]:
-    """GOPROXY and the three lists in go's files, which `go env -w` changes; variables do not count."""
+    """Return GOPROXY and the three private pattern lists from Go's env files, ignoring environment variables."""
     names = ("GOPROXY", *GO_NAMES)
     settings = GoSettings({name: value for name, value in environ.items() if name not in names})
     return {name: settings.get(name) for name in names}
 
 
 def is_strict(data: Path, environ: Mapping[str, str]) -> bool:
-    """Whether go asks this node alone, which knows by itself what is private."""
+    """Return whether GOPROXY lists only this node, which knows by itself which paths are private."""
     record = read_setup_record(data)
     return record is not None and record.strict and _values(environ)["GOPROXY"] == record.written
 
 
 def read_added(data: Path) -> dict[str, list[str]]:
-    """What was added; nothing when the file is damaged."""
+    """Return the patterns that were added to each Go variable, or nothing if the record is missing or damaged."""
     try:
         with reading(data / FILE_NAME) as file:
-            table = json.loads(file.read(MAX_FILE))
-        return {name: [str(one) for one in table.get(name, [])] for name in GO_NAMES}
+            record = json.loads(file.read(MAX_FILE))
+        return {name: [str(pattern) for pattern in record.get(name, [])] for name in GO_NAMES}
     except (OSError, ValueError, TypeError, AttributeError, RecursionError):
         return {}

@@ -1,4 +1,4 @@
-"""Put a node in front of go's GOPROXY, and restore exactly what was there.
+"""Put a node first in GOPROXY, and later restore exactly the previous value.
 
 Changes are made with `go env -w` and `go env -u`, and checked with `go env`.
 """
@@ -33,7 +33,7 @@ _STRICT_TOKEN: Final = re.compile(r"/[0-9a-f]{32}(?=[,|]|\Z)")
 
 @dataclass(frozen=True, slots=True)
 class GoProxySetting:
-    """GOPROXY: `in_force` is what `go env` reports, and `file` holds all settings in Go's env file."""
+    """The current GOPROXY. `effective` is what `go env` reports, and `file` holds all settings in Go's env file."""
 
     go: Path
     in_force: str
@@ -46,7 +46,7 @@ class GoProxySetting:
 
 
 def read_setting(environ: Mapping[str, str]) -> GoProxySetting:
-    """UserError without a go command, or with GOENV=off."""
+    """Return the current GOPROXY. Raises UserError if there is no `go` command or GOENV is off."""
     go = find_go(environ)
     if go is None:
         raise UserError("cannot find the `go` command\nhint: install Go, or add it to PATH")
@@ -61,7 +61,7 @@ def read_setting(environ: Mapping[str, str]) -> GoProxySetting:
 
 
 def read_env_file(path: Path) -> dict[str, str]:
-    """go's env file as cmd/go reads it: NAME=value lines that begin with a capital letter, the last one wins."""
+    """Parse Go's env file as cmd/go does: NAME=value lines that start with a capital. The last one wins."""
     try:
         with reading(path) as file:
             text = file.read(MAX_ENV_FILE).decode("utf-8", "surrogateescape")
@@ -76,11 +76,11 @@ def read_env_file(path: Path) -> dict[str, str]:
 def plan(
     setting: GoProxySetting, record: SetupRecord | None, urls: tuple[str, str], own: OwnAddresses, *, strict: bool
 ) -> SetupRecord:
-    """What setup writes and records. A second setup keeps the value from before the first one for `--undo`.
+    """Return what `setup` should write and record. A repeated setup keeps the original value for `--undo`.
 
-    `urls`: the node's bare URL, and the one that includes the API token, if one is set.
+    `urls` are the node's bare URL and the URL that includes the API token, if one is set.
     """
-    node, shared = urls
+    node, with_token = urls
     if record is not None and setting.in_file == record.written:
         before, upstream = record.before, record.upstream
     else:
@@ -88,11 +88,14 @@ def plan(
     if strict:
         token = (record.token if record else None) or secrets.token_hex(16)
         return SetupRecord(node, f"{node}/{token}", before, upstream, token)
-    return SetupRecord(node, f"{shared}|{upstream}" if upstream else shared, before, upstream, None)
+    return SetupRecord(node, f"{with_token}|{upstream}" if upstream else with_token, before, upstream, None)
 
 
 def _cleaned(value: str | None, own: OwnAddresses) -> str | None:
-    """`value` without this node's URLs; None if nothing else is left. Unchanged if it does not contain the node."""
+    """Return `value` without this node's URLs, or None if nothing else is left.
+
+    A value that does not contain the node is returned unchanged.
+    """
     if value is None or value == "":
         return value
     try:
@@ -107,19 +110,19 @@ def _cleaned(value: str | None, own: OwnAddresses) -> str | None:
 
 
 def value_to_restore(setting: GoProxySetting, record: SetupRecord | None, own: OwnAddresses) -> str | None:
-    """The value for go's env file without the node; None for no GOPROXY at all."""
+    """Return the GOPROXY value for Go's env file without the node, or None if GOPROXY should be removed from it."""
     if record is not None and setting.in_file == record.written:
         return record.before
     return _cleaned(setting.in_file, own)
 
 
 def go_arguments(value: str | None) -> list[str]:
-    """The arguments of go that write `value` to its env file, or (None) remove GOPROXY from it."""
+    """Return the `go` arguments that write `value` to the env file, or remove GOPROXY from it if `value` is None."""
     return ["env", "-u", "GOPROXY"] if value is None else ["env", "-w", f"GOPROXY={value}"]
 
 
 def shown_value(value: str, config: Config) -> str:
-    """A GOPROXY without passwords, signatures, and the tokens that open this node where it wants one."""
+    """Return a GOPROXY value without passwords, signatures and, if this node requires one, its access tokens."""
     shown = shown_goproxy(value)
     if config.api_token:
         shown = _STRICT_TOKEN.sub("/TOKEN", shown.replace(f"/{config.api_token}", "/TOKEN"))
@@ -127,7 +130,7 @@ def shown_value(value: str, config: Config) -> str:
 
 
 def shown_command(value: str | None, config: Config) -> str:
-    """The command of `go_arguments` as a line for people, without secrets."""
+    """Return the command for `go_arguments(value)` as a line to display, without secrets."""
     return command_line("go", *go_arguments(None if value is None else shown_value(value, config)))
 
 
@@ -169,12 +172,12 @@ def way_back(record: SetupRecord, config: Config, private: Mapping[str, str | No
 
 
 def winning_variable(wanted: str, environ: Mapping[str, str]) -> str | None:
-    """The value of the environment variable GOPROXY if it would override `wanted` in go's env file."""
+    """Return the GOPROXY environment variable if it would override `wanted` in Go's env file, or else None."""
     variable = environ.get("GOPROXY", "")
     return variable if variable and variable != wanted else None
 
 
 def write(setting: GoProxySetting, value: str | None, environ: Mapping[str, str]) -> str:
-    """Write `value` to go's env file and return what `go env GOPROXY` then reports."""
+    """Write `value` to Go's env file and return what `go env GOPROXY` reports afterward."""
     run_go(setting.go, go_arguments(value), environ)
     return read_go_env(setting.go, ["GOPROXY"], environ).get("GOPROXY", "")

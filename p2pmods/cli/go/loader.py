@@ -1,7 +1,7 @@
-"""Let the go command load packages as `go build` and `go test` do, without changing the project or the module cache.
+"""Have the `go` command load packages as `go build` and `go test` do, without side effects.
 
-go writes to a scratch directory instead: it has a module cache of its own, and copies of go.mod, go.work and their
-sums if go may update them.
+Neither the project nor the module cache is changed. `go` writes to a scratch directory instead, which has its own
+module cache, and copies of go.mod, go.work and their sum files if `go` may update them.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ from p2pmods.system.programs import invocation
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
-OLDEST_MAIN: Final = "1.21"  # the lowest `go` line for the go.mod of the scratch project
-DEADLINE: Final = 1800.0  # seconds; go may have to download and unpack hundreds of modules
-# One line for each package: `PATH VERSION` of its module, or `!PACKAGE "error"`.
+OLDEST_MAIN: Final = "1.21"  # The lowest `go` directive for the go.mod of the scratch project.
+DEADLINE: Final = 1800.0  # Seconds. `go` may have to download and unpack hundreds of modules.
+# A `go list` template that prints one line per package: `PATH VERSION` of its module, or `!PACKAGE "error"`.
 _MODULE: Final = "{{with .Replace}}{{.Path}} {{.Version}}{{else}}{{.Path}} {{.Version}}{{end}}"
 _FORMAT: Final = (
     '{{if .Error}}!{{.ImportPath}} {{printf "%q" .Error.Err}}{{else}}{{with .Module}}{{if .Dir}}'
@@ -40,10 +40,11 @@ _TOOLCHAINS: Final = "golang.org/toolchain@*"
 
 @dataclass(frozen=True, slots=True)
 class Loaded:
-    """The result: the number of packages, the module versions that contain them, and go's error lines (`complaints`).
+    """The result of loading packages.
 
-    `modules` excludes modules in a directory (the main module, vendored and replaced ones). `errors` are those of
-    single packages.
+    `packages` is their number and `modules` are the module versions that contain them, except modules in a local
+    directory (the main module, and vendored or replaced ones). `go_errors` are the error lines of a `go` command that
+    failed, and `package_errors` are the errors of individual packages.
     """
 
     packages: int
@@ -57,7 +58,7 @@ class Loaded:
 
 
 class GoLoader:
-    """Runs the command `go` with `proxy` as its only source, and `scratch` for everything that it writes."""
+    """Runs the `go` command with `proxy` as its only source of modules, and `scratch` for all of its output."""
 
     def __init__(self, go: Path, proxy: str, scratch: Path, environ: Mapping[str, str]) -> None:
         self._go = go
@@ -66,43 +67,44 @@ class GoLoader:
         self._environ = {
             **environ,
             "GOPROXY": proxy,
-            "GONOPROXY": "none",  # `proxy` serves private modules too
+            "GONOPROXY": "none",  # `proxy` serves private modules too.
             "GOVCS": "*:off",
             "GOMODCACHE": str(scratch / "mod"),
         }
 
     def link_unpacked(self, module_cache: Path, modules: Iterable[ModuleVersion]) -> None:
-        """Link to the directories of these modules, and of toolchains, that `module_cache` has unpacked already.
+        """Link to the directories of `modules`, and of toolchains, that are already unpacked in `module_cache`.
 
-        go only reads them. This saves unpacking, which takes most of the time. Not on Windows, where few users may
-        create symbolic links.
+        This saves unpacking, which takes most of the time, and is safe because `go` only reads them. It does nothing
+        on Windows, where few users may create symbolic links.
         """
         if os.name == "nt":
             return
         for module in modules:
             self._link_unpacked(module_cache, escape_path(module.path), escape_version(module.version))
-        for place in module_cache.glob(_TOOLCHAINS):
-            path, _, version = place.relative_to(module_cache).as_posix().partition("@")
+        for directory in module_cache.glob(_TOOLCHAINS):
+            path, _, version = directory.relative_to(module_cache).as_posix().partition("@")
             self._link_unpacked(module_cache, path, version)
 
     def _link_unpacked(self, module_cache: Path, path: str, version: str) -> None:
         unpacked = f"{path}@{version}"
         name = Path("cache", "download", path, "@v", f"{version}.ziphash")
-        hashed, mine = module_cache / name, self._scratch / "mod" / name
-        # As modfetch.DownloadDir: a directory is complete if there is a `.ziphash` and no `.partial`.
-        if hashed.with_suffix(".partial").exists() or not hashed.is_file() or not (module_cache / unpacked).is_dir():
+        source, copy = module_cache / name, self._scratch / "mod" / name
+        # As in modfetch.DownloadDir, a directory is complete if there is a `.ziphash` and no `.partial`.
+        if source.with_suffix(".partial").exists() or not source.is_file() or not (module_cache / unpacked).is_dir():
             return
         link = self._scratch / "mod" / unpacked
         with contextlib.suppress(OSError):
-            mine.parent.mkdir(parents=True, exist_ok=True)
+            copy.parent.mkdir(parents=True, exist_ok=True)
             link.parent.mkdir(parents=True, exist_ok=True)
-            shutil.copyfile(hashed, mine)
+            shutil.copyfile(source, copy)
             link.symlink_to((module_cache / unpacked).absolute(), target_is_directory=True)
 
     def load_project(self, directory: Path, *, update: bool = False) -> Loaded:
-        """Load the packages of `directory` and below, their tests, and everything that these import.
+        """Load the packages in and below `directory`, their tests, and everything that they import.
 
-        With `update`, go also fetches modules missing in go.mod and go.sum, and all that `go mod tidy` needs.
+        With `update`, `go` also downloads the modules that go.mod and go.sum lack, and everything that `go mod tidy`
+        needs.
         """
         settings = self._read_settings(directory)
         work = settings.get("GOWORK", "")
@@ -111,49 +113,52 @@ class GoLoader:
             return self._list(directory, ["-test", *patterns], changes)
         copied = self._copied_go_mod(settings, directory, update=update)
         loaded = self._list(directory, ["-test", *copied, "./..."], {})
-        if update and copied:  # last, as it may choose other versions
+        if update and copied:  # Tidy last, because it may select other versions.
             self._run(directory, ["mod", "tidy", "-e", *copied[1:]], {})
         return loaded
 
     def load_module(self, module: ModuleVersion, package: str) -> Loaded:
-        """Load the packages of `module`, or only `package` if that is not its root, as a new project would.
+        """Load the packages of `module` as a new project would, or only `package` if that is not the module's root.
 
-        Only missing files and a missing `package` count as complaints, as packages of others may have errors.
+        Only missing files and a missing `package` count as failures, since a third-party package may have errors.
         """
         project = self._scratch / "new"
         project.mkdir(exist_ok=True)
         (project / "go.mod").write_text("module p2pmods.invalid/new\n")
         flags = split_goflags(self._read_settings(project).get("GOFLAGS", ""))
         kept = [flag for flag in flags if split_flag(flag)[0] not in ("mod", "modfile")]
-        # Never empty: then the flags of `go env -w` would count.
+        # GOFLAGS must not be empty, or the value from `go env -w` would apply.
         changes = {"GOWORK": "off", "GOFLAGS": " ".join(f"'{flag}'" if " " in flag else flag for flag in kept) or " "}
-        asked = self._run(project, ["list", "-m", "-f", "{{.GoVersion}}", str(module)], changes)
-        if asked.returncode != 0:
-            return Loaded(0, (), _complaints(asked.stderr))
-        version = newest([OLDEST_MAIN, asked.stdout.decode("utf-8", "replace").strip()])
+        result = self._run(project, ["list", "-m", "-f", "{{.GoVersion}}", str(module)], changes)
+        if result.returncode != 0:
+            return Loaded(0, (), _complaints(result.stderr))
+        version = newest([OLDEST_MAIN, result.stdout.decode("utf-8", "replace").strip()])
         (project / "go.mod").write_text(
             f"module p2pmods.invalid/new\n\ngo {version}\n\nrequire {module.path} {module.version}\n"
         )
         (project / "go.sum").unlink(missing_ok=True)
         is_whole = package == module.path
         loaded = self._list(project, ["-e", "-mod=mod", f"{package}/..." if is_whole else package], changes)
-        wanted = [
+        relevant = [
             line
             for line in loaded.errors
             if self._proxy in line or (not is_whole and line.startswith(f"{package}: "))
         ]
-        return replace(loaded, complaints=loaded.complaints + tuple(wanted))
+        return replace(loaded, complaints=loaded.complaints + tuple(relevant))
 
     def _workspace(self, work: Path, directory: Path) -> tuple[dict[str, str], list[str]]:
-        """Environment variables for a copy of the go.work, beside which go writes sums; and the package patterns."""
-        places = [place.resolve() for place in used_directories(work)]
+        """Return the environment changes and the package patterns for a workspace.
+
+        The changes point `go` at a copy of go.work, because it writes sums next to that file.
+        """
+        used = [path.resolve() for path in used_directories(work)]
         here = directory.resolve()
-        below = [place for place in places if place.is_relative_to(here)]
+        below = [path for path in used if path.is_relative_to(here)]
         patterns = ["./..."]
-        if below and not any(here.is_relative_to(place) for place in places):
-            patterns = [f"./{place.relative_to(here).as_posix()}/..." for place in below]
+        if below and not any(here.is_relative_to(path) for path in used):
+            patterns = [f"./{path.relative_to(here).as_posix()}/..." for path in below]
         if is_vendored(work):
-            return {}, patterns  # go writes no sums then, and needs vendor/ beside the go.work
+            return {}, patterns  # `go` writes no sums in this case, and needs vendor/ next to go.work.
         copy = self._scratch / "go.work"
         copy.write_text(absolute_go_work(work), encoding="utf-8")
         with contextlib.suppress(FileNotFoundError):
@@ -161,7 +166,7 @@ class GoLoader:
         return {"GOWORK": str(copy)}, patterns
 
     def _copied_go_mod(self, settings: Mapping[str, str], directory: Path, *, update: bool) -> list[str]:
-        """Flags that make go write to a copy of go.mod; none if it would not write."""
+        """Return the flags that make `go` write to a copy of go.mod, or none if it would not write."""
         flags = dict(map(split_flag, split_goflags(settings.get("GOFLAGS", ""))))
         mode, named = flags.get("mod"), flags.get("modfile")
         root = Path(settings.get("GOMOD", ""))
@@ -180,29 +185,29 @@ class GoLoader:
         return ["-mod=mod", f"-modfile={copy}"]
 
     def _read_settings(self, directory: Path) -> dict[str, str]:
-        asked = self._run(directory, ["env", "-json", "GOMOD", "GOWORK", "GOFLAGS"], {"GOTOOLCHAIN": "local"})
+        result = self._run(directory, ["env", "-json", "GOMOD", "GOWORK", "GOFLAGS"], {"GOTOOLCHAIN": "local"})
         try:
-            table = json.loads(asked.stdout)
+            settings = json.loads(result.stdout)
         except ValueError:
-            table = None
-        if asked.returncode != 0 or not isinstance(table, dict):
-            raise UserError("; ".join(_complaints(asked.stderr)))
-        return table
+            settings = None
+        if result.returncode != 0 or not isinstance(settings, dict):
+            raise UserError("; ".join(_complaints(result.stderr)))
+        return settings
 
     def _list(self, directory: Path, arguments: Sequence[str], changes: Mapping[str, str]) -> Loaded:
-        done = self._run(directory, ["list", "-deps", "-f", _FORMAT, *arguments], changes)
+        result = self._run(directory, ["list", "-deps", "-f", _FORMAT, *arguments], changes)
         modules: dict[ModuleVersion, None] = {}
-        errors = []
-        lines = done.stdout.decode("utf-8", "replace").splitlines()
+        package_errors = []
+        lines = result.stdout.decode("utf-8", "replace").splitlines()
         for line in dict.fromkeys(lines):
             path, _, rest = line.removesuffix("|").partition(" ")
             if path.startswith("!"):
-                errors.append(f"{path[1:]}: {printable(rest[1:-1], 500)}")
+                package_errors.append(f"{path[1:]}: {printable(rest[1:-1], 500)}")
             elif rest:
                 with contextlib.suppress(InvalidPath, InvalidVersion):
                     modules[ModuleVersion(path, rest)] = None
-        complaints = _complaints(done.stderr) if done.returncode else ()
-        return Loaded(len(lines), tuple(modules), complaints, tuple(errors))
+        go_errors = _complaints(result.stderr) if result.returncode else ()
+        return Loaded(len(lines), tuple(modules), go_errors, tuple(package_errors))
 
     def _run(
         self, directory: Path, arguments: Sequence[str], changes: Mapping[str, str]
@@ -225,7 +230,10 @@ class GoLoader:
 
 
 def _complaints(stderr: bytes) -> tuple[str, ...]:
-    """The lines that go printed, without progress messages; an indented line is joined to the one before it."""
+    """Return the lines that `go` printed, without progress messages.
+
+    An indented line is joined to the previous one.
+    """
     found: list[str] = []
     for line in stderr.decode("utf-8", "replace").splitlines():
         if line.startswith(_PROGRESS) or not line.strip():

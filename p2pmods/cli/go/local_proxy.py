@@ -1,7 +1,8 @@
-"""A GOPROXY on loopback that serves only files already on this machine, and records which requests failed.
+"""A module proxy on loopback that serves only files already on this machine, and records which requests failed.
 
-It reads directories laid out like `$GOMODCACHE/cache/download`: the store, which a running node may be writing to,
-and the module cache. So its answers do not depend on a running node, and it makes no request itself.
+It reads directories that are laid out like `$GOMODCACHE/cache/download`: the store, which a running node may be
+writing to, and Go's module cache. Its responses therefore do not depend on a running node, and it never makes a
+request itself.
 """
 
 from __future__ import annotations
@@ -24,13 +25,14 @@ if TYPE_CHECKING:
 
     from p2pmods.gomod.module import FileKey
 
-IDLE: Final = 60.0  # seconds after which an idle connection is closed
+IDLE: Final = 60.0  # Seconds after which an idle connection is closed.
 
 
 class LocalFiles:
-    """Looks for requested paths in `places`, in order. `given` and `lacked` are the found and missing module files.
+    """Finds requested files in `roots`, in order, and records the outcome of each request.
 
-    `lacks_answers`: whether a list, a query, or a record of the checksum database was missing.
+    `served` and `missing` are the module files that were and were not found. `missed_lookup` is whether a version
+    list, a query or a checksum database file was missing.
     """
 
     def __init__(self, places: Sequence[Path]) -> None:
@@ -40,7 +42,7 @@ class LocalFiles:
         self.lacks_answers = False
 
     def find(self, path: str) -> Path | None:
-        """The file for the percent-decoded request path (without its leading slash), or None."""
+        """Return the file for a percent-decoded request path without its leading slash, or None."""
         try:
             route, _ = parse_route(path)
         except BadRoute:
@@ -48,7 +50,7 @@ class LocalFiles:
         parts = path.split("/")
         if any(part in ("", ".", "..") or "\\" in part or "\0" in part for part in parts):
             return None
-        found = next((file for place in self.places if (file := place.joinpath(*parts)).is_file()), None)
+        found = next((file for root in self.places if (file := root.joinpath(*parts)).is_file()), None)
         if isinstance(route, FileRoute):
             (self.lacked if found is None else self.given)[route.key] = None
         elif found is None:
@@ -58,7 +60,7 @@ class LocalFiles:
 
 @contextlib.contextmanager
 def local_proxy(places: Sequence[Path]) -> Iterator[tuple[str, LocalFiles]]:
-    """Serve while the block runs. Yields the GOPROXY URL, with a secret token in it, and the requests' results."""
+    """Run the proxy during the block. Yield its URL, which contains a secret token, and the record of requests."""
     files = LocalFiles(places)
     token = secrets.token_urlsafe(16)
     server = _Server(("127.0.0.1", 0), _Handler)
@@ -74,6 +76,8 @@ def local_proxy(places: Sequence[Path]) -> Iterator[tuple[str, LocalFiles]]:
 
 
 class _Server(ThreadingHTTPServer):
+    """The HTTP server of the local proxy."""
+
     daemon_threads = True
     block_on_close = False
     request_queue_size = 128
@@ -81,10 +85,12 @@ class _Server(ThreadingHTTPServer):
     token: str
 
     def handle_error(self, request: Any, client_address: Any) -> None:
-        """Print nothing, as go closes connections that it no longer needs."""
+        """Print nothing, because `go` closes connections that it no longer needs."""
 
 
 class _Handler(BaseHTTPRequestHandler):
+    """Serves one connection to the local proxy."""
+
     server: _Server
     protocol_version = "HTTP/1.1"
     timeout = IDLE
@@ -95,7 +101,7 @@ class _Handler(BaseHTTPRequestHandler):
         if not secrets.compare_digest(token.encode(), self.server.token.encode()):
             self._answer(HTTPStatus.NOT_FOUND, b"")
         elif path.startswith("sumdb/") and path.endswith("/supported"):
-            self._answer(HTTPStatus.OK, b"")  # else go would ask the database itself
+            self._answer(HTTPStatus.OK, b"")  # Otherwise `go` would contact the checksum database directly.
         elif (found := self.server.files.find(path)) is None:
             self._answer(HTTPStatus.NOT_FOUND, b"not on this machine\n")
         else:

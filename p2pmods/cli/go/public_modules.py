@@ -1,4 +1,7 @@
-"""Modules that are public for sure: go, or a node here, has a record of them from the public checksum database."""
+"""Reject team patterns that match a module which is known to be public.
+
+A module is known to be public if the `go` command or this node has its record from the public checksum database.
+"""
 
 from __future__ import annotations
 
@@ -16,21 +19,21 @@ from p2pmods.gomod.patterns import Patterns
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-MAX_RECORDS: Final = 200_000  # files looked at in one directory
+MAX_RECORDS: Final = 200_000  # Maximum number of record files examined in one cache.
 
 
 def refuse_public(data: Path, patterns: Patterns, environ: Mapping[str, str]) -> None:
-    """UserError when a pattern matches a public module here, and go's settings do not call that private already.
+    """Raise UserError if a pattern matches a known public module that Go's settings do not already treat as private.
 
-    Members of a swarm with that pattern would get the module without the database's proof.
+    Members of a team with that pattern would get the module without verification against the checksum database.
     """
     go = GoSettings(environ)
     private = Patterns(go.get("GONOSUMDB") or go.get("GOPRIVATE"))
     cache = go.like_go_env()["GOMODCACHE"]
-    for place in (data / "modules", Path(cache or "/nowhere", "cache", "download")):
-        for path in _recorded(place / "sumdb" / DEFAULT_SUMDB / "lookup"):
+    for root in (data / "modules", Path(cache or "/nowhere", "cache", "download")):
+        for path in _recorded(root / "sumdb" / DEFAULT_SUMDB / "lookup"):
             if patterns.matches(path) and not private.matches(path):
-                pattern = next(one for one in str(patterns).split(",") if Patterns(one).matches(path))
+                pattern = next(part for part in str(patterns).split(",") if Patterns(part).matches(path))
                 raise UserError(
                     f"cannot use the pattern {pattern}: it matches the public module {path}, which would no longer "
                     "be verified against the checksum database"
@@ -39,7 +42,7 @@ def refuse_public(data: Path, patterns: Patterns, environ: Mapping[str, str]) ->
 
 
 def _recorded(directory: Path) -> Iterator[str]:
-    """The paths of the modules with a record in this directory."""
+    """Yield the paths of the modules that have a record in `directory`."""
     files = (Path(parent, name) for parent, _, names in os.walk(directory) for name in names)
     for file in islice(files, MAX_RECORDS):
         try:

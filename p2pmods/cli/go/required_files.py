@@ -23,7 +23,11 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Needs:
-    """`files` are those in go.sum; `toolchain` is the name of one that go would have to download, or None."""
+    """The files that a build needs.
+
+    `files` are those in go.sum. `toolchain` is the name of a toolchain that `go` would have to download, if any, and
+    `toolchain_file` is its zip.
+    """
 
     files: tuple[FileKey, ...]
     toolchain: str | None
@@ -43,9 +47,9 @@ def no_project(directory: Path) -> UserError:
 
 
 def needs_of(files: GoFiles, environ: Mapping[str, str]) -> Needs:
-    """The files of every go.sum line, and the toolchain; only the latter if vendor/ has the modules.
+    """Return the files of every go.sum line and the toolchain, or only the toolchain if the modules are vendored.
 
-    UserError when a go.mod requires modules that no go.sum lists.
+    Raises UserError if a go.mod requires a module that no go.sum lists.
     """
     project = files.read()
     mods, sums, required = project.mods, project.sums, project.required
@@ -63,7 +67,7 @@ def needs_of(files: GoFiles, environ: Mapping[str, str]) -> Needs:
 
 
 def listed_files(sums: GoSum) -> list[FileKey]:
-    """The files with a hash in go.sum."""
+    """Return the files that have a hash in go.sum."""
     keys = []
     for module, has_zip in sums.modules:
         if sums.mod_h1(module) is not None:
@@ -76,8 +80,8 @@ def listed_files(sums: GoSum) -> list[FileKey]:
 def toolchain_of(
     files: GoFiles, mods: list[ModFile], environ: Mapping[str, str]
 ) -> tuple[str | None, FileKey | None]:
-    """The toolchain that go would have to download for these main modules, and its zip."""
-    if files.work is not None:  # in a workspace only the toolchain line of go.work counts
+    """Return the name and zip of the toolchain that `go` would download for these main modules, if any."""
+    if files.work is not None:  # In a workspace, only the toolchain line of go.work counts.
         mods = [load_go_mod(files.work), *(replace(mod, toolchain=None) for mod in mods)]
     local = go_of_machine(environ)
     name = needed_toolchain(mods, local, GoSettings(environ).get("GOTOOLCHAIN"))
@@ -90,7 +94,7 @@ def toolchain_of(
 
 
 def go_of_machine(environ: Mapping[str, str]) -> LocalGo:
-    """The go command that `environ` finds, or else `no_go()`."""
+    """Return the version and platform of the `go` command that `environ` finds, or `no_go()` if there is none."""
     from p2pmods.gocmd.env import find_go, read_go_env
 
     go = find_go(environ)

@@ -1,4 +1,4 @@
-"""Turn the targets of `p2pmods get`, as a person types them, into files to fetch and version queries to resolve."""
+"""Turn the command-line targets of `p2pmods get` into files to download and version queries to resolve."""
 
 from __future__ import annotations
 
@@ -29,9 +29,9 @@ ALL_KINDS = frozenset(FileKind)
 
 @dataclass(frozen=True, slots=True)
 class Query:
-    """A module path with a version query to resolve: `latest`, a range, a branch, a tag, the start of a commit hash.
+    """A module path with a version query to resolve: `latest`, a range, a branch, a tag or a commit hash prefix.
 
-    What a person typed (`is_typed`) may be the path of a package; what a go.mod requires is that of a module.
+    A path from the command line (`is_from_user`) may name a package, whereas one from a go.mod always names a module.
     """
 
     path: str
@@ -43,7 +43,7 @@ class Query:
 
     @property
     def list_path(self) -> str:
-        """The request path of the module's list."""
+        """The request path of the module's version list."""
         return f"{escape_path(self.path)}/@v/list"
 
     @property
@@ -57,19 +57,21 @@ class Query:
         return self.query == LATEST
 
     def parents(self) -> Iterator[Query]:
-        """The same query for each parent path, as `path` may be a package within a module."""
+        """Yield the same query for each parent path, since `path` may be a package within a module."""
         for path in paths_above(self.path) if self.is_typed else ():
             yield Query(path, self.query)
 
 
 @dataclass(slots=True)
 class GetPlan:
-    """Files to fetch, in order, and queries to resolve first.
+    """The files to download, in order, and the queries to resolve first.
 
-    `named` maps the modules that were typed to the import path that was typed; `dropped` are files of those that
-    turned out to be packages. `optional` are files that a build may not need: lines of a project's go.sum, and
-    requirements in the go.mod of a module. `projects` are directories for go to load; True if go.sum lists all
-    required modules. `sums` are go.sum files, by the first of each project.
+    - `named` maps each module from the command line to the import path that was given.
+    - `dropped` has the files of named modules that turned out to be packages.
+    - `optional` has the files that a build may not need: the lines of a project's go.sum, and the requirements in a
+      module's go.mod.
+    - `projects` maps each directory that `go` should load to whether its go.sum lists all required modules.
+    - `sums` has the contents of each project's go.sum files, keyed by the path of the first.
     """
 
     files: dict[FileKey, None] = field(default_factory=dict)
@@ -83,7 +85,7 @@ class GetPlan:
     def add(
         self, module: ModuleVersion, kinds: AbstractSet[FileKind] = ALL_KINDS, *, optional: bool = False
     ) -> list[FileKey]:
-        """Add these files of `module`; returns the new ones."""
+        """Add the files of `module` with these kinds, and return those that are new."""
         keys = [FileKey(module, kind) for kind in FileKind if kind in kinds]
         new = [key for key in keys if key not in self.files]
         if optional:
@@ -94,7 +96,7 @@ class GetPlan:
         return new
 
     def name(self, module: ModuleVersion, path: str) -> list[FileKey]:
-        """Add `module`, which contains the import path `path` that was typed."""
+        """Add `module`, which contains the import path `path` from the command line, and return its new files."""
         self.named[module] = path
         return self.add(module)
 
@@ -112,7 +114,10 @@ class GetPlan:
 
 
 def plan_targets(targets: Iterable[str]) -> GetPlan:
-    """The plan for all targets. UsageError for an invalid target, UserError for a file that cannot be read."""
+    """Return the plan for `targets`.
+
+    Raises UsageError for an invalid target, and UserError for an unreadable file.
+    """
     plan = GetPlan()
     for target in targets:
         path = Path(target)
@@ -134,12 +139,12 @@ def plan_targets(targets: Iterable[str]) -> GetPlan:
 def _is_directory(path: Path) -> bool:
     try:
         return path.is_dir()
-    except OSError:  # a name too long for a file, say
+    except OSError:  # For example, the name is too long for a file.
         return False
 
 
 def _above(pattern: str) -> Path:
-    """The directory of `./...`."""
+    """Return the directory of a package pattern such as `./...` or `all`."""
     return Path(pattern.removesuffix("...") if pattern != "all" else ".")
 
 
@@ -155,8 +160,8 @@ def _add_module(plan: GetPlan, target: str) -> None:
     except InvalidPath as error:
         raise UsageError(str(error)) from error
     except InvalidVersion as error:
-        # A full version that this path cannot have: v2.1.0 of a path without /v2 may be +incompatible, or the path
-        # that of a package in a module with /v2.
+        # A full version that this path cannot have is still worth resolving: v2.1.0 for a path without /v2 may be
+        # +incompatible, or the path may be a package in a module with /v2.
         if canonical(version) == version and split_path_version(path) != (path, ""):
             raise UsageError(str(error)) from error
         _add_query(plan, Query(path, version))
@@ -174,7 +179,7 @@ def _add_query(plan: GetPlan, query: Query) -> None:
 
 
 def _add_directory(plan: GetPlan, directory: Path, environ: Mapping[str, str], *, is_project: bool = True) -> None:
-    """Add what go.sum lists, the `.info` of every zip (`go mod download` requests it), and the toolchain."""
+    """Add the files in go.sum, the `.info` of every zip (`go mod download` requests it), and the toolchain."""
     files = find_go_files(directory, environ)
     if files is None:
         raise no_project(directory)
@@ -186,9 +191,9 @@ def _add_directory(plan: GetPlan, directory: Path, environ: Mapping[str, str], *
     if not files.sums:
         _add_all(plan, required)
     if mods and is_project:
-        is_other = "-modfile" in GoSettings(environ).get("GOFLAGS")
-        # Without a requirement it may be new: only go finds what the code imports.
-        is_listed = bool(required) and not is_other and all(sums.zip_h1(module) is not None for module in required)
+        has_modfile = "-modfile" in GoSettings(environ).get("GOFLAGS")
+        # A project without requirements may be new, and only `go` can find what its code imports.
+        is_listed = bool(required) and not has_modfile and all(sums.zip_h1(module) is not None for module in required)
         plan.projects[directory] = is_listed and not has_queries
     _, toolchain = toolchain_of(files, mods, environ)
     if toolchain is not None:
@@ -202,7 +207,7 @@ def _add_go_mod(plan: GetPlan, path: Path) -> None:
 
 
 def _add_queries(plan: GetPlan, mods: Iterable[ModFile]) -> bool:
-    """Add what these go.mod files name without a version; False when there is nothing."""
+    """Add the requirements in `mods` that have a query instead of a version. Return whether there were any."""
     found = dict.fromkeys(named for mod in mods for named in mod.queries)
     for path, query in found:
         _add_query(plan, Query(path, LATEST if query == "upgrade" else query, is_typed=False))

@@ -1,4 +1,4 @@
-"""The second half of `p2pmods get`: go loads the packages through the node, which thereby fetches what they need."""
+"""The second phase of `p2pmods get`: have `go` load the packages through the node, which caches what they need."""
 
 from __future__ import annotations
 
@@ -29,19 +29,19 @@ _NO_PACKAGE: Final = "does not contain package"
 def prefetch_with_go(
     plan: GetPlan, failed: dict[str, str], session: ProxySession
 ) -> tuple[list[ModuleVersion], dict[str, str]]:
-    """Load the packages of `plan` with go. Returns the modules that go used, and the files that a build lacks.
+    """Load the packages of `plan` with `go`. Return the modules that it used, and the failures that affect a build.
 
-    Files in `failed` that go does not need, such as those of an old go.sum line, are dropped.
+    Files in `failed` that `go` does not need, such as those of a stale go.sum line, are dropped.
     """
     optional = {str(key) for key in plan.optional}
     named = {
         module: path
         for module, path in plan.named.items()
-        if not is_toolchain(module.path)  # it needs nothing else, though it has packages
+        if not is_toolchain(module.path)  # A toolchain has packages, but needs no other module.
         and not any(str(FileKey(module, kind)) in failed for kind in (FileKind.MOD, FileKind.ZIP))
     }
-    is_open = not optional.isdisjoint(failed)
-    projects = [directory for directory, is_listed in plan.projects.items() if is_open or not is_listed]
+    has_optional_failure = not optional.isdisjoint(failed)
+    projects = [directory for directory, is_listed in plan.projects.items() if has_optional_failure or not is_listed]
     if not named and not projects:
         return [], failed
     go = find_go_itself(os.environ)
@@ -50,17 +50,17 @@ def prefetch_with_go(
         return [], failed
     with shown_while(SessionText("loading packages", session)):
         loaded = _load(go, named, projects, session)
-    if all(one.is_complete and one.packages for one in loaded.values()):
+    if all(result.is_complete and result.packages for result in loaded.values()):
         failed = {name: reason for name, reason in failed.items() if name not in optional}
     else:
-        # Without a file that is missing, it was a list or a query that go could not do without.
-        is_refused = any(session.url in line for one in loaded.values() for line in one.complaints)
+        # If no file is missing, then `go` failed for lack of a version list or a query.
+        is_refused = any(session.url in line for result in loaded.values() for line in result.complaints)
         needed = _missing(session, _NEEDED) or (_missing(session, ("",)) if is_refused else {})
         missing = {name: reason for name, reason in needed.items() if name not in plan.dropped}
         failed = {**missing, **failed, **_unknown_packages(loaded)}
         if not failed:
             _note_complaints(loaded)
-    return [module for one in loaded.values() for module in one.modules], failed
+    return [module for result in loaded.values() for module in result.modules], failed
 
 
 def _load(
@@ -77,7 +77,7 @@ def _load(
 
 
 def _missing(session: ProxySession, endings: tuple[str, ...]) -> dict[str, str]:
-    """What the node could not give in this session, and why: names with one of these endings."""
+    """Return the names with one of `endings` that the node could not serve in this session, with the reasons."""
     missing = session.node.get(f"sessions/{session.token}")["missing"]
     return {item["name"]: _reason(item) for item in missing if item["name"].endswith(endings)}
 
@@ -88,12 +88,12 @@ def _reason(item: dict[str, Any]) -> str:
 
 
 def _unknown_packages(loaded: dict[str, Loaded]) -> dict[str, str]:
-    """Import paths whose module exists in that version but has no such package."""
-    return {name: line for name, one in loaded.items() for line in one.complaints if _NO_PACKAGE in line}
+    """Return the errors for import paths whose module version exists but has no such package."""
+    return {name: line for name, result in loaded.items() for line in result.complaints if _NO_PACKAGE in line}
 
 
 def _note_complaints(loaded: dict[str, Loaded]) -> None:
-    """Print go's errors when every file was fetched: they are faults of the project."""
-    for name, one in loaded.items():
-        if one.complaints:
-            warn(f"downloaded all modules for {printable(name, 500)}, but `go` reports: {one.complaints[0]}")
+    """Print the errors from `go` as warnings. Every file was downloaded, so they are problems in the project."""
+    for name, result in loaded.items():
+        if result.complaints:
+            warn(f"downloaded all modules for {printable(name, 500)}, but `go` reports: {result.complaints[0]}")

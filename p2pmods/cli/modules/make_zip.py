@@ -1,4 +1,4 @@
-"""Make the zip that go would make of a module version."""
+"""Create the zip of a module version, with the same contents as the `go` command would give it."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ if TYPE_CHECKING:
     from p2pmods.cli.modules.source_tree import ModuleTree
     from p2pmods.gomod.zipfiles import SourceFile
 
-PIECE: Final = 256 << 10  # bytes that are packed at once
+PIECE: Final = 256 << 10  # Bytes that are compressed at a time.
 _GO_MOD: Final = b"go.mod"
 
 
 @contextmanager
 def module_zip(tree: ModuleTree, version: str) -> Iterator[tuple[ModuleVersion, IO[bytes]]]:
-    """The module version and its zip, an open temporary file. UserError when go would not take it."""
+    """Yield the module version and its zip, as an open temporary file. Raises UserError if `go` would reject it."""
     text = _read_go_mod(tree)
     try:
         mod = parse_go_mod(text)
@@ -66,25 +66,26 @@ def _name(mod: ModFile, version: str) -> ModuleVersion:
         advice = "\nhint: use a version such as v1.2.3"
         if semver.is_valid(version):
             major = semver.major(version)
-            is_later = major not in ("v0", "v1") and error.reason.startswith("should be v0 or v1")
-            advice = f"\nhint: add /{major} to the module path in go.mod" if is_later else ""
+            needs_suffix = major not in ("v0", "v1") and error.reason.startswith("should be v0 or v1")
+            advice = f"\nhint: add /{major} to the module path in go.mod" if needs_suffix else ""
         raise UserError(f"{error}{advice}") from error
 
 
 def _write(file: IO[bytes], module: ModuleVersion, tree: ModuleTree, chosen: list[SourceFile], mod: bytes) -> None:
-    missing = {one.name for one in chosen}
-    left = MAX_UNPACKED  # once more: git may change sizes on the way out
+    missing = {source.name for source in chosen}
+    remaining = MAX_UNPACKED  # Check the limit again, because `git archive` may change file sizes.
     with zipfile.ZipFile(file, "w") as archive:
         for name, size, content in tree.contents():
             if name not in missing:
                 continue
             missing.remove(name)
-            left -= size
-            if left < 0:
+            remaining -= size
+            if remaining < 0:
                 raise ZipTooLarge(f"module exceeds Go's limit of {MAX_UNPACKED >> 20} MB")
             if name == _GO_MOD:
                 data = content.read(size)
-                # `eol=crlf` changes line ends. go takes this file as it is, and the `.mod` as it was committed.
+                # `eol=crlf` changes line endings. `go` puts the converted file in the zip, but serves the `.mod` as
+                # it was committed.
                 if mod not in (data, data.replace(b"\r\n", b"\n")):
                     raise UserError(
                         "cannot publish: .gitattributes makes `git archive` modify go.mod"

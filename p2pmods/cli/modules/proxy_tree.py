@@ -1,8 +1,8 @@
-"""A directory laid out as a Go module proxy, on a disk of which nothing is assumed.
+"""Read and write a directory in the layout of a Go module proxy, on an untrusted and possibly removable disk.
 
-It may be full, read-only, pulled out, or FAT, which has neither links nor a difference between `A` and `a`. The names
-of module files suit FAT: their capitals are escaped, and go allows none of its reserved names. Whoever wrote the
-disk before may have left forged files, links to elsewhere, and a million photos.
+The disk may be full, read-only or unplugged. It may be FAT, which has no links and is case-insensitive. Module file
+names are safe there, because their capitals are escaped and Go allows none of its reserved names. Whoever wrote the
+disk before may have left tampered files, links to other places, or a million unrelated files.
 """
 
 from __future__ import annotations
@@ -25,18 +25,21 @@ if TYPE_CHECKING:
 
     from p2pmods.gomod.module import FileKey
 
-MAX_ENTRIES: Final = 3_000_000  # names that are looked at to find the modules
-PART: Final = ".part"  # what the name of a file ends with until it is whole
-UNSYNCED: Final = 16 << 20  # bytes that the system may keep before the disk has them
+MAX_ENTRIES: Final = 3_000_000  # Maximum number of directory entries examined in the search for modules.
+PART: Final = ".part"  # Suffix of a file that is still being written.
+UNSYNCED: Final = 16 << 20  # Bytes that may be written before they are synced to the disk.
 T = TypeVar("T")
-_ELEMENT: Final = re.compile(r"[a-z0-9_~!-][a-z0-9._~!-]*")  # of an escaped module path
+_ELEMENT: Final = re.compile(r"[a-z0-9_~!-][a-z0-9._~!-]*")  # One element of an escaped module path.
 
 
 class ProxyTree:
-    """The tree at `root`, which exists. Names are relative, with slashes. All methods block."""
+    """An existing directory in the layout of a module proxy.
+
+    File names are relative to `root` and use slashes. All methods block.
+    """
 
     def __init__(self, root: Path) -> None:
-        """UserError when there is no such directory: a stick that is not plugged in, most likely."""
+        """Open the tree. Raises UserError if `root` does not exist, most likely because a drive is not plugged in."""
         if not root.is_dir():
             raise UserError(
                 f"{printable(str(root))}: no such directory\nhint: connect the disk, or create the directory"
@@ -47,7 +50,7 @@ class ProxyTree:
         self._unsynced_bytes = 0
 
     def check_writable(self) -> None:
-        """UserError when it takes no files."""
+        """Raise UserError if no file can be created in the directory."""
         name = f"p2pmods{PART}"
         try:
             os.close(self._create(self.root / name))
@@ -56,7 +59,10 @@ class ProxyTree:
         fs.remove(self.root / name)
 
     def check_room(self, files: Iterable[tuple[str, int]]) -> None:
-        """UserError unless there is room for these files, by name and size, that are not there in this size."""
+        """Raise UserError unless there is space for `files`, given as names and sizes.
+
+        Files that already exist with the right size do not count.
+        """
         block = self._doing("", lambda: os.statvfs(self.root).f_frsize) if hasattr(os, "statvfs") else 4096
         missing = sum(-(-length // block) * block for name, length in files if self._size(name) != length)
         free = self._doing("", lambda: shutil.disk_usage(self.root).free)
@@ -69,7 +75,7 @@ class ProxyTree:
             )
 
     def read(self, name: str, limit: int) -> bytes:
-        """The file's bytes; none when it is missing, a link, unreadable or longer than `limit`."""
+        """Return a file's contents, or no bytes if it is missing, a link, unreadable or longer than `limit`."""
         if not fs.is_inside(self.root, self.root / name):
             return b""
         try:
@@ -81,7 +87,7 @@ class ProxyTree:
         return b""
 
     def has(self, name: str, pieces: Iterable[bytes]) -> bool:
-        """Whether the file is there with exactly this content, and not behind a link to elsewhere."""
+        """Return whether the file exists with exactly this content, and is not behind a link that leaves the tree."""
         if not fs.is_inside(self.root, self.root / name):
             return False
         try:
@@ -89,35 +95,38 @@ class ProxyTree:
         except OSError:
             return False
         with os.fdopen(descriptor, "rb") as file, suppress(OSError):
-            return all(file.read(len(piece)) == piece for piece in pieces) and not file.read(1)
+            return all(file.read(len(chunk)) == chunk for chunk in pieces) and not file.read(1)
         return False
 
     def write(self, name: str, pieces: Iterable[bytes]) -> None:
-        """Put the file there, whole or not at all. UserError when the disk does not take it."""
+        """Write a file atomically. Raises UserError if that fails."""
         self._doing(name, lambda: self._write(self.root / name, pieces))
 
     def put(self, name: str, data: bytes) -> bool:
-        """Write a small file, unless it is there already. Returns whether it was written."""
+        """Write a small file unless it already exists with this content. Return whether it was written."""
         if self.has(name, [data]):
             return False
         self.write(name, [data])
         return True
 
     def sync(self) -> None:
-        """Return once the disk has all that was written. UserError when it does not take it.
+        """Wait until everything that was written is on the disk. Raises UserError if that fails.
 
-        Many small files are synced together, as each alone would take a stick some ten milliseconds.
+        Small files are synced in batches, because syncing each alone would take a USB drive about ten milliseconds.
         """
         self._doing("", self._sync)
 
     def module_files(self, most: int = MAX_ENTRIES) -> list[FileKey]:
-        """The module files below it, among `most` names. Links, and all that can be no module, are passed over."""
+        """Return the module files in the tree. Links, and names that cannot belong to a module, are skipped.
+
+        Raises UserError after examining more than `max_entries` names.
+        """
         found: list[FileKey] = []
-        seen, left = 0, [""]
-        while left:
-            path = left.pop()
+        seen, pending = 0, [""]
+        while pending:
+            path = pending.pop()
             names = []
-            with suppress(OSError), os.scandir(self.root / path) as entries:  # one damaged directory hides no other
+            with suppress(OSError), os.scandir(self.root / path) as entries:  # Skip a damaged directory.
                 for entry in entries:
                     seen += 1
                     if seen > most:
@@ -128,12 +137,12 @@ class ProxyTree:
                     if path.endswith(f"/{VERSIONS}"):
                         names += [entry.name] if entry.is_file(follow_symlinks=False) else []
                     elif _may_lead_to_modules(path, entry.name) and entry.is_dir(follow_symlinks=False):
-                        left.append(f"{path}/{entry.name}".lstrip("/"))
+                        pending.append(f"{path}/{entry.name}".lstrip("/"))
             found += [key for key, _ in parse_names(path.removesuffix(f"/{VERSIONS}"), names)]
         return sorted(found)
 
     def is_there(self) -> bool:
-        """Whether the disk can still be read."""
+        """Return whether the disk can still be read."""
         with suppress(OSError), os.scandir(self.root) as entries:
             return next(entries, None) is not None
         return False
@@ -150,16 +159,16 @@ class ProxyTree:
         return status.st_size if fs.is_regular(status) else None
 
     def _write(self, path: Path, pieces: Iterable[bytes]) -> None:
-        if self.root.stat().st_dev != self._device:  # where the disk was, a directory of the system's disk is left
+        if self.root.stat().st_dev != self._device:  # The drive is gone, and only its mount point is left.
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT))
         fs.make_directories(self.root, path.parent, mode=0o755, is_synced=False)
         part = path.with_name(path.name + PART)
         descriptor = self._create(part)
         try:
             try:
-                for piece in pieces:
-                    fs.write_all(descriptor, piece)
-                    self._unsynced_bytes += len(piece)
+                for chunk in pieces:
+                    fs.write_all(descriptor, chunk)
+                    self._unsynced_bytes += len(chunk)
             finally:
                 os.close(descriptor)
             fs.rename(part, path)
@@ -180,18 +189,20 @@ class ProxyTree:
         self._unsynced, self._unsynced_bytes = [], 0
 
     def _create(self, part: Path) -> int:
-        """A new file that everybody may read: on the other machine this user is somebody else."""
-        fs.remove(part)  # of an export that was interrupted
+        """Create a world-readable file, since the user may have another user ID on the other machine."""
+        fs.remove(part)  # Left by an interrupted export.
         descriptor = fs.create(part)
-        with suppress(OSError):  # FAT knows no modes
+        with suppress(OSError):  # FAT has no file modes.
             part.chmod(0o644)
         return descriptor
 
     def _doing(self, name: str, action: Callable[[], T]) -> T:
+        """Call `action`, and turn an OSError into a UserError that explains why `name` could not be written."""
         try:
             return action()
         except OSError as error:
-            is_missing = error.errno == errno.ENOENT  # exFAT by FUSE says this too of a name that it cannot hold
+            # exFAT over FUSE also reports this for a name that it cannot store.
+            is_missing = error.errno == errno.ENOENT
             if ":" in name and (error.errno == errno.EINVAL or (is_missing and self.is_there())):
                 why = f"FAT and exFAT do not allow the file name {printable(name)}"
                 advice = "use a disk with another file system"
@@ -202,5 +213,5 @@ class ProxyTree:
 
 
 def _may_lead_to_modules(path: str, name: str) -> bool:
-    """Whether `name` in directory `path` may be part of a module path, whose first element has a dot, or `@v`."""
+    """Return whether `name` in the directory `path` can be `@v` or part of a module path."""
     return (path != "" and name == VERSIONS) or (_ELEMENT.fullmatch(name) is not None and (path != "" or "." in name))

@@ -1,4 +1,4 @@
-"""The source tree of a module that is to be published: the last commit of a git repository, or a directory."""
+"""Read the source tree of a module to publish: the last commit of a Git repository, or a plain directory."""
 
 from __future__ import annotations
 
@@ -24,53 +24,60 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-GIT_DEADLINE: Final = 120.0  # seconds; `git status` of a huge tree on a cold disk takes many
+GIT_DEADLINE: Final = 120.0  # Seconds. `git status` is slow on a huge tree with a cold disk cache.
 _RFC3339: Final = "%Y-%m-%dT%H:%M:%SZ"
 _GO_MOD: Final = b"go.mod"
 _LICENSE: Final = b"LICENSE"
 _OTHER_SYSTEMS: Final = (".hg", ".svn", ".bzr", ".fslckout")
 _SKIPPED: Final = frozenset({".bzr", ".git", ".hg", ".svn"})
-# A hook of git sets these for its own repository, which need not be that of the module.
+# Variables that a Git hook sets for its own repository, which may not be the module's.
 _OF_A_HOOK: Final = frozenset({"GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_PREFIX", "GIT_OBJECT_DIRECTORY"})
 
-Content = tuple[bytes, int, IO[bytes]]  # name, size, the bytes
+Content = tuple[bytes, int, IO[bytes]]  # A file's name, size and data.
 
 
 class ModuleTree(Protocol):
-    """`files` are all files of the tree, `time` is that of the commit, or now, as in an `.info`."""
+    """The source files of a module.
+
+    `files` are all the files in the tree. `time` is the commit time, or else the current time, in the format of an
+    `.info` file.
+    """
 
     files: list[SourceFile]
     time: str
 
     def read_go_mod(self) -> bytes:
-        """As it will be served beside the zip. Raises UserError."""
+        """Return go.mod as it will be served next to the zip. Raises UserError."""
 
     def contents(self) -> Iterator[Content]:
-        """Every regular file; the next one ends the reading of the last. Raises UserError and OSError."""
+        """Yield every regular file, which can be read only until the next is requested.
+
+        Raises UserError and OSError.
+        """
 
     def check_pseudo_version(self, path: str, version: str) -> None:
-        """Raises UserError unless go would take this pseudo-version for the tree."""
+        """Raise UserError unless `go` would accept this pseudo-version for the tree."""
 
 
 def open_tree(directory: Path) -> ModuleTree:
-    """Raises UserError where the tree is not fit to be published."""
+    """Return the source tree of the module in `directory`. Raises UserError if it cannot be published."""
     if not directory.is_dir():
         raise UserError(f"{directory}: no such directory")
     directory = directory.resolve()
-    for above in (directory, *directory.parents):
-        if (above / ".git").exists():
+    for ancestor in (directory, *directory.parents):
+        if (ancestor / ".git").exists():
             return GitTree(directory)
-        other = next((name for name in _OTHER_SYSTEMS if (above / name).exists()), None)
+        other = next((name for name in _OTHER_SYSTEMS if (ancestor / name).exists()), None)
         if other is not None:
             raise UserError(
-                f"cannot publish from {above}: found {other}, but only Git repositories are supported"
+                f"cannot publish from {ancestor}: found {other}, but only Git repositories are supported"
                 "\nhint: export the commit to a directory outside the repository and publish that"
             )
     return DirectoryTree(directory)
 
 
 class DirectoryTree:
-    """A directory in no repository, as x/mod/zip.CreateFromDir reads it."""
+    """A module in a directory outside any repository, read as x/mod/zip.CreateFromDir reads it."""
 
     def __init__(self, directory: Path) -> None:
         self.time = time.strftime(_RFC3339, time.gmtime())
@@ -78,17 +85,19 @@ class DirectoryTree:
         self.files = list(self._walk())
 
     def _walk(self) -> Iterator[SourceFile]:
-        left = [(self._directory, b"")]
-        while left:
-            directory, above = left.pop()
+        pending = [(self._directory, b"")]
+        while pending:
+            directory, prefix = pending.pop()
             with os.scandir(directory) as found:
                 entries = list(found)
-            if above and any(entry.name == "go.mod" and not entry.is_dir(follow_symlinks=False) for entry in entries):
-                continue  # another module
+            if prefix and any(
+                entry.name == "go.mod" and not entry.is_dir(follow_symlinks=False) for entry in entries
+            ):
+                continue  # A nested module.
             for entry in entries:
-                name = above + os.fsencode(entry.name)
+                name = prefix + os.fsencode(entry.name)
                 if entry.is_dir(follow_symlinks=False):
-                    left += [(directory / entry.name, name + b"/")] if entry.name not in _SKIPPED else []
+                    pending += [(directory / entry.name, name + b"/")] if entry.name not in _SKIPPED else []
                 elif entry.is_file(follow_symlinks=False):
                     yield SourceFile(name, entry.stat().st_size)
 
@@ -108,7 +117,7 @@ class DirectoryTree:
 
 
 class GitTree:
-    """The module as cmd/go takes it from version control: only what is committed (modfetch.codeRepo.Zip)."""
+    """A module in a Git repository, read as cmd/go reads it (modfetch.codeRepo.Zip): only committed files count."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -134,15 +143,15 @@ class GitTree:
     def _list(self, tree: str, *names: str) -> list[SourceFile]:
         files = []
         for line in self._git("ls-tree", "-r", "-z", "-l", "--full-tree", tree, *names).split(b"\0"):
-            about, _, name = line.partition(b"\t")
+            header, _, name = line.partition(b"\t")
             if name:
-                mode, kind, _, size = about.split()
-                if kind == b"blob":  # else another repository
+                mode, kind, _, size = header.split()
+                if kind == b"blob":  # Anything else is a submodule.
                     files.append(SourceFile(name, int(size), is_regular=mode != b"120000"))
         return files
 
     def _above(self) -> list[SourceFile]:
-        """The repository's LICENSE, for a module without one. Of a link go takes the text of the link."""
+        """Return the repository's LICENSE, for a module without one. If it is a link, `go` uses the link's text."""
         found = self._list(self._commit, os.fsdecode(_LICENSE))
         return [SourceFile(file.name, file.size) for file in found if file.name == _LICENSE]
 
@@ -165,12 +174,15 @@ class GitTree:
 
     @contextmanager
     def _archive(self) -> Iterator[tarfile.TarFile]:
-        """`git archive` with go's settings. Attributes that no file of the tree overrules stand in the repository's
-        own directory, so this takes a new one that borrows the objects."""
+        """Run `git archive` with the settings that `go` uses, and yield the archive.
+
+        Only attributes in the repository's own directory override those in the tree. To leave the user's repository
+        unchanged, this creates a temporary one that borrows its objects.
+        """
         objects = self._directory / os.fsdecode(self._git("rev-parse", "--git-path", "objects").removesuffix(b"\n"))
-        form = "sha256" if len(self._commit) == 64 else "sha1"
-        with scratch_directory("publish") as bare, tempfile.TemporaryFile() as complaints:
-            self._git("init", "--quiet", "--bare", "--template=", f"--object-format={form}", str(bare))
+        object_format = "sha256" if len(self._commit) == 64 else "sha1"
+        with scratch_directory("publish") as bare, tempfile.TemporaryFile() as stderr_file:
+            self._git("init", "--quiet", "--bare", "--template=", f"--object-format={object_format}", str(bare))
             (bare / "info").mkdir(exist_ok=True)
             (bare / "info" / "attributes").write_text("* -export-subst -export-ignore\n")
             (bare / "objects" / "info" / "alternates").write_bytes(os.fsencode(objects) + b"\n")
@@ -183,22 +195,22 @@ class GitTree:
                 env=_environment(),
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE,
-                stderr=complaints,
+                stderr=stderr_file,
             )
             with process:
                 try:
                     with tarfile.open(fileobj=process.stdout, mode="r|", encoding="utf-8") as archive:
                         yield archive
-                    process.stdout.read()  # type: ignore[union-attr]  # the padding
+                    process.stdout.read()  # type: ignore[union-attr]  # Drain the padding.
                 except tarfile.TarError as error:
                     process.wait()
-                    complaints.seek(0)
-                    raise UserError(f"`git archive` failed: {_one_line(complaints.read(4096)) or error}") from error
+                    stderr_file.seek(0)
+                    raise UserError(f"`git archive` failed: {_one_line(stderr_file.read(4096)) or error}") from error
                 finally:
                     process.kill()
 
     def check_pseudo_version(self, path: str, version: str) -> None:
-        """As modfetch.codeRepo.validatePseudoVersion."""
+        """Validate a pseudo-version as modfetch.codeRepo.validatePseudoVersion does."""
         stamp = f"{time.strftime('%Y%m%d%H%M%S', self._at)}-{self._commit[:12]}"
         if not version.endswith(stamp):
             raise UserError(
@@ -227,9 +239,9 @@ class GitTree:
             ) from error
 
     def _git(self, *arguments: str) -> bytes:
-        """What the command prints. UserError with git's complaint and advice."""
+        """Run `git` and return its output. Raises UserError with Git's error message."""
         try:
-            done = subprocess.run(
+            result = subprocess.run(
                 invocation(["git", *arguments], os.environ),
                 cwd=self._directory,
                 env=_environment(),
@@ -245,13 +257,16 @@ class GitTree:
             ) from error
         except subprocess.TimeoutExpired as error:
             raise UserError(f"`git {arguments[0]}` timed out after {GIT_DEADLINE:.0f} s") from error
-        if done.returncode != 0:
-            raise UserError(f"`git {arguments[0]}` failed: {_one_line(done.stderr)}")
-        return done.stdout
+        if result.returncode != 0:
+            raise UserError(f"`git {arguments[0]}` failed: {_one_line(result.stderr)}")
+        return result.stdout
 
 
 def _environment() -> dict[str, str]:
-    """As the go command and its proxies run git. Whoever has Git LFS would else get other files than they do."""
+    """Return the environment in which the `go` command and its proxies run Git.
+
+    Without it, a user who has Git LFS would get different files than they do.
+    """
     inherited = {name: value for name, value in os.environ.items() if name not in _OF_A_HOOK}
     return {**inherited, "GIT_LFS_SKIP_SMUDGE": "1", "GIT_OPTIONAL_LOCKS": "0", "LC_ALL": "C"}
 

@@ -1,4 +1,4 @@
-"""Parse the names of modules that a person types or pastes, such as `path@version` or the URL of a repository."""
+"""Parse the module names that users type or paste, such as `path@version` or the URL of a repository."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from p2pmods.gomod.semver import is_valid
 LATEST: Final = "latest"
 _SCHEME: Final = re.compile(r"[a-z][a-z0-9+.-]*://", re.IGNORECASE)
 _CLONE: Final = re.compile(r"[\w.-]+@(?P<host>[\w-]+(?:\.[\w-]+)+):(?P<path>[^:]+)")  # git@host:team/repo.git
-# Pages of a repository: `/tree/REF/DIRECTORY`, `/-/tree/REF`, `/releases/tag/REF`, `/commit/REF`.
+# Web pages of a repository: `/tree/REF/DIRECTORY`, `/-/tree/REF`, `/releases/tag/REF`, `/commit/REF`.
 _PAGE: Final = re.compile(r"/(?:-/)?(?:tree|releases/tag|releases|tags|commit)/(?P<ref>[^/]+)(?P<below>/.*)?\Z")
 _INNER_VERSION: Final = re.compile(r"@(?P<version>[^/@]+)(?P<below>/.*)\Z")  # `module@version/package`
-_DOCUMENTATION: Final = "pkg."  # host prefix of documentation sites, whose URLs have the import path after the host
+_DOCUMENTATION: Final = "pkg."  # Host prefix of documentation sites, whose URLs have the import path after the host.
 
 
 def parse_module_version(text: str) -> ModuleVersion:
-    """Parse `path@version`, both as Go accepts them. Raises UsageError."""
+    """Parse `path@version`, where both must be valid in Go. Raises UsageError."""
     path, at, version = text.partition("@")
     if not at or not path or not version:
         raise UsageError(
@@ -32,22 +32,22 @@ def parse_module_version(text: str) -> ModuleVersion:
 
 
 def split_target(text: str) -> tuple[str, str]:
-    """Import path and version query of an argument of `go get`, or of a URL. Neither is checked.
+    """Split a `go get` argument or a URL into an import path and a version query, without validating either.
 
-    Without a version the query is `latest`. `1.2.3` means `v1.2.3`.
+    The default query is `latest`, and `1.2.3` means `v1.2.3`.
     """
     path, at, version = _plain(text).rpartition("@")
     if not at:
         path, version = version, LATEST
     if version[:1].isdigit() and "." in version and is_valid(f"v{version}"):
         version = f"v{version}"
-    if version in ("upgrade", "patch"):  # relative to a go.mod, which there is none of
+    if version in ("upgrade", "patch"):  # These are relative to a go.mod, and there is none.
         version = LATEST
     return path.removesuffix("/..."), version
 
 
 def _plain(text: str) -> str:
-    """`path@version` for a URL; any other text unchanged."""
+    """Convert a URL to `path@version`. Any other text is returned unchanged."""
     clone = _CLONE.fullmatch(text)
     if clone is not None:
         return f"{clone['host']}/{clone['path'].strip('/').removesuffix('.git')}"

@@ -1,6 +1,6 @@
-"""Describe failed downloads: what is missing, what each source answered, and what to do about it.
+"""Describe failed downloads: what is missing, how each source responded, and what to do about it.
 
-The failures have the form of `missing` in a session's report. Only `name` and `reason` are required.
+A failure is an entry of `missing` in a session's report. Only `name` and `reason` are required.
 """
 
 from __future__ import annotations
@@ -17,15 +17,15 @@ if TYPE_CHECKING:
 
     Failure = Mapping[str, Any]
 
-MAX_CAUSES: Final = 6  # distinct causes that a report explains
-MAX_SOURCES: Final = 5  # sources listed for one cause
-MAX_NAMES: Final = 5  # further modules named for one cause
+MAX_CAUSES: Final = 6  # Maximum number of distinct causes that a report explains.
+MAX_SOURCES: Final = 5  # Maximum number of sources listed for one cause.
+MAX_NAMES: Final = 5  # Maximum number of additional modules named for one cause.
 _FILES: Final = (".zip", ".mod", ".info")
 _LIST: Final = "/@v/list"
 _RECORD: Final = "sumdb lookup/"
 _CACHE_MISSES: Final = ("not cached", "not there")  # The second comes from older nodes.
-_DURATION: Final = re.compile(r"\b[0-9.]+ (?:s|min)\b")  # "next attempt in 4 s" differs between equal failures
-_DENIED: Final = re.compile(r"\b(?:401|403|451) [A-Z]")  # an upstream's HTTP status
+_DURATION: Final = re.compile(r"\b[0-9.]+ (?:s|min)\b")  # Varies between equal failures: "next attempt in 4 s".
+_DENIED: Final = re.compile(r"\b(?:401|403|451) [A-Z]")  # An upstream's HTTP status that denies access.
 
 
 def failure_lines(
@@ -38,12 +38,12 @@ def failure_lines(
         groups.setdefault(key, []).append(failure)
     lines: list[str] = []
     for first, *others in list(groups.values())[:limit]:
-        cause, answers = _cause(first), _answers(first)
+        cause, responses = _cause(first), _answers(first)
         verb = f"cannot {action} " if "@" in first["name"] or "verdict" in first else ""
         lines.append(FailureLine(f"p2pmods: {verb}{display_name(first['name'])}: {cause}"))
-        lines += [f"  {answer}" for answer in answers[:MAX_SOURCES]]
-        if len(answers) > MAX_SOURCES:
-            lines.append(f"  … and {plural(len(answers) - MAX_SOURCES, 'more source')}")
+        lines += [f"  {response}" for response in responses[:MAX_SOURCES]]
+        if len(responses) > MAX_SOURCES:
+            lines.append(f"  … and {plural(len(responses) - MAX_SOURCES, 'more source')}")
         if others:
             more = f" and {len(others) - MAX_NAMES:,} more" if len(others) > MAX_NAMES else ""
             names = ", ".join(display_name(other["name"]) for other in others[:MAX_NAMES])
@@ -61,7 +61,7 @@ def missing_text(failures: Sequence[Failure]) -> str:
 
 
 def display_name(name: str) -> str:
-    """Return the name of a request as people know it. A go.mod file is spelled as in go.sum."""
+    """Return the name of a request in the form that users know. A go.mod file is spelled as in go.sum."""
     name = printable(name, 500)
     if name.startswith(_RECORD):
         return f"the checksum record of {name.removeprefix(_RECORD)}"
@@ -99,7 +99,7 @@ def _cause(failure: Failure) -> str:
 
 
 def _answers(failure: Failure) -> list[str]:
-    """Return each source's answer. A miss in Go's module cache is left out, because it is the normal case."""
+    """Return each source's response. A miss in Go's module cache is left out, because it is the normal case."""
     tried = failure.get("tried", ())
     return [
         f"{printable(source)}: {printable(reason, 500)}" for source, reason in tried if reason not in _CACHE_MISSES
@@ -108,8 +108,8 @@ def _answers(failure: Failure) -> list[str]:
 
 def _advice(failures: Sequence[Failure], *, is_offline: bool) -> list[str]:
     """Return the advice that came with the failures, or else general advice for the first one."""
-    given = (failure.get("advice") or failure["reason"].partition(HINT)[2] for failure in failures)
-    specific = dict.fromkeys(printable(advice.removeprefix("hint: "), 500) for advice in given if advice)
+    supplied = (failure.get("advice") or failure["reason"].partition(HINT)[2] for failure in failures)
+    specific = dict.fromkeys(printable(advice.removeprefix("hint: "), 500) for advice in supplied if advice)
     first = next((failure for failure in _one_per_module(failures) if "verdict" in failure), None)
     if specific or first is None:
         return list(specific)[:MAX_CAUSES]

@@ -1,4 +1,4 @@
-"""The status line that `up` keeps current on a terminal."""
+"""The live status line that `p2pmods up` shows on a terminal."""
 
 from __future__ import annotations
 
@@ -16,20 +16,20 @@ from p2pmods.logs import CLEAR_LINE, UnfailingStream
 if TYPE_CHECKING:
     from p2pmods.node import Node
 
-EVERY: Final = 1.0  # seconds between updates
-COUNTING: Final = 0.1  # largest share of time spent on counting what is held
+EVERY: Final = 1.0  # Seconds between updates.
+COUNTING: Final = 0.1  # Largest fraction of the time that may be spent counting cached modules.
 SEPARATOR: Final = " · "
 
 
 async def show_live(node: Node) -> None:
-    """Rewrite the last line of stderr until cancelled, then clear it."""
+    """Keep rewriting the last line of stderr until canceled, then clear it."""
     last = ""
     stderr = UnfailingStream(sys.stderr)
     try:
         while True:
-            began = trio.current_time()
+            started_at = trio.current_time()
             await node.commands.count_held()
-            pause = max(EVERY, (trio.current_time() - began) / COUNTING)
+            pause = max(EVERY, (trio.current_time() - started_at) / COUNTING)
             line = status_line(node.commands.status(), shutil.get_terminal_size().columns - 1)
             if line != last:
                 stderr.write(f"{CLEAR_LINE}{line}")
@@ -42,10 +42,13 @@ async def show_live(node: Node) -> None:
 
 
 def status_line(status: dict[str, Any], width: int | None = None) -> str:
-    """The most important part comes first; parts that do not fit into `width` columns are left out."""
+    """Return the status as one line, most important part first.
+
+    Parts that do not fit in `width` columns are dropped.
+    """
     held, traffic, mesh = status["held"], status["traffic"], status["mesh"]
     served = sum(kind["bytes"] for kind in traffic.values())
-    outside = sum(traffic.get(kind, {}).get("bytes", 0) for kind in ("upstream", "vcs"))
+    from_upstream = sum(traffic.get(kind, {}).get("bytes", 0) for kind in ("upstream", "vcs"))
     parts = []
     if status["alarms"]:
         parts.append(f"{plural(len(status['alarms']), 'ALARM', 'ALARMS')} (run `{hint('alarms')}`)")
@@ -54,7 +57,7 @@ def status_line(status: dict[str, Any], width: int | None = None) -> str:
         parts.append("uploads paused")
     parts.append(held_text(held))
     parts.append(f"upstream {reached(status['upstream'])}")
-    parts.append(f"{size(served)} served ({size(outside)} from upstream)")
+    parts.append(f"{size(served)} served ({size(from_upstream)} from upstream)")
     if seed := mesh.get("seed"):
         parts.append(f"seed: {seed_text(seed)}")
     if held["unproven"]:

@@ -1,4 +1,4 @@
-"""Texts about the mesh that several commands print."""
+"""Descriptions of peers, swarms and uploads that several commands print."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
     from pathlib import Path
 
-MAX_NAMED: Final = 4  # peers in one line
+MAX_NAMED: Final = 4  # Maximum number of peers named in one line.
 LIVING: Final = ("alive", "suspect", "leaf", "linked")
 PUBLIC: Final = "public"
 NOT_RUNNING: Final = "the node is not running"
@@ -37,7 +37,7 @@ def start_hint() -> str:
 
 
 def source_name(kind: str) -> str:
-    """Translate a kind of source from the JSON reports."""
+    """Return the display name for a source kind in the JSON reports."""
     return _SOURCES.get(kind, printable(kind))
 
 
@@ -48,17 +48,17 @@ def source_text(source: dict[str, Any]) -> str:
 
 
 def short(node_id: str) -> str:
-    """The beginning of a node id, for display."""
+    """Return the abbreviated form of a node ID, for display."""
     return printable(short_id(node_id))
 
 
 def called(peer: dict[str, Any]) -> str:
-    """What to call a peer of a report: its name, or its short id if it told none."""
+    """Return the name of a peer in a report, or its short ID if it has no name."""
     return printable(peer.get("name") or short(peer["node_id"]))
 
 
 def say_with_names(lines: Iterable[str], data: Path) -> None:
-    """Print lines, and call the nodes whose ids they hold by name."""
+    """Print `lines`, replacing the node IDs in them with machine names."""
     names = read_names(data)
     for line in lines:
         text = with_names(line, names)
@@ -66,19 +66,19 @@ def say_with_names(lines: Iterable[str], data: Path) -> None:
 
 
 def names_of(peers: list[dict[str, Any]]) -> str:
-    """The names of the first peers that have one: `ada-laptop, build-server and 3 more`; "" without any."""
+    """Return the first few peer names, as in `ada-laptop, build-server and 3 more`, or "" if none has one."""
     named = [called(peer) for peer in peers if peer.get("name")][:MAX_NAMED]
     more = len(peers) - len(named)
     return ", ".join(named) + f" and {more:,} more" * bool(more) if named else ""
 
 
 def living(peers: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """The peers that are in the mesh now."""
+    """Return the peers that are online."""
     return [peer for peer in peers if peer["state"] in LIVING]
 
 
 def mesh_rows(report: dict[str, Any], address: str | None) -> list[tuple[str, str]]:
-    """Rows for `status` and `peers`: the swarms, the peers, and this node's `address`; or why sharing is off."""
+    """Return the rows for `status` and `peers`: swarms, peers and this node's `address`, or why sharing is off."""
     mesh = report["mesh"]
     if mesh["state"] == "off":
         return [("Peer sharing", f"off: {split_hint(mesh['problem'] or '')[0]}")]
@@ -114,19 +114,20 @@ def resume_hint() -> str:
 
 
 def swarm_text(name: str) -> str:
-    """Name a swarm and say who can be in it."""
+    """Return a swarm's name and who can join it."""
     return "public (open to any node that can reach this one)" if name == PUBLIC else f"{printable(name)} (team)"
 
 
 def own_swarms(report: dict[str, Any]) -> list[str]:
-    """The swarms beside that of the settings, each as `office (2 teammates online)`."""
-    mesh = report["mesh"].get("swarm")
-    others = [one for one in report.get("swarms", []) if one["name"] != mesh]  # older nodes know of none
-    return [f"{printable(one['name'])} ({plural(one['members'], 'teammate')} online)" for one in others]
+    """Describe the swarms other than the one in the `swarm` setting, each as `office (2 teammates online)`."""
+    first_swarm = report["mesh"].get("swarm")
+    # Older nodes omit the key.
+    others = [swarm for swarm in report.get("swarms", []) if swarm["name"] != first_swarm]
+    return [f"{printable(swarm['name'])} ({plural(swarm['members'], 'teammate')} online)" for swarm in others]
 
 
 def uploads_text(mesh: dict[str, Any]) -> str:
-    """Say whether the node uploads to peers, and why not."""
+    """Describe whether the node uploads to peers and, if not, why."""
     if mesh["state"] == "paused":
         return "paused"
     if mesh.get("reluctance"):
@@ -135,28 +136,28 @@ def uploads_text(mesh: dict[str, Any]) -> str:
 
 
 def seed_text(seed: dict[str, Any]) -> str:
-    """How much a seed has copied and still has to copy, and why it is idle, if so."""
+    """Describe how much a seed has copied and has queued, and why it is suspended if it is."""
     problem = f" (suspended: {split_hint(seed['problem'])[0]})" if seed["problem"] else ""
     return f"{plural(seed['copied'], 'module')} copied, {seed['waiting']:,} queued{problem}"
 
 
 def peers_text(peers: list[dict[str, Any]]) -> str:
-    """How many peers are in the mesh, and how many have left."""
-    there = living(peers)
-    gone, names = len(peers) - len(there), names_of(there)
-    return f"{len(there) or 'none'} online{f' ({names})' * bool(names)}{f', {gone} offline' * bool(gone)}"
+    """Describe how many peers are online and offline."""
+    online = living(peers)
+    offline, names = len(peers) - len(online), names_of(online)
+    return f"{len(online) or 'none'} online{f' ({names})' * bool(names)}{f', {offline} offline' * bool(offline)}"
 
 
 def unreached(mesh: dict[str, Any]) -> list[str]:
-    """The configured addresses where no node answers, and why."""
+    """Describe each configured peer address that the node cannot connect to, with the reason."""
     return [
-        f"cannot connect to peer {printable(one['address'])}: {split_hint(one['reason'], 300)[0]}"
-        for one in mesh.get("unreached", [])
+        f"cannot connect to peer {printable(entry['address'])}: {split_hint(entry['reason'], 300)[0]}"
+        for entry in mesh.get("unreached", [])
     ]
 
 
 def reach(mesh: dict[str, Any]) -> str:
-    """Whether other nodes can connect to this node."""
+    """Describe whether other nodes can connect to this node."""
     if mesh["role"] == "director":
         return "reachable by peers"
     return (

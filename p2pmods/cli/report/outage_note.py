@@ -1,4 +1,4 @@
-"""Says once, while a command works, that there is no network and who is asked instead."""
+"""Tell the user once, while a command runs, that the upstream is unreachable and which sources are used instead."""
 
 from __future__ import annotations
 
@@ -19,21 +19,21 @@ if TYPE_CHECKING:
 
 @contextlib.contextmanager
 def outage_noted(session: ProxySession) -> Iterator[None]:
-    """Print the node's line about an outage as soon as it notices one during the block."""
+    """Print the node's outage message as soon as it detects an outage during the block."""
     from p2pmods.logs import CLEAR_LINE, may_rewrite_lines
 
     ended = threading.Event()
 
-    def look() -> None:
-        with contextlib.suppress(UserError):  # a node that is gone
+    def poll() -> None:
+        with contextlib.suppress(UserError):  # The node has exited.
             while not ended.wait(EVERY):
-                if text := session.progress().get("outage"):  # a node of an earlier version has none
+                if text := session.progress().get("outage"):  # Older nodes omit this key.
                     if may_rewrite_lines():
                         sys.stderr.write(CLEAR_LINE)
                     note(f"p2pmods: {printable(text)}")
                     return
 
-    threading.Thread(target=look, name="outage", daemon=True).start()
+    threading.Thread(target=poll, name="outage", daemon=True).start()
     try:
         yield
     finally:

@@ -13,9 +13,10 @@ if TYPE_CHECKING:
 
 
 class SessionText:
-    """`go build, 12 s: waiting for golang.org/x/text@v0.3.0; 3 modules, 4.8 MB so far`.
+    """A callable that returns the current progress text of a session.
 
-    Without `always` there is a text only while the session's command waits for the node.
+    For example: `go build, 12 s: waiting for golang.org/x/text@v0.3.0; 3 modules, 4.8 MB so far`. Unless `always` is
+    set, the text is empty except while the session's command is waiting for the node.
     """
 
     def __init__(self, what: str, session: ProxySession, *, always: bool = True) -> None:
@@ -23,22 +24,22 @@ class SessionText:
         self._session = session
         self._always = always
         self._began = time.monotonic()
-        self._awaited: list[str] = []  # at the last look; what comes at once is no news
+        self._awaited: list[str] = []  # Pending at the last poll. Only files that stay pending are shown.
 
     def __call__(self) -> str:
         try:
-            now = self._session.progress()
-        except UserError:  # a node of an earlier version, or one that is gone
-            now = {"awaited": [], "modules": 0, "bytes": 0}
-        slow = [name for name in now["awaited"] if name in self._awaited]
-        self._awaited = now["awaited"]
+            progress = self._session.progress()
+        except UserError:  # The node is an older version, or has exited.
+            progress = {"awaited": [], "modules": 0, "bytes": 0}
+        slow = [name for name in progress["awaited"] if name in self._awaited]
+        self._awaited = progress["awaited"]
         if not slow and not self._always:
             return ""
         text = f"{self._what}, {duration(time.monotonic() - self._began)}"
         if slow:
             text += f": waiting for {printable(slow[0])}"
-        if "zip_count" not in now and now["modules"]:  # An older node does not count zips.
-            text += f"; {size(now['bytes'])} so far"
-        elif now.get("zip_count"):
-            text += f"; {plural(now['zip_count'], 'module')}, {size(now['bytes'])} so far"
+        if "zip_count" not in progress and progress["modules"]:  # An older node does not count zips.
+            text += f"; {size(progress['bytes'])} so far"
+        elif progress.get("zip_count"):
+            text += f"; {plural(progress['zip_count'], 'module')}, {size(progress['bytes'])} so far"
         return text

@@ -19,26 +19,30 @@ _SOURCES: Final = (
     (("upstream",), "upstream"),
     (("vcs",), "version control"),
 )
+# Exit statuses of a command that was terminated by a signal.
 _FROM_OUTSIDE: Final = tuple(128 + number for number in ALL_END_SIGNALS)
-MAX_HELD_BACK: Final = 5  # versions named that were too young
+MAX_HELD_BACK: Final = 5  # Maximum number of versions that are named as hidden by the cooldown.
 
 
 def last_lines(
     report: dict[str, Any], status: int = 0, *, fresh: bool = False, is_offline: bool = False
 ) -> list[str]:
-    """Return the lines to print after a command exits with `status`. `fresh` says that its module cache was empty."""
+    """Return the lines to print after a command exits with `status`.
+
+    `fresh` means that its module cache was empty.
+    """
     held_back = held_back_text(report)
     lines = [f"p2pmods: {held_back}"] if held_back else []
-    came = summary(report, report.get("waited_s"))  # compiling takes longer, and is not our doing
+    downloads = summary(report, report.get("waited_s"))  # Count only the wait for the node, not compile time.
     if status == 0:
         advice = "" if fresh else " (to ignore Go's module cache, add `--fresh`)"
-        return [*lines, f"p2pmods: {came or f'no modules downloaded{advice}'}"]
+        return [*lines, f"p2pmods: {downloads or f'no modules downloaded{advice}'}"]
     if status in _FROM_OUTSIDE:
-        text = f"interrupted after downloading {came}" if came else "interrupted, no modules downloaded"
+        text = f"interrupted after downloading {downloads}" if downloads else "interrupted, no modules downloaded"
     elif report["missing"]:
         return [*lines, *failure_lines(_missing(report), is_offline=is_offline)]
-    elif came:
-        text = f"the command failed, but its downloads succeeded: {came}"
+    elif downloads:
+        text = f"the command failed, but its downloads succeeded: {downloads}"
     else:
         text = "the command failed (no download errors)"
     return [*lines, FailureLine(f"p2pmods: {text}")]
@@ -49,23 +53,26 @@ def _missing(report: dict[str, Any]) -> list[dict[str, Any]]:
     from p2pmods.fetch.prefix_probes import find_probes
 
     missing = report["missing"]
-    probes = set() if "zips" in report else find_probes({one["name"]: one["reason"] for one in missing}, ())
-    return [one for one in missing if one["name"] not in probes] or missing
+    probes = (
+        set() if "zips" in report else find_probes({failure["name"]: failure["reason"] for failure in missing}, ())
+    )
+    return [failure for failure in missing if failure["name"] not in probes] or missing
 
 
 def summary(report: dict[str, Any], seconds: float | None = None) -> str:
-    """`228 modules: 201 from 3 peers, 27 from upstream (181 MB, 9 s), all verified`; "" without any.
+    """Return the one-line summary of a session, or "" if it downloaded nothing.
 
-    `seconds`: what they took, if not the whole time of the session.
+    For example: `228 modules: 201 from 3 peers, 27 from upstream (181 MB, 9 s), all verified`. `seconds` is the time
+    to report, by default the duration of the whole session.
     """
     if not _counted(report)[0]["count"]:
         return ""
-    took = duration(report["elapsed_s"] if seconds is None else seconds)
-    return f"{origins(report)} ({size(report['bytes'])}, {took}), {_proof(report)}"
+    elapsed = duration(report["elapsed_s"] if seconds is None else seconds)
+    return f"{origins(report)} ({size(report['bytes'])}, {elapsed}), {_proof(report)}"
 
 
 def origins(report: dict[str, Any]) -> str:
-    """`228 modules: 201 from 3 peers, 27 from upstream`."""
+    """Describe where the modules came from: `228 modules: 201 from 3 peers, 27 from upstream`."""
     counted, noun = _counted(report)
     if not counted["count"]:
         return "no modules"
@@ -82,9 +89,9 @@ def origins(report: dict[str, Any]) -> str:
 
 
 def _counted(report: dict[str, Any]) -> tuple[dict[str, Any], str]:
-    """Return what the summary counts, and its noun: the modules, or the go.mod files if there was no module.
+    """Return the counts to summarize and their noun: the modules, or the go.mod files if there was no module.
 
-    An older node does not tell the two apart, so its total is not called "modules".
+    An older node does not distinguish the two, so its total is not called "modules".
     """
     if "zips" not in report:
         sources = {kind: counts["modules"] for kind, counts in report["sources"].items()}
@@ -93,7 +100,10 @@ def _counted(report: dict[str, Any]) -> tuple[dict[str, Any], str]:
 
 
 def _givers(givers: dict[str, int] | None, count: int | None) -> str:
-    """`2 teammates and 1 peer`. Only `count` of the `givers` sent a counted file. Older nodes may omit either."""
+    """Describe the peers that sent files: `2 teammates and 1 peer`.
+
+    Only `count` of the `providers` sent a file that the summary counts. Older nodes may omit either value.
+    """
     givers = givers or {}
     teammates = givers.get("teammates", 0)
     nearby = max(0, givers.get("colleagues", 0) - teammates)
@@ -105,7 +115,7 @@ def _givers(givers: dict[str, int] | None, count: int | None) -> str:
 
 
 def _proof(report: dict[str, Any]) -> str:
-    """Say how many are verified. The checksum database cannot verify a private module."""
+    """Describe how many modules are verified. The checksum database cannot verify a private module."""
     counted, _ = _counted(report)
     count, private, files = counted["count"], counted["private"], report["unproven"]
     unverified = min(counted.get("unproven", 0), files)  # `get` lowers the total when late proofs arrive.
@@ -125,7 +135,10 @@ def _proof(report: dict[str, Any]) -> str:
 
 
 def held_back_text(report: dict[str, Any]) -> str:
-    """The newest versions that lists left out; "" when there are none. A node of an earlier version names none."""
+    """Describe the versions that the cooldown hid from version lists, or return "" if none.
+
+    Older nodes report none.
+    """
     names = [printable(name) for name in report.get("held_back", [])]
     more = f" and {len(names) - MAX_HELD_BACK} more" if len(names) > MAX_HELD_BACK else ""
     return f"hidden by the cooldown: {', '.join(names[:MAX_HELD_BACK])}{more}" if names else ""

@@ -1,6 +1,6 @@
 """The programs that start a user's services: systemd, launchd, and Task Scheduler on Windows.
 
-Each runs a command at the user's login, and again when it failed, but not after it ended by itself.
+Each starts the node when the user logs in and restarts it after a failure, but not after a clean exit.
 """
 
 from __future__ import annotations
@@ -29,38 +29,39 @@ if TYPE_CHECKING:
 
 NAME: Final = "p2pmods"
 MARK: Final = "# written by p2pmods service install"
-DEADLINE: Final = 60.0  # seconds for systemctl and its like
-UNLOADING: Final = 20.0  # seconds; bootout returns before launchd has let go of the agent (its ExitTimeOut)
-_NO_PROGRAM: Final = re.compile(r"""["'\\\x00-\x1f\x7f]""")  # string_is_safe in systemd's config_parse_exec
+DEADLINE: Final = 60.0  # Seconds for `systemctl` and similar commands.
+UNLOADING: Final = 20.0  # Seconds. `bootout` returns before launchd has released the agent (ExitTimeOut).
+# Characters that systemd rejects in a program's path: string_is_safe in its config_parse_exec.
+_NO_PROGRAM: Final = re.compile(r"""["'\\\x00-\x1f\x7f]""")
 DESCRIPTION: Final = "p2pmods: peer-to-peer Go module proxy"
 
 
 class ServiceManager(Protocol):
-    """`start` is what a person types to start a service that was stopped."""
+    """The operating system's manager for user services. `start_command` is what a user types to start the service."""
 
     start: str
 
     def check(self) -> None:
-        """UserError, which says what to do instead, where no service can be installed."""
+        """Raise UserError, with advice on what to do instead, if no service can be installed."""
 
     def installed(self) -> str | None:
-        """Where the service is described; None when it is not installed."""
+        """Return where the service is defined, or None if it is not installed."""
 
     def install(self, program: Path) -> str:
-        """Install the service, or replace it, and start it. Returns the same. Raises UserError."""
+        """Install or replace the service, start it, and return where it is defined. Raises UserError."""
 
     def remove(self) -> None:
-        """The node must have ended. Removes what is there, also after a failed `install`. Raises UserError."""
+        """Remove the service, or whatever a failed `install` left. The node must have stopped. Raises UserError."""
 
     def log(self, data: Path) -> str:
-        """Where to read what the node of `data` said."""
+        """Return the log file of the node on `data`, or the command that shows its log."""
 
     def advice(self) -> list[str]:
         """Return the hints to print after `install`, without the `hint:` prefix."""
 
 
 def service_manager(platform: str = sys.platform) -> ServiceManager:
-    """That of this system."""
+    """Return the service manager for `platform`."""
     managers: dict[str, type[Systemd | Launchd | TaskScheduler]] = {"darwin": Launchd, "win32": TaskScheduler}
     try:
         return managers.get(platform, Systemd)()
@@ -69,12 +70,12 @@ def service_manager(platform: str = sys.platform) -> ServiceManager:
 
 
 def node_arguments() -> list[str]:
-    """What `sys.executable` gets to run the service's node."""
+    """Return the arguments with which `sys.executable` runs the service's node."""
     return [*own_arguments(), "up", "--service", str(settings_file())]
 
 
 class Systemd:
-    """A user unit: https://www.freedesktop.org/software/systemd/man/latest/systemd.service.html."""
+    """A systemd user unit. See https://www.freedesktop.org/software/systemd/man/latest/systemd.service.html."""
 
     start = f"systemctl --user start {NAME}"
 
@@ -115,21 +116,21 @@ class Systemd:
     def remove(self) -> None:
         if not self._is_ours():
             return
-        answers = self._answers()  # else it runs nothing, and there are only files
-        if answers:
+        is_running = self._answers()  # If systemd is not running, there are only files to remove.
+        if is_running:
             _run("systemctl", "--user", "disable", "--quiet", "--now", NAME)
         self._unit.unlink()
-        wanting = list(self._unit.parent.glob("*.wants"))
-        for directory in wanting:
+        wants_directories = list(self._unit.parent.glob("*.wants"))
+        for directory in wants_directories:
             (directory / self._unit.name).unlink(missing_ok=True)
-        for directory in (*wanting, self._unit.parent, self._unit.parents[1]):
-            with suppress(OSError):  # it is not empty
+        for directory in (*wants_directories, self._unit.parent, self._unit.parents[1]):
+            with suppress(OSError):  # The directory is not empty.
                 directory.rmdir()
-        if answers:
+        if is_running:
             _do("systemctl", "--user", "daemon-reload")
 
     def _answers(self) -> bool:
-        """Whether a systemd runs for this user."""
+        """Return whether systemd is running for this user."""
         return (
             look_path("systemctl", os.environ) is not None
             and _run("systemctl", "--user", "show-environment").returncode == 0
@@ -153,7 +154,7 @@ class Systemd:
 
 
 def systemd_unit(command: Sequence[str]) -> str:
-    """The unit's text."""
+    """Return the text of the unit file that runs `command`."""
     return f"""{MARK}
 [Unit]
 Description={DESCRIPTION}
@@ -169,7 +170,7 @@ WantedBy=default.target
 
 
 def _quoted(word: str) -> str:
-    """A word of a command line, which stays one. The colon before the command keeps `$` as it is."""
+    """Quote one word of an ExecStart line. `$` needs no escape, because the colon before the command disables it."""
     return f'"{"".join(map(_escaped, word))}"'
 
 
@@ -180,11 +181,11 @@ def _escaped(character: str) -> str:
         return "%%"
     if character.isprintable():
         return character
-    return "".join(f"\\x{byte:02x}" for byte in os.fsencode(character))  # a line end would begin another setting
+    return "".join(f"\\x{byte:02x}" for byte in os.fsencode(character))  # A newline would start another setting.
 
 
 class Launchd:
-    """A user agent: launchd.plist(5) and launchctl(1)."""
+    """A launchd user agent. See launchd.plist(5) and launchctl(1)."""
 
     def __init__(self) -> None:
         self._plist = Path.home() / "Library" / "LaunchAgents" / f"{NAME}.plist"
@@ -192,19 +193,19 @@ class Launchd:
         self.start = f"launchctl kickstart {self._domain}/{NAME}"
 
     def check(self) -> None:
-        """Every user has one."""
+        """Do nothing, because launchd is available to every user."""
 
     def installed(self) -> str | None:
         return str(self._plist) if self._plist.exists() else None
 
     def install(self, program: Path) -> str:
-        patience = 0.0
+        retry_timeout = 0.0
         if self._plist.exists():
             self._unload()
-            patience = UNLOADING
+            retry_timeout = UNLOADING
         self._plist.parent.mkdir(parents=True, exist_ok=True)
         self._plist.write_bytes(launchd_agent([str(program), *node_arguments()]))
-        _do("launchctl", "bootstrap", self._domain, str(self._plist), patience=patience)
+        _do("launchctl", "bootstrap", self._domain, str(self._plist), patience=retry_timeout)
         return str(self._plist)
 
     def remove(self) -> None:
@@ -212,7 +213,7 @@ class Launchd:
         self._plist.unlink(missing_ok=True)
 
     def _unload(self) -> None:
-        _run("launchctl", "bootout", f"{self._domain}/{NAME}")  # fails when it is not loaded
+        _run("launchctl", "bootout", f"{self._domain}/{NAME}")  # Fails if the agent is not loaded.
 
     def log(self, data: Path) -> str:
         return str(data / LOG_FILE)
@@ -223,15 +224,15 @@ class Launchd:
 
 
 def launchd_agent(command: Sequence[str]) -> bytes:
-    """The property list. UserError for a path that none can hold."""
-    table = {
+    """Return the agent's property list. Raises UserError for a path that a property list cannot represent."""
+    agent = {
         "Label": NAME,
         "ProgramArguments": list(command),
         "RunAtLoad": True,
-        "KeepAlive": {"SuccessfulExit": False},  # launchd waits ten seconds between two starts
+        "KeepAlive": {"SuccessfulExit": False},  # launchd waits ten seconds between starts.
     }
     try:
-        return plistlib.dumps(table)
+        return plistlib.dumps(agent)
     except ValueError as error:
         raise UserError(
             f"cannot install the service: invalid path for launchd: {printable(' '.join(command), 1000)}"
@@ -239,15 +240,16 @@ def launchd_agent(command: Sequence[str]) -> bytes:
 
 
 class TaskScheduler:
-    """A task at the user's logon, which needs no administrator as long as its trigger names this user.
+    """A Windows task that runs at logon. It needs no administrator as long as its trigger names this user.
 
-    Task Scheduler does not start a program again that ended with an error, so the task is `p2pmods service run`.
+    Task Scheduler does not restart a program that exits with an error, so the task runs `p2pmods service run`, which
+    does.
     """
 
     start = f"schtasks /Run /TN {NAME}"
 
     def check(self) -> None:
-        """Every user has one."""
+        """Do nothing, because Task Scheduler is available to every user."""
 
     def installed(self) -> str | None:
         return f"the task {NAME}" if _run("schtasks", "/Query", "/TN", NAME).returncode == 0 else None
@@ -257,7 +259,7 @@ class TaskScheduler:
         if one_file() is not None or not starter.exists():
             starter, arguments = Path(of_windows("conhost")), ["--headless", str(program), *arguments]
         text = logon_task(starter, arguments, os.environ)
-        _run("schtasks", "/End", "/TN", NAME)  # of an earlier one; its node has ended
+        _run("schtasks", "/End", "/TN", NAME)  # End an earlier task, whose node has already stopped.
         with tempfile.TemporaryDirectory() as directory:
             file = Path(directory) / "task.xml"
             file.write_text(text, "utf-16")
@@ -277,19 +279,20 @@ class TaskScheduler:
 
 
 def start_without_window() -> int:
-    """Run the service's node to its end; its exit status.
+    """Run the service's node until it exits, and return its exit status.
 
-    On Windows it gets a console that is never shown. Without any, each go and git that it starts would open one.
+    On Windows it gets a hidden console. Without any console, every `go` and `git` process that it starts would open a
+    window.
     """
     program = Path(sys.executable)
     if program.name.lower() == "pythonw.exe":
         program = program.with_name("python.exe")
-    nothing, hidden = subprocess.DEVNULL, getattr(subprocess, "CREATE_NO_WINDOW", 0)
-    return subprocess.call([program, *node_arguments()], stdin=nothing, creationflags=hidden)
+    devnull, hidden = subprocess.DEVNULL, getattr(subprocess, "CREATE_NO_WINDOW", 0)
+    return subprocess.call([program, *node_arguments()], stdin=devnull, creationflags=hidden)
 
 
 def logon_task(program: Path, arguments: Sequence[str], environ: Mapping[str, str]) -> str:
-    """The task's XML. By default Windows would end a task after three days, or when the machine leaves its mains."""
+    """Return the task's XML. It overrides the defaults that stop a task after three days or on battery power."""
     user = escape(f"{environ.get('USERDOMAIN', '.')}\\{environ['USERNAME']}")
     return f"""<?xml version="1.0" encoding="UTF-16"?>
 <Task version="1.2" xmlns="http://schemas.microsoft.com/windows/2004/02/mit/task">
@@ -318,15 +321,15 @@ def logon_task(program: Path, arguments: Sequence[str], environ: Mapping[str, st
 
 
 def _do(*command: str, patience: float = 0.0) -> None:
-    """Run it, again and again for `patience` seconds while it fails. Then UserError with what it said."""
+    """Run a command, retrying for `retry_timeout` seconds. Raises UserError with its output if it still fails."""
     deadline = time.monotonic() + patience
-    while (done := _run(*command)).returncode and time.monotonic() < deadline:
+    while (result := _run(*command)).returncode and time.monotonic() < deadline:
         time.sleep(patience / 100)
-    if done.returncode:
-        said = printable(
-            (done.stderr or done.stdout).decode("oem" if os.name == "nt" else "utf-8", "replace").strip(), 500
+    if result.returncode:
+        output = printable(
+            (result.stderr or result.stdout).decode("oem" if os.name == "nt" else "utf-8", "replace").strip(), 500
         )
-        raise UserError(f"`{' '.join(command[:3])}` failed: {said or f'exit status {done.returncode}'}")
+        raise UserError(f"`{' '.join(command[:3])}` failed: {output or f'exit status {result.returncode}'}")
 
 
 def _run(*command: str) -> subprocess.CompletedProcess[bytes]:

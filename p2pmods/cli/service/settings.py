@@ -1,7 +1,7 @@
-"""service.json: the settings that `p2pmods service install` keeps for the node that the system starts.
+"""service.json: the settings that `p2pmods service install` saves for the service's node.
 
-They may hold secrets, so they lie in a file that only its owner can read, and what describes the service to the
-system names nothing but that file.
+They may contain secrets, so they are in a file that only its owner can read. The service definition contains only the
+path of that file.
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ from p2pmods.system.files import reading
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-LOG_FILE: Final = "service.log"  # in the data directory, where the system keeps no log of a service
-MAX_LOG: Final = 1 << 20  # bytes; of a longer one the older half goes
+LOG_FILE: Final = "service.log"  # In the data directory, on systems that keep no log for a service.
+MAX_LOG: Final = 1 << 20  # Bytes. The older half of a longer log is discarded.
 _KEPT: Final = re.compile(
-    # go's names have no underscore, unlike GOOGLE_APPLICATION_CREDENTIALS
+    # Go's variables have no underscore, unlike GOOGLE_APPLICATION_CREDENTIALS.
     r"P2PMODS_\w+|GO[A-Z0-9]+|PATH|NETRC|SSL_CERT_(FILE|DIR)|GIT_SSL_CAINFO|GIT_SSH(_COMMAND)?|XDG_(CONFIG|DATA)_HOME"
     r"|(?i:(HTTP|HTTPS|NO|ALL)_PROXY)"
 )
@@ -36,7 +36,11 @@ _KEPT: Final = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class ServiceSettings:
-    """`flags` as `load_config` takes them, with `data`; `environ`: the variables that count as settings."""
+    """The saved settings of the service.
+
+    `flags` are in the form that `load_config` takes and include `data`. `environ` has the environment variables that
+    count as settings.
+    """
 
     flags: dict[str, Any]
     environ: dict[str, str]
@@ -47,35 +51,35 @@ class ServiceSettings:
 
 
 def settings_file() -> Path:
-    """Where `service install` keeps the settings; there is one service for each user."""
+    """Return the path of service.json. There is one service per user."""
     return user_config_file().with_name("service.json")
 
 
 def kept_environment(environ: Mapping[str, str]) -> dict[str, str]:
-    """The variables that p2pmods, go and git take settings from."""
+    """Return the variables in `environ` from which p2pmods, Go and Git read settings."""
     return {name: text for name, text in environ.items() if _KEPT.fullmatch(name)}
 
 
 def write_settings(settings: ServiceSettings) -> None:
-    """Raises OSError."""
+    """Save the service's settings. Raises OSError."""
     path = settings_file()
     path.parent.mkdir(parents=True, exist_ok=True)
     write_own(path, {"flags": settings.flags, "environ": settings.environ})
 
 
 def remove_settings() -> None:
-    """Raises OSError."""
+    """Delete service.json, and its directory if that is then empty. Raises OSError."""
     settings_file().unlink(missing_ok=True)
-    with suppress(OSError):  # it is not empty
+    with suppress(OSError):  # The directory is not empty.
         settings_file().parent.rmdir()
 
 
 def read_settings(path: Path) -> ServiceSettings | None:
-    """None when there are none. UserError when they cannot be read."""
+    """Return the settings in `path`, or None if it does not exist. Raises UserError if they cannot be read."""
     try:
-        table = json.loads(path.read_bytes())
-        settings = ServiceSettings(dict(table["flags"]), {str(k): str(v) for k, v in table["environ"].items()})
-        settings.data  # noqa: B018 - there must be one
+        fields = json.loads(path.read_bytes())
+        settings = ServiceSettings(dict(fields["flags"]), {str(k): str(v) for k, v in fields["environ"].items()})
+        settings.data  # noqa: B018 - raises KeyError if `data` is missing
     except FileNotFoundError:
         return None
     except OSError as error:
@@ -86,9 +90,9 @@ def read_settings(path: Path) -> ServiceSettings | None:
 
 
 def enter_service(path: Path) -> dict[str, Any]:
-    """Make this process the service's node: take over the kept environment, and return the kept flags.
+    """Make this process the service's node: apply the saved environment and return the saved flags.
 
-    Where the system keeps no log of a service, what it prints goes to LOG_FILE.
+    On systems that keep no log for a service, the output is redirected to LOG_FILE.
     """
     settings = read_settings(path)
     if settings is None:
@@ -101,11 +105,13 @@ def enter_service(path: Path) -> dict[str, Any]:
 
 
 def open_log(log: Path) -> TextIO:
-    """Open it to append lines. It never has many more bytes than MAX_LOG, however long the process runs."""
+    """Open `log` for appending lines. It stays near MAX_LOG_SIZE at most, however long the process runs."""
     return _BoundedLog(log)
 
 
 class _BoundedLog(io.TextIOWrapper):
+    """A log file that discards its older half whenever it exceeds MAX_LOG_SIZE."""
+
     def __init__(self, log: Path) -> None:
         super().__init__(log.open("ab"), "utf-8", "backslashreplace", line_buffering=True)
         self._log = log
@@ -119,8 +125,8 @@ class _BoundedLog(io.TextIOWrapper):
     def _drop_older_half(self) -> None:
         self.flush()
         with reading(self._log) as file:
-            file.seek(max(0, file.seek(0, os.SEEK_END) - MAX_LOG // 2))  # another thread may have done it just now
-            _, _, kept = file.read(MAX_LOG).partition(b"\n")
+            file.seek(max(0, file.seek(0, os.SEEK_END) - MAX_LOG // 2))  # Another thread may just have truncated it.
+            _, _, tail = file.read(MAX_LOG).partition(b"\n")
         self.buffer.truncate(0)
-        self.buffer.write(kept)
+        self.buffer.write(tail)
         self.buffer.flush()

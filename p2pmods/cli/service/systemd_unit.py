@@ -1,4 +1,4 @@
-"""Which systemd service runs a process, and whether it starts it again."""
+"""Find out which systemd service runs a process, and whether systemd would restart it."""
 
 from __future__ import annotations
 
@@ -11,7 +11,11 @@ from p2pmods.system.onefile import started_process
 
 @dataclass(frozen=True, slots=True)
 class Unit:
-    """`control`: the command that governs it, `systemctl` or `systemctl --user`."""
+    """A systemd service unit.
+
+    `control` is the command that manages it, `systemctl` or `systemctl --user`, and `restart` is its Restart=
+    setting.
+    """
 
     name: str
     control: str
@@ -19,12 +23,12 @@ class Unit:
 
     @property
     def restarts(self) -> bool:
-        """Whether systemd starts the process again after it ended by itself."""
+        """Whether systemd restarts the process after a clean exit."""
         return self.restart in ("always", "on-success")
 
     @property
     def what_follows(self) -> str:
-        """What happens after the process ended by itself."""
+        """The message that tells the user what happens after the process has been stopped."""
         if self.restarts:
             return (
                 f"systemd will restart it in a moment.\nhint: keep it stopped with `{self.control} stop {self.name}`"
@@ -33,23 +37,23 @@ class Unit:
 
 
 def unit_of(pid: int, proc: Path = Path("/proc")) -> Unit | None:
-    """None for a process that no service has as its main one, such as a command in a terminal."""
+    """Return the service whose main process is `pid`, or None if there is none, as for a command in a terminal."""
     try:
         groups = (proc / str(pid) / "cgroup").read_text()
     except OSError:
-        return None  # not on Linux, or not here
+        return None  # Not Linux, or no such process.
     for line in groups.splitlines():
         parts = line.split(":", 2)[-1].split("/")
         if not parts[-1].endswith(".service"):
             continue
-        is_users = any(part.startswith("user@") for part in parts[:-1])
-        control = ["systemctl", *(["--user"] if is_users else [])]
-        asked = [*control, "show", "--property=MainPID", "--property=Restart", parts[-1]]
+        is_user_unit = any(part.startswith("user@") for part in parts[:-1])
+        control = ["systemctl", *(["--user"] if is_user_unit else [])]
+        command = [*control, "show", "--property=MainPID", "--property=Restart", parts[-1]]
         try:
-            said = subprocess.run(asked, capture_output=True, text=True, check=False, timeout=10).stdout
+            output = subprocess.run(command, capture_output=True, text=True, check=False, timeout=10).stdout
         except (OSError, subprocess.TimeoutExpired):
             return None
-        facts = dict(line.split("=", 1) for line in said.splitlines() if "=" in line)
-        if facts.get("MainPID") == str(started_process(pid, proc)):
-            return Unit(parts[-1], " ".join(control), facts.get("Restart", "no"))
+        properties = dict(line.split("=", 1) for line in output.splitlines() if "=" in line)
+        if properties.get("MainPID") == str(started_process(pid, proc)):
+            return Unit(parts[-1], " ".join(control), properties.get("Restart", "no"))
     return None

@@ -1,4 +1,4 @@
-"""Count files as the `go` command does: a module is a version with its zip, and a bare go.mod is counted apart."""
+"""Count files as the `go` command does: modules (versions with a zip) separately from bare go.mod files."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Print lines, numbers and tables for a person, or JSON; never the password or signature in a URL."""
+"""Print messages, numbers, tables and JSON. Passwords and signatures in URLs are redacted from all output."""
 
 from __future__ import annotations
 
@@ -19,15 +19,15 @@ from p2pmods.util.redact import without_secrets
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
-HINT: Final = "\nhint: "  # separates a message from its advice
+HINT: Final = "\nhint: "  # Separates a message from its advice.
 _RED: Final = "\x1b[31m"
 _PLAIN: Final = "\x1b[0m"
 _UPSTREAM_STATES: Final = {"offline": "unreachable", "off": "disabled"}
-_GAP: Final = re.compile(r"(?<=\S)  +(?=\S)")  # between two columns
+_GAP: Final = re.compile(r"(?<=\S)  +(?=\S)")  # The gap between two columns of a table.
 
 
 class FailureLine(str):
-    """A line about a failure. `say` and `note` print it in red on a terminal with colours."""
+    """A line that reports a failure. `echo` and `echo_err` print it in red on a color terminal."""
 
     __slots__ = ()
 
@@ -58,7 +58,7 @@ def split_hint(text: str, limit: int = 500) -> tuple[str, str]:
 
 
 def with_retry_hint(problem: str) -> str:
-    """Add the advice for a request that the node did not answer."""
+    """Append the advice for a request that the node did not respond to."""
     return f"{problem}{HINT}check the node with `{hint('status')}`, then try again"
 
 
@@ -79,38 +79,41 @@ def _without_secrets(data: Any) -> Any:
         case dict():
             return {key: _without_secrets(value) for key, value in data.items()}
         case list() | tuple():
-            return [_without_secrets(one) for one in data]
+            return [_without_secrets(item) for item in data]
         case _:
             return data
 
 
 def shown(text: str, stream: TextIO) -> str:
-    """`text` for `stream`, without the secrets of URLs: on a terminal wrapped between words, with failures in red."""
-    width, told = columns(stream), without_secrets(text)
+    """Return `text` as it should be written to `stream`.
+
+    Secrets in URLs are redacted. On a terminal, lines are wrapped between words and failures are red.
+    """
+    width, redacted = columns(stream), without_secrets(text)
     if width is None:
-        return told
-    lines = [part for line in told.split("\n") for part in wrapped(line, width)]
-    has_colours = os.environ.get("TERM") != "dumb" and not os.environ.get("NO_COLOR")
-    if isinstance(text, FailureLine) and has_colours:
+        return redacted
+    lines = [part for line in redacted.split("\n") for part in wrapped(line, width)]
+    has_color = os.environ.get("TERM") != "dumb" and not os.environ.get("NO_COLOR")
+    if isinstance(text, FailureLine) and has_color:
         lines = [f"{_RED}{line}{_PLAIN}" for line in lines]
     return "\n".join(lines)
 
 
 def confirmed(question: str) -> bool:
-    """Ask on the terminal."""
+    """Ask a yes-or-no question on the terminal and return whether the answer is yes."""
     print(f"{question} [y/N] ", end="", file=sys.stderr, flush=True)
     return sys.stdin.readline().strip().lower() in ("y", "yes")
 
 
 def columns(stream: TextIO) -> int | None:
-    """The width of the terminal in characters; None if `stream` is not a terminal."""
+    """Return the width of the terminal in characters, or None if `stream` is not a terminal."""
     return shutil.get_terminal_size().columns if stream.isatty() else None
 
 
 def wrapped(line: str, width: int) -> list[str]:
     """Wrap `line` to `width` characters. Longer words stay whole, so that they can be copied.
 
-    Continuation lines are indented to the last column of the table that leaves a third of the width.
+    In a table row, continuation lines are indented to the last column that leaves at least a third of the width.
     """
     starts = [gap.end() for gap in _GAP.finditer(line) if gap.end() <= width * 2 // 3]
     margin = starts[-1] if starts else len(line) - len(line.lstrip()) + 2
@@ -127,13 +130,16 @@ def wrapped(line: str, width: int) -> list[str]:
 
 
 def reached(upstream: dict[str, Any]) -> str:
-    """Whether the `upstream` of a status is reached, as far as anybody knows. An earlier node does not tell that."""
+    """Describe the `upstream` part of a status.
+
+    An older node does not report whether it has contacted the upstream.
+    """
     is_untried = upstream["state"] == "online" and not upstream.get("asked", True)
     return "not contacted yet" if is_untried else _UPSTREAM_STATES.get(upstream["state"], str(upstream["state"]))
 
 
 def size(count: float) -> str:
-    """Bytes in decimal units: `0 B`, `812 B`, `3.4 kB`, `181 MB`."""
+    """Format a byte count in decimal units: `0 B`, `812 B`, `3.4 kB`, `181 MB`."""
     if count < 1000:
         return f"{count:.0f} B"
     for unit in ("kB", "MB", "GB", "TB"):
@@ -146,7 +152,7 @@ def size(count: float) -> str:
 
 
 def duration(seconds: float) -> str:
-    """`0.4 s`, `9 s`, `2 min 5 s`, `3 h 10 min`, `4 d 2 h`."""
+    """Format a duration: `0.4 s`, `9 s`, `2 min 5 s`, `3 h 10 min`, `4 d 2 h`."""
     if seconds < 1:
         return f"{seconds:.1f} s"
     whole = round(seconds)
@@ -159,12 +165,12 @@ def duration(seconds: float) -> str:
 
 
 def ago(at: float) -> str:
-    """`5 s ago` for a Unix time."""
+    """Format a Unix time relative to now: `5 s ago`."""
     return f"{duration(max(0.0, time.time() - at))} ago"
 
 
 def date(at: float) -> str:
-    """`2026-11-25 16:02:07` in local time for a Unix time, which may be any number."""
+    """Format a Unix time in the local time zone: `2026-11-25 16:02:07`. Any number is accepted."""
     try:
         return datetime.datetime.fromtimestamp(at).astimezone().strftime("%Y-%m-%d %H:%M:%S")
     except (ValueError, OverflowError, OSError):
@@ -172,14 +178,14 @@ def date(at: float) -> str:
 
 
 def plural(count: int, noun: str, plural_form: str = "") -> str:
-    """`1 module`, `2 modules`, `1,234 modules`."""
+    """Format a count with its noun: `1 module`, `2 modules`, `1,234 modules`."""
     return f"{count:,} {noun if count == 1 else plural_form or noun + 's'}"
 
 
 def module_count(amount: dict[str, Any] | None) -> int:
-    """Return how many modules of `held` or `held.module_cache` have their zip.
+    """Return the number of modules with a zip in the `held` or `held.module_cache` part of a status.
 
-    Older nodes do not report that. Their number includes versions that have only a go.mod file.
+    Older nodes do not report that number, so their count includes versions that have only a go.mod file.
     """
     if not amount:
         return 0
@@ -187,7 +193,7 @@ def module_count(amount: dict[str, Any] | None) -> int:
 
 
 def held_text(held: dict[str, Any]) -> str:
-    """`81 modules cached (300 MB)` for the `held` part of a status, including Go's module cache."""
+    """Describe the `held` part of a status, including Go's module cache: `81 modules cached (300 MB)`."""
     cached = held.get("module_cache")
     count, total = module_count(held) + module_count(cached), held["bytes"] + (cached["bytes"] if cached else 0)
     return f"{plural(count, 'module')} cached ({size(total)})"
@@ -205,7 +211,7 @@ def labeled(label: str, texts: Iterable[str]) -> list[tuple[str, str]]:
 
 
 def table(rows: Iterable[Sequence[str]], *, indent: str = "") -> list[str]:
-    """Rows as lines with aligned columns; the last column is not padded."""
+    """Lay out rows as lines with aligned columns. The last column is not padded."""
     rows = [tuple(row) for row in rows]
     if not rows:
         return []

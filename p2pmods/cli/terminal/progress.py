@@ -1,4 +1,4 @@
-"""What a command waits for, on the terminal and only while it waits. Scripts and the logs of CI get none of it."""
+"""Show what a command is waiting for, while it waits. Nothing is shown unless stderr is a terminal."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ if TYPE_CHECKING:
 
     from p2pmods.gomod.module import FileKey
 
-AFTER: Final = 0.5  # seconds that a wait may take unseen
-EVERY: Final = 0.5  # seconds between two looks at what is waited for
+AFTER: Final = 0.5  # Seconds that a wait may last before progress is shown.
+EVERY: Final = 0.5  # Seconds between updates.
 
 
 class Place(Protocol):
-    """Where a text that changes stands on the terminal."""
+    """A line of the terminal whose text can be replaced."""
 
     def show(self, text: str) -> None: ...
 
@@ -30,7 +30,7 @@ class Place(Protocol):
 
 
 class OwnLine:
-    """The line of the cursor, while nobody else writes."""
+    """A StatusLine on the cursor's line, for use while no other program writes to the terminal."""
 
     def __init__(self) -> None:
         from p2pmods.logs import UnfailingStream
@@ -51,47 +51,48 @@ class OwnLine:
 def shown_while(
     text: Callable[[], str], place: Callable[[], Place] = OwnLine, *, after: float = AFTER
 ) -> Iterator[None]:
-    """Keep `text()` at `place` during the block, from `after` seconds on, if stderr is a terminal. "" shows nothing.
+    """Show the result of `text()` on a status line during the block, if stderr is a terminal.
 
-    `text` is called in a thread of its own, and may take its time.
+    The line appears after `delay` seconds, and an empty text hides it. `text` is called in a separate thread, so it
+    may block.
     """
     from p2pmods.logs import may_rewrite_lines
 
     if not may_rewrite_lines():
         yield
         return
-    here, ended, writing = place(), threading.Event(), threading.Lock()
+    line, ended, lock = place(), threading.Event(), threading.Lock()
     shown = ""
 
-    def keep() -> None:
+    def refresh() -> None:
         nonlocal shown
         pause = after
         while not ended.wait(pause):
             new, pause = text(), EVERY
-            with writing:
+            with lock:
                 if new != shown and not ended.is_set():
-                    here.show(new) if new else here.clear()
+                    line.show(new) if new else line.clear()
                     shown = new
 
-    threading.Thread(target=keep, name="progress", daemon=True).start()
+    threading.Thread(target=refresh, name="progress", daemon=True).start()
     try:
         yield
     finally:
-        with writing:
+        with lock:
             ended.set()
             if shown:
-                here.clear()
+                line.clear()
 
 
 def waiting(what: str) -> contextlib.AbstractContextManager[None]:
-    """Show `WHAT, 3 s` during the block."""
-    began = time.monotonic()
-    return shown_while(lambda: f"{what}, {duration(time.monotonic() - began)}")
+    """Show `label` and the elapsed time during the block, as in `starting the node, 3 s`."""
+    started_at = time.monotonic()
+    return shown_while(lambda: f"{what}, {duration(time.monotonic() - started_at)}")
 
 
 @contextlib.contextmanager
 def progress(doing: str, files: Iterable[FileKey]) -> Iterator[Callable[[FileKey], None]]:
-    """Show `DOING: 12 of 90 modules, 30 of 200 go.mod files` during the block, if stderr is a terminal.
+    """Show `LABEL: 12 of 90 modules, 30 of 200 go.mod files` during the block, if stderr is a terminal.
 
     Yields a function to call with each file that is done.
     """
@@ -100,16 +101,16 @@ def progress(doing: str, files: Iterable[FileKey]) -> Iterator[Callable[[FileKey
     if not may_rewrite_lines():
         yield lambda _: None
         return
-    line, left = OwnLine(), set(counted_files(files))
-    totals, done = dict(zip(("module", "go.mod file"), count_files(left), strict=True)), Counter[str]()
+    line, remaining = OwnLine(), set(counted_files(files))
+    totals, done = dict(zip(("module", "go.mod file"), count_files(remaining), strict=True)), Counter[str]()
 
     def show() -> None:
         parts = [f"{done[noun]:,} of {plural(total, noun)}" for noun, total in totals.items() if total]
         line.show(f"{doing}: {', '.join(parts)}" if parts else doing)
 
     def step(key: FileKey) -> None:
-        if (name := str(key)) in left:
-            left.remove(name)
+        if (name := str(key)) in remaining:
+            remaining.remove(name)
             done["module" if name.endswith(".zip") else "go.mod file"] += 1
             show()
 

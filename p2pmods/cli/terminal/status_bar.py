@@ -1,7 +1,8 @@
-"""The last row of the terminal, for a text that changes while another program writes above it.
+"""Use the bottom row of the terminal for progress while another program writes above it.
 
-The program's output scrolls in the rows above (DECSTBM), as under the progress bar of apt. Nothing is shown while a
-program reads single keys, as editors and pagers do: the whole terminal is theirs.
+The program's output scrolls in the rows above (a DECSTBM scrolling region), as it does with apt's progress bar.
+Nothing is shown while a program reads single keys, as editors and pagers do, because such a program uses the whole
+screen.
 """
 
 from __future__ import annotations
@@ -13,29 +14,32 @@ from typing import Final
 
 from p2pmods.logs import UnfailingStream
 
-UNKNOWN: Final = os.terminal_size((80, 24))  # what a terminal is taken for that does not tell its size
+UNKNOWN: Final = os.terminal_size((80, 24))  # Assumed for a terminal that does not report its size.
 FEWEST_ROWS: Final = 5
-_MAKE_ROOM: Final = "\x1bD\x1bM"  # one row down and up again: scrolls if the cursor was in the last one
+_MAKE_ROOM: Final = "\x1bD\x1bM"  # Move one row down and up again, which scrolls if the cursor is in the last row.
 _SAVE, _RESTORE, _ERASE = "\x1b7", "\x1b8", "\x1b[2K"
 
 
 class BottomRow:
-    """A Place, see `shown_while`. Each change is one write, so that nothing of the program gets between its parts."""
+    """A StatusLine in the bottom row of the terminal.
+
+    Each update is a single write, so that the other program's output cannot land in the middle of it.
+    """
 
     def __init__(self) -> None:
         self._stderr = UnfailingStream(sys.stderr)
-        self._size: os.terminal_size | None = None  # of the terminal whose last row is kept free
+        self._size: os.terminal_size | None = None  # The terminal's size while its last row is reserved.
 
     def show(self, text: str) -> None:
         size = _size()
         if size.lines < FEWEST_ROWS or not _is_free():
             self.clear()
             return
-        begin = ""
+        reserve = ""
         if size != self._size:
-            begin = f"{_MAKE_ROOM}{_SAVE}\x1b[1;{size.lines - 1}r{_RESTORE}"
+            reserve = f"{_MAKE_ROOM}{_SAVE}\x1b[1;{size.lines - 1}r{_RESTORE}"
             self._size = size
-        self._write(f"{begin}{_SAVE}\x1b[{size.lines};1H{_ERASE}{text[: size.columns - 1]}{_RESTORE}")
+        self._write(f"{reserve}{_SAVE}\x1b[{size.lines};1H{_ERASE}{text[: size.columns - 1]}{_RESTORE}")
 
     def clear(self) -> None:
         if self._size is not None:
@@ -55,7 +59,7 @@ def _size() -> os.terminal_size:
 
 
 def _is_free() -> bool:
-    """Whether this process may write to the terminal, and no program has taken all of it."""
+    """Return whether this process is in the foreground and no program has taken over the terminal."""
     if sys.platform == "win32":
         return False
     import termios

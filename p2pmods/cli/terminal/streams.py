@@ -14,12 +14,13 @@ from typing import TextIO
 def prepare() -> None:
     """Make stdout and stderr accept any text, and redirect closed ones to the null device.
 
-    Otherwise a character outside the encoding would end a command that has done its work, and texts for a closed
-    stderr would appear on stdout. On Windows pipes and files get UTF-8, as they do from go, and the console is told
-    to obey escape sequences.
+    Otherwise a character that the encoding lacks would crash a command that has done its work, and text meant for a
+    closed stderr would appear on stdout. On Windows, pipes and files get UTF-8, as they do from the `go` command, and
+    escape sequences are enabled in the console.
     """
     if sys.stdout is None:
-        sys.stdout = Path(os.devnull).open("w", encoding="utf-8")  # noqa: SIM115 - until the process ends
+        # These stay open until the process exits.
+        sys.stdout = Path(os.devnull).open("w", encoding="utf-8")  # noqa: SIM115
     if sys.stderr is None:
         sys.stderr = Path(os.devnull).open("w", encoding="utf-8")  # noqa: SIM115
     encoding = "utf-8" if os.name == "nt" and not os.environ.get("PYTHONIOENCODING") else None
@@ -33,26 +34,29 @@ def prepare() -> None:
 
 
 def has_lost_reader(error: OSError) -> bool:
-    """Whether `error` came from writing to a pipe that nobody reads any more. Windows says "Invalid argument"."""
+    """Return whether `error` came from writing to a pipe that has no reader. Windows reports "Invalid argument"."""
     if sys.platform == "win32" and (error.errno, error.winerror, error.filename) == (errno.EINVAL, None, None):
         return stat.S_ISFIFO(os.fstat(sys.stdout.fileno()).st_mode)
     return isinstance(error, BrokenPipeError)
 
 
 def take_stdin() -> int:
-    """A descriptor of stdin for a thread that waits at it. On Windows all else that touched stdin would wait too."""
+    """Return a duplicate of stdin's descriptor for a thread to block on, and redirect stdin to the null device.
+
+    Otherwise, on Windows, anything else that touched stdin would block along with that thread.
+    """
     descriptor = os.dup(sys.stdin.fileno())
     _silence(sys.stdin)
     return descriptor
 
 
 def give_up_stdout() -> None:
-    """Redirect an stdout that cannot be written to, so that Python reports no second error at exit."""
+    """Redirect an unwritable stdout to the null device, so that Python does not report a second error at exit."""
     _silence(sys.stdout)
 
 
 def give_up_stderr() -> None:
-    """Redirect an stderr that nobody reads any more, so that it fills no disk."""
+    """Redirect stderr to the null device once nobody reads it, so that it cannot fill the disk."""
     sys.stderr.flush()
     _silence(sys.stderr)
 
@@ -64,7 +68,7 @@ def _silence(stream: TextIO) -> None:
 
 
 def flush_or_give_up() -> None:
-    """Flush stdout; if that fails, give it up."""
+    """Flush stdout, and redirect it to the null device if that fails."""
     try:
         sys.stdout.flush()
     except OSError:
