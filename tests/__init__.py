@@ -1,4 +1,7 @@
-"""Compiled modules are kept, whatever the environment says: hundreds of tests start p2pmods in a new process."""
+"""The test suite. Its folders mirror those of `p2pmods/`; `world.py` starts real nodes for the tests.
+
+Bytecode caching is enabled regardless of the environment, because hundreds of tests start p2pmods in a new process.
+"""
 
 import os
 import sys

@@ -1,4 +1,4 @@
-"""What every test may use."""
+"""Fixtures and hooks for all tests."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ PLAYED: Final = (
     "test_slow_peer.py",
     "test_scenarios.py",
     "test_takeovers.py",
-)  # on a virtual network
+)  # These run on the virtual network, and are too slow for the `quick` marker.
 QUICK: Final = ("config", "gocmd", "gomod", "protocol", "sumdb", "trust", "test_architecture.py", "test_docs.py")
 
 
@@ -40,7 +40,9 @@ QUICK: Final = ("config", "gocmd", "gomod", "protocol", "sumdb", "trust", "test_
 async def world(
     request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> AsyncIterator[World]:
-    """Its upstream is on loopback, and counts as one on the internet."""
+    """A fake upstream and a factory for real nodes. The upstream is on loopback, but nodes treat it as an internet
+    host.
+    """
     async with open_world(tmp_path, **limits_of(request)) as opened:
         monkeypatch.setattr(streaming_gate, "is_outside", lambda server, _here: server in opened.internet)
 
@@ -53,13 +55,15 @@ async def world(
 
 @pytest.fixture
 def only_asked(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nodes fetch nothing before a client asks for it."""
+    """Disable prefetching, so that nodes download only what a client requests."""
     monkeypatch.setattr(LookAhead, "_go_on", lambda _self, _plan: None)
 
 
 @pytest.fixture(autouse=True)
 def _logs_of_this_test_alone(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """A logger that is kept from its first use on would go where an earlier test sent it, and past `capture_logs`."""
+    """Disable logger caching. A cached logger would keep an earlier test's configuration and bypass
+    `capture_logs`.
+    """
     configure = structlog.configure
     monkeypatch.setattr(
         structlog, "configure", lambda **settings: configure(**settings | {"cache_logger_on_first_use": False})
@@ -70,19 +74,24 @@ def _logs_of_this_test_alone(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 @pytest.fixture(autouse=True)
 def _as_on_a_laptop(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Where `CI` is set, the nodes that a test starts would not look for each other."""
+    """Unset `CI`, which would stop the nodes in a test from discovering each other."""
     monkeypatch.delenv("CI", raising=False)
 
 
 @pytest.fixture(autouse=True)
 def _hints_of_no_node() -> None:
-    """A command that an earlier test called as a function chose a node for all hints after it."""
+    """Reset the node that hints refer to. A command that an earlier test ran in this process may have selected
+    one.
+    """
     hints.select("", "")
 
 
 @pytest.fixture(autouse=True)
 def _faults_survived(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[list[str]]:
-    """A node lives on after a fault of ours, so a test would not notice: it fails, unless it asks for `faults`."""
+    """Fail the test if a node logs an internal error, unless the test uses the `internal_errors` fixture.
+
+    Nodes survive internal errors, so a test would not notice one otherwise.
+    """
     found: list[str] = []
     log = supervision.log
 
@@ -100,12 +109,12 @@ def _faults_survived(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyP
 
 @pytest.fixture
 def faults(_faults_survived: list[str]) -> list[str]:
-    """What was logged as a fault of p2pmods in this process."""
+    """The internal errors that p2pmods has logged in this process. Using this fixture allows them."""
     return _faults_survived
 
 
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
-    """One more than there are processors: many tests wait for sockets and programs."""
+    """Use one worker more than there are processors, because many tests wait for sockets and subprocesses."""
     return (os.cpu_count() or 1) + 1
 
 
@@ -119,7 +128,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 def _have_go_on_path() -> None:
-    """The go command that the extra brings, where there is no other, for tests and what they start."""
+    """Add the `go` command from the test extra to PATH, unless PATH already has one."""
     go = find_go(os.environ)
     if go is not None and shutil.which("go") is None:
         os.environ["PATH"] = os.pathsep.join([os.environ.get("PATH", os.defpath), str(go.parent)])
@@ -130,5 +139,5 @@ hypothesis.settings.register_profile("explore", derandomize=False, deadline=None
 hypothesis.settings.register_profile("default", derandomize=True, deadline=None, database=None)
 hypothesis.settings.load_profile("default")
 _have_go_on_path()
-# A shell starts a background job with SIGINT ignored, which the programs that tests interrupt would inherit.
+# A shell starts background jobs with SIGINT ignored. The programs that tests interrupt would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)

@@ -1,4 +1,4 @@
-"""Disks that take no writes, as a user meets them whom permissions bind."""
+"""Helpers that make a data directory unwritable."""
 
 from __future__ import annotations
 
@@ -19,15 +19,17 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def as_ordinary_user(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
-    """A directory of a user whom permissions bind, and that user in force."""
+    """Run the test as an unprivileged user, to whom file permissions apply, and yield a directory that the user
+    owns.
+    """
     directory = Path(tempfile.mkdtemp(prefix="p2pmods-store-"))
-    monkeypatch.setattr(tempfile, "tempdir", str(directory))  # root's own, TMPDIR, need not be everybody's
-    root = hasattr(os, "geteuid") and os.geteuid() == 0
-    if root:
+    monkeypatch.setattr(tempfile, "tempdir", str(directory))  # Root's TMPDIR may not be writable by other users.
+    is_root = hasattr(os, "geteuid") and os.geteuid() == 0
+    if is_root:
         os.chown(directory, 65534, 65534)
         os.seteuid(65534)
     yield directory
-    if root:
+    if is_root:
         os.seteuid(0)
     for path in (directory, *directory.rglob("*")):
         if path.is_dir():
@@ -36,7 +38,7 @@ def as_ordinary_user(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
 
 
 def seal(data: Path) -> None:
-    """Let nothing below `data` be written, as on a read-only disk."""
+    """Make everything under `data` read-only, like a read-only disk."""
     for path in (data, *data.rglob("*")):
         path.chmod(0o500 if path.is_dir() else 0o400)
 
@@ -48,6 +50,9 @@ def unseal(data: Path) -> None:
 
 
 def place_of(step: str) -> tuple[object, str]:
-    """What to patch so that os.<step> fails for the store, which opens and writes without `os` on Windows."""
+    """Return the object and attribute to patch so that `os.<step>` fails for the store.
+
+    On Windows, the store opens and writes files without the `os` module.
+    """
     others = {"open": (fs, "open_file"), "write": (files, "_write_at")} if os.name == "nt" else {}
     return others.get(step, (os, step))

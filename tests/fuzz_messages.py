@@ -1,6 +1,7 @@
-"""Messages that decode and make little sense, of every type in docs/protocol, from a seed.
+"""A seeded generator of peer messages that decode correctly but have nonsensical contents.
 
-They name no address but those of this test: a node may be told to dial what a message names.
+It mutates the examples in docs/protocol. The messages contain only the test's own addresses, because a node may dial
+an address that it finds in a message.
 """
 
 from __future__ import annotations
@@ -34,8 +35,11 @@ NAMES: Final = sorted(MESSAGES)
 
 @dataclass
 class OddMessages:
-    """`nodes` are node ids, `records` signed records, the sender's first, and `endpoints` all addresses that may
-    stand in messages; `known` are keys, hashes and tokens that mean something to the nodes."""
+    """Generates mutated messages.
+
+    `nodes` are node IDs, and `records` are signed node records, starting with the sender's. `endpoints` are the only
+    addresses that may appear in messages. `known` are keys, hashes and tokens that the nodes recognize.
+    """
 
     seed: int
     nodes: Sequence[str]
@@ -46,20 +50,20 @@ class OddMessages:
 
     def __post_init__(self) -> None:
         self._random = random.Random(self.seed)
-        self._plain = {one.name: msgpack.unpackb(one.data) for one in EXAMPLES if one.what == "hex"}
+        self._plain = {item.name: msgpack.unpackb(item.data) for item in EXAMPLES if item.what == "hex"}
 
     def next(self, name: str | None = None) -> Any:
-        """Any message, or one of this type."""
+        """Return a message of the type `name`, or of a random type."""
         name = name or self._random.choice(NAMES)
         for _ in range(TRIES):
-            changes = self._random.choice((0.02, 0.1, 0.3))
+            mutation_rate = self._random.choice((0.02, 0.1, 0.3))
             try:
-                made = decode(self._made(name, changes))
-                if not isinstance(made, DialBack):
-                    encode(made)
-                    return made
+                mutated = decode(self._made(name, mutation_rate))
+                if not isinstance(mutated, DialBack):
+                    encode(mutated)
+                    return mutated
             except (MalformedData, ValueError, OverflowError):
-                continue  # the codec would refuse it
+                continue  # The codec would reject this message.
             return DialBack(self._random.choice(self.endpoints).port)
         return decode(self._made(name, 0))
 
@@ -72,20 +76,24 @@ class OddMessages:
         return self._odd(self.records[0] if name == "record" and value is not None else value, changes)
 
     def _odd(self, value: Any, changes: float) -> Any:
-        """The value of an example with some of its parts changed, and all addresses."""
+        """Return an example value with some parts changed at random, and with every address replaced."""
         choose, is_changed = self._random.choice, self._random.random() < changes
         if isinstance(value, list):
             if len(value) == 2 and isinstance(value[0], str) and isinstance(value[1], int):
-                there = choose(self.endpoints)
-                return [there.host, there.port]
-            made = [self._odd(one, changes) for one in value]
-            return choose(([], made * 2, made[:1], made[::-1], made + made[:1])) if is_changed else made
+                endpoint = choose(self.endpoints)
+                return [endpoint.host, endpoint.port]
+            mutated = [self._odd(item, changes) for item in value]
+            return (
+                choose(([], mutated * 2, mutated[:1], mutated[::-1], mutated + mutated[:1]))
+                if is_changed
+                else mutated
+            )
         if isinstance(value, bytes):
             if _is_record(value):
                 return choose((self.records[0], choose(self.records)))
             if is_changed:
                 return choose((self._random.randbytes(len(value)), bytes(len(value)), b"", None))
-            return choose([one for one in self.known if len(one) == len(value)] or [value])
+            return choose([item for item in self.known if len(item) == len(value)] or [value])
         if isinstance(value, str):
             return choose([*PATHS, *VERSIONS, *TEXTS, *self.nodes, f"{WIDGET}"]) if is_changed else self._name(value)
         if isinstance(value, bool) or value is None:
@@ -93,7 +101,7 @@ class OddMessages:
         return choose((*NUMBERS, value + 1, None)) if is_changed else value
 
     def _name(self, value: str) -> str:
-        """What this text names in an example, but for the nodes of this test."""
+        """Replace a node ID, module path or version from an example with one that exists in this test."""
         if len(value) == NODE_ID_SIZE:
             return self._random.choice(self.nodes)
         version = self._random.choice((WIDGET.version, WIDGET.version, "v1.0.9"))

@@ -1,4 +1,4 @@
-"""Odd but legal requests for all routes of a node, and odd answers of its upstream, from a seed."""
+"""Seeded generators of unusual but well-formed HTTP requests for every route, and of unusual upstream responses."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ KEYS: Final = [
     *words("modules files session alarms all offline paused name secret peers patterns build without go_sum origin"),
     *words("private closed environ project selected user link directory address"),
 ]
-# All of the control API but `stop`, and `share`, which would open sockets on every address of this machine.
+# The whole control API, except for `stop` and for `share`, which would listen on every address of this machine.
 CONTROL: Final = {
     "GET": words("status why live projects held refused config alarms peers offered swarms sessions served nothing"),
     "POST": words(
@@ -77,7 +77,7 @@ HEADERS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class OddRequest:
-    """`target` goes over the wire as it is."""
+    """An HTTP request. `target` is sent without further encoding."""
 
     method: str
     target: bytes
@@ -87,7 +87,9 @@ class OddRequest:
 
 @dataclass
 class OddRequests:
-    """`secret` is the token of node.json, `tokens` are path tokens, `directory` is one that may be read."""
+    """Generates requests. `secret` is the token from node.json, `tokens` are path tokens, and the node may read
+    `directory`.
+    """
 
     seed: int
     secret: str
@@ -102,7 +104,7 @@ class OddRequests:
         kinds = {self._module: 55, self._sumdb: 12, self._control: 25, self._own: 4, self._upload: 4}
         return self._random.choices(list(kinds), list(kinds.values()))[0]()
 
-    # Parts
+    # Parts of requests
 
     def _one(self, *choices: Any) -> Any:
         return self._random.choice(choices)
@@ -119,11 +121,11 @@ class OddRequests:
         return str(self._one(*VERSIONS)) if self._is(90) else str(self._one(*ELEMENTS))
 
     def _token(self) -> str:
-        """A path token, and at times `cached-only`, before a path."""
+        """Return a path prefix with an optional token and an optional `cached-only` segment."""
         return self._one("", "", *(f"{token}/" for token in self.tokens)) + self._one("", "", "", "cached-only/")
 
     def _target(self, path: str) -> bytes:
-        """Percent-encoded as go does it; at times more than that, or twice."""
+        """Percent-encode the path as `go` does, but sometimes encode more characters, or encode it twice."""
         found = quote(path.encode("utf-8", "replace"), safe=self._one(*["/@!+~-._"] * 18, "/", ""))
         return b"/" + (quote(found) if self._is(2) else found).encode()
 
@@ -131,7 +133,7 @@ class OddRequests:
         return {name: self._one(*values) for name, values in HEADERS.items() if self._is(5)}
 
     def _value(self, key: str) -> Any:
-        """What belongs there, in an odd form; in some cases something else."""
+        """Return an unusual value of the right shape for `key`, or occasionally a value of the wrong type."""
         module, text = f"{self._path()}@{self._version()}", self._one(*TEXTS)
         files = [
             [WIDGET.path, WIDGET.version, "zip"],
@@ -151,7 +153,7 @@ class OddRequests:
             "secret": [SWARM.secret.hex()],
             "peers": [[], ["127.0.0.1:1"], [text]],
             "patterns": ["", "never.example"],
-            # A path that is private for a command would be looked for at its code host.
+            # The node would contact the code host of any path that a command declares private.
             "private": [*[[]] * 5, [{"private": "never.example"}], [{"private": "["}], [{"x": 1}], 7],
             "closed": [*[""] * 5, "never.example", "[", "x" * 5000],
             "environ": [*[None, {}, {"A": "b"}] * 3, {"": "x"}, {"A": "\ud800"}, {"A": "\0"}, {"A": 1}],
@@ -159,7 +161,7 @@ class OddRequests:
         is_chosen = key in ("private", "closed", "environ") or self._is(85)
         return self._one(*known) if is_chosen else self._one(*OTHERS, text)
 
-    # Requests
+    # Whole requests
 
     def _module(self) -> OddRequest:
         ending = self._one(*["info", "mod", "zip"] * 4, "ziphash", "", "info.mod")
@@ -194,12 +196,12 @@ class OddRequests:
         content = json.dumps({key: self._value(key) for key in KEYS if self._is(80)}).encode()
         if self._is(3):
             content = self._one(b"", b"[]", b"{", b"\xff", b"[" * 5000, b'{"a":1,"a":2}')
-        authorised = {} if self._is(3) else {"Authorization": f"Bearer {self.secret}"}
+        authorization = {} if self._is(3) else {"Authorization": f"Bearer {self.secret}"}
         target = b"/-/api/v1/" + quote(name.encode("utf-8", "replace")).encode() + b"?" + query.encode()
-        return OddRequest(method, target, authorised, content if method == "POST" else b"")
+        return OddRequest(method, target, authorization, content if method == "POST" else b"")
 
     def _own(self) -> OddRequest:
-        """The node's page, and what monitors ask for."""
+        """Return a request for the dashboard, the health check or the metrics."""
         path = self._one("-", "-/", "-/healthz", "-/metrics", "", "favicon.ico", "page.js", self._path())
         return OddRequest(self._one("GET", "GET", "HEAD", "POST"), self._target(path), self._headers())
 
@@ -214,7 +216,9 @@ class OddRequests:
 
 
 def odd_answers(seed: int) -> Fault:
-    """Half of the answers are honest; the others are refusals, or say something odd."""
+    """Return an upstream fault that answers half of the requests correctly, and the rest with an error or a strange
+    body.
+    """
     source = random.Random(seed)
     times = ("0001-01-01T00:00:00Z", "0001-01-01T00:00:00+23:59", "9999-12-31T23:59:59-23:59", "x", 5, None)
     bodies = [
@@ -226,12 +230,14 @@ def odd_answers(seed: int) -> Fault:
         b"v1.0.0\nv1.0.0 x\n\0\nv2.0.0+incompatible\n",
         b"\n" * 99,
     ]
-    bodies += [json.dumps({"Version": one, "Time": source.choice(times)}).encode() for one in (*VERSIONS, 7, None)]
+    bodies += [
+        json.dumps({"Version": version, "Time": source.choice(times)}).encode() for version in (*VERSIONS, 7, None)
+    ]
     bodies += [f"module {path}\ngo 1.9\nrequire {path} v1.0.0\nrequire a.b/c v1.0.0\n".encode() for path in PATHS]
     statuses = (204, 301, 304, 400, 401, 403, 404, 410, 451, 500, 503, 599)
 
-    async def answer(exchange: Exchange) -> None:
+    async def respond(exchange: Exchange) -> None:
         kinds = (send, status(source.choice(statuses)), body(source.choice(bodies)))
         await source.choices(kinds, (5, 1, 4))[0](exchange)
 
-    return answer
+    return respond

@@ -1,4 +1,4 @@
-"""`python -m tests.reachable`: exit status 0 when the module proxy of `go env GOPROXY` answers from here."""
+"""Run as `python -m tests.reachable`. Exits with status 0 if the module proxy in `go env GOPROXY` is reachable."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ def is_reachable() -> bool:
     try:
         steps = parse_goproxy(read_go_env(go, ["GOPROXY"], os.environ)["GOPROXY"])
         urls = [step.url for step in steps if step.url is not None and step.url.startswith("http")]
-        with urlopen(Request(f"{urls[0]}/{WELL_KNOWN}"), timeout=10) as answer:
-            return bool(answer.status == 200)
+        with urlopen(Request(f"{urls[0]}/{WELL_KNOWN}"), timeout=10) as response:
+            return bool(response.status == 200)
     except (P2pmodsError, URLError, OSError, IndexError):
         return False
 

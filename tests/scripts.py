@@ -1,4 +1,4 @@
-"""Small programs that run on every system."""
+"""Create small helper programs that run on every platform."""
 
 from __future__ import annotations
 
@@ -14,7 +14,9 @@ if TYPE_CHECKING:
 
 
 def script(path: Path, code: str) -> Path:
-    """A program that is found by the name of `path`, and runs this Python code. On Windows it is a .cmd file."""
+    """Create an executable at `path` that runs the given Python code, and return its path. On Windows it is a .cmd
+    file.
+    """
     path.parent.mkdir(parents=True, exist_ok=True)
     source = path.with_name(f"{path.name}.source")
     source.write_text(f"import json, os, sys\n{code}\n", "utf-8")

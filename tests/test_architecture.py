@@ -1,4 +1,6 @@
-"""The layers: imports point downward only, the sans-I/O packages touch nothing of the world, and files stay small."""
+"""Enforce the architecture: layered imports without cycles, no I/O in the sans-I/O packages, and a file length
+limit.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +15,7 @@ import p2pmods
 
 ROOT = Path(p2pmods.__file__).parent
 
-# From the top down. A module imports from its own layer and from those below it.
+# From top to bottom. A module may import only from its own layer and the layers below it.
 LAYERS = (
     ("cli",),
     ("node",),
@@ -80,7 +82,9 @@ def top_of(path: Path) -> str:
 
 @cache
 def imports_of(path: Path) -> frozenset[str]:
-    """All modules that it imports, by full dotted names, also for types only and inside functions."""
+    """Return the full names of all modules that a file imports, including imports for type checking and inside
+    functions.
+    """
     found: set[str] = set()
     for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
         if isinstance(node, ast.Import):
@@ -98,22 +102,22 @@ def ids(path: Path) -> str:
 
 @pytest.mark.parametrize("path", MODULES, ids=ids)
 def test_imports_point_downward_only(path: Path) -> None:
-    own = layer_of(module_name(path))
-    if own in ("", "__main__"):
+    layer = layer_of(module_name(path))
+    if layer in ("", "__main__"):
         return
     for name in imports_of(path):
         if name.startswith("p2pmods."):
             other = layer_of(name)
-            assert HEIGHT[other] <= HEIGHT[own], f"{own} imports {name}, which lies above it"
+            assert HEIGHT[other] <= HEIGHT[layer], f"{layer} imports {name}, which lies above it"
 
 
 @pytest.mark.parametrize("path", [p for p in MODULES if top_of(p) not in ("cli", "testing")], ids=ids)
-def test_the_product_does_not_stand_on_its_test_tools(path: Path) -> None:
+def test_the_node_does_not_import_the_test_fakes(path: Path) -> None:
     assert not any(name.startswith("p2pmods.testing") for name in imports_of(path))
 
 
 @pytest.mark.parametrize("path", [p for p in MODULES if top_of(p) in SANS_IO], ids=ids)
-def test_protocol_logic_touches_nothing_of_the_world(path: Path) -> None:
+def test_sans_io_packages_import_no_io_modules(path: Path) -> None:
     assert not {name.split(".")[0] for name in imports_of(path)} & WORLD
 
 
@@ -122,7 +126,7 @@ def test_modules_stay_small(path: Path) -> None:
     assert len(path.read_text(encoding="utf-8").splitlines()) <= MAX_LINES
 
 
-def test_there_are_no_circles() -> None:
+def test_there_are_no_import_cycles() -> None:
     graph = {module_name(path): imports_of(path) for path in (*MODULES, *SIMULATIONS)}
     done: set[str] = set()
 
@@ -138,6 +142,6 @@ def test_there_are_no_circles() -> None:
         visit(name, ())
 
 
-def test_the_layers_named_here_are_those_that_exist() -> None:
+def test_every_package_is_assigned_to_a_layer() -> None:
     found = {layer_of(module_name(path)) for path in MODULES} - {"", "__main__"}
     assert found <= set(HEIGHT), sys.modules[__name__].__doc__

@@ -1,4 +1,4 @@
-"""The documents name what exists, link to what exists, and name no registry's host."""
+"""Check that the documentation matches the code, that its links work, and that no file names a package registry."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ COMMANDS = list(app.commands)
 DIRECTORIES = (".ci", "docs", "p2pmods", "simulations", "tests")
 LINK = re.compile(r"\]\(([^)\s]+)\)")
 
-# In two parts, so that this file does not hold what it looks for.
+# The names are split so that this file does not match its own search.
 HOSTS = tuple(
     f"{name}.{domain}"
     for name, domain in (
@@ -47,7 +47,7 @@ def name_of(path: Path) -> str:
 
 
 def anchors_of(page: Path) -> set[str]:
-    """The anchors of its headings, as both mkdocs and the code hosts make them of plain words."""
+    """Return the anchors of a page's headings. For plain words, mkdocs and the code hosts generate the same ones."""
     headings = re.findall(r"^#+ (.+)$", page.read_text("utf-8"), re.MULTILINE)
     return {re.sub(r"[^\w\- ]", "", heading).strip().lower().replace(" ", "-") for heading in headings}
 
@@ -62,7 +62,7 @@ def text_files() -> Iterator[tuple[Path, str]]:
                 continue
 
 
-def test_the_reference_has_the_settings_as_they_are_declared() -> None:
+def test_the_settings_reference_is_up_to_date() -> None:
     assert SECTION in REFERENCE["settings"], "run `python -m tests.settings_section`"
 
 
@@ -74,7 +74,8 @@ def test_the_reference_has_a_section_for_every_command(command: str) -> None:
 @pytest.mark.parametrize(
     ("pattern", "pages"),
     [
-        (r"^flag .* (--(?!help|service|with-parent)[\w-]+)$", ("commands", "settings")),  # two are internal
+        # --service and --with-parent are internal.
+        (r"^flag .* (--(?!help|service|with-parent)[\w-]+)$", ("commands", "settings")),
         (r"^metric p2pmods_(\w+)", ("http",)),
         (r"^json (?!/|config:|node\.json:).*\.([a-z0-9_-]+)$", ("json",)),
     ],
@@ -88,7 +89,7 @@ def test_the_reference_documents_the_whole_interface(pattern: str, pages: tuple[
 
 
 @pytest.mark.parametrize("page", PAGES, ids=name_of)
-def test_every_relative_link_leads_somewhere(page: Path) -> None:
+def test_every_relative_link_resolves(page: Path) -> None:
     for link in LINK.findall(page.read_text("utf-8")):
         if "://" in link:
             continue
@@ -98,34 +99,34 @@ def test_every_relative_link_leads_somewhere(page: Path) -> None:
         assert not anchor or anchor in anchors_of(found), link
 
 
-def test_every_page_that_the_code_names_is_there() -> None:
+def test_every_page_that_the_code_mentions_exists() -> None:
     named = {(name_of(path), page) for path, text in text_files() for page in re.findall(r"docs/[\w/-]+\.md", text)}
     assert [(path, page) for path, page in sorted(named) if not (ROOT / page).is_file()] == []
 
 
-def test_where_to_change_what_names_files_that_are_there() -> None:
+def test_the_files_in_the_where_to_change_table_exist() -> None:
     table = (ROOT / "docs/contributing.md").read_text("utf-8").partition("| To change |")[2].partition("\n\n")[0]
     named = re.findall(r"`(\w+/[\w./]*)`", table)
     assert named
     assert [name for name in named if not any((top / name).exists() for top in (ROOT / "p2pmods", ROOT))] == []
 
 
-def test_the_site_has_every_page_and_no_other() -> None:
+def test_the_site_navigation_lists_exactly_the_existing_pages() -> None:
     named = set(re.findall(r"(\S+\.md)$", (ROOT / "mkdocs.yml").read_text("utf-8"), re.MULTILINE))
     assert named == {page.relative_to(ROOT / "docs").as_posix() for page in MANUAL}
 
 
-def test_no_file_names_a_registrys_host_or_a_directory_beside_the_project() -> None:
+def test_no_file_names_a_registry_host_or_a_directory_outside_the_project() -> None:
     found = [
         f"{name_of(path)}: {word}" for path, text in text_files() for word in (*HOSTS, ELSEWHERE) if word in text
     ]
     assert found == []
 
 
-def test_the_design_draws_the_sources_of_a_file_in_their_order() -> None:
+def test_the_architecture_page_lists_the_sources_in_the_order_of_the_code() -> None:
     table = (ROOT / "docs/internals/architecture.md").read_text("utf-8").partition("| File | Source |")[2]
     table = table.partition("\n\n")[0]
-    drawn = [name for row in table.splitlines()[2:] for name in re.findall(r"`(\w+)`", row.split("|")[2])]
-    assert drawn == re.findall(
+    documented = [name for row in table.splitlines()[2:] for name in re.findall(r"`(\w+)`", row.split("|")[2])]
+    assert documented == re.findall(
         r"yield _source\(search\.(\w+)", (ROOT / "p2pmods/fetch/fetcher.py").read_text("utf-8")
     )

@@ -1,4 +1,4 @@
-"""What went wrong is told in words: the name of a Python class helps nobody at a terminal."""
+"""Errors are described in plain language, because the name of a Python class does not help a user."""
 
 from __future__ import annotations
 
@@ -37,13 +37,13 @@ SOURCES = sorted(path for path in Path(p2pmods.__file__).parent.rglob("*.py") if
     ],
     ids=lambda error: type(error).__name__,
 )
-def test_an_exception_without_a_text_still_has_words(error: Exception) -> None:
-    for told in (words(error), cause(error)):
-        assert told
-        assert type(error).__name__ not in told
+def test_an_exception_without_a_message_still_gets_a_description(error: Exception) -> None:
+    for description in (words(error), cause(error)):
+        assert description
+        assert type(error).__name__ not in description
 
 
-def test_what_comes_from_outside_stays_on_one_line() -> None:
+def test_control_characters_in_an_error_are_escaped() -> None:
     assert words(ValueError("a\x1b[2J\nb")) == "a\\x1b[2J\\nb"
 
 

@@ -1,6 +1,8 @@
-"""No request ends a node or is answered by an internal error, however odd it is, and whatever the upstream says.
+"""Fuzz the HTTP API: no request or upstream response may crash a node or cause an internal error.
 
-`ODD_REQUESTS=100000 ODD_SEED=7 python -m pytest -n 0 tests/test_fuzz_requests.py` sends more, and others.
+To send more requests with a different seed, run:
+
+    FUZZ_REQUESTS=100000 FUZZ_SEED=7 python -m pytest -n 0 tests/test_fuzz_requests.py
 """
 
 from __future__ import annotations
@@ -21,10 +23,10 @@ if TYPE_CHECKING:
     from tests.fuzz_requests import OddRequest
     from tests.world import Client, World
 
-COUNT: Final = int(os.environ.get("ODD_REQUESTS", "900"))
-SEED: Final = int(os.environ.get("ODD_SEED", "1"))
+COUNT: Final = int(os.environ.get("FUZZ_REQUESTS", "900"))
+SEED: Final = int(os.environ.get("FUZZ_SEED", "1"))
 AT_ONCE: Final = 16
-PATIENCE: Final = 60.0  # seconds for one answer
+PATIENCE: Final = 60.0  # seconds
 
 
 async def send(node: Client, odd: OddRequest) -> httpx.Response:
@@ -34,28 +36,28 @@ async def send(node: Client, odd: OddRequest) -> httpx.Response:
         return await node.http.send(request)
 
 
-@pytest.mark.parametrize("kind", ["online", "offline", "doubtful"])
-async def test_no_request_ends_a_node(world: World, kind: str) -> None:
+@pytest.mark.parametrize("kind", ["online", "offline", "fuzzed upstream"])
+async def test_no_request_crashes_a_node(world: World, kind: str) -> None:
     world.publish()
-    if kind == "doubtful":
+    if kind == "fuzzed upstream":
         world.upstream.fault("", odd_answers(SEED))
-    late = ModuleVersion("example.org/late", "v1.0.0")  # none of the requests names it
+    late = ModuleVersion("example.org/late", "v1.0.0")  # No fuzzed request mentions this module.
     module_cache = world.directory / "mod"
     module_cache.mkdir()
     async with world.node(offline=kind == "offline", module_cache=str(module_cache)) as node:
         opened = [
             await node.control("POST", "sessions", {"go_sum": "", "offline": offline}) for offline in (False, True)
         ]
-        source = OddRequests(SEED, node.secret, [one["token"] for one in opened], world.directory)
-        left = iter(range(COUNT // 3))
+        source = OddRequests(SEED, node.secret, [session["token"] for session in opened], world.directory)
+        remaining = iter(range(COUNT // 3))
         bad: list[tuple[OddRequest, str]] = []
 
         async def send_some() -> None:
-            for _ in left:
-                odd = source.next()
-                answer = await send(node, odd)
-                if answer.status_code == 500:
-                    bad.append((odd, answer.text))
+            for _ in remaining:
+                fuzzed = source.next()
+                response = await send(node, fuzzed)
+                if response.status_code == 500:
+                    bad.append((fuzzed, response.text))
 
         async with trio.open_nursery() as nursery:
             for _ in range(AT_ONCE):
@@ -69,8 +71,8 @@ async def test_no_request_ends_a_node(world: World, kind: str) -> None:
             assert (await node.file(late, "zip")).content == world.zips[late]
 
 
-async def test_no_request_ends_what_a_node_shares(world: World) -> None:
-    """Anybody on the network may send them, who guesses the word in the address or not."""
+async def test_no_request_crashes_the_share_listener(world: World) -> None:
+    """Anyone on the network can send these requests, whether or not they guess the token in the URL."""
     world.publish()
     async with world.node() as node:
         assert (await node.file(WIDGET, "zip")).status_code == 200
@@ -79,7 +81,7 @@ async def test_no_request_ends_what_a_node_shares(world: World) -> None:
         url = httpx.URL(shared["urls"][0])
         source = OddRequests(SEED, "x", [url.path.removeprefix("/")], world.directory)
         async with httpx.AsyncClient(base_url=url, trust_env=False, verify=False, timeout=PATIENCE) as http:
-            stranger = replace(node, http=http)
+            lan_client = replace(node, http=http)
             for _ in range(COUNT // 3):
-                assert (await send(stranger, source.next())).status_code != 500
+                assert (await send(lan_client, source.next())).status_code != 500
             assert (await http.get(FileKey(WIDGET, FileKind.ZIP).url_path)).status_code == 200

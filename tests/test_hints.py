@@ -1,4 +1,4 @@
-"""Commands that messages tell people to type reach the node that they speak of."""
+"""The commands that hints suggest include the flags that select the right node."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from p2pmods.hints import hint, select
 ROOT = Path(p2pmods.__file__).parent
 COMMAND = re.compile(rf"(?<![\w/.-])p2pmods ({'|'.join(app.commands)})\b")
 
-# What is typed for another node, or names a command without telling anybody to type it.
+# Files that mention commands without `hint()`, because the commands are for another node or are not instructions.
 ELSEWHERE = {
     "cli/app.py": "the help of p2pmods itself",
     "cli/help_format.py": "help text",
@@ -30,12 +30,12 @@ PROSE = (
     "the full URL that `p2pmods share` prints",
     "was blocked with `p2pmods rm`",
     "p2pmods swarm v1",
-    "p2pmods service",  # there is one for each user
+    "p2pmods service",  # Each user has only one service.
 )
 
 
 def texts(path: Path) -> list[str]:
-    """All string literals but docstrings."""
+    """Return all string literals except docstrings."""
     tree = ast.parse(path.read_text(encoding="utf-8"))
     docs = {
         id(node.body[0].value)
@@ -48,8 +48,8 @@ def texts(path: Path) -> list[str]:
     return [node.value for node in found if isinstance(node.value, str)]
 
 
-def test_every_command_to_type_is_made_by_hint() -> None:
-    """A text that only mentions a command stands in PROSE."""
+def test_every_suggested_command_is_built_with_hint() -> None:
+    """Add text that only mentions a command, without suggesting it, to PROSE."""
     plain = [
         f"{path.relative_to(ROOT)}: {text}"
         for path in sorted(ROOT.rglob("*.py"))
@@ -61,7 +61,7 @@ def test_every_command_to_type_is_made_by_hint() -> None:
 
 
 @pytest.mark.posix("the quotes and variables of sh")
-def test_a_hint_selects_the_node_it_speaks_of(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_hint_selects_the_node_that_it_refers_to(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("p2pmods.config.sources.user_config_file", lambda: tmp_path / "none")
     monkeypatch.setattr("os.name", "posix")
     second = tmp_path / "a second"
@@ -72,7 +72,7 @@ def test_a_hint_selects_the_node_it_speaks_of(tmp_path: Path, monkeypatch: pytes
     assert selection_of(default_data(), {"P2PMODS_DATA": str(second)}) == ("", f" --data {default_data()}")
 
 
-def test_a_flag_stands_where_a_command_takes_it() -> None:
+def test_the_selecting_flag_is_inserted_before_the_double_dash() -> None:
     select("", " --data /second")
     try:
         assert hint("open") == "p2pmods open --data /second"

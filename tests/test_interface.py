@@ -58,8 +58,8 @@ def declared():
 
 def commands_of(command, path):
     context = click.Context(command, **app.context_settings)
-    options = [one for one in command.get_params(context) if isinstance(one, click.Option)]
-    flags = {name for one in options for name in (*one.opts, *one.secondary_opts)}
+    options = [option for option in command.get_params(context) if isinstance(option, click.Option)]
+    flags = {name for option in options for name in (*option.opts, *option.secondary_opts)}
     yield f"command {path}"
     yield from (f"flag {path} {flag}" for flag in flags)
     for name, child in getattr(command, "commands", {}).items():
@@ -67,7 +67,7 @@ def commands_of(command, path):
 
 
 def keys_of(value, path):
-    """The path of every key in a JSON document, and the values of the keys that are enumerations."""
+    """Yield the path of every key in a JSON document, and the values of the keys that are enumerations."""
     if isinstance(value, dict):
         for key, inner in value.items():
             inner_path = f"{path}.{'SOURCE' if path.endswith('.sources') else key}"
@@ -102,7 +102,7 @@ class Recorder:
         }
 
     async def run(self, name, *arguments, case="", node="a"):
-        """`name` is the command's fixed words. `case` tells apart the runs that should end differently."""
+        """Run a command. `name` is its fixed words, and `case` distinguishes runs that should end differently."""
         ended = await self.world.p2pmods(*name.split(), *arguments, **self.env(node))
         self.lines.add(f"exit {name}{f' ({case})' if case else ''} = {ended.status}")
         if "--json" in arguments and ended.out:
@@ -220,7 +220,7 @@ async def record_stopped_node(recorder):
 
 @pytest.mark.go
 @pytest.mark.posix("the list has the exit statuses and checks of Unix")
-async def test_the_interface_for_scripts_is_the_listed_one(home, monkeypatch):  # noqa: F811
+async def test_the_public_interface_matches_the_checked_in_list(home, monkeypatch):  # noqa: F811
     for name in ("SSL_CERT_FILE", "SSL_CERT_DIR"):  # `doctor` has a check for each one that is set
         monkeypatch.delenv(name, raising=False)
     world = World(home)

@@ -1,4 +1,4 @@
-"""The log of `up`: for a person on a terminal, for a program elsewhere, and safe for both."""
+"""The log is readable text on a terminal and JSON elsewhere, and escapes control characters in both."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 class Stream(io.StringIO):
-    """A stderr that is a terminal, or is not."""
+    """A fake stderr that can claim to be a terminal."""
 
     def __init__(self, *, is_terminal: bool) -> None:
         super().__init__()
@@ -50,7 +50,7 @@ def logged(monkeypatch: pytest.MonkeyPatch, *, is_terminal: bool) -> str:
     return stream.getvalue()
 
 
-def test_elsewhere_than_on_a_terminal_it_is_json(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_log_is_json_when_stderr_is_not_a_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
     line = json.loads(logged(monkeypatch, is_terminal=False))
     assert (line["event"], line["level"], line["of"]) == ("something came", "warning", "a\\x1b[2Jpeer")
 
@@ -60,7 +60,7 @@ def test_a_hint_in_a_logged_error_stays_on_the_same_line() -> None:
     assert event["reason"] == "the file is corrupt; hint: delete it"
 
 
-def test_on_a_terminal_a_line_takes_the_place_of_the_live_one(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_log_line_replaces_the_live_status_line_on_a_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("NO_COLOR", raising=False)
     monkeypatch.setenv("TERM", "xterm")
     text = logged(monkeypatch, is_terminal=True)
@@ -70,14 +70,14 @@ def test_on_a_terminal_a_line_takes_the_place_of_the_live_one(monkeypatch: pytes
     assert "\x1b[2J" not in text
 
 
-def test_no_color_is_heeded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_color_is_respected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("NO_COLOR", "1")
     monkeypatch.setenv("TERM", "xterm")
     text = logged(monkeypatch, is_terminal=True)
     assert "\x1b" not in text.removeprefix(CLEAR_LINE)
 
 
-def test_a_terminal_that_obeys_nothing_is_told_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_dumb_terminal_gets_no_escape_sequences(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("NO_COLOR", raising=False)
     monkeypatch.setenv("TERM", "dumb")
     text = logged(monkeypatch, is_terminal=True)
@@ -88,7 +88,7 @@ def test_a_terminal_that_obeys_nothing_is_told_nothing(monkeypatch: pytest.Monke
 
 
 @pytest.mark.parametrize("is_terminal", [True, False])
-def test_a_fault_is_one_line_on_a_terminal_and_has_its_traceback_elsewhere(
+def test_an_internal_error_is_one_line_on_a_terminal_and_has_a_traceback_elsewhere(
     monkeypatch: pytest.MonkeyPatch, faults: list[str], *, is_terminal: bool
 ) -> None:
     stream = Stream(is_terminal=is_terminal)
@@ -104,7 +104,7 @@ def test_a_fault_is_one_line_on_a_terminal_and_has_its_traceback_elsewhere(
 
 
 class Gone(Stream):
-    """A disk that is full, or a terminal or pipe that nobody reads any more."""
+    """A stream on a full disk, or a terminal or pipe that has been closed."""
 
     def write(self, _text: str) -> int:
         raise OSError(errno.ENOSPC, "No space left on device")
@@ -114,15 +114,13 @@ class Gone(Stream):
 
 
 @pytest.mark.parametrize("is_terminal", [True, False])
-def test_a_log_that_takes_nothing_is_no_matter_of_who_writes_to_it(
-    monkeypatch: pytest.MonkeyPatch, *, is_terminal: bool
-) -> None:
+def test_logging_to_a_broken_stream_does_not_raise(monkeypatch: pytest.MonkeyPatch, *, is_terminal: bool) -> None:
     monkeypatch.setattr("sys.stderr", Gone(is_terminal=is_terminal))
     configure_logs()
     structlog.get_logger().warning("a file was passed on but not kept")
 
 
-async def test_a_live_line_that_nobody_takes_ends_no_node(
+async def test_a_broken_terminal_does_not_stop_the_live_status_line(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
 ) -> None:
     node = SimpleNamespace(commands=SimpleNamespace(status=lambda: None, count_held=trio.lowlevel.checkpoint))

@@ -1,4 +1,4 @@
-"""A host on loopback that swallows each connection, as a dead uplink does: its system drops what begins one."""
+"""A loopback host that never answers connection attempts, like a host behind a dead uplink."""
 
 from __future__ import annotations
 
@@ -12,17 +12,19 @@ import pytest
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-on_linux = pytest.mark.skipif(sys.platform != "linux", reason="other systems refuse what has no room in a queue")
+on_linux = pytest.mark.skipif(sys.platform != "linux", reason="other systems refuse connections when the backlog is full")
 
 
 @contextmanager
 def swallowing() -> Iterator[socket.socket]:
-    """The socket where such a host listens. It wakes up when it begins to accept connections."""
+    """Yield a listening socket whose backlog is full, so the kernel drops new SYNs. Accept connections to make it
+    respond.
+    """
     with ExitStack() as stack:
         listener = stack.enter_context(socket.socket())
         listener.bind(("127.0.0.1", 0))
         listener.listen(0)
-        for _ in range(3):  # the first fills the queue of connections that nobody accepts
+        for _ in range(3):  # The first connection fills the backlog.
             client = stack.enter_context(socket.socket())
             client.setblocking(False)
             client.connect_ex(listener.getsockname())
@@ -30,5 +32,5 @@ def swallowing() -> Iterator[socket.socket]:
 
 
 def url_of(listener: socket.socket) -> str:
-    """Where that host would be a module proxy."""
+    """Return the URL of a module proxy at the listener's address."""
     return f"http://127.0.0.1:{listener.getsockname()[1]}"
