@@ -9,7 +9,7 @@ if TYPE_CHECKING:
 
     from p2pmods.fetch.recent_failures import Failures
     from p2pmods.httpd.server import ServerStatistics
-    from p2pmods.store.ledger import StoreStatistics
+    from p2pmods.store.store import StoreStatistics
     from p2pmods.sumdb_client.interface import ChecksumStatistics
     from p2pmods.upstream.goproxy_list import UpstreamStatistics
 

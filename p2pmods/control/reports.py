@@ -12,8 +12,7 @@ from p2pmods.store.types import FileTraffic
 from p2pmods.trust.evidence import source_to_json
 
 if TYPE_CHECKING:
-    from p2pmods.store.ledger import StoreStatistics
-    from p2pmods.store.store import Store
+    from p2pmods.store.store import Store, StoreStatistics
     from p2pmods.store.types import Alarm, Amount, StoredFile
 
 MAX_LISTED: Final = 100  # entries in one list
