@@ -1,4 +1,7 @@
-"""What a node has noticed of its surroundings while it worked, for `p2pmods doctor`. Nothing is asked for this."""
+"""Problems that a node notices in its environment as it works, such as a wrong clock, for `p2pmods doctor`.
+
+Everything here is derived from existing statistics. No request is made to find out.
+"""
 
 from __future__ import annotations
 
@@ -13,35 +16,30 @@ if TYPE_CHECKING:
 
 
 def clock_error(upstream: UpstreamStatistics) -> float | None:
-    """Seconds by which this machine's clock is ahead of the upstream's; None until a host told the time."""
+    """Return the seconds by which the local clock is ahead of the upstream's, or None if no host has sent the
+    time.
+    """
     errors = [host.clock_error for host in upstream.hosts if host.clock_error is not None]
-    return min(errors, key=abs, default=None)  # one may be wrong
+    return min(errors, key=abs, default=None)  # Take the smallest, because one host's clock may be wrong.
 
 
 class CheckedClock:
-    """Unix time by this machine's clock and by the upstream's, as either may be wrong."""
+    """Bounds on the current Unix time, from the local clock and the upstream's, either of which may be wrong."""
 
     def __init__(self, upstream: Callable[[], UpstreamStatistics]) -> None:
         self._upstream = upstream
 
     def earliest(self) -> float:
-        """What the clock says that is behind."""
+        """Return the time of the clock that is behind."""
         return time.time() - max(clock_error(self._upstream()) or 0, 0)
 
     def latest(self) -> float:
-        """What the clock says that is ahead."""
+        """Return the time of the clock that is ahead."""
         return time.time() - min(clock_error(self._upstream()) or 0, 0)
 
 
 def health_report(upstream: UpstreamStatistics, mesh: Mesh | None) -> dict[str, Any]:
-    """`health` of `status --json`.
-
-    `clock_error`: seconds by which this machine's clock is ahead of the upstream's, None when not told; `failing`:
-    upstream hosts that sent no file when last asked for one, with the `reason`; `captive`: a login page came instead.
-
-    In a mesh: `mdns`: why there is none though it is on; `silent`: nodes found by mDNS that do not answer;
-    `vpn`: None, `beside` a network, or `alone`; `outdated`: the ids of peers that did not know a question.
-    """
+    """Return `health` of `status --json`."""
     error = clock_error(upstream)
     failing = {host.host: host.last_failure for host in upstream.hosts if host.last_failure is not None}
     report: dict[str, Any] = {
