@@ -49,7 +49,7 @@ LAYERS = (
     ("config", "logs"),
     ("gocmd", "concurrency"),
     ("gomod", "version"),
-    ("errors", "hints", "system", "util"),
+    ("errors", "hints", "reports", "system", "util"),
 )
 SANS_IO = ("trust", "protocol", "sumdb", "gomod", "util")
 WORLD = frozenset(

@@ -1,0 +1,11 @@
+"""The shapes of all JSON reports, as TypedDicts: the control API's responses and the output of `--json`.
+
+Start with `status.py`. The node builds these reports and the commands read them, so mypy checks each key on both
+sides. The keys are a stable interface that `docs/reference/json.md` describes: add keys, but never rename one.
+
+A command may be talking to an older node that has been running since before an upgrade. Keys that such a node lacks
+are `NotRequired`, and so is any new key. Read them with `.get()` or after an `in` check, which mypy does not enforce.
+
+Times are Unix seconds, and sizes are bytes. This package has no logic and imports nothing from the rest of p2pmods.
+Import it under `TYPE_CHECKING`, so that it adds nothing to a command's startup time.
+"""

@@ -1,0 +1,77 @@
+"""The reports that only the dashboard reads. mypy does not check that reader, `p2pmods/api/static/page.js`."""
+
+from typing import TypedDict
+
+from p2pmods.reports.common import SourceReport, TrafficReport
+from p2pmods.reports.mesh import MeshReport, PeerReport
+from p2pmods.reports.sessions import CommandReport
+
+
+class UploadTotals(TypedDict):
+    """Uploads in all swarms since the node started."""
+
+    bytes: int
+    machines: int  # includes those that have left
+
+
+class LiveUpstream(TypedDict):
+    """The upstream's state and current downloads."""
+
+    state: str
+    asked: bool
+    received: int  # bytes since the node started
+    fetching: list[str]
+
+
+class LiveReport(TypedDict):
+    """The response to `GET live`: the fast-changing state, which is cheap to poll."""
+
+    mesh: MeshReport
+    peers: list[PeerReport]  # of all swarms, each machine once
+    given: UploadTotals
+    hints: tuple[str, str]  # the text before and after `p2pmods COMMAND` that selects this node
+    traffic: dict[str, TrafficReport]  # since the node started
+    upstream: LiveUpstream
+    commands: list[CommandReport]
+
+
+class ProjectReport(TypedDict):
+    """Whether a recently built project can build offline."""
+
+    directory: str
+    at: float
+    modules: int
+    missing: int  # files
+    names: list[str]  # the first missing files
+
+
+class ProjectsReport(TypedDict):
+    """The response to `GET projects`."""
+
+    projects: list[ProjectReport]
+
+
+class BlockedVersion(TypedDict):
+    """A version that the node does not serve."""
+
+    module: str
+    version: str
+    state: str
+    at: float
+
+
+class RefusedFile(TypedDict):
+    """A download that was rejected."""
+
+    module: str
+    version: str
+    name: str
+    source: SourceReport
+    reason: str
+
+
+class RefusedReport(TypedDict):
+    """The response to `GET refused`."""
+
+    withdrawn: list[BlockedVersion]
+    refused: list[RefusedFile]

@@ -1,0 +1,77 @@
+"""The `--json` output that commands assemble themselves: `check`, `config`, `doctor`, `hash`, `service`, `setup`."""
+
+from typing import TypedDict
+
+
+class ToolchainReport(TypedDict):
+    """The Go toolchain that a project needs."""
+
+    name: str
+    file: str
+
+
+class CheckReport(TypedDict):
+    """`check --json`."""
+
+    root: str
+    needed: int
+    here: list[str]
+    peer: list[str]
+    nowhere: list[str]
+    holders: dict[str, list[str]] | None  # the peers that have each file in `peer`; None if no node is running
+    toolchain: ToolchainReport | None
+    builds: bool
+    complaints: list[str]  # errors from `go` that are not caused by a missing file
+    decided_by: str  # "go" or "go.sum"
+
+
+class SettingReport(TypedDict):
+    """One setting in `config --json`."""
+
+    value: str
+    origin: str
+
+
+class DoctorCheck(TypedDict):
+    """The result of one check."""
+
+    name: str
+    ok: bool
+    text: str
+    cure: str | None  # the suggested fix
+
+
+class DoctorReport(TypedDict):
+    """`doctor --json`."""
+
+    checks: list[DoctorCheck]
+
+
+class HashReport(TypedDict):
+    """`hash --json`."""
+
+    file: str
+    h1: str
+    sha256: str
+    files: int
+    unpacked: int  # the total size of the files in the zip
+
+
+class ServiceReport(TypedDict):
+    """`service status --json`."""
+
+    installed: str | None  # the service's file
+    running: bool
+    since: float | None
+    data: str
+
+
+class SetupReport(TypedDict):
+    """`setup --print --json`."""
+
+    goproxy: str  # the effective value
+    in_go_env_file: str | None  # the value set with `go env -w`
+    set_up: bool
+    would_be: str
+    command: str
+    undo: str

@@ -1,0 +1,141 @@
+"""The reports on peers and swarms: `peers`, `offered`, `pause`, `resume` and `swarm`."""
+
+from typing import NotRequired, TypedDict
+
+from p2pmods.reports.common import TrafficReport
+
+
+class PeerSummary(TypedDict):
+    """A peer as `status` lists it."""
+
+    node_id: str
+    name: NotRequired[str | None]
+    version: NotRequired[str | None]
+    address: str | None
+    state: str  # "alive", "suspect", "dead", "left", "leaf" or "linked"
+    swarm: str
+    rtt_ms: float | None  # None without a link
+
+
+class PeerReport(PeerSummary):
+    """A peer as `peers` lists it, with the traffic since the node started."""
+
+    linked: bool
+    given: TrafficReport  # uploaded to the peer
+    received: TrafficReport
+    giving: str | None  # the module version that was last uploaded
+    receiving: str | None  # the module version that was last downloaded
+
+
+class UnreachedPeer(TypedDict):
+    """An entry of the `peers` setting that does not respond."""
+
+    address: str
+    reason: str
+
+
+class SeedReport(TypedDict):
+    """The progress of a seed."""
+
+    copied: int  # zips, over all runs
+    waiting: int  # queued module versions
+    problem: str | None  # why the seed is not copying
+
+
+class MeshReport(TypedDict):
+    """The node's first swarm. If `state` is "off", the optional keys are missing."""
+
+    state: str  # "on", "paused" or "off"
+    problem: str | None  # why the mesh is off
+    swarm: NotRequired[str]
+    database: NotRequired[str]
+    role: NotRequired[str]  # "director" or "leaf"
+    mdns: NotRequired[bool]
+    unreached: NotRequired[list[UnreachedPeer]]
+    reluctance: NotRequired[str | None]  # why the node is not uploading although it is not paused
+    upload_limit: NotRequired[float | None]  # bytes per second
+    offered: NotRequired[int]  # files
+    given: NotRequired[TrafficReport]  # uploaded since the node started
+    given_now: NotRequired[int]  # uploads in progress
+    received: NotRequired[TrafficReport]
+    claims: NotRequired[dict[str, int]]  # zips requested from the swarm, by outcome
+    crowded: NotRequired[bool]  # present only in a large swarm
+    seed: NotRequired[SeedReport | None]
+
+
+class SwarmMember(TypedDict):
+    """A connected member of a swarm."""
+
+    node_id: str
+    name: str | None
+    address: str | None
+
+
+class SwarmReport(TypedDict):
+    """One of the node's swarms."""
+
+    name: str
+    members: int  # connected now
+    nodes: NotRequired[list[SwarmMember]]
+    address: str | None  # this node's address in the swarm; None if it is not connected
+    patterns: NotRequired[str]  # the private patterns that the team shares, separated by commas
+
+
+class PeersReport(TypedDict):
+    """`peers --json`."""
+
+    mesh: MeshReport
+    peers: list[PeerReport]
+    swarms: NotRequired[list[SwarmReport]]
+
+
+class PauseReport(TypedDict):
+    """`pause --json` and `resume --json`."""
+
+    mesh: MeshReport
+
+
+class OfferedFile(TypedDict):
+    """A file that peers can download from this node."""
+
+    module: str
+    version: str
+    kind: str
+    bytes: int
+
+
+class OfferedReport(TypedDict):
+    """`offered --json`."""
+
+    mesh: MeshReport
+    files: list[OfferedFile]
+    bytes: int
+
+
+class SwarmsReport(TypedDict):
+    """`swarm list --json`. The control API adds `patterns`, the private patterns of all swarms."""
+
+    swarms: list[SwarmReport]
+    patterns: NotRequired[str]
+
+
+class InviteReport(TypedDict):
+    """The response to `GET swarms/NAME`. An older node responds with a `SwarmsReport` instead."""
+
+    swarm: NotRequired[dict[str, object] | None]  # the swarm as it is saved, with its secret
+    problem: str | None  # why the node is not connected to its swarms
+
+
+class JoinReport(TypedDict):
+    """The response to `POST swarms`."""
+
+    addresses: list[str]  # where teammates can reach this node
+    problem: str | None  # why the node is not connected to its swarms
+    notes: NotRequired[list[str]]  # why some of the team's patterns share nothing
+
+
+class RotateReport(TypedDict):
+    """The response to `POST rotate/NAME`."""
+
+    out: str | None  # the ID of the revoked member
+    told: dict[str, str | None]  # for each other member, None or why it did not receive the new secret

@@ -1,0 +1,129 @@
+"""The reports on what a command has downloaded: sessions, recent `go` commands, and `p2pmods get`."""
+
+from typing import NotRequired, TypedDict
+
+
+class OpenedSession(TypedDict):
+    """The response to `POST sessions`."""
+
+    token: str
+    url: str  # the value for GOPROXY
+    offline: NotRequired[bool]
+    patterns: NotRequired[str]  # private paths that the node's teams share, or that were published on it
+
+
+class ProgressReport(TypedDict):
+    """The response to `GET progress/TOKEN`."""
+
+    awaited: list[str]  # pending requests, oldest first
+    modules: int
+    zip_count: NotRequired[int]
+    bytes: int
+    outage: NotRequired[str]  # describes an upstream outage, or is empty
+
+
+class ServedReport(TypedDict):
+    """The response to `GET served/TOKEN`."""
+
+    files: list[tuple[str, str, str, int]]  # path, version, kind and size
+    private: list[str]  # the private ones among the paths
+
+
+class FailedDownload(TypedDict):
+    """A request of one command that failed. A failure that the command itself detects has no optional keys."""
+
+    name: str
+    verdict: NotRequired[str]
+    reason: str
+    tried: NotRequired[list[list[str]]]  # pairs of a source and its response
+    advice: NotRequired[str]
+
+
+class SourceCounts(TypedDict):
+    """What came from one kind of source."""
+
+    modules: int
+    files: int
+    bytes: int
+
+
+class FileCounts(TypedDict):
+    """Counts of a command's zips, or of the go.mod files that it needed without their zips."""
+
+    count: int
+    sources: dict[str, int]
+    peers: NotRequired[int]  # how many peers sent them
+    private: NotRequired[int]
+    unproven: NotRequired[int]
+
+
+class ProviderCounts(TypedDict):
+    """How many peers sent files to a command."""
+
+    colleagues: int  # teammates, and peers in this machine's subnet
+    strangers: int  # all others
+    teammates: NotRequired[int]  # a subset of `colleagues`
+
+
+class DownloadSummary(TypedDict):
+    """What one command has downloaded, and what it failed to."""
+
+    modules: int  # every version of which any file was served
+    bytes: int
+    sources: dict[str, SourceCounts]
+    zips: NotRequired[FileCounts]  # the versions that `go` reports as downloads
+    go_mods: NotRequired[FileCounts]  # the versions of which it needed only go.mod
+    private: NotRequired[int]  # versions that the checksum database cannot verify
+    missing: list[FailedDownload]
+    waited_s: NotRequired[float]  # time during which at least one request was pending
+    givers: NotRequired[ProviderCounts | None]
+
+
+class PrefetchReport(TypedDict):
+    """The files that were prefetched for a command."""
+
+    files: int
+    bytes: int
+    vain_files: int  # those that the command never requested
+    vain_bytes: int
+
+
+class SessionReport(DownloadSummary):
+    """The response to `GET sessions/TOKEN` and `DELETE sessions/TOKEN`."""
+
+    requests: int
+    unproven: int  # unverified public files
+    held_back: NotRequired[list[str]]  # versions that the cooldown withheld
+    ahead: NotRequired[PrefetchReport]
+    trouble: NotRequired[str | None]  # why files could not be cached; only for a session that uses the disk reserve
+    elapsed_s: float
+
+
+class CommandReport(DownloadSummary):
+    """A recent `go` command, as `status` lists it."""
+
+    command: str
+    directory: str
+    count: int  # an editor's commands in one directory are merged
+    at: float
+    running: bool
+
+
+class CompiledCounts(TypedDict):
+    """The response to `POST compiled`."""
+
+    taken: int  # compiled packages downloaded from teammates
+    bytes: int
+
+
+class GetReport(TypedDict):
+    """`get --json`. The counts are those of `SessionReport`."""
+
+    modules: int
+    bytes: int
+    sources: dict[str, SourceCounts]
+    zips: NotRequired[FileCounts]
+    go_mods: NotRequired[FileCounts]
+    unproven: int
+    failed: list[FailedDownload]
+    compiled: NotRequired[CompiledCounts]

@@ -1,0 +1,150 @@
+"""The report of `p2pmods status`.
+
+To add a field, declare it here, fill it in, and print it in `p2pmods/cli/commands/status.py`. A field that describes
+the running node is filled in by `p2pmods/node/status.py`. One that can be read from the data directory, even when no
+node is running, is filled in by `p2pmods/control/store_reports.py`.
+"""
+
+from typing import NotRequired, TypedDict
+
+from p2pmods.reports.alarms import AlarmSummary
+from p2pmods.reports.common import TrafficReport
+from p2pmods.reports.mesh import MeshReport, PeerSummary, SwarmReport
+from p2pmods.reports.sessions import CommandReport
+
+
+class UsageReport(TypedDict):
+    """The contents of a cache."""
+
+    modules: int  # includes versions with only a go.mod file
+    zips: NotRequired[int | None]  # None until counted
+    files: int
+    bytes: int
+
+
+class CacheReport(UsageReport):
+    """The contents and the limit of the node's cache."""
+
+    unproven: int | None  # unverified files; None until counted
+    limit: int | None
+    over: bool  # whether the cache is full enough for eviction
+    module_cache: NotRequired[UsageReport | None]  # what only Go's module cache has; None until counted
+
+
+class UpstreamReport(TypedDict):
+    """Whether the upstream is reachable. A stopped node reports only `state`."""
+
+    state: str  # "online", "offline" or "off"
+    asked: NotRequired[bool]  # False until the first request, when "online" is only an assumption
+    steps: NotRequired[list[str]]  # the GOPROXY entries
+    last_success: NotRequired[float | None]
+
+
+class SumdbReport(TypedDict):
+    """The state of the checksum database client."""
+
+    name: str
+    state: str  # "ok", "unreached", "frozen" or "off"
+    tree: int | None  # the size of the latest verified tree
+    records: int
+    problem: str | None
+
+
+class PrivacyReport(TypedDict):
+    """The private patterns."""
+
+    patterns: str  # those in effect
+    shells: list[str]  # those known only from a command's environment or a former team
+    problems: list[str]  # entries in the Go settings that have no effect
+
+
+class FailureReport(TypedDict):
+    """A recent request that no source could serve."""
+
+    at: float
+    name: str
+    verdict: str  # a value of `FailureVerdict`
+    hint: str  # the likely cause
+    tried: list[list[str]]  # pairs of a source and its response
+    advice: NotRequired[str]
+
+
+class FailingHost(TypedDict):
+    """An upstream host whose last request failed."""
+
+    host: str
+    reason: str
+
+
+class HealthReport(TypedDict):
+    """Problems in the node's environment, for `p2pmods doctor`. The optional keys need a mesh."""
+
+    clock_error: float | None  # seconds by which the local clock is ahead of the upstream's
+    failing: list[FailingHost]
+    captive: bool  # whether a captive portal responds instead of the upstream
+    mdns: NotRequired[str | None]  # why mDNS is not working although it is enabled
+    silent: NotRequired[int]  # nodes that mDNS discovered but that do not respond
+    vpn: NotRequired[str | None]  # "beside" another network, or "alone"
+    outdated: NotRequired[list[str]]  # the IDs of peers that did not support a request
+
+
+class GuestReport(TypedDict):
+    """What one guest of `p2pmods share` has downloaded."""
+
+    address: str
+    modules: list[str]
+    files: int
+    bytes: int
+
+
+class ShareReport(TypedDict):
+    """An open `p2pmods share`."""
+
+    urls: list[str]
+    line: str  # the shell command that guests run
+    clients: list[GuestReport]  # the most recent one last
+
+
+class PackageCounts(TypedDict):
+    """A number of compiled packages and their total size."""
+
+    packages: int
+    bytes: int
+
+
+class BuildCacheReport(TypedDict):
+    """The contents of the shared build cache."""
+
+    own: PackageCounts  # compiled on this machine
+    taken: PackageCounts  # downloaded from teammates
+
+
+class StatusReport(TypedDict):
+    """`status --json`. `api` is None if no node is running."""
+
+    node_id: str | None
+    name: NotRequired[str | None]
+    version: str | None
+    api: str | None  # the URL of the module proxy
+    peer: str | None  # the address on which the node listens for peers
+    uptime_s: float | None
+    held: CacheReport
+    quarantined: int
+    traffic: dict[str, TrafficReport]  # files served to clients, by source kind, over all runs
+    given: TrafficReport  # files uploaded to peers, over all runs
+    today: NotRequired[dict[str, TrafficReport]]  # `traffic` since midnight
+    commands: NotRequired[list[CommandReport]]  # newest first
+    upstream: UpstreamReport
+    peers: list[PeerSummary]
+    mesh: MeshReport
+    swarms: NotRequired[list[SwarmReport]]
+    failures: list[FailureReport]
+    alarms: list[AlarmSummary]
+    trouble: str | None  # why new files are not being cached
+    build_cache: NotRequired[BuildCacheReport]  # only while the shared build cache is on
+
+    # Only a running node reports these.
+    private: NotRequired[PrivacyReport]
+    share: NotRequired[ShareReport | None]
+    health: NotRequired[HealthReport]
+    sumdb: NotRequired[SumdbReport]
