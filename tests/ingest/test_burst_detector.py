@@ -1,11 +1,11 @@
-"""When a build fetches as fast as it can, what can wait does."""
+"""Tests for detecting download bursts, during which background work waits."""
 
 from __future__ import annotations
 
 from p2pmods.ingest.burst_detector import LONGEST, MANY, QUIET, BurstDetector
 
 
-def test_a_few_fetches_are_no_storm() -> None:
+def test_few_fetches_are_not_a_burst() -> None:
     burst = BurstDetector()
     for i in range(MANY - 1):
         burst.note(now=i * 0.01)
@@ -13,14 +13,14 @@ def test_a_few_fetches_are_no_storm() -> None:
     assert burst.wait(now=0.1) == 0
 
 
-def test_many_fetches_slowly_are_no_storm() -> None:
+def test_many_slow_fetches_are_not_a_burst() -> None:
     burst = BurstDetector()
     for i in range(10 * MANY):
         burst.note(now=i * 0.6)
         assert not burst.is_on(now=i * 0.6)
 
 
-def test_many_fetches_at_once_are_a_storm_that_ends_when_they_do() -> None:
+def test_burst_starts_with_many_fast_fetches_and_ends_when_they_stop() -> None:
     burst = BurstDetector()
     for i in range(MANY):
         burst.note(now=100 + i * 0.01)
@@ -30,7 +30,7 @@ def test_many_fetches_at_once_are_a_storm_that_ends_when_they_do() -> None:
     assert burst.wait(now=101 + QUIET) == 0
 
 
-def test_what_waits_for_a_storm_does_not_wait_for_ever() -> None:
+def test_background_work_does_not_wait_forever_for_a_burst() -> None:
     burst = BurstDetector()
     for i in range(1000):
         burst.note(now=i * 0.1)

@@ -1,4 +1,4 @@
-"""A node that is low on disk space serves verified files, keeps nothing, and leaves no temporary file open."""
+"""A node that is low on disk space serves verified files, caches nothing, and leaves no temporary file open."""
 
 from __future__ import annotations
 
@@ -23,6 +23,7 @@ from p2pmods.testing.modzips import make_module_zip
 from tests.cli.runner import p2pmods_here
 from tests.mesh.test_two_nodes import download
 from tests.mesh.transfer.test_pieces import received
+from tests.polling import wait_until
 from tests.world import WIDGET, Client, World, noise, open_room, wait_met, wait_offered, zip_h1
 
 if TYPE_CHECKING:
@@ -31,7 +32,7 @@ if TYPE_CHECKING:
     from p2pmods.testing.upstream_faults import Exchange
 
 ZIP = FileKey(WIDGET, FileKind.ZIP)
-WHOLE, IN_PIECES = 700_000, 3_000_000  # source sizes of zips that need a temporary file
+WHOLE, IN_PIECES = 700_000, 3_000_000  # Source sizes of zips that need a temporary file.
 
 
 class Disk:
@@ -72,12 +73,6 @@ def deleted_files() -> Iterator[Callable[[], set[str]]]:
     gc.enable()
 
 
-async def until(condition: Callable[[], object]) -> None:
-    with trio.fail_after(10):
-        while not condition():  # noqa: ASYNC110 - no event reports it
-            await trio.sleep(0.01)
-
-
 def stored_files(node: Client) -> list[Path]:
     data = node.node.config.data
     return [
@@ -85,7 +80,7 @@ def stored_files(node: Client) -> list[Path]:
     ]
 
 
-async def test_files_are_served_but_not_kept_until_there_is_space_again(world: World, disk: Disk) -> None:
+async def test_files_are_served_but_not_cached_until_there_is_space_again(world: World, disk: Disk) -> None:
     world.publish(text=noise(WHOLE))
     disk.low.add(world.directory / "node")
     with capture_logs() as events:
@@ -114,13 +109,13 @@ async def test_get_uses_the_reserve_to_prepare_an_offline_build(world: World, di
     data = world.directory / "node"
     disk.low.add(data)
     async with world.node() as node:
-        done = await trio.to_thread.run_sync(p2pmods_here, "get", "--data", data, str(WIDGET))
-        assert done.status == 0, done.err
-        await until(lambda: node.node.store.held(ZIP))
+        result = await trio.to_thread.run_sync(p2pmods_here, "get", "--data", data, str(WIDGET))
+        assert result.status == 0, result.err
+        await wait_until(lambda: node.node.store.held(ZIP))
         assert "new files are not cached" in (await node.status())["trouble"]
 
 
-async def test_get_fails_when_the_disk_takes_no_writes(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_get_fails_when_the_disk_is_not_writable(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     def full(*_arguments: object, **_options: object) -> None:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
@@ -128,13 +123,13 @@ async def test_get_fails_when_the_disk_takes_no_writes(world: World, monkeypatch
     async with world.node() as node:
         monkeypatch.setattr(fs, "create", full)
         monkeypatch.setattr(fs, "write_whole", full)
-        done = await trio.to_thread.run_sync(p2pmods_here, "get", "--data", node.node.config.data, str(WIDGET))
+        result = await trio.to_thread.run_sync(p2pmods_here, "get", "--data", node.node.config.data, str(WIDGET))
         monkeypatch.undo()
-    assert done.status == 1
-    assert "hint: run this again once the data directory is writable" in done.err
+    assert result.status == 1
+    assert "hint: run this again once the data directory is writable" in result.err
 
 
-async def test_a_tampered_zip_is_still_refused(world: World, disk: Disk) -> None:
+async def test_tampered_zip_is_still_rejected(world: World, disk: Disk) -> None:
     world.publish()
     world.upstream.files[f"/{ZIP.url_path}"] = make_module_zip(WIDGET, {"widget.go": noise(WHOLE)})
     disk.low.add(world.directory / "node")
@@ -148,7 +143,7 @@ async def test_prefetching_stops_when_space_becomes_low(world: World, disk: Disk
     world.publish()
     async with world.node() as node:
         await node.file(other, "zip")
-        await until(lambda: node.node.store.held(FileKey(other, FileKind.INFO)))  # It was prefetched.
+        await wait_until(lambda: node.node.store.held(FileKey(other, FileKind.INFO)))  # It was prefetched.
         disk.low.add(node.node.config.data)
         await node.get(ZIP)
         await node.status()
@@ -170,7 +165,7 @@ async def test_only_zips_that_the_module_cache_also_has_are_evicted(world: World
         copy.with_suffix(".ziphash").write_text(zip_h1(WIDGET, world.zips[WIDGET]))
         disk.low.add(node.node.config.data)
         await node.file(WIDGET, "mod")
-        await until(lambda: not (node.node.store.modules / ZIP.url_path).exists())
+        await wait_until(lambda: not (node.node.store.modules / ZIP.url_path).exists())
         assert (await node.get(ZIP)).headers["P2pmods-Source"] == "module-cache"
         assert (await node.get(unique)).headers["P2pmods-Source"] == "store"
 
@@ -182,48 +177,48 @@ async def test_no_temporary_file_stays_open_in_a_mesh(
 ) -> None:
     world.publish(text=noise(size))
     disk.low.add(world.directory / "bob")
-    async with open_room(world) as room:
-        ann = await room.start("ann")
-        bob = await room.start("bob", ann)
+    async with open_room(world) as cluster:
+        ann = await cluster.start("ann")
+        bob = await cluster.start("bob", ann)
         await wait_met(ann, bob)
         if source == "peer":
             await download(ann)
             await wait_offered(bob)
-        answer = await bob.get(ZIP)
-        assert (answer.content, answer.headers["P2pmods-Source"]) == (world.zips[WIDGET], source)
-        await until(lambda: not deleted_files())
+        response = await bob.get(ZIP)
+        assert (response.content, response.headers["P2pmods-Source"]) == (world.zips[WIDGET], source)
+        await wait_until(lambda: not deleted_files())
         assert stored_files(bob) == []
         assert (await ann.get(ZIP)).content == world.zips[WIDGET]
 
 
-async def test_a_peer_can_read_along_and_the_file_is_closed_afterwards(
+async def test_peer_can_stream_an_uncached_download_and_the_file_is_closed_afterward(
     world: World, disk: Disk, deleted_files: Callable[[], set[str]]
 ) -> None:
     world.publish(text=noise(IN_PIECES))
     disk.low.add(world.directory / "bob")
-    begun, resume = trio.Event(), trio.Event()
+    started, resume = trio.Event(), trio.Event()
 
     async def wait_for_reader(exchange: Exchange) -> None:
         await exchange.head(exchange.answer)
         await exchange.stream.send_all(exchange.answer.body[:-1])
-        begun.set()
+        started.set()
         await resume.wait()
         await exchange.stream.send_all(exchange.answer.body[-1:])
 
     world.upstream.fault("v1.0.0.zip", wait_for_reader, times=1)
-    async with open_room(world) as room:
-        ann = await room.start("ann")
-        bob = await room.start("bob", ann)
+    async with open_room(world) as cluster:
+        ann = await cluster.start("ann")
+        bob = await cluster.start("bob", ann)
         await wait_met(ann, bob)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(bob.get, ZIP)
-            await begun.wait()
+            await started.wait()
             nursery.start_soon(ann.get, ZIP)
-            await until(lambda: received(ann))
+            await wait_until(lambda: received(ann))
             resume.set()
         assert (await ann.get(ZIP)).content == world.zips[WIDGET]
         assert received(ann) == len(world.zips[WIDGET])
-        await until(lambda: not deleted_files())
+        await wait_until(lambda: not deleted_files())
 
 
 @pytest.mark.parametrize("step", ["create", "rename"])
@@ -238,4 +233,4 @@ async def test_no_temporary_file_stays_open_when_the_disk_is_full(
         monkeypatch.setattr(fs, step, fail)
         assert (await node.get(ZIP)).content == world.zips[WIDGET]
         assert "full" in (await node.status())["trouble"]
-        await until(lambda: not deleted_files())
+        await wait_until(lambda: not deleted_files())

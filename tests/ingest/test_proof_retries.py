@@ -12,6 +12,7 @@ from structlog.testing import capture_logs
 from p2pmods.errors import NotFound, Refused, SumdbError, Unavailable
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.ingest.burst_detector import BurstDetector
+from p2pmods.ingest.limits import ProofLimits
 from p2pmods.ingest.prover import Proofs
 from p2pmods.store.store import Store
 from tests.store.samples import put
@@ -54,7 +55,16 @@ async def test_failed_lookups_back_off(
     database: Any = SimpleNamespace(name="test.sum", prove=prove, statistics=lambda: SimpleNamespace(state="ok"))
     unused: Any = None
     async with trio.open_nursery() as nursery:
-        queue = Proofs(store, database, unused, unused, BurstDetector(), is_public=lambda _: True, nursery=nursery)
+        queue = Proofs(
+            store,
+            database,
+            unused,
+            unused,
+            BurstDetector(),
+            is_public=lambda _: True,
+            nursery=nursery,
+            limits=ProofLimits(),
+        )
         with capture_logs() as events:
             nursery.start_soon(queue.run)
             await trio.sleep(HOUR)

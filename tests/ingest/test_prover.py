@@ -1,4 +1,4 @@
-"""What may be served and why: proofs, contradictions early and late, pins, toolchains."""
+"""Tests for which files may be served: proofs, early and late checksum mismatches, go.sum pins and toolchains."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ from p2pmods.store.store import Store
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.modzips import make_module_zip
 from p2pmods.testing.upstream import FakeUpstream
+from tests.polling import wait_until
 from tests.store.samples import put
 from tests.world import WIDGET, Client, World, zip_h1
 
@@ -34,13 +35,20 @@ TOOLCHAIN = ModuleVersion("golang.org/toolchain", "v0.0.1-go1.99.1.linux-amd64")
 
 
 async def sources(node: Client) -> dict[str, list[str]]:
-    """For each file of WIDGET, the kinds of evidence that `why` names."""
+    """Return the kinds of evidence that `p2pmods why` lists for each file of WIDGET."""
     why = await node.why(WIDGET)
     return {file["name"]: [item["kind"] for item in file["evidence"]] for file in why["files"]}
 
 
+async def wait_for_alarms(node: Client) -> list[dict[str, Any]]:
+    async def alarms() -> Any:
+        return (await node.status())["alarms"]
+
+    return await wait_until(alarms)
+
+
 @pytest.mark.usefixtures("only_asked")
-async def test_everything_public_that_is_held_gets_its_proof_though_nobody_asks(world: World) -> None:
+async def test_cached_public_files_are_verified_without_a_client_request(world: World) -> None:
     world.publish()
     async with world.node() as node:
         await node.file(WIDGET, "mod")
@@ -49,7 +57,7 @@ async def test_everything_public_that_is_held_gets_its_proof_though_nobody_asks(
         assert await sources(node) == {"mod": ["sumdb", "upstream"], "zip": ["sumdb", "upstream"]}
 
 
-async def test_a_missing_proof_does_not_stop_the_build_and_is_fetched_after_a_restart(world: World) -> None:
+async def test_missing_proof_does_not_fail_the_build_and_is_fetched_after_a_restart(world: World) -> None:
     world.publish()
     world.upstream.fault("/sumdb/", faults.status(500))
     async with world.node() as node:
@@ -63,12 +71,12 @@ async def test_a_missing_proof_does_not_stop_the_build_and_is_fetched_after_a_re
 
 
 async def forget_postponement(node: Client) -> None:
-    """As if the pause after a failed proof were over."""
+    """Make the prover retry now, as if the backoff after a failed lookup had ended."""
     await trio.to_thread.run_sync(lambda: node.node.store.postpone_proofs({WIDGET: -1}))
     node.node.proofs.wake()
 
 
-async def test_proofs_can_be_waited_for_when_the_queue_would_try_again_much_later(world: World) -> None:
+async def test_prove_request_skips_the_queue_backoff(world: World) -> None:
     world.publish()
     newer = world.publish(ModuleVersion(WIDGET.path, "v1.1.0"))
     world.upstream.fault("/lookup/", faults.status(404))
@@ -86,28 +94,28 @@ async def test_proofs_can_be_waited_for_when_the_queue_would_try_again_much_late
         assert all(file["proven"] for file in (await node.why(WIDGET))["files"] if file["name"] != "info")
 
 
-async def test_bytes_that_the_database_contradicts_never_reach_go(world: World, tmp_path: Path) -> None:
+async def test_zip_that_mismatches_the_checksum_database_is_never_served(world: World, tmp_path: Path) -> None:
     world.publish()
     world.upstream.files[f"/{FileKey(WIDGET, FileKind.ZIP).url_path}"] = EVIL
     async with world.node() as node:
-        answer = await node.file(WIDGET, "zip")
-        assert answer.status_code == 403
-        assert "checksum database" in answer.text
-        raising = (await node.status())["alarms"]
-        assert len(raising) == 1
+        response = await node.file(WIDGET, "zip")
+        assert response.status_code == 403
+        assert "checksum database" in response.text
+        alarms = (await node.status())["alarms"]
+        assert len(alarms) == 1
         why = await node.why(WIDGET)
         assert why["refused"]
         assert why["alarms"] == (await node.status())["alarms"]
-        longer = ModuleVersion(f"my.{WIDGET.path}", WIDGET.version)  # whose name ends in that of another module
+        longer = ModuleVersion(f"my.{WIDGET.path}", WIDGET.version)  # Its name ends with the other module's name.
         node.node.store.raise_alarm(f"hash:{longer}.zip:h1:x", "bytes of another module")
         assert (await node.why(WIDGET))["alarms"] == why["alarms"]
-    kept = tmp_path / "node" / "evidence" / raising[0]["evidence"]
-    assert (kept / "refused.zip").read_bytes() == EVIL
-    assert json.loads((kept / "evidence.json").read_text())["by"]["kind"] == "sumdb"
+    evidence = tmp_path / "node" / "evidence" / alarms[0]["evidence"]
+    assert (evidence / "refused.zip").read_bytes() == EVIL
+    assert json.loads((evidence / "evidence.json").read_text())["by"]["kind"] == "sumdb"
     assert not list((tmp_path / "node" / "modules").rglob("*.zip"))
 
 
-async def test_the_module_heals_when_the_upstream_gives_the_right_bytes_again(world: World) -> None:
+async def test_module_is_served_once_the_upstream_sends_the_right_bytes_again(world: World) -> None:
     world.publish()
     path = f"/{FileKey(WIDGET, FileKind.ZIP).url_path}"
     good, world.upstream.files[path] = world.upstream.files[path], EVIL
@@ -117,42 +125,38 @@ async def test_the_module_heals_when_the_upstream_gives_the_right_bytes_again(wo
         assert (await node.file(WIDGET, "zip")).content == good
 
 
-async def test_a_contradiction_that_comes_late_takes_the_bytes_away_and_names_who_got_them(
-    world: World, tmp_path: Path
-) -> None:
+async def test_late_mismatch_removes_the_file_and_names_the_clients_that_got_it(world: World, tmp_path: Path) -> None:
     world.publish()
     world.upstream.files[f"/{FileKey(WIDGET, FileKind.ZIP).url_path}"] = EVIL
     world.upstream.fault("/sumdb/", faults.status(500))
     async with world.node() as node:
-        assert (await node.file(WIDGET, "zip")).content == EVIL  # go checks for itself
+        assert (await node.file(WIDGET, "zip")).content == EVIL  # The `go` command checks the hash itself.
         world.upstream.behave()
         await forget_postponement(node)
-        with trio.fail_after(20):
-            while not (raising := (await node.status())["alarms"]):  # noqa: ASYNC110 - HTTP brings no event
-                await trio.sleep(0.02)
-        assert "127.0.0.1" in raising[0]["text"]
+        alarms = await wait_for_alarms(node)
+        assert "127.0.0.1" in alarms[0]["text"]
         assert (await node.file(WIDGET, "zip")).status_code == 403
-    facts = json.loads((tmp_path / "node" / "evidence" / raising[0]["evidence"] / "evidence.json").read_text())
+    facts = json.loads((tmp_path / "node" / "evidence" / alarms[0]["evidence"] / "evidence.json").read_text())
     assert (facts["stated"], facts["found"]) == (zip_h1(WIDGET, world.zips[WIDGET]), zip_h1(WIDGET, EVIL))
     assert facts["source"]["kind"] == "upstream"
-    assert [given["client"] for given in facts["served_to"]] == ["127.0.0.1"]
+    assert [delivery["client"] for delivery in facts["served_to"]] == ["127.0.0.1"]
 
 
-async def test_of_the_queue_each_node_of_a_room_looks_up_its_share_first_and_asks_the_others_for_theirs(
+async def test_queue_looks_up_its_own_records_first_and_asks_homes_for_the_rest(
     tmp_path: Path,
 ) -> None:
     store = Store.open(tmp_path / "data")
     modules = [ModuleVersion("example.com/m", f"v1.{number}.0") for number in range(4)]
     for module in modules:
         put(store, FileKey(module, FileKind.MOD))
-    asked: list[tuple[str, ModuleVersion]] = []
+    lookups: list[tuple[str, ModuleVersion]] = []
 
     async def prove(module: ModuleVersion) -> Proof:
-        asked.append(("upstream", module))
+        lookups.append(("upstream", module))
         raise NotFound("test.sum", "no record")
 
     async def receive(module: ModuleVersion, _bundle: None, node: str) -> Proof:
-        asked.append((node, module))
+        lookups.append((node, module))
         raise PeerError(node, "gone")
 
     database: Any = SimpleNamespace(
@@ -162,13 +166,13 @@ async def test_of_the_queue_each_node_of_a_room_looks_up_its_share_first_and_ask
         held_proof=lambda _: None,
         statistics=lambda: SimpleNamespace(state="ok"),
     )
-    nobody: Any = None
+    unused: Any = None
     async with trio.open_nursery() as nursery:
         queue = prover.Proofs(
             store,
             database,
-            nobody,
-            nobody,
+            unused,
+            unused,
             BurstDetector(),
             is_public=lambda _: True,
             nursery=nursery,
@@ -176,25 +180,25 @@ async def test_of_the_queue_each_node_of_a_room_looks_up_its_share_first_and_ask
         )
         queue.record_home = {modules[0]: "ann", modules[1]: "ann"}.get
         await queue._round()
-    assert {module for _, module in asked[:2]} == set(modules[2:])
-    assert [node for node, _ in asked] == ["upstream"] * 2 + ["ann", "upstream"] * 2
+    assert {module for _, module in lookups[:2]} == set(modules[2:])
+    assert [node for node, _ in lookups] == ["upstream"] * 2 + ["ann", "upstream"] * 2
     store.close()
 
 
-def test_of_many_unproven_files_and_clients_the_first_clients_and_the_latest_files_are_remembered() -> None:
-    receivers = raising.Receivers(lambda: 1.0)
+def test_unproven_deliveries_keep_the_first_clients_and_the_latest_files() -> None:
+    deliveries = raising.Receivers(lambda: 1.0)
     versions = (ModuleVersion(WIDGET.path, f"v1.0.{number}") for number in range(raising.MAX_REMEMBERED + 2))
     files = [FileKey(module, FileKind.ZIP) for module in versions]
     clients = list(map(str, range(raising.MAX_RECEIVERS + 2)))
     for file in files:
-        receivers.note(file, clients[0])
+        deliveries.note(file, clients[0])
     for client in clients[1:]:
-        receivers.note(files[-1], client)
-    assert [len(receivers.of(file)) for file in files[:4]] == [0, 0, 1, 1]
-    assert [client for _, client in receivers.of(files[-1])] == clients[:-2]
+        deliveries.note(files[-1], client)
+    assert [len(deliveries.of(file)) for file in files[:4]] == [0, 0, 1, 1]
+    assert [client for _, client in deliveries.of(files[-1])] == clients[:-2]
 
 
-async def test_a_forged_mod_is_refused_too(world: World) -> None:
+async def test_forged_mod_is_rejected(world: World) -> None:
     world.publish()
     world.upstream.files[f"/{FileKey(WIDGET, FileKind.MOD).url_path}"] = b"module example.org/acme/widget\n\ngo 1.1\n"
     async with world.node() as node:
@@ -202,7 +206,7 @@ async def test_a_forged_mod_is_refused_too(world: World) -> None:
 
 
 @pytest.mark.parametrize("setting", ["private", "no_sumdb"])
-async def test_private_paths_are_never_named_to_the_database(world: World, setting: str) -> None:
+async def test_private_paths_are_never_sent_to_the_checksum_database(world: World, setting: str) -> None:
     world.publish(recorded=False)
     async with world.node(**{setting: "example.org/acme", "no_proxy": "none"}) as node:
         assert (await node.file(WIDGET, "zip")).status_code == 200
@@ -210,7 +214,7 @@ async def test_private_paths_are_never_named_to_the_database(world: World, setti
     assert world.asked("lookup/example.org") == 0
 
 
-async def test_a_path_for_version_control_alone_is_never_named_to_a_proxy(world: World) -> None:
+async def test_no_proxy_path_is_never_sent_to_a_proxy(world: World) -> None:
     world.publish()
     async with world.node(no_proxy="example.org") as node:
         assert (await node.file(WIDGET, "zip")).status_code == 404
@@ -219,13 +223,13 @@ async def test_a_path_for_version_control_alone_is_never_named_to_a_proxy(world:
     assert world.asked("/@v/") + world.asked("/@latest") == 0
 
 
-async def test_a_toolchain_is_served_with_its_proof_only(world: World) -> None:
+async def test_toolchain_is_served_only_with_a_proof(world: World) -> None:
     data = make_module_zip(TOOLCHAIN, {"bin/go": b"#!/bin/sh\n"})
     world.upstream.add(TOOLCHAIN, data)
     async with world.node() as node:
-        answer = await node.file(TOOLCHAIN, "zip")
-        assert answer.status_code == 404
-        assert "cannot verify the toolchain" in answer.text
+        response = await node.file(TOOLCHAIN, "zip")
+        assert response.status_code == 404
+        assert "cannot verify the toolchain" in response.text
         world.log.add(TOOLCHAIN, zip_h1(TOOLCHAIN, data), hash_go_mod(b"module golang.org/toolchain\n"))
         assert (await node.file(TOOLCHAIN, "zip")).content == data
 
@@ -236,18 +240,18 @@ async def test_a_toolchain_is_not_served_when_the_database_is_off(world: World) 
         assert (await node.file(TOOLCHAIN, "zip")).status_code == 404
 
 
-async def test_a_zip_that_python_and_go_could_read_differently_goes_nowhere(world: World) -> None:
+async def test_zip_that_python_and_go_could_read_differently_is_rejected(world: World) -> None:
     world.publish()
     two_trees = world.zips[WIDGET] + make_module_zip(WIDGET, {"widget.go": b"package evil\n"})
     world.upstream.files[f"/{FileKey(WIDGET, FileKind.ZIP).url_path}"] = two_trees
     async with world.node(sumdb="off") as node:
-        answer = await node.file(WIDGET, "zip")
-        assert answer.status_code == 404
-        assert "invalid module zip" in answer.text
+        response = await node.file(WIDGET, "zip")
+        assert response.status_code == 404
+        assert "invalid module zip" in response.text
 
 
 async def vetoing(node: Client, file: FileKey) -> str:
-    """The token of a command whose go.sum lists another hash of `file`."""
+    """Start a session whose go.sum lists a different hash for `file`, and return its token."""
     name = f"{file.module.version}/go.mod" if file.kind is FileKind.MOD else file.module.version
     go_sum = f"{file.module.path} {name} {zip_h1(WIDGET, EVIL)}\n"
     session = await node.control("POST", "sessions", {"go_sum": go_sum, "origin": "/src/go.sum"})
@@ -255,12 +259,12 @@ async def vetoing(node: Client, file: FileKey) -> str:
 
 
 @pytest.mark.parametrize("kind", [FileKind.MOD, FileKind.ZIP])
-async def test_a_go_sum_beside_the_command_is_a_veto_for_that_command_alone(world: World, kind: FileKind) -> None:
+async def test_go_sum_mismatch_rejects_the_file_only_for_that_command(world: World, kind: FileKind) -> None:
     world.publish()
     file = FileKey(WIDGET, kind)
     async with world.node() as node:
         token = await vetoing(node, file)
-        for _ in range(3):  # fetched, held, and ready in memory
+        for _ in range(3):  # From the upstream, from the store, and from memory.
             refused = await node.get(f"/{token}/{file.url_path}")
             assert refused.status_code == 403
             assert "/src/go.sum" in refused.text
@@ -269,7 +273,7 @@ async def test_a_go_sum_beside_the_command_is_a_veto_for_that_command_alone(worl
         assert (await node.status())["alarms"] == []
 
 
-async def test_the_veto_holds_for_a_zip_that_was_fetched_again_at_the_last_moment(
+async def test_go_sum_is_checked_again_for_a_zip_that_is_refetched_while_being_opened(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world.publish(recorded=False)
@@ -278,20 +282,20 @@ async def test_the_veto_holds_for_a_zip_that_was_fetched_again_at_the_last_momen
         go_sum = f"{WIDGET.path} {WIDGET.version} {zip_h1(WIDGET, world.zips[WIDGET])}\n"
         token = (await node.control("POST", "sessions", {"go_sum": go_sum, "origin": "/src/go.sum"}))["token"]
         assert (await node.get(f"/{token}/{file.url_path}")).status_code == 200
-        assert (await sources(node))["zip"]  # it is written
+        assert (await sources(node))["zip"]  # The zip has been committed.
         world.upstream.add(WIDGET, EVIL)
         open_file = node.node.store.open_file
 
-        def leave(stored: StoredFile) -> int:
+        def delete_then_open(stored: StoredFile) -> int:
             monkeypatch.setattr(node.node.store, "open_file", open_file)
             stored.path.unlink()
             return open_file(stored)
 
-        monkeypatch.setattr(node.node.store, "open_file", leave)
+        monkeypatch.setattr(node.node.store, "open_file", delete_then_open)
         assert (await node.get(f"/{token}/{file.url_path}")).status_code == 403
 
 
-async def test_a_matching_go_sum_is_evidence_for_what_the_database_does_not_know(world: World) -> None:
+async def test_matching_go_sum_pins_a_file_that_the_database_does_not_list(world: World) -> None:
     world.publish(recorded=False)
     pinned = f"{WIDGET.path} {WIDGET.version} {zip_h1(WIDGET, world.zips[WIDGET])}\n"
     async with world.node() as node:
@@ -316,20 +320,20 @@ async def test_a_forked_database_is_frozen_and_raises_the_alarm(world: World, tm
         fork.add(newer, zip_h1(newer, world.zips[newer]), hash_go_mod(b"module example.org/acme/widget\n"))
         world.upstream._sumdb = fork.answer
         await node.file(newer, "mod")
-        with trio.fail_after(20):
-            while not (await node.status())["alarms"]:  # noqa: ASYNC110 - HTTP brings no event
-                await trio.sleep(0.02)
+        await wait_for_alarms(node)
         assert (await node.status())["sumdb"]["state"] == "frozen"
     assert list((tmp_path / "node" / "evidence").iterdir())
 
 
-async def test_wrong_bytes_from_one_upstream_are_asked_of_the_next_after_a_bar(world: World, tmp_path: Path) -> None:
+async def test_mismatch_from_one_upstream_falls_through_to_the_next_after_a_pipe(
+    world: World, tmp_path: Path
+) -> None:
     world.publish()
     bad = FakeUpstream()
     bad.add(WIDGET, EVIL)
     async with bad.running(), world.node(upstream=f"{bad.url}|{world.upstream.url}") as node:
-        answer = await node.file(WIDGET, "zip")
-        assert answer.content == world.zips[WIDGET]
+        response = await node.file(WIDGET, "zip")
+        assert response.content == world.zips[WIDGET]
         assert len((await node.status())["alarms"]) == 1
-    (kept,) = (tmp_path / "node" / "evidence").glob("*/refused.zip")
-    assert kept.read_bytes() == EVIL
+    (evidence,) = (tmp_path / "node" / "evidence").glob("*/refused.zip")
+    assert evidence.read_bytes() == EVIL

@@ -1,4 +1,4 @@
-"""Small zips never see the disk before they are committed; large ones never fill the memory."""
+"""Small zips stay in memory until they are committed, and large ones spill to disk."""
 
 from __future__ import annotations
 
@@ -14,45 +14,45 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-def test_what_fits_stays_in_memory(tmp_path: Path) -> None:
-    receiver = Spool(lambda: TempFile(tmp_path))
-    receiver.write(b"a" * (IN_MEMORY - 1))
-    receiver.write(b"b")
-    assert receiver.content() == b"a" * (IN_MEMORY - 1) + b"b"
-    assert receiver.size == IN_MEMORY
+def test_content_up_to_the_limit_stays_in_memory(tmp_path: Path) -> None:
+    spool = Spool(lambda: TempFile(tmp_path))
+    spool.write(b"a" * (IN_MEMORY - 1))
+    spool.write(b"b")
+    assert spool.content() == b"a" * (IN_MEMORY - 1) + b"b"
+    assert spool.size == IN_MEMORY
     assert not list(tmp_path.iterdir())
 
 
-def test_one_byte_more_goes_to_a_file_with_all_that_came_before(tmp_path: Path) -> None:
-    receiver = Spool(lambda: TempFile(tmp_path))
+def test_content_over_the_limit_spills_to_a_file(tmp_path: Path) -> None:
+    spool = Spool(lambda: TempFile(tmp_path))
     for data in (b"a" * IN_MEMORY, b"b", b"c"):
-        receiver.write(data)
-    content = receiver.content()
+        spool.write(data)
+    content = spool.content()
     assert isinstance(content, TempFile)
     assert content.path.read_bytes() == b"a" * IN_MEMORY + b"bc"
-    assert receiver.size == content.size == IN_MEMORY + 2
-    receiver.discard()
+    assert spool.size == content.size == IN_MEMORY + 2
+    spool.discard()
     assert not list(tmp_path.iterdir())
 
 
 @pytest.mark.parametrize("size", [10, IN_MEMORY + 10])
-def test_another_source_begins_anew(tmp_path: Path, size: int) -> None:
-    receiver = Spool(lambda: TempFile(tmp_path))
-    receiver.write(b"x" * size)
-    receiver.restart()
-    assert receiver.size == 0
-    receiver.write(b"y")
-    content = receiver.content()
+def test_restart_discards_the_content(tmp_path: Path, size: int) -> None:
+    spool = Spool(lambda: TempFile(tmp_path))
+    spool.write(b"x" * size)
+    spool.restart()
+    assert spool.size == 0
+    spool.write(b"y")
+    content = spool.content()
     assert (content.path.read_bytes() if isinstance(content, TempFile) else content) == b"y"
-    receiver.discard()
+    spool.discard()
 
 
-def test_a_disk_that_takes_nothing_is_told_to_the_source() -> None:
+def test_write_raises_when_the_disk_is_full() -> None:
     def full() -> TempFile:
         raise StoreError("the disk is full")
 
-    receiver = Spool(full)
-    receiver.write(b"a")
+    spool = Spool(full)
+    spool.write(b"a")
     with pytest.raises(StoreError):
-        receiver.write(b"a" * IN_MEMORY)
-    receiver.discard()
+        spool.write(b"a" * IN_MEMORY)
+    spool.discard()

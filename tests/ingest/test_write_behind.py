@@ -1,4 +1,4 @@
-"""Answers do not wait for the disk, and what was answered still gets there."""
+"""Responses do not wait for the disk, and served files still reach the store."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def store(tmp_path: Path) -> Iterator[Store]:
 
 
 class Stormy:
-    """A Writing in the middle of a storm; `committed` are the versions that reached the store."""
+    """A write-behind queue in the middle of a burst. `committed` lists the versions that reached the store."""
 
     def __init__(self, store: Store, nursery: trio.Nursery, commits: CommitLimits | None = None) -> None:
         self.committed: list[str] = []
@@ -50,7 +50,7 @@ class Stormy:
         burst = BurstDetector()
         for _ in range(MANY):
             burst.note(now=trio.current_time())
-        self.write_behind = WriteBehind(store, nursery, burst, self._on_committed, limits=commits)
+        self.write_behind = WriteBehind(store, nursery, burst, self._on_committed, limits=commits or CommitLimits())
 
     def _on_committed(self, verified: VerifiedFile) -> None:
         self.committed.append(verified.key.module.version)
@@ -63,7 +63,7 @@ async def stormy(request, store: Store, mock_clock: MockClock) -> AsyncIterator[
         yield Stormy(store, nursery, **limits_of(request))
 
 
-async def test_a_slow_disk_delays_no_answer_and_nothing_is_fetched_twice(
+async def test_slow_disk_delays_no_response_and_nothing_is_fetched_twice(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world.publish()
@@ -85,9 +85,7 @@ async def test_a_slow_disk_delays_no_answer_and_nothing_is_fetched_twice(
     assert world.asked("/@v/v1.0.0.") == 3
 
 
-async def test_what_a_full_disk_does_not_take_still_passes_through(
-    world: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_files_are_served_when_the_commit_fails(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     world.publish()
 
     def full(*_: object) -> object:
@@ -103,7 +101,7 @@ async def test_what_a_full_disk_does_not_take_still_passes_through(
         assert (await node.status())["held"]["files"] == 1
 
 
-async def test_a_node_that_stops_first_writes_what_it_answered(world: World, tmp_path: Path) -> None:
+async def test_queue_is_flushed_on_shutdown(world: World, tmp_path: Path) -> None:
     modules = [world.publish(ModuleVersion(WIDGET.path, f"v1.0.{i}")) for i in range(40)]
     async with world.node() as node, trio.open_nursery() as nursery:
         for module in modules:
@@ -112,7 +110,7 @@ async def test_a_node_that_stops_first_writes_what_it_answered(world: World, tmp
     assert not list((tmp_path / "node" / "tmp").glob("*.part"))
 
 
-async def test_in_a_storm_what_was_answered_is_written_when_it_is_over(stormy: Stormy, mock_clock: MockClock) -> None:
+async def test_commits_wait_until_the_burst_ends(stormy: Stormy, mock_clock: MockClock) -> None:
     for number in range(3):
         assert (await stormy.write_behind.put(verified(number), GO_MOD)).body == GO_MOD
     await trio.testing.wait_all_tasks_blocked()
@@ -125,33 +123,33 @@ async def test_in_a_storm_what_was_answered_is_written_when_it_is_over(stormy: S
 
 
 @pytest.mark.limits(commits=CommitLimits(files=4))
-async def test_half_a_bound_ends_the_wait_too(stormy: Stormy) -> None:
+async def test_commits_start_during_a_burst_when_the_queue_is_half_full(stormy: Stormy) -> None:
     for number in range(2):
         await stormy.write_behind.put(verified(number), GO_MOD)
     await stormy.some.wait()
 
 
-async def test_whoever_asks_what_is_held_ends_the_wait(stormy: Stormy) -> None:
+async def test_wait_empty_flushes_the_queue_during_a_burst(stormy: Stormy) -> None:
     await stormy.write_behind.put(verified(0), GO_MOD)
     await stormy.write_behind.wait_empty()
     assert stormy.committed == ["v1.0.0"]
-    await stormy.write_behind.put(verified(1), GO_MOD)  # and only that wait
+    await stormy.write_behind.put(verified(1), GO_MOD)  # The flush applied only to the earlier file.
     await trio.testing.wait_all_tasks_blocked()
     assert stormy.committed == ["v1.0.0"]
     await stormy.write_behind.wait_empty()
 
 
-@pytest.mark.parametrize(("bound", "most"), [("files", 4), ("in_memory", 4 * len(GO_MOD)), ("temporary", 4)])
-async def test_a_storm_may_not_fill_memory_or_use_up_descriptors(
+@pytest.mark.parametrize(("field", "limit"), [("files", 4), ("in_memory", 4 * len(GO_MOD)), ("temporary", 4)])
+async def test_full_queue_applies_backpressure(
     store: Store,
     nursery: trio.Nursery,
     mock_clock: MockClock,
     world: World,
     monkeypatch: pytest.MonkeyPatch,
-    bound: str,
-    most: int,
+    field: str,
+    limit: int,
 ) -> None:
-    stormy = Stormy(store, nursery, CommitLimits(**{bound: most}))
+    burst_queue = Stormy(store, nursery, CommitLimits(**{field: limit}))
     gate = threading.Event()
     commit = store.commit
 
@@ -162,23 +160,23 @@ async def test_a_storm_may_not_fill_memory_or_use_up_descriptors(
     monkeypatch.setattr(store, "commit", slow)
 
     async def put(number: int) -> None:
-        if bound != "temporary":
-            await stormy.write_behind.put(verified(number), GO_MOD)
+        if field != "temporary":
+            await burst_queue.write_behind.put(verified(number), GO_MOD)
             return
         module = ModuleVersion(WIDGET.path, f"v1.0.{number}")
         world.publish(module)
         data, temp = world.zips[module], store.temp()
         temp.write(data)
         checked = check_zip(FileKey(module, FileKind.ZIP), temp.size, temp.pread, from_stranger=False)
-        await stormy.write_behind.put(admit(checked, SOURCE, []), temp)
+        await burst_queue.write_behind.put(admit(checked, SOURCE, []), temp)
 
     for number in range(4):
         await put(number)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(put, 4)
         await trio.testing.wait_all_tasks_blocked()
-        waiting = len(stormy.write_behind)
+        queued = len(burst_queue.write_behind)
         gate.set()
-    assert waiting == 4  # and one answer waited
-    assert stormy.committed  # though the storm goes on
-    await stormy.write_behind.wait_empty()
+    assert queued == 4  # The fifth `put` was blocked.
+    assert burst_queue.committed  # Although the burst continues.
+    await burst_queue.write_behind.wait_empty()

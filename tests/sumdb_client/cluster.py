@@ -1,4 +1,4 @@
-"""Nodes that hear each other, each question and answer through its bytes; who lies, and who was blamed for it."""
+"""An in-memory cluster of checksum database clients. Messages are encoded and decoded, and can be tampered with."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ import trio
 from p2pmods.errors import PeerError
 from p2pmods.protocol.wire.codec import decode, encode
 from p2pmods.sumdb_client.client import DatabaseChecksums
+from p2pmods.sumdb_client.limits import ChecksumLimits
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Sequence
@@ -20,7 +21,6 @@ if TYPE_CHECKING:
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.protocol.wire.sumdb_messages import Question
     from p2pmods.sumdb_client.interface import DatabaseAlarm
-    from p2pmods.sumdb_client.limits import ChecksumLimits
     from tests.sumdb_client.world import LogSource
 
     Lie = Callable[[object, object], object]
@@ -28,7 +28,11 @@ if TYPE_CHECKING:
 
 @dataclass
 class Room:
-    """The nodes by their ids. `lies` turn a peer's answers into others; who is in `away` is not heard."""
+    """Checksum database clients that use each other as peers.
+
+    `nodes` has the clients by node ID. `tampering` maps a node to a function that alters its replies. Nodes in `away`
+    are unreachable. `requests` and `banned` record what happened.
+    """
 
     nodes: dict[str, DatabaseChecksums] = field(default_factory=dict)
     lies: dict[str, Lie] = field(default_factory=dict)
@@ -36,7 +40,7 @@ class Room:
     questions: list[object] = field(default_factory=list)
     blamed: list[PeerError] = field(default_factory=list)
     alarms: list[DatabaseAlarm] = field(default_factory=list)
-    limits: ChecksumLimits | None = None
+    limits: ChecksumLimits = field(default_factory=ChecksumLimits)
 
     @asynccontextmanager
     async def open(
@@ -49,7 +53,7 @@ class Room:
         gopath: Path | None = None,
         private: str = "",
     ) -> AsyncIterator[DatabaseChecksums]:
-        """A node of the room from its start to its end; its state is in `data`."""
+        """Run a node of the cluster for the duration of the block, with its state in `data`."""
         async with trio.open_nursery() as nursery:
             self.nodes[node_id] = DatabaseChecksums(
                 key or source.log.verifier_key,
@@ -69,7 +73,7 @@ class Room:
 
 @dataclass
 class Seat:
-    """The room as one node hears it."""
+    """One node's view of the cluster, as a PeerSumdbSource."""
 
     room: Room
     node_id: str
@@ -81,13 +85,13 @@ class Seat:
 
     async def ask(self, node_id: str, question: Question) -> object:
         await trio.lowlevel.checkpoint()
-        asked = decode(encode(question))
-        self.room.questions.append(asked)
+        decoded = decode(encode(question))
+        self.room.questions.append(decoded)
         if node_id not in self.room.nodes:
             raise PeerError(node_id, "is gone")
-        answer: object = self.room.nodes[node_id].reply(asked)
-        lie = self.room.lies.get(node_id)
-        return decode(encode(answer if lie is None else lie(asked, answer)))
+        reply: object = self.room.nodes[node_id].reply(decoded)
+        tamper = self.room.lies.get(node_id)
+        return decode(encode(reply if tamper is None else tamper(decoded, reply)))
 
     def blame(self, error: PeerError) -> None:
         self.room.blamed.append(error)

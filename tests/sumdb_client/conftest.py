@@ -1,4 +1,4 @@
-"""A log with 601 records, TOML's the 301st, and where the node that reads it keeps its data."""
+"""Fixtures: a log of 601 records in which TOML is the 301st, a source for it, and a data directory."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whatever an upstream sends, nothing is believed that the signed tree does not prove."""
+"""Whatever an upstream sends, the client accepts only what the signed tree proves."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def a_login_page(log: ForkableLog) -> None:
 
 
 def an_oversize_lookup(log: ForkableLog) -> None:
-    log.change("lookup/", lambda answer: (200, answer[1] + b"x" * (64 << 10)))
+    log.change("lookup/", lambda response: (200, response[1] + b"x" * (64 << 10)))
 
 
 def another_records_text(log: ForkableLog) -> None:
@@ -45,20 +45,20 @@ def another_records_text(log: ForkableLog) -> None:
 
 
 def an_invented_hash(log: ForkableLog) -> None:
-    log.change("lookup/", lambda answer: (200, answer[1].replace(H1.encode(), b"h1:" + b"B" * 43 + b"=")))
+    log.change("lookup/", lambda response: (200, response[1].replace(H1.encode(), b"h1:" + b"B" * 43 + b"=")))
 
 
 def a_line_more(log: ForkableLog) -> None:
     line = f"\n{TOML.path} {TOML.version} h1:{'C' * 43}=\n\n".encode()
-    log.change("lookup/", lambda answer: (200, answer[1].replace(b"\n\n", line, 1)))
+    log.change("lookup/", lambda response: (200, response[1].replace(b"\n\n", line, 1)))
 
 
 def another_id(log: ForkableLog) -> None:
-    log.change("lookup/", lambda answer: (200, answer[1].replace(b"300", b"299", 1)))
+    log.change("lookup/", lambda response: (200, response[1].replace(b"300", b"299", 1)))
 
 
 def an_id_beyond_the_tree(log: ForkableLog) -> None:
-    log.change("lookup/", lambda answer: (200, answer[1].replace(b"300", b"99999", 1)))
+    log.change("lookup/", lambda response: (200, response[1].replace(b"300", b"99999", 1)))
 
 
 def flipped_bits_in_lookups(log: ForkableLog) -> None:
@@ -78,11 +78,11 @@ def a_forged_tile(log: ForkableLog) -> None:
 
 
 def an_oversize_tile(log: ForkableLog) -> None:
-    log.change("tile/8/0/", lambda answer: (200, answer[1] + b"\0" * 32))
+    log.change("tile/8/0/", lambda response: (200, response[1] + b"\0" * 32))
 
 
 def a_short_tile(log: ForkableLog) -> None:
-    log.change("tile/8/0/", lambda answer: (200, answer[1][:-32]))
+    log.change("tile/8/0/", lambda response: (200, response[1][:-32]))
 
 
 def a_missing_tile(log: ForkableLog) -> None:
@@ -115,9 +115,10 @@ ATTACKS = [
 
 @pytest.mark.parametrize(
     ("attack", "head_held"),
-    [*product(ATTACKS, (False, True)), (flipped_bits_in_high_tiles, False)],  # with the head, those tiles are held
+    # With a head, the high tiles are already cached.
+    [*product(ATTACKS, (False, True)), (flipped_bits_in_high_tiles, False)],
 )
-async def test_an_attack_proves_nothing_and_leaves_no_trace(
+async def test_attack_fails_verification_and_leaves_no_trace(
     data: Path, source: LogSource, attack: Callable[[ForkableLog], None], *, head_held: bool
 ) -> None:
     alarms: list[DatabaseAlarm] = []
@@ -128,24 +129,24 @@ async def test_an_attack_proves_nothing_and_leaves_no_trace(
         with pytest.raises((SumdbError, Unavailable)):
             await node.prove(TOML)
         assert node.held_proof(TOML) is None
-        assert not alarms  # nothing here is signed, so nothing proves the database guilty
+        assert not alarms  # The bad data is not signed, so it proves nothing against the database.
         source.log.behave()
         assert (await node.prove(TOML)).zip_h1 == H1
 
 
-async def test_one_bad_answer_is_asked_again(data: Path, source: LogSource) -> None:
-    spoiled: list[bytes] = []
+async def test_one_bad_response_is_retried(data: Path, source: LogSource) -> None:
+    responses: list[bytes] = []
 
-    def spoil_once(answer: tuple[int, bytes]) -> tuple[int, bytes]:
-        spoiled.append(answer[1])
-        return (200, b"") if len(spoiled) == 1 else answer
+    def corrupt_once(answer: tuple[int, bytes]) -> tuple[int, bytes]:
+        responses.append(answer[1])
+        return (200, b"") if len(responses) == 1 else answer
 
-    source.log.change("lookup/", spoil_once)
+    source.log.change("lookup/", corrupt_once)
     async with open_node(data, source) as node:
         assert (await node.prove(TOML)).zip_h1 == H1
 
 
-async def test_a_database_that_never_answers_is_given_up_at_the_deadline(
+async def test_unresponsive_database_times_out(
     data: Path, log: ForkableLog, autojump_clock: trio.testing.MockClock
 ) -> None:
     class Silent(LogSource):
@@ -160,7 +161,7 @@ async def test_a_database_that_never_answers_is_given_up_at_the_deadline(
             await node.supported()
 
 
-async def test_where_a_partial_tile_is_gone_the_full_one_is_cut(data: Path, source: LogSource) -> None:
+async def test_full_tile_is_used_when_the_partial_tile_is_gone(data: Path, source: LogSource) -> None:
     async with open_node(data, source) as node:
         await node.supported()
         at = source.log.head()

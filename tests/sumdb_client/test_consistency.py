@@ -1,4 +1,4 @@
-"""A signed head that reaches a node is of one log with ours, or raises an alarm, or waits until that can be told."""
+"""Every signed head that a node sees is proven consistent, raises an alarm, or waits until it can be checked."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from tests.sumdb_client.world import H1, LIMITS, TOML, LogSource, client_of, ins
 if TYPE_CHECKING:
     from pathlib import Path
 
-LAST = ModuleVersion("example.com/filler", "v0.550.0")  # its tile is on the right edge
+LAST = ModuleVersion("example.com/filler", "v0.550.0")  # Its tile is on the right edge.
 EARLY = ModuleVersion("example.com/filler", "v0.290.0")
 
 
@@ -40,9 +40,9 @@ def fork_of(log: ForkableLog, at: int, size: int) -> ForkableLog:
 
 
 def show(log: ForkableLog, head: bytes) -> None:
-    """Every lookup answer comes with `head` from now on."""
+    """Make every lookup response carry `head` from now on."""
     honest = log.head()
-    log.change("lookup/", lambda answer: (answer[0], answer[1].replace(honest, head)))
+    log.change("lookup/", lambda response: (response[0], response[1].replace(honest, head)))
 
 
 def tiles_asked(source: LogSource) -> int:
@@ -50,7 +50,7 @@ def tiles_asked(source: LogSource) -> int:
 
 
 def assert_evidence_convinces(data: Path, log: ForkableLog) -> None:
-    """Whoever has the evidence and the public key, and nothing else, sees that the database signed two logs."""
+    """Assert that the evidence and the public key alone prove that the database signed two logs."""
     evidence = data / "evidence"
     verifier = parse_verifier(log.verifier_key)
     older, newer = sorted(
@@ -65,12 +65,12 @@ def assert_evidence_convinces(data: Path, log: ForkableLog) -> None:
         Advance(log.name, older, newer).check(shown)
 
 
-# On another branch.
+# Heads from a forked log.
 
 
 @pytest.mark.parametrize("size", [101, 255, 256, 300, 600, 601, 602, 850])
-async def test_a_forked_head_beside_a_record_is_a_contradiction(data: Path, source: LogSource, size: int) -> None:
-    """Whatever tiles are held, and although the record itself is in our tree."""
+async def test_forked_head_with_a_record_freezes_the_database(data: Path, source: LogSource, size: int) -> None:
+    """The fork is detected whichever tiles are cached, and although the record itself is in our tree."""
     async with open_node(data, source) as node:
         await node.prove(LAST)
         source.log.grow(300)
@@ -81,10 +81,8 @@ async def test_a_forked_head_beside_a_record_is_a_contradiction(data: Path, sour
     assert_evidence_convinces(data, source.log)
 
 
-async def test_a_forked_head_beside_the_record_that_moves_the_tree_is_a_contradiction(
-    data: Path, source: LogSource
-) -> None:
-    """The node goes to the newest head then, and not to the one of the answer."""
+async def test_forked_head_with_a_record_that_advances_the_tree_is_detected(data: Path, source: LogSource) -> None:
+    """In this case the node advances to the latest head, not to the one in the response."""
     async with open_node(data, source) as node:
         await node.prove(LAST)
         newest = source.log.grow(300)[-1]
@@ -95,7 +93,7 @@ async def test_a_forked_head_beside_the_record_that_moves_the_tree_is_a_contradi
     assert_evidence_convinces(data, source.log)
 
 
-async def test_a_forked_head_beside_the_first_record_is_a_contradiction(data: Path, source: LogSource) -> None:
+async def test_forked_head_with_the_first_record_is_detected(data: Path, source: LogSource) -> None:
     show(source.log, fork_of(source.log, 100, 400).head())
     async with open_node(data, source) as node:
         with pytest.raises(SumdbSecurityError):
@@ -103,20 +101,18 @@ async def test_a_forked_head_beside_the_first_record_is_a_contradiction(data: Pa
     assert_evidence_convinces(data, source.log)
 
 
-async def test_a_forked_head_beside_a_record_that_no_tree_has_is_a_contradiction(
-    data: Path, source: LogSource
-) -> None:
+async def test_forked_head_with_an_out_of_range_record_is_detected(data: Path, source: LogSource) -> None:
     async with open_node(data, source) as node:
         await node.prove(LAST)
         fork = fork_of(source.log, 100, 200)
-        source.log.change("lookup/", lambda answer: (200, answer[1].replace(source.log.head(), fork.head())))
-        source.log.change("lookup/example.com/filler@v0.290.0", lambda answer: (200, b"99" + answer[1]))
+        source.log.change("lookup/", lambda response: (200, response[1].replace(source.log.head(), fork.head())))
+        source.log.change("lookup/example.com/filler@v0.290.0", lambda response: (200, b"99" + response[1]))
         with pytest.raises(SumdbSecurityError):
             await node.prove(EARLY)
 
 
 @pytest.mark.parametrize("size", [290, 601, 700])
-async def test_a_forked_newest_head_is_a_contradiction(
+async def test_forked_latest_head_is_detected(
     data: Path, source: LogSource, mock_clock: trio.testing.MockClock, size: int
 ) -> None:
     async with open_node(data, source) as node:
@@ -127,12 +123,12 @@ async def test_a_forked_newest_head_is_a_contradiction(
         if size > source.log.size:
             source.log.change("tile/", lambda _: fork.answer(source.log.requests[-1]))
         with pytest.raises(SumdbSecurityError):
-            await node.tile("8/0/002.p/200")  # which is not there yet: the node asks for the newest head
+            await node.tile("8/0/002.p/200")  # The tile is beyond our head, so the node fetches the latest head.
     assert_evidence_convinces(data, source.log)
 
 
 @pytest.mark.parametrize("size", [290, 601, 700])
-async def test_a_local_clients_forked_head_is_a_contradiction(
+async def test_forked_head_of_the_local_go_command_is_detected(
     data: Path, source: LogSource, tmp_path: Path, size: int
 ) -> None:
     alarms = []
@@ -146,10 +142,10 @@ async def test_a_local_clients_forked_head_is_a_contradiction(
     assert_evidence_convinces(data, source.log)
 
 
-async def test_a_forked_head_in_a_module_cache_is_a_contradiction_offline(
+async def test_forked_head_in_the_module_cache_is_detected_offline(
     data: Path, source: LogSource, tmp_path: Path
 ) -> None:
-    """A go command was shown the other branch once, and left its lookup answers."""
+    """The `go` command was once shown the fork, and its cached lookup responses remain."""
     fork = fork_of(source.log, 350, 500)
     install_client(await client_of(fork, EARLY), tmp_path / "unread", tmp_path)
     async with open_node(data, source) as node:
@@ -162,28 +158,26 @@ async def test_a_forked_head_in_a_module_cache_is_a_contradiction_offline(
 
 
 @pytest.mark.parametrize("size", [290, 601, 700])
-async def test_a_forked_head_beside_a_peers_record_is_a_contradiction(
-    tmp_path: Path, source: LogSource, size: int
-) -> None:
-    room = Room()
+async def test_forked_head_with_a_peers_record_is_detected(tmp_path: Path, source: LogSource, size: int) -> None:
+    cluster = Room()
     async with (
-        room.open("giver", tmp_path / "giver", source) as giver,
-        room.open("asker", tmp_path / "asker", source) as asker,
+        cluster.open("provider", tmp_path / "provider", source) as provider,
+        cluster.open("requester", tmp_path / "requester", source) as requester,
     ):
-        await giver.prove(EARLY)
-        await asker.prove(LAST)
+        await provider.prove(EARLY)
+        await requester.prove(LAST)
         source.log.grow(300)
-        bundle = giver.reply(AskRecord(source.log.name, EARLY.path, EARLY.version, 601, 8))
+        bundle = provider.reply(AskRecord(source.log.name, EARLY.path, EARLY.version, 601, 8))
         assert isinstance(bundle, RecordBundle)
         forked = evolve(bundle, note=fork_of(source.log, 100, size).head())
         with pytest.raises(SumdbSecurityError):
-            await asker.receive(EARLY, forked, "giver")
-        assert len(room.alarms) == 1
-        assert not room.blamed  # it cannot make such a head
-    assert_evidence_convinces(tmp_path / "asker", source.log)
+            await requester.receive(EARLY, forked, "provider")
+        assert len(cluster.alarms) == 1
+        assert not cluster.blamed  # A peer cannot forge such a head.
+    assert_evidence_convinces(tmp_path / "requester", source.log)
 
 
-# What cannot be judged.
+# Heads that cannot be checked yet.
 
 
 def unreachable(log: ForkableLog) -> None:
@@ -204,7 +198,7 @@ def another_branchs(log: ForkableLog) -> None:
 
 @pytest.mark.parametrize("trouble", [unreachable, broken, forged, another_branchs])
 @pytest.mark.parametrize("is_forked", [False, True])
-async def test_a_head_whose_tiles_cannot_be_had_waits_for_them(
+async def test_head_is_checked_once_its_tiles_become_available(
     data: Path, source: LogSource, mock_clock: trio.testing.MockClock, trouble: object, *, is_forked: bool
 ) -> None:
     alarms = []
@@ -212,13 +206,13 @@ async def test_a_head_whose_tiles_cannot_be_had_waits_for_them(
         await node.prove(LAST)
         show(source.log, (fork_of(source.log, 100, 200) if is_forked else source.log).head(200))
         trouble(source.log)
-        assert (await node.prove(TOML)).zip_h1 == H1  # which our own tree proves
+        assert (await node.prove(TOML)).zip_h1 == H1  # Our own tree proves the record.
         statistics = node.statistics()
         assert (statistics.state, statistics.tree_size, statistics.heads) == ("ok", 601, 1)
         assert "1 signed tree head " in str(statistics.problem)
         source.requests.clear()
         await nursery.start(node.run)
-        await until(lambda: bool(source.requests))  # it tries at once, and again in a minute
+        await until(lambda: bool(source.requests))  # It retries at once, and again after a minute.
         assert not alarms
         source.log.behave()
         await until(lambda: node.statistics().problem is None, lambda: mock_clock.jump(LIMITS.again))
@@ -226,7 +220,7 @@ async def test_a_head_whose_tiles_cannot_be_had_waits_for_them(
         nursery.cancel_scope.cancel()
 
 
-async def test_a_newest_head_that_its_tiles_do_not_prove_is_judged_when_the_log_has_grown_past_it(
+async def test_latest_head_with_mismatching_tiles_is_checked_once_the_log_grows_past_it(
     data: Path, source: LogSource, mock_clock: trio.testing.MockClock
 ) -> None:
     alarms = []
@@ -246,9 +240,7 @@ async def test_a_newest_head_that_its_tiles_do_not_prove_is_judged_when_the_log_
     assert_evidence_convinces(data, source.log)
 
 
-async def test_a_peers_head_that_was_seen_offline_is_judged_when_there_is_an_upstream_again(
-    data: Path, source: LogSource
-) -> None:
+async def test_peer_head_seen_offline_is_checked_once_the_upstream_is_back(data: Path, source: LogSource) -> None:
     alarms = []
     async with open_node(data, source, alarms=alarms) as node, trio.open_nursery() as nursery:
         await node.prove(LAST)
@@ -260,7 +252,7 @@ async def test_a_peers_head_that_was_seen_offline_is_judged_when_there_is_an_ups
         nursery.cancel_scope.cancel()
 
 
-async def test_the_tiles_of_a_go_command_judge_the_heads_in_its_cache_at_no_cost(
+async def test_heads_in_the_module_cache_are_checked_with_its_tiles_without_rate_limit(
     data: Path, source: LogSource, tmp_path: Path
 ) -> None:
     source.log.roll_back(450)
@@ -276,7 +268,7 @@ async def test_the_tiles_of_a_go_command_judge_the_heads_in_its_cache_at_no_cost
         assert node.statistics().problem is None
 
 
-async def test_only_so_many_heads_are_remembered(data: Path, source: LogSource) -> None:
+async def test_unchecked_heads_are_bounded(data: Path, source: LogSource) -> None:
     async with open_node(data, source, limits=ChecksumLimits(unchecked=3)) as node:
         await node.prove(LAST)
         source.online = False
@@ -285,26 +277,26 @@ async def test_only_so_many_heads_are_remembered(data: Path, source: LogSource) 
         assert "3 signed tree heads" in str(node.statistics().problem)
 
 
-async def test_the_heads_beside_the_records_of_one_peer_cost_one_try(tmp_path: Path, source: LogSource) -> None:
-    room, upstream = Room(), LogSource(source.log)
+async def test_heads_with_one_peers_records_cost_one_attempt(tmp_path: Path, source: LogSource) -> None:
+    cluster, upstream = Room(), LogSource(source.log)
     async with (
-        room.open("giver", tmp_path / "giver", source) as giver,
-        room.open("asker", tmp_path / "asker", upstream) as asker,
+        cluster.open("provider", tmp_path / "provider", source) as provider,
+        cluster.open("requester", tmp_path / "requester", upstream) as requester,
     ):
-        await asker.prove(LAST)
+        await requester.prove(LAST)
         upstream.requests.clear()
         source.log.fail("tile/8/0/000", 503)
         for number in range(301, 321):
             module = ModuleVersion("example.com/filler", f"v0.{number}.0")
-            await giver.prove(module)
-            bundle = giver.reply(AskRecord(source.log.name, module.path, module.version, 601, 8))
+            await provider.prove(module)
+            bundle = provider.reply(AskRecord(source.log.name, module.path, module.version, 601, 8))
             assert isinstance(bundle, RecordBundle)
-            await asker.receive(module, evolve(bundle, note=source.log.head(number - 200)), "giver")
+            await requester.receive(module, evolve(bundle, note=source.log.head(number - 200)), "provider")
         assert upstream.requests == ["tile/8/0/000"]
 
 
 class Hanging(LogSource):
-    """Never answers for the first tile."""
+    """A source that never responds to a request for the first tile."""
 
     async def fetch_sumdb(self, name: str, endpoint: str, *, url: str | None = None) -> bytes:
         if endpoint.startswith("tile/8/0/000"):
@@ -313,7 +305,7 @@ class Hanging(LogSource):
         return await super().fetch_sumdb(name, endpoint, url=url)
 
 
-async def test_a_build_waits_once_for_a_tile_that_does_not_come(data: Path, log: ForkableLog) -> None:
+async def test_build_waits_only_once_for_a_hanging_tile(data: Path, log: ForkableLog) -> None:
     source = Hanging(log)
     async with open_node(data, source, limits=ChecksumLimits(patience=0.5)) as node:
         await node.prove(LAST)
@@ -326,7 +318,7 @@ async def test_a_build_waits_once_for_a_tile_that_does_not_come(data: Path, log:
 
 
 class Waiting(LogSource):
-    """Answers for the record's tile only once the one that judges the head is asked for."""
+    """A source that withholds the record's tile until the tile for the head check has been requested."""
 
     async def fetch_sumdb(self, name: str, endpoint: str, *, url: str | None = None) -> bytes:
         if endpoint == "tile/8/0/001":
@@ -334,21 +326,22 @@ class Waiting(LogSource):
         return await super().fetch_sumdb(name, endpoint, url=url)
 
 
-async def test_a_head_is_judged_while_the_record_is_proven(data: Path, log: ForkableLog) -> None:
+async def test_head_is_checked_in_parallel_with_the_record(data: Path, log: ForkableLog) -> None:
     async with open_node(data, Waiting(log)) as node:
         await node.prove(LAST)
         show(log, log.head(200))
         assert (await node.prove(TOML)).zip_h1 == H1
 
 
-# What it costs.
+# The cost of checking heads.
 
 
 async def prove_all(log: ForkableLog, data: Path, heads: list[int], *, unjudged: bool) -> int:
-    """How many tiles are asked for to prove as many records, each of which comes with another head."""
+    """Prove one record per head, each arriving with that head, and return the number of tile requests."""
     source, newest, sizes = LogSource(log), log.head(), iter(heads)
-    log.change("lookup/", lambda answer: (answer[0], answer[1].replace(newest, log.head(next(sizes)))))
-    async with open_node(data, source, limits=ChecksumLimits(patience=60)) as node:  # however busy this machine is
+    log.change("lookup/", lambda response: (response[0], response[1].replace(newest, log.head(next(sizes)))))
+    # Long enough even on a busy machine.
+    async with open_node(data, source, limits=ChecksumLimits(patience=60)) as node:
         await node.supported()
         source.requests.clear()
         async with trio.open_nursery() as nursery:
@@ -359,31 +352,33 @@ async def prove_all(log: ForkableLog, data: Path, heads: list[int], *, unjudged:
         return tiles_asked(source)
 
 
-async def test_a_build_with_another_older_head_for_each_record_costs_the_tiles_that_they_end_in(data: Path) -> None:
+async def test_older_heads_that_end_in_the_same_tile_share_one_request(data: Path) -> None:
     log = base(65_400).fork()
-    asked = await prove_all(log, data, [65_000 - 3 * number for number in range(512)], unjudged=False)
-    assert asked <= 2 + 7  # two hold the records
+    requests = await prove_all(log, data, [65_000 - 3 * number for number in range(512)], unjudged=False)
+    assert requests <= 2 + 7  # Two of the tiles are for the records.
 
 
-async def test_heads_from_everywhere_cost_no_more_than_the_allowance(data: Path) -> None:
+async def test_scattered_heads_are_rate_limited(data: Path) -> None:
     log = base(65_400).fork()
-    asked = await prove_all(log, data, [2_000 + 256 * number for number in range(240)], unjudged=True)
-    assert asked <= 1 + LIMITS.checks[1]
+    requests = await prove_all(log, data, [2_000 + 256 * number for number in range(240)], unjudged=True)
+    assert requests <= 1 + LIMITS.checks[1]
 
 
-async def test_tiles_that_cannot_be_had_are_not_asked_for_again_and_again(data: Path) -> None:
+async def test_missing_tiles_are_not_requested_repeatedly(data: Path) -> None:
     log = base(65_400).fork()
     log.omit("tile/8/0/100")
-    asked = await prove_all(log, data, [25_601 + number % 200 for number in range(256)], unjudged=True)
-    assert asked <= 1 + 2 * LIMITS.checks[1]
+    requests = await prove_all(log, data, [25_601 + number % 200 for number in range(256)], unjudged=True)
+    assert requests <= 1 + 2 * LIMITS.checks[1]
 
 
-async def test_newer_heads_cost_one_step_to_the_newest(data: Path, source: LogSource) -> None:
+async def test_many_newer_heads_cost_one_advance_to_the_latest(data: Path, source: LogSource) -> None:
     async with open_node(data, source) as node:
         await node.prove(LAST)
         source.log.grow(300)
         newest, sizes = source.log.head(), iter(range(602, 702))
-        source.log.change("lookup/", lambda answer: (200, answer[1].replace(newest, source.log.head(next(sizes)))))
+        source.log.change(
+            "lookup/", lambda response: (200, response[1].replace(newest, source.log.head(next(sizes))))
+        )
         source.requests.clear()
         async with trio.open_nursery() as nursery:
             for number in range(100):
@@ -392,7 +387,7 @@ async def test_newer_heads_cost_one_step_to_the_newest(data: Path, source: LogSo
         assert node.statistics().heads == 2
 
 
-async def test_a_fork_among_many_heads_is_found(data: Path, source: LogSource) -> None:
+async def test_fork_among_many_heads_is_detected(data: Path, source: LogSource) -> None:
     async with open_node(data, source) as node:
         await node.prove(LAST)
         for number in range(50):
@@ -403,10 +398,10 @@ async def test_a_fork_among_many_heads_is_found(data: Path, source: LogSource) -
             await node.prove(EARLY)
 
 
-# What only looks like a contradiction.
+# Cases that only look like a fork.
 
 
-async def test_an_older_newest_head_is_compared_and_changes_nothing(
+async def test_older_latest_head_is_checked_and_changes_nothing(
     data: Path, source: LogSource, mock_clock: trio.testing.MockClock
 ) -> None:
     async with open_node(data, source) as node:
@@ -419,13 +414,13 @@ async def test_an_older_newest_head_is_compared_and_changes_nothing(
         assert node.statistics().problem is None
 
 
-async def test_a_head_that_nobody_signed_is_no_contradiction(data: Path, source: LogSource) -> None:
+async def test_head_signed_by_another_key_raises_no_alarm(data: Path, source: LogSource) -> None:
     alarms = []
-    stranger = ForkableLog(source.log.name, seed="a stranger")
-    stranger.grow(400)
+    impostor = ForkableLog(source.log.name, seed="a stranger")
+    impostor.grow(400)
     async with open_node(data, source, alarms=alarms) as node:
         await node.prove(LAST)
-        show(source.log, stranger.head())
+        show(source.log, impostor.head())
         with pytest.raises(SumdbError):
             await node.prove(EARLY)
         assert not alarms

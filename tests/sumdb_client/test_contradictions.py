@@ -1,4 +1,4 @@
-"""A database that signed two different logs is frozen for good, with the evidence kept."""
+"""A database that has signed two different logs stays frozen, and the evidence is saved."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from tests.sumdb_client.world import TOML, client_of
 
 
 async def frozen(data: Path, source: LogSource, alarms: list[DatabaseAlarm], module: ModuleVersion) -> str:
-    """Prove `module` from a forked database, and return the alarm that it raises."""
+    """Try to prove `module` from a forked database, and return the reason in the resulting alarm."""
     async with open_node(data, source, alarms=alarms) as node:
         with pytest.raises(SumdbSecurityError):
             await node.prove(module)
@@ -37,29 +37,29 @@ async def frozen(data: Path, source: LogSource, alarms: list[DatabaseAlarm], mod
         return alarm.reason
 
 
-async def test_a_fork_freezes_the_database_with_both_notes_kept(data: Path, source: LogSource) -> None:
+async def test_fork_freezes_the_database_and_saves_both_notes(data: Path, source: LogSource) -> None:
     async with open_node(data, source) as node:
-        held = await node.lookup(TOML)
-    ours = source.log.head()
+        cached = await node.lookup(TOML)
+    original_head = source.log.head()
     source.log = source.log.fork(400)
     newer = source.log.grow(400)[-1]
     alarms: list[DatabaseAlarm] = []
     assert "does not contain" in await frozen(data, source, alarms, newer)
-    kept = {path.name: path.read_bytes() for path in (data / "evidence").iterdir()}
-    assert ours in kept.values()
-    assert source.log.head() in kept.values()
-    assert set(alarms[0].evidence) == set(kept)
+    evidence = {path.name: path.read_bytes() for path in (data / "evidence").iterdir()}
+    assert original_head in evidence.values()
+    assert source.log.head() in evidence.values()
+    assert set(alarms[0].evidence) == set(evidence)
     assert len(alarms) == 1
-    async with open_node(data, source) as node:  # a restart does not thaw it
+    async with open_node(data, source) as node:  # A restart does not unfreeze it.
         assert node.statistics().state == "frozen"
         await node.supported()
-        assert await node.lookup(TOML) == held
+        assert await node.lookup(TOML) == cached
         with pytest.raises(SumdbSecurityError, match="frozen"):
             await node.prove(newer)
-    assert {path.name: path.read_bytes() for path in (data / "evidence").iterdir()} == kept
+    assert {path.name: path.read_bytes() for path in (data / "evidence").iterdir()} == evidence
 
 
-async def test_evidence_shows_a_third_party_that_the_database_lied(data: Path, source: LogSource) -> None:
+async def test_evidence_contains_the_tiles_of_the_fork(data: Path, source: LogSource) -> None:
     async with open_node(data, source) as node:
         await node.supported()
     source.log = source.log.fork(400)
@@ -70,7 +70,7 @@ async def test_evidence_shows_a_third_party_that_the_database_lied(data: Path, s
         assert source.log.answer(f"tile/{path}")[1].hex() == text
 
 
-async def test_two_trees_of_one_size_are_a_contradiction(data: Path, source: LogSource) -> None:
+async def test_two_trees_of_the_same_size_freeze_the_database(data: Path, source: LogSource) -> None:
     async with open_node(data, source) as node:
         await node.supported()
     source.log = source.log.fork(400)
@@ -78,20 +78,20 @@ async def test_two_trees_of_one_size_are_a_contradiction(data: Path, source: Log
     assert "different root" in await frozen(data, source, [], TOML)
 
 
-async def test_an_older_forked_head_that_comes_with_a_record_is_a_contradiction(
-    data: Path, source: LogSource
-) -> None:
+async def test_older_forked_head_with_a_record_is_detected(data: Path, source: LogSource) -> None:
     fork = source.log.fork(400)
     fork.grow(100)
     async with open_node(data, source) as node:
         await node.prove(TOML)
-        source.log.change("lookup/", lambda answer: (200, answer[1].replace(source.log.head(), fork.head())))
+        source.log.change("lookup/", lambda response: (200, response[1].replace(source.log.head(), fork.head())))
         with pytest.raises(SumdbSecurityError, match="does not contain"):
             await node.prove(ModuleVersion("example.com/filler", "v0.301.0"))
     assert fork.head() in {path.read_bytes() for path in (data / "evidence").iterdir()}
 
 
-async def test_a_local_clients_forked_head_is_a_contradiction(data: Path, source: LogSource, tmp_path: Path) -> None:
+async def test_forked_head_of_the_local_go_command_raises_one_alarm(
+    data: Path, source: LogSource, tmp_path: Path
+) -> None:
     fork = source.log.fork(100)
     fork.grow(200)
     install_client(GoClient(fork.verifier_key, NotImplemented, latest=fork.head()), tmp_path / "gopath", tmp_path)
@@ -103,43 +103,43 @@ async def test_a_local_clients_forked_head_is_a_contradiction(data: Path, source
             assert len(alarms) == 1
 
 
-async def test_a_rollback_takes_nothing_back(data: Path, source: LogSource) -> None:
+async def test_rollback_does_not_move_the_head_back(data: Path, source: LogSource) -> None:
     async with open_node(data, source) as node:
         await node.prove(TOML)
         source.log.roll_back(350)
         assert (await node.prove(ModuleVersion("example.com/filler", "v0.301.0"))).tree == 601
         with pytest.raises((NotFound, Unavailable)):
-            await node.tile("8/0/002.p/200")  # asks for `latest`, which is older now
+            await node.tile("8/0/002.p/200")  # This fetches `latest`, which is now older than our head.
         assert node.statistics().tree_size == 601
         assert node.statistics().state == "ok"
     async with open_node(data, source) as node:
         assert node.statistics().tree_size == 601
 
 
-async def test_a_head_may_come_with_any_lookup_when_latest_is_not_to_be_had(data: Path, source: LogSource) -> None:
+async def test_first_head_comes_from_a_lookup_when_latest_is_unavailable(data: Path, source: LogSource) -> None:
     source.log.omit("latest")
     async with open_node(data, source) as node:
         assert (await node.prove(TOML)).tree == 601
 
 
-def test_the_reference_client_itself_notices_a_fork() -> None:
+def test_reference_client_detects_a_fork() -> None:
     log = ForkableLog()
     log.grow(300)
     fork = log.fork(100)
     fork.grow(300)
 
-    async def story() -> None:
+    async def scenario() -> None:
         client = await client_of(log, ModuleVersion("example.com/filler", "v0.1.0"))
         client.remote = (await client_of(fork)).remote
         client.cache.clear()
         with pytest.raises(SecurityError):
             await client.lookup("example.com/filler@v0.2.0")
 
-    trio.run(story)
+    trio.run(scenario)
 
 
 async def catch(data: Path, source: LogSource) -> ForkableLog:
-    """The node of `data` proves TOML and is shown another branch, which is returned."""
+    """Let the node in `data` prove TOML, then show it a fork of the log. Return the fork."""
     fork = source.log.fork(400)
     fork.grow(100)
     async with open_node(data, source) as node:
@@ -148,7 +148,7 @@ async def catch(data: Path, source: LogSource) -> ForkableLog:
     return fork
 
 
-async def test_frozen_means_that_nothing_new_is_believed_from_anybody(
+async def test_frozen_database_accepts_nothing_new_from_any_source(
     data: Path, source: LogSource, tmp_path: Path, mock_clock: trio.testing.MockClock
 ) -> None:
     await catch(data, source)
@@ -170,18 +170,18 @@ async def test_frozen_means_that_nothing_new_is_believed_from_anybody(
             record, note = parse_lookup(await other.lookup(module))
             with pytest.raises(SumdbSecurityError, match="frozen"):
                 await node.receive(module, RecordBundle(record.id, record.text, note, ()), "ben")
-        asked = len(source.requests)
+        request_count = len(source.requests)
         await node.follow_clients()
         assert "frozen" in str(node.statistics().problem)
         mock_clock.jump(LIMITS.fresh)
         with pytest.raises(SumdbSecurityError, match="frozen"):
             await node.tile("8/0/003.p/9")
-        assert len(source.requests) == asked
+        assert len(source.requests) == request_count
         assert node.statistics().tree_size == 601
         assert await go_client(node, source.log.verifier_key).lookup(lookup_path(TOML))
 
 
-async def test_without_the_alarm_file_the_held_branch_goes_on(data: Path, source: LogSource) -> None:
+async def test_deleting_the_alarm_file_resumes_the_stored_branch(data: Path, source: LogSource) -> None:
     await catch(data, source)
     (data / "sumdb" / source.log.name / "frozen.json").unlink()
     newest = source.log.grow(300)[-1]
@@ -189,7 +189,7 @@ async def test_without_the_alarm_file_the_held_branch_goes_on(data: Path, source
         assert (await node.prove(newest)).tree == 901
 
 
-async def test_without_its_directories_the_node_takes_the_other_branch(data: Path, source: LogSource) -> None:
+async def test_deleting_the_database_directories_allows_the_other_branch(data: Path, source: LogSource) -> None:
     name, source.log = source.log.name, await catch(data, source)
     newest = source.log.grow(500)[-1]
     (data / "sumdb" / name / "frozen.json").unlink()

@@ -1,4 +1,4 @@
-"""Signatures that are not the database's end here, as go passes over them. That of its second key stays."""
+"""Signatures by unknown keys are dropped, since the `go` command ignores them. The database's second one is kept."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def notes_on_disk(data: Path, name: str) -> list[Path]:
     return [public / "latest", data / "sumdb" / name / "heads.json", *lookups]
 
 
-async def test_a_strangers_signature_is_neither_kept_nor_served(data: Path, source: LogSource) -> None:
+async def test_unknown_signature_is_neither_stored_nor_served(data: Path, source: LogSource) -> None:
     assert len(source.log.answer("latest")[1]) > 3_400
     async with open_node(data, source) as node:
         await node.prove(TOML)
@@ -45,15 +45,15 @@ async def test_a_strangers_signature_is_neither_kept_nor_served(data: Path, sour
     assert await file_client(data, source.log).lookup(lookup_path(TOML))
 
 
-async def test_it_does_not_travel_to_peers(tmp_path: Path, source: LogSource) -> None:
-    room, log = Room(), source.log
-    async with room.open("giver", tmp_path, source) as giver:
-        await giver.prove(TOML)
-        assert len(encode(giver.reply(AskHead(log.name, None)))) < 300
-        assert len(encode(giver.reply(AskRecord(log.name, TOML.path, TOML.version, 601, 0)))) < 500
+async def test_unknown_signature_is_not_sent_to_peers(tmp_path: Path, source: LogSource) -> None:
+    cluster, log = Room(), source.log
+    async with cluster.open("provider", tmp_path, source) as provider:
+        await provider.prove(TOML)
+        assert len(encode(provider.reply(AskHead(log.name, None)))) < 300
+        assert len(encode(provider.reply(AskRecord(log.name, TOML.path, TOML.version, 601, 0)))) < 500
 
 
-async def test_a_directory_with_whole_notes_opens_as_it_is(data: Path, source: LogSource) -> None:
+async def test_data_directory_with_untrimmed_notes_still_works(data: Path, source: LogSource) -> None:
     async with open_node(data, source) as node:
         await node.prove(TOML)
     short, whole = source.log.head(), source.log.answer("latest")[1]
@@ -70,7 +70,7 @@ async def test_a_directory_with_whole_notes_opens_as_it_is(data: Path, source: L
     assert await file_client(data, source.log).lookup(lookup_path(TOML))
 
 
-async def test_evidence_of_a_fork_has_the_databases_signature_over_both_notes(data: Path, source: LogSource) -> None:
+async def test_fork_evidence_has_both_notes_with_the_databases_signature(data: Path, source: LogSource) -> None:
     alarms = []
     async with open_node(data, source, alarms=alarms) as node:
         await node.supported()
@@ -79,8 +79,8 @@ async def test_evidence_of_a_fork_has_the_databases_signature_over_both_notes(da
         fork.cosign()
         assert await node.note_peer_head(fork.answer("latest")[1], "ann") == "frozen"
     assert len(alarms) == 1
-    kept = {path.read_bytes() for path in (data / "evidence").iterdir()}
-    assert {source.log.head(), fork.head()} <= kept
+    evidence = {path.read_bytes() for path in (data / "evidence").iterdir()}
+    assert {source.log.head(), fork.head()} <= evidence
 
 
 async def test_a_head_that_lacks_the_second_signature_is_replaced(

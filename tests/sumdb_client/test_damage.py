@@ -1,4 +1,4 @@
-"""Damaged files heal, and an alarm survives."""
+"""Damaged files are repaired, and a damaged alarm file still freezes the database."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 from tests.sumdb_client.world import H1, TOML
 
 
-async def test_damaged_tiles_and_records_heal(data: Path, source: LogSource) -> None:
+async def test_damaged_tiles_and_records_are_refetched(data: Path, source: LogSource) -> None:
     async with open_node(data, source) as node:
         await node.prove(TOML)
     public = data / "modules" / "sumdb" / source.log.name
@@ -33,7 +33,7 @@ async def test_damaged_tiles_and_records_heal(data: Path, source: LogSource) -> 
     assert await file_client(data, source.log).lookup(lookup_path(TOML))
 
 
-async def test_a_damaged_list_of_heads_does_not_take_the_head_back(data: Path, source: LogSource) -> None:
+async def test_damaged_heads_file_does_not_move_the_head_back(data: Path, source: LogSource) -> None:
     async with open_node(data, source) as node:
         await node.prove(TOML)
     state = data / "sumdb" / source.log.name / "heads.json"

@@ -1,4 +1,4 @@
-"""The real go command, with GOSUMDB on, is satisfied by what a node leaves on disk, with no node and no network."""
+"""The real `go` command verifies modules from the files that a node leaves on disk, with no node and no network."""
 
 from __future__ import annotations
 
@@ -23,7 +23,8 @@ if TYPE_CHECKING:
 
 pytestmark = pytest.mark.go
 
-HELLO = ModuleVersion("example.com/Hello", "v1.0.0")  # an uppercase letter, to be escaped on both faces
+# The uppercase letter must be escaped in both the proxy and the database paths.
+HELLO = ModuleVersion("example.com/Hello", "v1.0.0")
 LATER = ModuleVersion("example.com/later", "v1.0.0")
 
 
@@ -46,7 +47,7 @@ def publish(directory: Path, module: ModuleVersion, log: ForkableLog) -> None:
 
 @dataclass
 class Go:
-    """A user's go command with GOSUMDB on, no go.sum and no network."""
+    """A user's `go` command with GOSUMDB on, no go.sum and no network."""
 
     home: Path
     key: str
@@ -86,18 +87,18 @@ def user(tmp_path: Path, log: ForkableLog, module_cache: str = "modcache") -> Go
     return Go(tmp_path / "user", log.verifier_key, tmp_path / module_cache)
 
 
-async def test_a_nodes_files_satisfy_go_without_a_node(tmp_path: Path, log: ForkableLog) -> None:
+async def test_go_verifies_from_a_nodes_files_without_the_node(tmp_path: Path, log: ForkableLog) -> None:
     data = tmp_path / "data"
     publish(data / "modules", HELLO, log)
     async with open_node(data, LogSource(log)) as node:
         await node.prove(HELLO)
-    done = user(tmp_path, log).download(data / "modules", HELLO)
-    assert done.returncode == 0, done.stderr
-    held = tmp_path / "user" / "gopath" / "pkg" / "sumdb" / log.name / "latest"
-    assert held.read_bytes() == log.head()
+    result = user(tmp_path, log).download(data / "modules", HELLO)
+    assert result.returncode == 0, result.stderr
+    latest = tmp_path / "user" / "gopath" / "pkg" / "sumdb" / log.name / "latest"
+    assert latest.read_bytes() == log.head()
 
 
-async def test_go_does_check_what_it_gets_there(tmp_path: Path, log: ForkableLog) -> None:
+async def test_go_detects_tampering_in_a_nodes_files(tmp_path: Path, log: ForkableLog) -> None:
     data = tmp_path / "data"
     publish(data / "modules", HELLO, log)
     async with open_node(data, LogSource(log)) as node:
@@ -106,13 +107,13 @@ async def test_go_does_check_what_it_gets_there(tmp_path: Path, log: ForkableLog
     mod = data / "modules" / FileKey(HELLO, FileKind.MOD).url_path
     mod.write_bytes(mod.read_bytes() + b"// tampered with\n")
     assert other.size == 1
-    done = user(tmp_path, log).download(data / "modules", HELLO)
-    assert done.returncode != 0
-    assert "checksum mismatch" in done.stderr
+    result = user(tmp_path, log).download(data / "modules", HELLO)
+    assert result.returncode != 0
+    assert "checksum mismatch" in result.stderr
 
 
-async def test_go_keeps_working_while_log_and_node_go_on(tmp_path: Path, log: ForkableLog) -> None:
-    """The head in GOPATH outlives the module cache, and every file of the node stays good for it."""
+async def test_go_keeps_working_while_the_log_and_the_node_advance(tmp_path: Path, log: ForkableLog) -> None:
+    """The head in GOPATH outlives the module cache, and the node's files must remain valid for it."""
     data = tmp_path / "data"
     source = LogSource(log)
     for number in range(4):
@@ -120,17 +121,17 @@ async def test_go_keeps_working_while_log_and_node_go_on(tmp_path: Path, log: Fo
         publish(data / "modules", module, log)
         async with open_node(data, source, gopath=tmp_path / "user" / "gopath") as node:
             await node.prove(module)
-            done = user(tmp_path, log, f"modcache{number}").download(data / "modules", module)
-            assert done.returncode == 0, done.stderr
+            result = user(tmp_path, log, f"modcache{number}").download(data / "modules", module)
+            assert result.returncode == 0, result.stderr
             log.grow(200)
     for number in range(4):
         module = ModuleVersion(f"example.com/m{number}", "v1.0.0")
-        done = user(tmp_path, log, "fresh").download(data / "modules", module)
-        assert done.returncode == 0, done.stderr
+        result = user(tmp_path, log, "fresh").download(data / "modules", module)
+        assert result.returncode == 0, result.stderr
 
 
-async def test_a_cache_that_go_filled_without_a_go_sum_serves_go_again(tmp_path: Path, log: ForkableLog) -> None:
-    """The node never met the network: all it has is this user's module cache and GOPATH."""
+async def test_module_cache_filled_without_a_go_sum_is_served_back_to_go(tmp_path: Path, log: ForkableLog) -> None:
+    """The node is never online. It has only this user's module cache and GOPATH."""
     proxy, first = tmp_path / "first" / "modules", user(tmp_path, log)
     for module in (HELLO, LATER):
         publish(proxy, module, log)
@@ -146,16 +147,16 @@ async def test_a_cache_that_go_filled_without_a_go_sum_serves_go_again(tmp_path:
             assert proof.zip_h1
             publish(data / "modules", module, ForkableLog())
     for module in (HELLO, LATER):
-        done = user(tmp_path, log, "fresh").download(data / "modules", module)
-        assert done.returncode == 0, done.stderr
-        stranger = Go(tmp_path / "stranger", log.verifier_key, tmp_path / "strangers")
-        done = stranger.download(data / "modules", module)
-        assert done.returncode == 0, done.stderr
+        result = user(tmp_path, log, "fresh").download(data / "modules", module)
+        assert result.returncode == 0, result.stderr
+        other_user = Go(tmp_path / "stranger", log.verifier_key, tmp_path / "strangers")
+        result = other_user.download(data / "modules", module)
+        assert result.returncode == 0, result.stderr
 
 
-async def test_what_peers_supplied_satisfies_go_with_any_head_offline(tmp_path: Path, log: ForkableLog) -> None:
-    """Ben's go has the head of his last day online; ann's node grew on, met his, and then there is no internet."""
-    room, anns, bens = Room(), LogSource(log), LogSource(log)
+async def test_records_from_peers_satisfy_go_with_any_head_offline(tmp_path: Path, log: ForkableLog) -> None:
+    """Ben's `go` command has an old head. Ann's node advances and checks Ben's head, then both go offline."""
+    cluster, ann_source, ben_source = Room(), LogSource(log), LogSource(log)
     data = tmp_path / "ben"
     old, new = (ModuleVersion(f"example.com/{name}", "v1.0.0") for name in ("old", "new"))
     for module in (old, new):
@@ -163,8 +164,8 @@ async def test_what_peers_supplied_satisfies_go_with_any_head_offline(tmp_path: 
     publish(tmp_path / "ann" / "modules", old, log)
     log.grow(500)
     async with (
-        room.open("ann", tmp_path / "ann", anns) as ann,
-        room.open("ben", data, bens, gopath=tmp_path / "user" / "gopath") as ben,
+        cluster.open("ann", tmp_path / "ann", ann_source) as ann,
+        cluster.open("ben", data, ben_source, gopath=tmp_path / "user" / "gopath") as ben,
     ):
         await ann.prove(old)
         publish(data / "modules", HELLO, log)
@@ -175,21 +176,21 @@ async def test_what_peers_supplied_satisfies_go_with_any_head_offline(tmp_path: 
         log.grow(500)
         await ann.prove(new)
         await ann.note_peer_head(await ben.latest(), "ben")
-        anns.online = bens.online = False
+        ann_source.online = ben_source.online = False
         for module in (old, new):
             assert (await ben.prove(module)).zip_h1
-    assert any(room.questions)
+    assert any(cluster.questions)
     for module in (old, new, HELLO):
-        stranger = Go(tmp_path / "stranger", log.verifier_key, tmp_path / "strangers")
-        for go in (user(tmp_path, log, "fresh"), stranger):
-            done = go.download(data / "modules", module)
-            assert done.returncode == 0, done.stderr
+        other_user = Go(tmp_path / "stranger", log.verifier_key, tmp_path / "strangers")
+        for go in (user(tmp_path, log, "fresh"), other_user):
+            result = go.download(data / "modules", module)
+            assert result.returncode == 0, result.stderr
 
 
-async def test_a_record_that_the_node_lacks_is_an_error_of_go(tmp_path: Path, log: ForkableLog) -> None:
+async def test_go_fails_for_a_record_that_the_node_lacks(tmp_path: Path, log: ForkableLog) -> None:
     data = tmp_path / "data"
     publish(data / "modules", HELLO, log)
     async with open_node(data, LogSource(log)) as node:
         await node.supported()
-    done = user(tmp_path, log).download(data / "modules", HELLO)
-    assert done.returncode != 0
+    result = user(tmp_path, log).download(data / "modules", HELLO)
+    assert result.returncode != 0

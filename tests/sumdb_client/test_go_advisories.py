@@ -1,4 +1,4 @@
-"""The node rejects the answers that made Go before 1.25.13 and 1.26.6 accept a module that the log does not list."""
+"""The node rejects the responses that made Go before 1.25.13 and 1.26.6 accept a module that is not in the log."""
 
 from __future__ import annotations
 
@@ -26,9 +26,9 @@ ZIP = FileKey(TOML, FileKind.ZIP)
 async def test_a_valid_record_of_another_module_verifies_nothing(log, source, data, other):
     """golang/go#79070: `go` accepted any hash if the answer was a genuine record with no line for the module."""
     log.add(other, H1, H1)
-    answer = log.answer(f"lookup/{lookup_path(other)}")
-    assert answer[0] == 200
-    log.change("lookup/", lambda _: answer)
+    response = log.answer(f"lookup/{lookup_path(other)}")
+    assert response[0] == 200
+    log.change("lookup/", lambda _: response)
     async with open_node(data, source) as node:
         with pytest.raises(SumdbError, match="is not for"):
             await node.lookup(TOML)
@@ -62,7 +62,7 @@ async def test_a_hash_in_the_signed_tree_head_is_not_trusted(data):
     log = ForkableLog()
     log.add(TOML, None, H1)  # The log has no hash of the zip that could take precedence.
     head = SIGNER.sign(format_tree(log.tree()) + TAMPERED_LINE)
-    log.change("lookup/", lambda answer: (200, answer[1].removesuffix(log.head()) + head))
+    log.change("lookup/", lambda response: (200, response[1].removesuffix(log.head()) + head))
     async with open_node(data, LogSource(log), key=str(SIGNER.verifier)) as node:
         await node.lookup(TOML)
         proof = node.held_proof(TOML)

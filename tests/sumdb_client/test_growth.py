@@ -1,7 +1,7 @@
-"""Whatever the log, the node and its clients went through: offline, every client still gets every held record.
+"""Property tests of the log's invariant: after any history, every client can verify every cached record offline.
 
-This is the rule that keeps a cached database from ever breaking a client, played against a second implementation of
-go's client, through the node's endpoints and over the file layout that it leaves behind.
+The clients are an independent implementation of the `go` command's. They read both the node's endpoints and the files
+that it leaves on disk.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.sumdb_client.client import DatabaseChecksums
 
-CLIENTS = 3  # number 0 is the one whose GOPATH the node reads
+CLIENTS = 3  # Client 0 is the one whose GOPATH the node reads.
 
 
 @cache
@@ -41,7 +41,7 @@ def base(size: int) -> ForkableLog:
 
 @dataclass
 class World:
-    """One node, a log and some users; every step is something that happens to them in real life."""
+    """One node, a log and some users. Each method in STEPS is an event that can happen to them."""
 
     directory: Path
     log: ForkableLog
@@ -57,7 +57,7 @@ class World:
         return open_node(self.data, self.source, gopath=self.directory / "gopath")
 
     def connect(self, node: DatabaseChecksums) -> None:
-        """Every user's go command starts anew, with this node as its proxy."""
+        """Start a new `go` command for every user, with this node as its proxy."""
         fresh = [go_client(node, self.log.verifier_key) for _ in range(CLIENTS)]
         for new, old in zip(fresh, self.clients, strict=False):
             new.latest, new.cache = old.latest, old.cache
@@ -75,14 +75,14 @@ class World:
         self.held.add(self.pick(number))
 
     async def look_up(self, node: DatabaseChecksums, number: int) -> None:
-        """A user downloads a module through the node, which is not asked for what go's own cache has."""
+        """Let a user download a module through the node. A record in the user's own cache is not requested."""
         module, client = self.pick(number // CLIENTS), self.clients[number % CLIENTS]
         if f"lookup/{lookup_path(module)}" not in client.cache:
             self.held.add(module)
         await client.lookup(lookup_path(module))
 
     async def look_up_elsewhere(self, node: DatabaseChecksums, number: int) -> None:
-        """The watched user builds something with the node switched off, and the node sees it later."""
+        """Let user 0 build without the node, which sees the new head afterward."""
         client = self.clients[0]
         through_node, client.remote = client.remote, self.remote
         await client.lookup(lookup_path(self.pick(number)))
@@ -103,7 +103,7 @@ class World:
         return body
 
     async def check_all(self, node: DatabaseChecksums) -> None:
-        """Nobody has a network any more."""
+        """Go offline, and check that every client can look up every cached record."""
         self.source.online = False
         for module in self.held:
             assert node.held_proof(module)
@@ -148,8 +148,8 @@ def test_no_history_breaks_a_client(size: int, story: list[tuple[str, int]]) -> 
     directory = Path(tempfile.mkdtemp())
     try:
         log = base(size).fork()
-        world = World(directory, log, log.grow(3))
-        trio.run(play, world, story)
+        scenario = World(directory, log, log.grow(3))
+        trio.run(play, scenario, story)
     finally:
         shutil.rmtree(directory)
 
@@ -157,13 +157,13 @@ def test_no_history_breaks_a_client(size: int, story: list[tuple[str, int]]) -> 
 @pytest.mark.parametrize(("size", "growth"), [(300, 1), (300, 255), (300, 256), (300, 257), (65_400, 70)])
 async def test_each_client_of_a_growing_log_keeps_working_offline(tmp_path: Path, size: int, growth: int) -> None:
     log = base(size).fork()
-    world = World(tmp_path, log, log.grow(3))
-    async with world.open() as node:
-        world.connect(node)
+    scenario = World(tmp_path, log, log.grow(3))
+    async with scenario.open() as node:
+        scenario.connect(node)
         for number in range(CLIENTS):
-            await world.look_up(node, number)
-            world.modules += log.grow(growth)[-1:]
-            await world.prove(node, len(world.modules) - 1)
-    async with world.open() as node:
-        world.connect(node)
-        await world.check_all(node)
+            await scenario.look_up(node, number)
+            scenario.modules += log.grow(growth)[-1:]
+            await scenario.prove(node, len(scenario.modules) - 1)
+    async with scenario.open() as node:
+        scenario.connect(node)
+        await scenario.check_all(node)

@@ -1,4 +1,4 @@
-"""What this machine's go commands hold is used, and kept servable to them."""
+"""The node uses the local `go` command's checksum database state, and can always serve that command."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from tests.sumdb_client.world import (
 
 
 async def test_a_module_cache_alone_is_enough_offline(source: LogSource, data: Path, tmp_path: Path) -> None:
-    """Must hold: a cache that go filled without a go.sum serves go with GOSUMDB on and no network."""
+    """A module cache that was filled without a go.sum is enough to serve the `go` command offline."""
     install_client(await client_of(source.log, TOML), tmp_path / "gopath", tmp_path / "mod")
     source.online = False
     async with open_node(data, source, gopath=tmp_path / "gopath", module_cache=tmp_path / "mod") as node:
@@ -60,7 +60,9 @@ async def test_a_cache_filled_while_the_log_grew_serves_all_its_records(
             assert await other.lookup(lookup_path(module))
 
 
-async def test_a_spoiled_module_cache_is_not_believed(source: LogSource, data: Path, tmp_path: Path) -> None:
+async def test_corrupt_record_in_the_module_cache_is_not_trusted(
+    source: LogSource, data: Path, tmp_path: Path
+) -> None:
     client = await client_of(source.log, TOML)
     client.cache[f"lookup/{lookup_path(TOML)}"] = client.cache[f"lookup/{lookup_path(TOML)}"].replace(
         b"h1:A", b"h1:B"
@@ -74,7 +76,7 @@ async def test_a_spoiled_module_cache_is_not_believed(source: LogSource, data: P
             await node.prove(TOML)
 
 
-async def test_a_running_node_follows_its_clients(source: LogSource, data: Path, tmp_path: Path) -> None:
+async def test_node_adopts_the_go_commands_head_at_startup(source: LogSource, data: Path, tmp_path: Path) -> None:
     install_client(await client_of(source.log, TOML), tmp_path, tmp_path / "mod")
     source.online = False
     async with (
@@ -86,7 +88,7 @@ async def test_a_running_node_follows_its_clients(source: LogSource, data: Path,
         nursery.cancel_scope.cancel()
 
 
-async def test_a_running_node_looks_every_minute_what_its_clients_hold(
+async def test_running_node_checks_the_go_commands_head_every_minute(
     source: LogSource, data: Path, tmp_path: Path, mock_clock: trio.testing.MockClock
 ) -> None:
     async with open_node(data, source, gopath=tmp_path) as node, trio.open_nursery() as nursery:
@@ -98,10 +100,10 @@ async def test_a_running_node_looks_every_minute_what_its_clients_hold(
         nursery.cancel_scope.cancel()
 
 
-async def test_the_head_of_a_client_whose_tiles_were_cleaned_is_joined_while_online(
+async def test_tiles_for_a_cleaned_clients_head_are_fetched_while_online(
     source: LogSource, data: Path, tmp_path: Path
 ) -> None:
-    """`go clean -modcache` deletes tiles and keeps the head, which later may be needed offline."""
+    """`go clean -modcache` deletes the tiles but keeps the head, which may later be needed offline."""
     client = await client_of(source.log, TOML)
     client.cache.clear()
     install_client(client, tmp_path, tmp_path / "mod")
@@ -118,7 +120,7 @@ async def test_the_head_of_a_client_whose_tiles_were_cleaned_is_joined_while_onl
         assert await files.lookup(lookup_path(TOML))
 
 
-async def test_a_client_with_a_newer_head_takes_the_node_along(source: LogSource, data: Path, tmp_path: Path) -> None:
+async def test_node_advances_for_a_client_with_a_newer_head(source: LogSource, data: Path, tmp_path: Path) -> None:
     async with open_node(data, source, gopath=tmp_path) as node:
         await node.prove(TOML)
         newer = source.log.grow(500)[-1]
@@ -146,7 +148,7 @@ async def test_offline_a_newer_client_without_its_tiles_gets_a_clear_error(
         assert "1101" in str(node.statistics().problem)
 
 
-async def test_a_head_that_the_node_came_to_in_another_way_is_no_problem_any_more(
+async def test_problem_is_cleared_when_the_node_reaches_the_head_another_way(
     source: LogSource, data: Path, tmp_path: Path
 ) -> None:
     async with open_node(data, source, gopath=tmp_path) as node:

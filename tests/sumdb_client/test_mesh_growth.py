@@ -1,7 +1,7 @@
-"""However nodes grew, met, lied and lost their internet: whatever a node holds, it serves to each of its clients.
+"""Property tests of the log's invariant with peers as sources.
 
-The rule that keeps a cached database from ever breaking a client, with peers as sources, played against the second
-implementation of go's client.
+However nodes advance, exchange heads, tamper with replies or go offline, each can serve every cached record to each
+of its clients. The clients are an independent implementation of the `go` command's.
 """
 
 from __future__ import annotations
@@ -34,12 +34,12 @@ if TYPE_CHECKING:
     from p2pmods.testing.sumdb import ForkableLog
 
 NAMES = ("ann", "ben", "cal")
-CLIENTS = 2  # of each node; number 0 is the one whose GOPATH the node reads
+CLIENTS = 2  # Per node. Client 0 is the one whose GOPATH the node reads.
 
 
 @dataclass
 class Household:
-    """One node's disk, internet and users."""
+    """One node's data directory, upstream connection and users."""
 
     data: Path
     source: LogSource
@@ -53,12 +53,13 @@ class Household:
 
 @dataclass
 class Street:
-    """Three households that hear each other, and one log. Every step is something that happens in real life."""
+    """Three machines that are each other's peers, and one log. Each method in STEPS is an event that can happen."""
 
     directory: Path
     log: ForkableLog
     modules: list[ModuleVersion]
-    room: Room = field(default_factory=lambda: Room(limits=ChecksumLimits(fresh=0)))  # steps are far apart
+    # In reality the steps are far apart in time.
+    room: Room = field(default_factory=lambda: Room(limits=ChecksumLimits(fresh=0)))
     houses: dict[str, Household] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
@@ -69,48 +70,48 @@ class Street:
         return self.modules[number % len(self.modules)]
 
     async def open(self, stack: AsyncExitStack) -> None:
-        for name, house in self.houses.items():
+        for name, machine in self.houses.items():
             node = await stack.enter_async_context(
-                self.room.open(name, house.data, house.source, gopath=house.gopath)
+                self.room.open(name, machine.data, machine.source, gopath=machine.gopath)
             )
             fresh = [go_client(node, self.log.verifier_key) for _ in range(CLIENTS)]
-            for new, old in zip(fresh, house.clients, strict=False):
+            for new, old in zip(fresh, machine.clients, strict=False):
                 new.latest, new.cache = old.latest, old.cache
-            house.clients = fresh
+            machine.clients = fresh
 
     async def grow(self, name: str, number: int) -> None:
         count = (1, 2, 100, 255, 256, 257, 700)[number % 7]
         self.modules += self.log.grow(count)[-3:]
 
     async def prove(self, name: str, number: int) -> None:
-        """With internet a node always succeeds, whoever lies; without, it may."""
-        house, module = self.houses[name], self.pick(number)
+        """Prove a record. This must succeed online, whichever peers are malicious, and may fail offline."""
+        machine, module = self.houses[name], self.pick(number)
         try:
             await self.room.nodes[name].prove(module)
         except SumdbSecurityError:
             raise
         except (SourceError, SumdbError):
-            assert not house.source.online
+            assert not machine.source.online
             return
-        house.held.add(module)
+        machine.held.add(module)
 
     async def look_up(self, name: str, number: int) -> None:
-        """A user downloads a module. It fails only when the node cannot have the record."""
-        house, module = self.houses[name], self.pick(number // CLIENTS)
-        client = house.clients[number % CLIENTS]
+        """Let a user download a module. This may fail only if the node cannot get the record."""
+        machine, module = self.houses[name], self.pick(number // CLIENTS)
+        client = machine.clients[number % CLIENTS]
         in_cache = f"lookup/{lookup_path(module)}" in client.cache
         node = self.room.nodes[name]
         try:
             await client.lookup(lookup_path(module))
         except BuildFails:
-            assert not house.source.online
+            assert not machine.source.online
             assert node.held_proof(module) is None
             return
         if not in_cache:
-            house.held.add(module)
+            machine.held.add(module)
 
     async def look_up_elsewhere(self, name: str, number: int) -> None:
-        """The watched user goes to where there is internet, and the node sees the new head."""
+        """Let user 0 build on another network, after which the node sees the new head."""
         client = self.houses[name].clients[0]
         through_node, client.remote = client.remote, self.ask_database
         await client.lookup(lookup_path(self.pick(number)))
@@ -118,7 +119,7 @@ class Street:
         install_client(client, self.houses[name].gopath, self.directory / "unused")
         node = self.room.nodes[name]
         await node.follow_clients()
-        if node.statistics().problem:  # it cannot be joined now, so this user has to wait
+        if node.statistics().problem:  # The head cannot be checked now, so reset this user.
             assert not self.houses[name].source.online
             client.latest, client.cache = b"", {}
             client.restart()
@@ -139,14 +140,14 @@ class Street:
             await self.room.nodes[name].note_peer_head(await self.room.nodes[other].latest(), other)
 
     async def hand_over(self, name: str, number: int) -> None:
-        """A record travels beside a file, perhaps cut or changed on the way."""
+        """Send a record along with a file, tampering with it if the sender is malicious."""
         other, module = NAMES[number % len(NAMES)], self.pick(number // len(NAMES))
         node = self.room.nodes[name]
         size = node.statistics().tree_size or 0
-        question = AskRecord(self.log.name, module.path, module.version, size, 8)
-        bundle = self.room.nodes[other].reply(question)
+        request = AskRecord(self.log.name, module.path, module.version, size, 8)
+        bundle = self.room.nodes[other].reply(request)
         if other in self.room.lies:
-            bundle = self.room.lies[other](question, bundle)  # type: ignore[assignment]
+            bundle = self.room.lies[other](request, bundle)  # type: ignore[assignment]
         if not isinstance(bundle, RecordBundle):
             return
         try:
@@ -158,8 +159,8 @@ class Street:
             return
         self.houses[name].held.add(module)
 
-    async def lie(self, name: str, number: int) -> None:
-        """One node begins to lie, or stops it."""
+    async def toggle_tampering(self, name: str, number: int) -> None:
+        """Toggle whether a node tampers with its replies."""
         if self.room.lies.pop(name, None) is None:
             self.room.lies[name] = list(ATTACKS.values())[number % len(ATTACKS)]
 
@@ -170,13 +171,13 @@ class Street:
         self.houses[name].clients[number % CLIENTS].restart()
 
     async def check_all(self) -> None:
-        """Nobody has internet, and nobody hears anybody."""
+        """Disconnect all nodes from the upstream and from each other, then check every client."""
         assert not self.room.alarms
         assert all(error.node_id in NAMES for error in self.room.blamed)
         self.room.away.update(NAMES)
-        for name, house in self.houses.items():
-            house.source.online = False
-            await self.check(self.room.nodes[name], house)
+        for name, machine in self.houses.items():
+            machine.source.online = False
+            await self.check(self.room.nodes[name], machine)
 
     async def check(self, node: DatabaseChecksums, house: Household) -> None:
         for module in house.held:
@@ -197,7 +198,7 @@ class Street:
 
 STEPS = (
     *("grow", "prove", "prove", "look_up", "look_up", "look_up_elsewhere", "switch_internet", "switch_internet"),
-    *("meet", "meet", "hand_over", "hand_over", "lie", "clean_module_cache", "new_process", "restart"),
+    *("meet", "meet", "hand_over", "hand_over", "toggle_tampering", "clean_module_cache", "new_process", "restart"),
 )
 Step = tuple[str, str, int]
 
@@ -233,23 +234,25 @@ def test_no_history_of_a_mesh_breaks_a_client(size: int, story: list[Step]) -> N
 
 @pytest.mark.parametrize("size", [250, 600, 65_400])
 @pytest.mark.parametrize("growth", [1, 255, 257, 700])
-async def test_who_met_online_gets_everything_of_the_others_offline(tmp_path: Path, size: int, growth: int) -> None:
+async def test_nodes_that_exchanged_heads_online_share_all_records_offline(
+    tmp_path: Path, size: int, growth: int
+) -> None:
     log = base(size).fork()
-    street = Street(tmp_path, log, log.grow(1))
+    scenario = Street(tmp_path, log, log.grow(1))
     async with AsyncExitStack() as stack:
-        await street.open(stack)
+        await scenario.open(stack)
         for number, name in enumerate(NAMES):
-            await street.prove(name, number)
-            await street.look_up(name, CLIENTS * number)
-            street.modules += log.grow(growth)[-1:]
+            await scenario.prove(name, number)
+            await scenario.look_up(name, CLIENTS * number)
+            scenario.modules += log.grow(growth)[-1:]
         for name in NAMES:
             for number in range(len(NAMES)):
-                await street.meet(name, number)
-        for house in street.houses.values():
-            house.source.online = False
+                await scenario.meet(name, number)
+        for machine in scenario.houses.values():
+            machine.source.online = False
         for number, name in enumerate(NAMES):
             for module in range(len(NAMES)):
-                await street.prove(name, module)
-                assert street.pick(module) in street.houses[name].held, (name, module)
-                await street.look_up(name, CLIENTS * module + number % CLIENTS)
-        await street.check_all()
+                await scenario.prove(name, module)
+                assert scenario.pick(module) in scenario.houses[name].held, (name, module)
+                await scenario.look_up(name, CLIENTS * module + number % CLIENTS)
+        await scenario.check_all()

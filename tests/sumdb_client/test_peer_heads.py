@@ -1,4 +1,4 @@
-"""Nodes compare the tree heads that they hold, and connect them while they can, at a bounded cost."""
+"""Nodes check each other's tree heads and fetch the tiles that connect them, at a bounded cost."""
 
 from __future__ import annotations
 
@@ -31,25 +31,27 @@ def tiles_on_disk(data: Path) -> int:
 
 
 def leads(node: DatabaseChecksums, size: int) -> set[str]:
-    answer = node.reply(AskHead(node.name, size))
-    assert isinstance(answer, HeadBundle)
-    return {tile.tile.path for tile in answer.tiles}
+    """Return the paths of the tiles that `node` sends to a peer whose tree has this size."""
+    reply = node.reply(AskHead(node.name, size))
+    assert isinstance(reply, HeadBundle)
+    return {tile.tile.path for tile in reply.tiles}
 
 
-async def test_an_older_head_is_connected_once(data: Path, source: LogSource) -> None:
+async def test_tiles_for_an_older_head_are_fetched_once(data: Path, source: LogSource) -> None:
     async with open_node(data, source) as node:
         await node.prove(TOML)
         assert "8/0/000" not in leads(node, 200)
         assert await node.note_peer_head(source.log.head(200), "ann") == PeerHead.JOINED
         assert "8/0/000" in leads(node, 200)
-        asked = len(source.requests)
+        request_count = len(source.requests)
         assert await node.note_peer_head(source.log.head(200), "ben") == PeerHead.KNOWN
-        assert await node.note_peer_head(source.log.head(190), "ann") == PeerHead.KNOWN  # the same tiles
-        assert len(source.requests) == asked
-        assert node.statistics().heads == 1  # nothing is listed
+        # This head needs the same tiles.
+        assert await node.note_peer_head(source.log.head(190), "ann") == PeerHead.KNOWN
+        assert len(source.requests) == request_count
+        assert node.statistics().heads == 1  # Peers' older heads are not stored.
 
 
-async def test_a_newer_head_takes_the_node_along(data: Path, source: LogSource) -> None:
+async def test_node_advances_to_a_peers_newer_head(data: Path, source: LogSource) -> None:
     async with open_node(data, source) as node:
         await node.prove(TOML)
         source.log.grow(300)
@@ -58,7 +60,7 @@ async def test_a_newer_head_takes_the_node_along(data: Path, source: LogSource) 
         assert await node.note_peer_head(source.log.head(601), "ann") == PeerHead.KNOWN
 
 
-async def test_of_a_newer_head_only_the_databases_signature_is_kept(data: Path, source: LogSource) -> None:
+async def test_only_the_databases_signature_on_a_newer_head_is_kept(data: Path, source: LogSource) -> None:
     async with open_node(data, source) as node:
         await node.supported()
         source.log.grow(1)
@@ -67,33 +69,33 @@ async def test_of_a_newer_head_only_the_databases_signature_is_kept(data: Path, 
         assert await node.latest() == source.log.head()
 
 
-async def test_the_first_head_may_be_told_by_a_peer(data: Path, source: LogSource) -> None:
+async def test_peers_head_triggers_fetching_the_first_head(data: Path, source: LogSource) -> None:
     async with open_node(data, source) as node:
         assert await node.note_peer_head(source.log.head(), "ann") == PeerHead.KNOWN
         assert node.statistics().tree_size == 601
 
 
-async def test_a_room_that_is_met_at_once_costs_one_request_for_the_first_head(data: Path, source: LogSource) -> None:
+async def test_many_peers_at_once_share_one_request_for_the_first_head(data: Path, source: LogSource) -> None:
     async with open_node(data, source) as node, trio.open_nursery() as nursery:
         for number in range(20):
             nursery.start_soon(node.note_peer_head, source.log.head(), f"peer{number}")
     assert source.requests.count("latest") == 1
 
 
-async def test_without_an_upstream_it_is_later(data: Path, source: LogSource) -> None:
+async def test_check_is_deferred_while_the_upstream_is_unreachable(data: Path, source: LogSource) -> None:
     source.online = False
     async with open_node(data, source) as node:
         assert await node.note_peer_head(source.log.head(), "ann") == PeerHead.LATER
         source.online = True
         await node.supported()
         source.online = False
-        for number in range(2 * LIMITS.joins[1]):  # and that is not counted against anybody
+        for number in range(2 * LIMITS.joins[1]):  # Failed checks do not use up the rate limit.
             assert await node.note_peer_head(source.log.head(200), f"peer{number}") == PeerHead.LATER
         source.online = True
         assert await node.note_peer_head(source.log.head(200), "peer0") == PeerHead.JOINED
 
 
-async def test_a_head_that_the_database_did_not_sign_is_the_peers_fault(data: Path, source: LogSource) -> None:
+async def test_head_without_a_valid_signature_is_a_peer_error(data: Path, source: LogSource) -> None:
     signer = make_signer(source.log.name, b"\7" * 32)
     note = source.log.head(200)
     text = note.partition(b"\n\n")[0] + b"\n"
@@ -106,7 +108,7 @@ async def test_a_head_that_the_database_did_not_sign_is_the_peers_fault(data: Pa
 
 
 @pytest.mark.parametrize(("size", "upstream"), [(500, 601), (601, 601), (800, 900)])
-async def test_a_fork_seen_at_a_peer_freezes_the_database_with_both_notes_kept(
+async def test_peers_forked_head_freezes_the_database_and_saves_both_notes(
     data: Path, source: LogSource, size: int, upstream: int
 ) -> None:
     alarms: list[DatabaseAlarm] = []
@@ -117,13 +119,13 @@ async def test_a_fork_seen_at_a_peer_freezes_the_database_with_both_notes_kept(
         fork.grow(size - 400)
         assert await node.note_peer_head(fork.head(), "ann") == PeerHead.FROZEN
         assert len(alarms) == 1
-        kept = {path.read_bytes() for path in (data / "evidence").iterdir()}
-        assert {fork.head(), source.log.head()} <= kept
+        evidence = {path.read_bytes() for path in (data / "evidence").iterdir()}
+        assert {fork.head(), source.log.head()} <= evidence
         assert await node.note_peer_head(source.log.head(), "ben") == PeerHead.FROZEN
         assert len(alarms) == 1
 
 
-async def test_a_fork_further_than_the_upstream_cannot_be_judged_yet(data: Path, source: LogSource) -> None:
+async def test_forked_head_beyond_the_upstreams_tree_is_deferred(data: Path, source: LogSource) -> None:
     alarms: list[DatabaseAlarm] = []
     fork = source.log.fork(400)
     fork.grow(600)
@@ -137,7 +139,7 @@ async def test_a_fork_further_than_the_upstream_cannot_be_judged_yet(data: Path,
         assert len(alarms) == 1
 
 
-async def test_a_liar_with_many_real_heads_costs_little(data: Path, mock_clock: trio.testing.MockClock) -> None:
+async def test_checks_of_older_heads_are_rate_limited(data: Path, mock_clock: trio.testing.MockClock) -> None:
     log = base(BIG).fork()
     source = LogSource(log)
     async with open_node(data, source) as node:
@@ -156,7 +158,7 @@ async def test_a_liar_with_many_real_heads_costs_little(data: Path, mock_clock: 
         assert outcomes == [PeerHead.JOINED, PeerHead.LATER, PeerHead.LATER]
 
 
-async def test_newer_heads_move_the_node_a_bounded_number_of_times(
+async def test_advances_to_newer_heads_are_rate_limited(
     data: Path, source: LogSource, mock_clock: trio.testing.MockClock
 ) -> None:
     source.log.grow(100)
@@ -172,7 +174,7 @@ async def test_newer_heads_move_the_node_a_bounded_number_of_times(
         assert node.statistics().heads == LIMITS.advances[1] + 1
 
 
-async def test_each_peer_has_one_turn_a_minute(data: Path, mock_clock: trio.testing.MockClock) -> None:
+async def test_each_peer_gets_one_check_per_minute(data: Path, mock_clock: trio.testing.MockClock) -> None:
     log = ForkableLog(seed="turns")
     log.grow(2000)
     async with open_node(data, LogSource(log)) as node:
@@ -184,22 +186,22 @@ async def test_each_peer_has_one_turn_a_minute(data: Path, mock_clock: trio.test
         assert await node.note_peer_head(log.head(700), "ann") == PeerHead.JOINED
 
 
-async def test_of_many_heads_at_once_only_a_few_wait(data: Path, source: LogSource) -> None:
+async def test_queue_of_head_checks_is_bounded(data: Path, source: LogSource) -> None:
     outcomes: list[PeerHead] = []
     async with open_node(data, source) as node, trio.open_nursery() as nursery:
         await node.supported()
 
-        async def tell(number: int) -> None:
+        async def check_head(number: int) -> None:
             outcomes.append(await node.note_peer_head(source.log.head(200), f"peer{number}"))
 
         for number in range(LIMITS.waiting + 5):
-            nursery.start_soon(tell, number)
+            nursery.start_soon(check_head, number)
     assert outcomes.count(PeerHead.JOINED) == 1
-    assert outcomes.count(PeerHead.KNOWN) == LIMITS.waiting  # they waited for the first
+    assert outcomes.count(PeerHead.KNOWN) == LIMITS.waiting  # These waited for the first check.
     assert outcomes.count(PeerHead.LATER) == 4
 
 
-async def test_the_turns_of_few_peers_are_remembered(data: Path, source: LogSource) -> None:
+async def test_number_of_tracked_peers_is_bounded(data: Path, source: LogSource) -> None:
     source.log.grow(400)
     async with open_node(data, source, limits=ChecksumLimits(turns=1)) as node:
         await node.supported()

@@ -1,4 +1,4 @@
-"""What a node proves for other nodes: asked as anybody could, in memory alone, and judged like everything else."""
+"""Lookups on behalf of peers are anonymous, cached only in memory, and verified like any other."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from p2pmods.sumdb_client.client import DatabaseChecksums
 from p2pmods.sumdb_client.peer_heads import PeerHead
 from p2pmods.sumdb_client.peer_source import NoPeers
 from tests.sumdb_client.test_peer_heads import tiles_on_disk
-from tests.sumdb_client.world import TOML, LogSource
+from tests.sumdb_client.world import LIMITS, TOML, LogSource
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 @dataclass
 class Upstream:
-    """`own` is asked with this user's credentials, `anybody` without."""
+    """An upstream with separate sources for requests with this user's credentials and for anonymous ones."""
 
     own: LogSource
     anybody: LogSource
@@ -43,7 +43,7 @@ class Upstream:
 
 @dataclass
 class Views:
-    """A node's own view of the log, and the one for others."""
+    """A node's main checksum database client, and its client for peers."""
 
     upstream: Upstream
     own: DatabaseChecksums
@@ -57,21 +57,22 @@ async def open_views(data: Path, source: LogSource, **smaller: int) -> AsyncIter
     limits = ForPeersLimits(**smaller)
     upstream: Any = Upstream(source, LogSource(source.log))
     key, alarms = source.log.verifier_key, []
-    fetched = FetchedFiles(ChecksumFiles(data, source.log.name).root, limits.memory)
+    memory_cache = FetchedFiles(ChecksumFiles(data, source.log.name).root, limits.memory)
     async with trio.open_nursery() as nursery:
-        own = DatabaseChecksums(
+        main = DatabaseChecksums(
             key,
             data=data,
             source=upstream,
             nursery=nursery,
             on_alarm=alarms.append,
-            fetched=fetched,
+            fetched=memory_cache,
             source_for_heads=peer_prover.AnonymousUpstream(upstream),
+            limits=LIMITS,
         )
-        others = ChecksumsForPeers(
-            own,
+        for_peers = ChecksumsForPeers(
+            main,
             key,
-            fetched,
+            memory_cache,
             data=data,
             upstream=upstream,
             url=None,
@@ -81,82 +82,84 @@ async def open_views(data: Path, source: LogSource, **smaller: int) -> AsyncIter
             may_name=lambda _path: True,
             limits=limits,
         )
-        yield Views(upstream, own, others, fetched, alarms)
+        yield Views(upstream, main, for_peers, memory_cache, alarms)
         nursery.cancel_scope.cancel()
 
 
-async def test_a_proof_for_others_is_given_from_memory_and_taken_from_there(data: Path, source: LogSource) -> None:
-    async with open_views(data, source) as views:
-        proof = await views.others.start(TOML).wait()
-        question = AskRecord(source.log.name, TOML.path, TOML.version, 0, 8)
-        assert isinstance(views.others.reply(question), RecordBundle)
-        assert isinstance(views.others.reply(AskTile(source.log.name, 0, 1, 256)), TileBytes)
-        assert views.own.reply(question) == NotHeld()
+async def test_proof_for_peers_stays_in_memory_and_is_reused_by_the_main_client(
+    data: Path, source: LogSource
+) -> None:
+    async with open_views(data, source) as clients:
+        proof = await clients.others.start(TOML).wait()
+        request = AskRecord(source.log.name, TOML.path, TOML.version, 0, 8)
+        assert isinstance(clients.others.reply(request), RecordBundle)
+        assert isinstance(clients.others.reply(AskTile(source.log.name, 0, 1, 256)), TileBytes)
+        assert clients.own.reply(request) == NotHeld()
         assert tiles_on_disk(data) == 0
         assert source.requests == []
-        asked = len(views.upstream.anybody.requests)
-        assert await views.own.prove(TOML) == proof  # this machine's go wants it now
+        request_count = len(clients.upstream.anybody.requests)
+        assert await clients.own.prove(TOML) == proof  # Now a local build needs the record.
         assert tiles_on_disk(data) > 0
         assert source.requests == []
-        assert len(views.upstream.anybody.requests) == asked
-    async with open_views(data, source) as views:
-        assert views.own.held_proof(TOML) == proof
+        assert len(clients.upstream.anybody.requests) == request_count
+    async with open_views(data, source) as clients:
+        assert clients.own.held_proof(TOML) == proof
 
 
-async def test_the_view_for_others_begins_where_the_own_one_stands(data: Path, source: LogSource) -> None:
-    async with open_views(data, source) as views:
+async def test_peer_client_starts_from_the_main_clients_head(data: Path, source: LogSource) -> None:
+    async with open_views(data, source) as clients:
         first, second = source.log.grow(2)
-        await views.own.prove(first)
-        assert (await views.others.start(second).wait()).tree == source.log.size
-        assert [path.partition("/")[0] for path in views.upstream.anybody.requests] == ["lookup"]
+        await clients.own.prove(first)
+        assert (await clients.others.start(second).wait()).tree == source.log.size
+        assert [path.partition("/")[0] for path in clients.upstream.anybody.requests] == ["lookup"]
 
 
-async def test_the_memory_has_a_bound(data: Path, source: LogSource) -> None:
-    fetched = FetchedFiles(data, most=100)
+async def test_memory_cache_evicts_the_least_recently_used(data: Path, source: LogSource) -> None:
+    memory_cache = FetchedFiles(data, most=100)
     for number in range(10):
-        fetched.put(data / str(number), bytes(30))
-        assert fetched.read(data / "0", 30) is not None  # it is asked for again and again
-    assert fetched.bytes == 90
-    assert [number for number in range(10) if fetched.read(data / str(number), 30)] == [0, 8, 9]
-    assert fetched.read(data / "9", 29) is None
+        memory_cache.put(data / str(number), bytes(30))
+        assert memory_cache.read(data / "0", 30) is not None  # Reading it keeps it in the cache.
+    assert memory_cache.bytes == 90
+    assert [number for number in range(10) if memory_cache.read(data / str(number), 30)] == [0, 8, 9]
+    assert memory_cache.read(data / "9", 29) is None
 
 
-async def test_after_many_steps_forward_the_view_is_made_anew(data: Path, source: LogSource) -> None:
-    async with open_views(data, source, heads=3) as views:
+async def test_peer_client_is_replaced_after_many_advances(data: Path, source: LogSource) -> None:
+    async with open_views(data, source, heads=3) as clients:
         for _ in range(10):
-            await views.others.start(source.log.grow(1)[0]).wait()
-            assert views.others._client is not None
-            assert views.others._client.statistics().heads <= 4
+            await clients.others.start(source.log.grow(1)[0]).wait()
+            assert clients.others._client is not None
+            assert clients.others._client.statistics().heads <= 4
 
 
-async def test_heads_of_strangers_are_connected_as_anybody_could(data: Path, source: LogSource) -> None:
-    async with open_views(data, source) as views:
-        assert await views.own.note_peer_head(source.log.head(), "ann") == PeerHead.KNOWN
+async def test_public_peers_heads_are_checked_anonymously(data: Path, source: LogSource) -> None:
+    async with open_views(data, source) as clients:
+        assert await clients.own.note_peer_head(source.log.head(), "ann") == PeerHead.KNOWN
         source.log.grow(300)
-        assert await views.own.note_peer_head(source.log.head(), "ben") == PeerHead.ADVANCED
-        assert await views.own.note_peer_head(source.log.head(200), "carl") == PeerHead.JOINED
+        assert await clients.own.note_peer_head(source.log.head(), "ben") == PeerHead.ADVANCED
+        assert await clients.own.note_peer_head(source.log.head(200), "carl") == PeerHead.JOINED
         assert source.requests == []
 
 
-async def test_a_database_that_is_caught_with_others_is_believed_nowhere(data: Path, source: LogSource) -> None:
-    async with open_views(data, source) as views:
-        await views.own.prove(TOML)
+async def test_fork_found_by_the_peer_client_freezes_both_clients(data: Path, source: LogSource) -> None:
+    async with open_views(data, source) as clients:
+        await clients.own.prove(TOML)
         fork = source.log.fork(at=100)
-        views.upstream.anybody.log = fork
+        clients.upstream.anybody.log = fork
         with pytest.raises(SumdbSecurityError):
-            await views.others.start(fork.grow(700)[-1]).wait()
-        assert len(views.alarms) == 1
-        assert views.own.statistics().state == "frozen"
+            await clients.others.start(fork.grow(700)[-1]).wait()
+        assert len(clients.alarms) == 1
+        assert clients.own.statistics().state == "frozen"
         with pytest.raises(SumdbSecurityError):
-            await views.own.prove(source.log.grow(1)[0])
+            await clients.own.prove(source.log.grow(1)[0])
         with pytest.raises(SumdbError, match="frozen"):
-            await views.others.start(source.log.grow(1)[0]).wait()
+            await clients.others.start(source.log.grow(1)[0]).wait()
         assert list((data / "evidence").iterdir())
 
 
-async def test_one_search_too_many_fails_at_once(data: Path, source: LogSource) -> None:
-    async with open_views(data, source, under_way=1) as views:
-        first, second = views.others.start(TOML), views.others.start(source.log.grow(1)[0])
+async def test_lookup_beyond_the_concurrency_limit_fails_at_once(data: Path, source: LogSource) -> None:
+    async with open_views(data, source, under_way=1) as clients:
+        first, second = clients.others.start(TOML), clients.others.start(source.log.grow(1)[0])
         with pytest.raises(SumdbError, match="too many lookups"):
             await second.wait()
         assert (await first.wait()).record_id == 300

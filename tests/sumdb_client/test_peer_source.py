@@ -1,4 +1,4 @@
-"""Without internet a node gets its proofs from peers, and believes nothing of what they send before it is proven."""
+"""An offline node gets its proofs from peers, and verifies everything that they send."""
 
 from __future__ import annotations
 
@@ -44,12 +44,12 @@ if TYPE_CHECKING:
     from p2pmods.sumdb_client.log import CheckedLog
     from tests.sumdb_client.cluster import Lie
 
-OTHER = ModuleVersion("example.com/filler", "v0.299.0")  # the record before TOML's
+OTHER = ModuleVersion("example.com/filler", "v0.299.0")  # The record before TOML's.
 
 
 @dataclass
 class Pair:
-    """`giver` had internet, and proved TOML; `asker` has none. Both have their own directory."""
+    """Two nodes with separate data directories. `provider` is online and has proved TOML; `requester` is offline."""
 
     room: Room
     giver: DatabaseChecksums
@@ -60,17 +60,17 @@ class Pair:
 
 @pytest.fixture
 async def pair(log: ForkableLog, tmp_path: Path) -> AsyncIterator[Pair]:
-    room, offline = Room(), LogSource(log, online=False)
+    cluster, offline = Room(), LogSource(log, online=False)
     async with (
-        room.open("giver", tmp_path / "giver", LogSource(log)) as giver,
-        room.open("asker", tmp_path / "asker", offline) as asker,
+        cluster.open("provider", tmp_path / "provider", LogSource(log)) as provider,
+        cluster.open("requester", tmp_path / "requester", offline) as requester,
     ):
-        await giver.prove(TOML)
-        yield Pair(room, giver, asker, offline, tmp_path / "asker")
+        await provider.prove(TOML)
+        yield Pair(cluster, provider, requester, offline, tmp_path / "requester")
 
 
 def assert_nothing_but_the_truth(data: Path, log: ForkableLog) -> None:
-    """Of a liar's answer only the true parts may stay: tiles of the log and its heads. It has no record to keep."""
+    """Assert that only genuine tiles and heads, and no record, were stored from a tampered reply."""
     public = data / "modules" / "sumdb" / log.name
     for path in (public / "tile").rglob("*"):
         if path.is_file():
@@ -86,25 +86,25 @@ def files_of(data: Path) -> dict[str, bytes]:
 
 
 async def online(pair: Pair, module: ModuleVersion) -> None:
-    """The asker has internet for one moment."""
+    """Bring the requester online just long enough to prove `module`."""
     pair.offline.online = True
     await pair.asker.prove(module)
     pair.offline.online = False
 
 
-async def test_a_node_that_never_had_internet_proves_what_a_peer_proved(pair: Pair) -> None:
+async def test_offline_node_gets_a_proof_from_a_peer(pair: Pair) -> None:
     proof = await pair.asker.prove(TOML)
     assert (proof.zip_h1, proof.record_id, proof.tree) == (H1, 300, 601)
     assert not pair.offline.requests
-    pair.room.away.add("giver")
+    pair.room.away.add("provider")
     client = go_client(pair.asker, pair.offline.log.verifier_key)
     assert await client.lookup(lookup_path(TOML))
     assert await file_client(pair.data, pair.offline.log).lookup(lookup_path(TOML))
 
 
-async def test_a_cold_node_needs_one_question(pair: Pair) -> None:
+async def test_cold_node_needs_one_request(pair: Pair) -> None:
     await pair.asker.prove(TOML)
-    assert [type(question) for question in pair.room.questions] == [AskRecord]
+    assert [type(request) for request in pair.room.questions] == [AskRecord]
 
 
 async def test_a_node_with_a_head_is_sent_only_the_tiles_that_it_may_lack(pair: Pair) -> None:
@@ -112,15 +112,15 @@ async def test_a_node_with_a_head_is_sent_only_the_tiles_that_it_may_lack(pair: 
     await pair.asker.supported()
     pair.offline.online = False
     await pair.asker.prove(TOML)
-    (question,) = pair.room.questions
-    assert isinstance(question, AskRecord)
-    assert (question.size, question.levels) == (601, 1)
-    answer = pair.giver.reply(question)
-    assert isinstance(answer, RecordBundle)
-    assert [tile.tile.path for tile in answer.tiles] == ["8/0/001"]
+    (request,) = pair.room.questions
+    assert isinstance(request, AskRecord)
+    assert (request.size, request.levels) == (601, 1)
+    reply = pair.giver.reply(request)
+    assert isinstance(reply, RecordBundle)
+    assert [tile.tile.path for tile in reply.tiles] == ["8/0/001"]
 
 
-async def test_upstream_is_asked_first_and_then_nobody(pair: Pair) -> None:
+async def test_peers_are_not_asked_when_the_upstream_responds(pair: Pair) -> None:
     pair.offline.online = True
     await pair.asker.prove(TOML)
     assert not pair.room.questions
@@ -129,13 +129,13 @@ async def test_upstream_is_asked_first_and_then_nobody(pair: Pair) -> None:
     assert not pair.room.questions
 
 
-async def test_an_upstream_that_talks_nonsense_is_no_reason_to_fail(pair: Pair) -> None:
+async def test_peers_are_asked_when_the_upstream_sends_garbage(pair: Pair) -> None:
     pair.offline.online = True
     pair.offline.log.replace("", b"<!doctype html>")
     assert (await pair.asker.prove(TOML)).zip_h1 == H1
 
 
-async def test_an_upstream_that_shows_a_fork_is_the_end_and_no_peer_is_asked(pair: Pair, log: ForkableLog) -> None:
+async def test_peers_are_not_asked_when_the_upstream_shows_a_fork(pair: Pair, log: ForkableLog) -> None:
     await online(pair, OTHER)
     pair.offline.log = log.fork(400)
     newest = pair.offline.log.grow(400)[-1]
@@ -146,50 +146,50 @@ async def test_an_upstream_that_shows_a_fork_is_the_end_and_no_peer_is_asked(pai
     assert len(pair.room.alarms) == 1
 
 
-async def test_what_nobody_has_fails_with_the_reason_of_the_upstream(pair: Pair) -> None:
+async def test_record_that_no_peer_has_fails_with_the_upstreams_error(pair: Pair) -> None:
     with pytest.raises(Unavailable, match=r"offline.*tried 1 peer"):
         await pair.asker.prove(OTHER)
-    assert not pair.room.blamed  # to have nothing is no fault
+    assert not pair.room.blamed  # Not having a record is no reason for a ban.
 
 
-async def test_a_private_path_is_not_named_to_peers_and_nothing_is_said_of_it(
-    log: ForkableLog, tmp_path: Path
-) -> None:
-    room = Room()
+async def test_private_path_is_neither_requested_from_nor_served_to_peers(log: ForkableLog, tmp_path: Path) -> None:
+    cluster = Room()
     async with (
-        room.open("giver", tmp_path / "giver", LogSource(log), private=TOML.path) as giver,
-        room.open("asker", tmp_path / "asker", LogSource(log, online=False), private=TOML.path) as asker,
+        cluster.open("provider", tmp_path / "provider", LogSource(log), private=TOML.path) as provider,
+        cluster.open(
+            "requester", tmp_path / "requester", LogSource(log, online=False), private=TOML.path
+        ) as requester,
     ):
-        await giver.prove(TOML)
+        await provider.prove(TOML)
         with pytest.raises(Unavailable, match="offline"):
-            await asker.prove(TOML)
-        assert not room.questions
-        assert giver.reply(AskRecord(log.name, TOML.path, TOML.version, 0, 8)) == NotHeld()
+            await requester.prove(TOML)
+        assert not cluster.questions
+        assert provider.reply(AskRecord(log.name, TOML.path, TOML.version, 0, 8)) == NotHeld()
 
 
-async def test_the_other_nodes_database_is_not_ours(pair: Pair) -> None:
-    for question in (
+async def test_requests_for_another_database_are_not_answered(pair: Pair) -> None:
+    for request in (
         AskRecord("sum.example.com", TOML.path, TOML.version, 0, 8),
         AskTile("sum.example.com", 0, 1, 256),
         AskHead("sum.example.com", None),
     ):
-        assert pair.giver.reply(question) == NotHeld()
+        assert pair.giver.reply(request) == NotHeld()
 
 
-async def test_a_node_without_a_head_has_nothing_to_say(pair: Pair) -> None:
+async def test_node_without_a_head_replies_not_held(pair: Pair) -> None:
     assert pair.asker.reply(AskHead(pair.asker.name, 0)) == NotHeld()
     assert NoChecksums().reply(AskHead(pair.asker.name, 0)) == NotHeld()
-    assert await NoChecksums().note_peer_head(b"", "giver") == PeerHead.LATER
+    assert await NoChecksums().note_peer_head(b"", "provider") == PeerHead.LATER
     with pytest.raises(Unavailable, match="GOSUMDB"):
-        await NoChecksums().receive(TOML, RecordBundle(0, b"", b"", ()), "giver")
+        await NoChecksums().receive(TOML, RecordBundle(0, b"", b"", ()), "provider")
 
 
-async def test_replies_cost_the_upstream_nothing(pair: Pair, log: ForkableLog) -> None:
-    asked = list(log.requests)
+async def test_replies_make_no_upstream_requests(pair: Pair, log: ForkableLog) -> None:
+    before = list(log.requests)
     pair.giver.reply(AskRecord(log.name, OTHER.path, OTHER.version, 601, 8))
     pair.giver.reply(AskTile(log.name, 0, 0, 256))
     pair.giver.reply(AskHead(log.name, 1))
-    assert log.requests == asked
+    assert log.requests == before
 
 
 @pytest.mark.parametrize(
@@ -198,36 +198,36 @@ async def test_replies_cost_the_upstream_nothing(pair: Pair, log: ForkableLog) -
         ((0, 1, 256), True),
         ((0, 1, 3), True),
         ((0, 2, 89), True),
-        ((0, 2, 90), False),  # not yet
-        ((0, 0, 256), False),  # never fetched
+        ((0, 2, 90), False),  # Beyond the tree.
+        ((0, 0, 256), False),  # Never fetched.
         ((1, 0, 2), True),
         ((7, 0, 1), False),
         ((0, (1 << 63) - 1, 256), False),
     ],
 )
-async def test_tiles_are_given_at_every_width_that_is_held(
+async def test_tiles_are_served_at_every_cached_width(
     pair: Pair, log: ForkableLog, tile: tuple[int, int, int], *, held: bool
 ) -> None:
-    question = AskTile(log.name, *tile)
-    expected = TileBytes(log.tile(question.tile)) if held else NotHeld()
-    assert pair.giver.reply(question) == expected
+    request = AskTile(log.name, *tile)
+    expected = TileBytes(log.tile(request.tile)) if held else NotHeld()
+    assert pair.giver.reply(request) == expected
 
 
-async def test_the_head_alone_costs_no_tiles(pair: Pair, log: ForkableLog) -> None:
+async def test_head_reply_includes_tiles_only_for_an_older_tree(pair: Pair, log: ForkableLog) -> None:
     assert pair.giver.reply(AskHead(log.name, None)) == HeadBundle(log.head(), ())
     assert pair.giver.reply(AskHead(log.name, 1 << 62)) == HeadBundle(log.head(), ())
-    led = pair.giver.reply(AskHead(log.name, 300))
-    assert isinstance(led, HeadBundle)
-    assert {tile.tile.path for tile in led.tiles} == {"8/0/001", "8/0/002.p/89", "8/1/000.p/2"}
+    bundle = pair.giver.reply(AskHead(log.name, 300))
+    assert isinstance(bundle, HeadBundle)
+    assert {tile.tile.path for tile in bundle.tiles} == {"8/0/001", "8/0/002.p/89", "8/1/000.p/2"}
 
 
-async def test_a_record_comes_cut_to_the_askers_tree(pair: Pair, log: ForkableLog) -> None:
-    answer = pair.giver.reply(AskRecord(log.name, TOML.path, TOML.version, 400, 8))
-    assert isinstance(answer, RecordBundle)
-    assert [tile.tile.path for tile in answer.tiles] == ["8/0/001.p/144", "8/1/000.p/1"]
+async def test_tiles_in_a_record_bundle_are_cut_to_the_requesters_tree(pair: Pair, log: ForkableLog) -> None:
+    reply = pair.giver.reply(AskRecord(log.name, TOML.path, TOML.version, 400, 8))
+    assert isinstance(reply, RecordBundle)
+    assert [tile.tile.path for tile in reply.tiles] == ["8/0/001.p/144", "8/1/000.p/1"]
 
 
-async def test_a_record_inside_the_held_tree_does_not_move_it(pair: Pair, log: ForkableLog) -> None:
+async def test_record_inside_the_current_tree_does_not_advance_the_head(pair: Pair, log: ForkableLog) -> None:
     await online(pair, OTHER)
     log.grow(300)
     newest = log.grow(1)[0]
@@ -235,17 +235,17 @@ async def test_a_record_inside_the_held_tree_does_not_move_it(pair: Pair, log: F
     assert (await pair.asker.prove(TOML)).tree == 601
 
 
-async def test_nodes_that_met_online_lead_each_other_forward_offline(pair: Pair, log: ForkableLog) -> None:
+async def test_nodes_that_exchanged_heads_online_can_advance_each_other_offline(pair: Pair, log: ForkableLog) -> None:
     middle = log.grow(249)[-1]
     await online(pair, middle)
     newest = log.grow(550)[-1]
     await pair.giver.prove(newest)
-    with pytest.raises(Unavailable):  # the giver came from 601, and holds nothing that leads from 850 to 1400
+    with pytest.raises(Unavailable):  # The provider advanced from 601, and lacks the tiles that connect 850 to 1400.
         await pair.asker.prove(newest)
     assert not pair.room.blamed
-    assert await pair.giver.note_peer_head(await pair.asker.latest(), "asker") == PeerHead.JOINED
+    assert await pair.giver.note_peer_head(await pair.asker.latest(), "requester") == PeerHead.JOINED
     assert (await pair.asker.prove(newest)).tree == 1400
-    pair.room.away.add("giver")
+    pair.room.away.add("provider")
     for head in (b"", log.head(850), log.head()):
         for module in (middle, newest):
             client = go_client(pair.asker, log.verifier_key)
@@ -253,30 +253,30 @@ async def test_nodes_that_met_online_lead_each_other_forward_offline(pair: Pair,
             assert await client.lookup(lookup_path(module))
 
 
-async def test_a_local_clients_newer_head_is_joined_with_a_peers_tiles(log: ForkableLog, tmp_path: Path) -> None:
-    room, offline = Room(), LogSource(log)
+async def test_go_commands_newer_head_is_verified_with_a_peers_tiles(log: ForkableLog, tmp_path: Path) -> None:
+    cluster, offline = Room(), LogSource(log)
     async with (
-        room.open("giver", tmp_path / "giver", LogSource(log)) as giver,
-        room.open("asker", tmp_path / "asker", offline, gopath=tmp_path / "gopath") as asker,
+        cluster.open("provider", tmp_path / "provider", LogSource(log)) as provider,
+        cluster.open("requester", tmp_path / "requester", offline, gopath=tmp_path / "gopath") as requester,
     ):
-        await asker.prove(TOML)
+        await requester.prove(TOML)
         log.grow(20)
-        await giver.prove(log.grow(1)[0])
+        await provider.prove(log.grow(1)[0])
         offline.online = False
         latest = tmp_path / "gopath" / "pkg" / "sumdb" / log.name / "latest"
         latest.parent.mkdir(parents=True)
         latest.write_bytes(log.head())
-        await asker.follow_clients()
-        assert asker.statistics().tree_size == 622
-        assert asker.statistics().problem is None
+        await requester.follow_clients()
+        assert requester.statistics().tree_size == 622
+        assert requester.statistics().problem is None
 
 
-async def test_supported_is_said_with_a_head_from_a_peer(pair: Pair) -> None:
+async def test_supported_succeeds_with_a_head_from_a_peer(pair: Pair) -> None:
     await pair.asker.supported()
     assert pair.asker.statistics().tree_size == 601
 
 
-async def test_a_lost_tile_is_healed_by_a_peer(pair: Pair, log: ForkableLog, tmp_path: Path) -> None:
+async def test_damaged_tile_is_refetched_from_a_peer(pair: Pair, log: ForkableLog, tmp_path: Path) -> None:
     await pair.asker.prove(TOML)
     tile = pair.data / "modules" / "sumdb" / log.name / "tile" / "8" / "0" / "001"
     tile.write_bytes(b"\0" * 8192)
@@ -286,38 +286,38 @@ async def test_a_lost_tile_is_healed_by_a_peer(pair: Pair, log: ForkableLog, tmp
     assert tile.read_bytes() == log.answer("tile/8/0/001")[1]
 
 
-async def test_what_does_not_fit_into_one_message_is_asked_for_by_the_tile(
+async def test_tiles_that_do_not_fit_in_a_bundle_are_requested_individually(
     pair: Pair, log: ForkableLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(peer_replies, "MAX_MESSAGE", 9_000)
     assert len(encode(bundle_of(pair))) <= 9_000
     assert (await pair.asker.prove(TOML)).zip_h1 == H1
-    assert AskTile in {type(question) for question in pair.room.questions}
+    assert AskTile in {type(request) for request in pair.room.questions}
 
 
-async def test_a_note_too_long_for_a_message_is_kept_to_oneself(log: ForkableLog, tmp_path: Path) -> None:
+async def test_note_too_long_for_a_message_is_not_sent(log: ForkableLog, tmp_path: Path) -> None:
     signer = make_signer(log.name, b"\7" * 32)
     note = signer.sign(format_tree(log.tree()) + b"more\n" * 4000)
     log.replace("latest", note)
-    log.change("lookup/", lambda answer: (200, answer[1].replace(log.head(), note)))
-    room = Room()
-    async with room.open("giver", tmp_path, LogSource(log), key=str(signer.verifier)) as giver:
-        await giver.prove(TOML)
-        assert giver.reply(AskHead(log.name, None)) == NotHeld()
-        assert giver.reply(AskRecord(log.name, TOML.path, TOML.version, 0, 8)) == NotHeld()
+    log.change("lookup/", lambda reply: (200, reply[1].replace(log.head(), note)))
+    cluster = Room()
+    async with cluster.open("provider", tmp_path, LogSource(log), key=str(signer.verifier)) as provider:
+        await provider.prove(TOML)
+        assert provider.reply(AskHead(log.name, None)) == NotHeld()
+        assert provider.reply(AskRecord(log.name, TOML.path, TOML.version, 0, 8)) == NotHeld()
 
 
-async def test_a_record_too_long_for_a_message_is_kept_to_oneself(log: ForkableLog, tmp_path: Path) -> None:
-    wordy = ModuleVersion("example.com/wordy", "v1.0.0")
-    lines = [f"{wordy.path} {wordy.version} h{number}:{'A' * 43}=\n" for number in range(1, 200)]
-    log.add_text(wordy, "".join(lines).encode())
-    room = Room()
-    async with room.open("giver", tmp_path, LogSource(log)) as giver:
-        await giver.prove(wordy)
-        assert giver.reply(AskRecord(log.name, wordy.path, wordy.version, 0, 8)) == NotHeld()
+async def test_record_too_long_for_a_message_is_not_sent(log: ForkableLog, tmp_path: Path) -> None:
+    long_record = ModuleVersion("example.com/wordy", "v1.0.0")
+    lines = [f"{long_record.path} {long_record.version} h{number}:{'A' * 43}=\n" for number in range(1, 200)]
+    log.add_text(long_record, "".join(lines).encode())
+    cluster = Room()
+    async with cluster.open("provider", tmp_path, LogSource(log)) as provider:
+        await provider.prove(long_record)
+        assert provider.reply(AskRecord(log.name, long_record.path, long_record.version, 0, 8)) == NotHeld()
 
 
-async def test_a_name_too_long_for_a_message_is_not_asked_for(pair: Pair) -> None:
+async def test_path_too_long_for_a_message_is_not_requested(pair: Pair) -> None:
     long = ModuleVersion("example.com/" + "/".join(["x" * 200] * 30), "v1.0.0")
     with pytest.raises(Unavailable):
         await pair.asker.prove(long)
@@ -325,53 +325,53 @@ async def test_a_name_too_long_for_a_message_is_not_asked_for(pair: Pair) -> Non
     assert not pair.room.blamed
 
 
-# What travels beside a file.
+# Bundles that arrive along with a file.
 
 
 def bundle_of(pair: Pair, size: int = 0) -> RecordBundle:
-    answer = pair.giver.reply(AskRecord(pair.giver.name, TOML.path, TOML.version, size, 8))
-    assert isinstance(answer, RecordBundle)
-    return answer
+    reply = pair.giver.reply(AskRecord(pair.giver.name, TOML.path, TOML.version, size, 8))
+    assert isinstance(reply, RecordBundle)
+    return reply
 
 
-async def test_a_bundle_that_came_with_a_file_is_its_evidence_and_is_kept(pair: Pair) -> None:
-    proof = await pair.asker.receive(TOML, bundle_of(pair), "giver")
-    statement = statement_for(FileKey(TOML, FileKind.ZIP), proof)
-    assert statement is not None
-    assert statement.h1 == H1
-    assert statement.evidence == SumdbProof(pair.giver.name, 300, 601)
-    assert not pair.room.questions  # all of it came along
+async def test_bundle_received_with_a_file_is_verified_and_stored(pair: Pair) -> None:
+    proof = await pair.asker.receive(TOML, bundle_of(pair), "provider")
+    expected = statement_for(FileKey(TOML, FileKind.ZIP), proof)
+    assert expected is not None
+    assert expected.h1 == H1
+    assert expected.evidence == SumdbProof(pair.giver.name, 300, 601)
+    assert not pair.room.questions  # The bundle had everything.
     assert pair.asker.held_proof(TOML) == proof
-    pair.room.away.add("giver")
+    pair.room.away.add("provider")
     assert await go_client(pair.asker, pair.offline.log.verifier_key).lookup(lookup_path(TOML))
 
 
-async def test_what_a_bundle_lacks_is_asked_of_the_same_peer(pair: Pair) -> None:
+async def test_tiles_missing_from_a_bundle_are_requested_from_the_same_peer(pair: Pair) -> None:
     bundle = evolve(bundle_of(pair), tiles=())
-    assert (await pair.asker.receive(TOML, bundle, "giver")).zip_h1 == H1
-    assert {type(question) for question in pair.room.questions} == {AskTile}
+    assert (await pair.asker.receive(TOML, bundle, "provider")).zip_h1 == H1
+    assert {type(request) for request in pair.room.questions} == {AskTile}
 
 
-async def test_what_is_held_is_not_proven_again(pair: Pair) -> None:
+async def test_bundle_for_a_cached_record_is_ignored(pair: Pair) -> None:
     await pair.asker.prove(TOML)
     bundle = RecordBundle(0, b"nonsense", b"", ())
-    assert (await pair.asker.receive(TOML, bundle, "giver")).zip_h1 == H1
+    assert (await pair.asker.receive(TOML, bundle, "provider")).zip_h1 == H1
 
 
-# Liars.
+# Malicious peers.
 
 
 def in_bundles(change: Callable[[RecordBundle], RecordBundle | NotHeld]) -> Lie:
-    return lambda _, answer: change(answer) if isinstance(answer, RecordBundle) else answer
+    return lambda _, reply: change(reply) if isinstance(reply, RecordBundle) else reply
 
 
 def in_tiles(where: Callable[[TileHashes], bool], change: Callable[[bytes], bytes]) -> Lie:
-    """Changes the tiles of bundles and those that are asked for one by one alike."""
+    """Return a Tamper that changes matching tiles, both in bundles and in replies to single requests."""
 
-    def lie(question: Any, answer: Any) -> object:
+    def tamper(question: Any, answer: Any) -> object:
         if isinstance(answer, TileBytes):
-            asked = TileHashes(question.level, question.index, answer.hashes)
-            return TileBytes(change(answer.hashes)) if where(asked) else answer
+            requested = TileHashes(question.level, question.index, answer.hashes)
+            return TileBytes(change(answer.hashes)) if where(requested) else answer
         if isinstance(answer, RecordBundle | HeadBundle):
             tiles = [
                 TileHashes(tile.level, tile.index, change(tile.hashes)) if where(tile) else tile
@@ -380,7 +380,7 @@ def in_tiles(where: Callable[[TileHashes], bool], change: Callable[[bytes], byte
             return evolve(answer, tiles=tuple(tiles))
         return answer
 
-    return lie
+    return tamper
 
 
 def flip(hashes: bytes) -> bytes:
@@ -392,12 +392,12 @@ def at(level: int, index: int) -> Callable[[TileHashes], bool]:
 
 
 def another_tree(_: object, answer: object) -> object:
-    """Everything is consistent, but signed by somebody else."""
+    """Reply from a tree that is internally consistent but signed by another key."""
     log = other_log()
     if not isinstance(answer, RecordBundle):
         return NotHeld()
-    theirs = [(t, log.tile(t.tile)) for t in answer.tiles]
-    tiles = tuple(TileHashes(t.level, t.index, hashes) for t, hashes in theirs if hashes)
+    other_tiles = [(t, log.tile(t.tile)) for t in answer.tiles]
+    tiles = tuple(TileHashes(t.level, t.index, hashes) for t, hashes in other_tiles if hashes)
     return RecordBundle(300, answer.text.replace(b"h1:A", b"h1:B"), log.head(), tiles)
 
 
@@ -449,32 +449,33 @@ def _bare(answer: object) -> object:
     return evolve(answer, tiles=()) if isinstance(answer, RecordBundle | HeadBundle) else answer
 
 
-EDGES = ("a forged edge at level 0", "a forged tile at level 1")  # which a node with a head has already
+# Attacks on tiles that a node with a head already has.
+EDGES = ("a forged edge at level 0", "a forged tile at level 1")
 
 
 @pytest.mark.parametrize("head_held", [False, True])
 @pytest.mark.parametrize("attack", ATTACKS)
-async def test_a_lie_is_blamed_and_leaves_no_trace(pair: Pair, attack: str, *, head_held: bool) -> None:
+async def test_malicious_peer_is_banned_and_leaves_no_trace(pair: Pair, attack: str, *, head_held: bool) -> None:
     if head_held:
         pair.offline.online = True
         await pair.asker.supported()
         pair.offline.online = False
-    pair.room.lies["giver"] = ATTACKS[attack]
+    pair.room.lies["provider"] = ATTACKS[attack]
     if head_held and attack in EDGES:
         assert (await pair.asker.prove(TOML)).zip_h1 == H1
         return
     with pytest.raises((SumdbError, Unavailable)):
         await pair.asker.prove(TOML)
-    assert [error.node_id for error in pair.room.blamed] == ["giver"]
+    assert [error.node_id for error in pair.room.blamed] == ["provider"]
     assert pair.asker.held_proof(TOML) is None
     assert_nothing_but_the_truth(pair.data, pair.offline.log)
     assert not pair.room.alarms
-    del pair.room.lies["giver"]
+    del pair.room.lies["provider"]
     assert (await pair.asker.prove(TOML)).zip_h1 == H1
 
 
 @pytest.mark.parametrize(
-    "lie",
+    "tamper",
     [
         in_tiles(at(0, 2), flip),
         in_tiles(at(0, 3), flip),
@@ -482,20 +483,18 @@ async def test_a_lie_is_blamed_and_leaves_no_trace(pair: Pair, attack: str, *, h
         in_bundles(signed_by_another),
         in_bundles(lambda b: evolve(b, note=b.note[:-9])),
         in_bundles(lambda b: evolve(b, note=b.note.replace(b"901", b"902"))),
-        lambda _, answer: TileBytes(answer.hashes[:32] * 200) if isinstance(answer, TileBytes) else _bare(answer),
+        lambda _, reply: TileBytes(reply.hashes[:32] * 200) if isinstance(reply, TileBytes) else _bare(reply),
     ],
 )
-async def test_a_lie_on_the_way_to_a_newer_tree_leaves_the_old_one_in_force(
-    pair: Pair, log: ForkableLog, lie: Lie
-) -> None:
+async def test_tampered_advance_leaves_the_old_head_in_place(pair: Pair, log: ForkableLog, tamper: Lie) -> None:
     await online(pair, OTHER)
-    held = files_of(pair.data)
+    before = files_of(pair.data)
     newest = log.grow(300)[-1]
     await pair.giver.prove(newest)
-    pair.room.lies["giver"] = lie
+    pair.room.lies["provider"] = tamper
     with pytest.raises(Unavailable):
         await pair.asker.prove(newest)
-    assert files_of(pair.data) == held
+    assert files_of(pair.data) == before
     assert len(pair.room.blamed) == 1
     assert pair.asker.held_proof(OTHER)
     assert not pair.room.alarms
@@ -503,24 +502,24 @@ async def test_a_lie_on_the_way_to_a_newer_tree_leaves_the_old_one_in_force(
     assert (await pair.asker.prove(newest)).tree == 901
 
 
-async def test_a_tile_of_another_width_is_named_as_such(pair: Pair) -> None:
-    pair.room.lies["giver"] = ATTACKS["tiles that are too wide"]
+async def test_tile_of_the_wrong_width_is_reported_as_such(pair: Pair) -> None:
+    pair.room.lies["provider"] = ATTACKS["tiles that are too wide"]
     with pytest.raises(Unavailable):
         await pair.asker.prove(TOML)
     assert "bytes for tile/8/" in pair.room.blamed[0].reason
 
 
-async def test_what_came_too_narrow_is_asked_for_by_itself(pair: Pair) -> None:
+async def test_tile_that_is_too_narrow_in_a_bundle_is_requested_again(pair: Pair) -> None:
     def cut(bundle: RecordBundle) -> RecordBundle:
         return evolve(bundle, tiles=tuple(evolve(tile, hashes=tile.hashes[:32]) for tile in bundle.tiles))
 
-    pair.room.lies["giver"] = in_bundles(cut)
+    pair.room.lies["provider"] = in_bundles(cut)
     assert (await pair.asker.prove(TOML)).zip_h1 == H1
     assert not pair.room.blamed
 
 
-def test_in_a_large_log_only_the_upper_levels_are_looked_through() -> None:
-    class Whole:
+def test_only_the_upper_levels_of_a_large_log_are_checked_for_completeness() -> None:
+    class CompleteLog:
         looked = 0
 
         @property
@@ -531,23 +530,23 @@ def test_in_a_large_log_only_the_upper_levels_are_looked_through() -> None:
             self.looked += 1
             return b"held"
 
-    whole = Whole()
-    assert levels_wanted(cast("CheckedLog", whole)) == 2  # of level 2 there is one tile, of level 1 there are 153
-    assert whole.looked == 1
+    complete_log = CompleteLog()
+    assert levels_wanted(cast("CheckedLog", complete_log)) == 2  # Level 2 has one tile, and level 1 has 153.
+    assert complete_log.looked == 1
 
 
-async def test_a_liar_does_not_keep_the_next_peer_from_helping(pair: Pair, log: ForkableLog, tmp_path: Path) -> None:
-    pair.room.lies["giver"] = ATTACKS["a forged tile at level 0"]
+async def test_next_peer_is_tried_after_a_malicious_one(pair: Pair, log: ForkableLog, tmp_path: Path) -> None:
+    pair.room.lies["provider"] = ATTACKS["a forged tile at level 0"]
     async with pair.room.open("honest", tmp_path / "honest", LogSource(log)) as honest:
         await honest.prove(TOML)
         assert (await pair.asker.prove(TOML)).zip_h1 == H1
-    assert [error.node_id for error in pair.room.blamed] == ["giver"]
+    assert [error.node_id for error in pair.room.blamed] == ["provider"]
 
 
-async def test_who_is_asked_at_the_same_time_is_not_blamed_for_the_liar(
+async def test_honest_peer_is_not_blamed_for_a_concurrent_malicious_one(
     pair: Pair, log: ForkableLog, tmp_path: Path
 ) -> None:
-    pair.room.lies["giver"] = ATTACKS["a forged tile at level 0"]
+    pair.room.lies["provider"] = ATTACKS["a forged tile at level 0"]
     bundle = evolve(bundle_of(pair), tiles=())
     outcomes: dict[str, object] = {}
 
@@ -561,21 +560,21 @@ async def test_who_is_asked_at_the_same_time_is_not_blamed_for_the_liar(
         await honest.prove(TOML)
         await pair.asker.supported()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(receive, "giver")
+            nursery.start_soon(receive, "provider")
             nursery.start_soon(receive, "honest")
-    assert outcomes == {"giver": "giver", "honest": H1}
+    assert outcomes == {"provider": "provider", "honest": H1}
 
 
 async def test_only_a_few_peers_are_asked_for_one_record(pair: Pair) -> None:
     pair.room.nodes.update({f"ghost{number}": pair.giver for number in range(10)})
     pair.room.lies.update({f"ghost{number}": ATTACKS["an empty record"] for number in range(10)})
-    pair.room.lies["giver"] = ATTACKS["an empty record"]
+    pair.room.lies["provider"] = ATTACKS["an empty record"]
     with pytest.raises(Unavailable):
         await pair.asker.prove(TOML)
     assert len(pair.room.questions) == LIMITS.peers
 
 
-async def test_a_peer_that_vanishes_is_blamed(pair: Pair) -> None:
+async def test_peer_that_disappears_is_a_peer_error(pair: Pair) -> None:
     ghost = RecordBundle(300, b"", b"", ())
     with pytest.raises(PeerError, match="ghost"):
         await pair.asker.receive(TOML, ghost, "ghost")
@@ -587,22 +586,22 @@ async def test_a_peer_that_vanishes_is_blamed(pair: Pair) -> None:
 @pytest.mark.parametrize(
     "attack", ["a forged hash in the record", "a forged tile at level 0", "another tree", "no note"]
 )
-async def test_a_bundle_that_proves_nothing_is_the_peers_fault(pair: Pair, log: ForkableLog, attack: str) -> None:
-    question = AskRecord(log.name, TOML.path, TOML.version, 0, 8)
-    bundle = ATTACKS[attack](question, pair.giver.reply(question))
+async def test_bundle_that_fails_verification_is_a_peer_error(pair: Pair, log: ForkableLog, attack: str) -> None:
+    request = AskRecord(log.name, TOML.path, TOML.version, 0, 8)
+    bundle = ATTACKS[attack](request, pair.giver.reply(request))
     assert isinstance(bundle, RecordBundle)
-    pair.room.away.add("giver")
+    pair.room.away.add("provider")
     with pytest.raises(PeerError, match="invalid proof") as caught:
-        await pair.asker.receive(TOML, bundle, "giver")
-    assert caught.value.node_id == "giver"
+        await pair.asker.receive(TOML, bundle, "provider")
+    assert caught.value.node_id == "provider"
     assert pair.asker.held_proof(TOML) is None
     assert_nothing_but_the_truth(pair.data, log)
 
 
-async def test_a_peer_that_says_nothing_is_given_up_and_blamed(
+async def test_unresponsive_peer_times_out_and_is_banned(
     log: ForkableLog, tmp_path: Path, autojump_clock: trio.testing.MockClock
 ) -> None:
-    class Silent:
+    class UnresponsivePeers:
         blamed: list[PeerError]
 
         async def candidates(self, module: ModuleVersion | None) -> list[str]:
@@ -615,39 +614,42 @@ async def test_a_peer_that_says_nothing_is_given_up_and_blamed(
         def blame(self, error: PeerError) -> None:
             self.blamed.append(error)
 
-    silent = Silent()
-    silent.blamed = []
+    unresponsive = UnresponsivePeers()
+    unresponsive.blamed = []
     async with trio.open_nursery() as nursery:
         node = DatabaseChecksums(
             log.verifier_key,
             data=tmp_path,
             source=LogSource(log, online=False),
             nursery=nursery,
-            peers=lambda: silent,
+            peers=lambda: unresponsive,
             may_name=lambda _: True,
+            limits=LIMITS,
         )
         started = trio.current_time()
         with pytest.raises(Unavailable):
             await node.prove(TOML)
         assert trio.current_time() - started < LIMITS.peer
-        assert [error.node_id for error in silent.blamed] == ["silent"]
+        assert [error.node_id for error in unresponsive.blamed] == ["silent"]
 
 
 async def test_signatures_that_a_peer_adds_to_a_note_are_not_kept(pair: Pair, log: ForkableLog) -> None:
     added = "— padding " + "QUFB" * 2500 + "\n"
-    pair.room.lies["giver"] = in_bundles(lambda b: evolve(b, note=b.note + added.encode()))
+    pair.room.lies["provider"] = in_bundles(lambda b: evolve(b, note=b.note + added.encode()))
     await pair.asker.prove(TOML)
     assert await pair.asker.latest() == log.head()
 
 
-async def test_an_old_head_takes_nothing_back(pair: Pair, log: ForkableLog) -> None:
+async def test_peers_older_head_does_not_move_the_head_back(pair: Pair, log: ForkableLog) -> None:
     await online(pair, OTHER)
-    pair.room.lies["giver"] = in_bundles(lambda b: evolve(b, note=log.head(301)))
+    pair.room.lies["provider"] = in_bundles(lambda b: evolve(b, note=log.head(301)))
     assert (await pair.asker.prove(TOML)).tree == 601
     assert pair.asker.statistics().heads == 1
 
 
-async def test_a_forked_peer_is_caught_with_both_notes_kept(pair: Pair, log: ForkableLog, tmp_path: Path) -> None:
+async def test_peer_on_a_fork_freezes_the_database_and_both_notes_are_saved(
+    pair: Pair, log: ForkableLog, tmp_path: Path
+) -> None:
     await online(pair, OTHER)
     source = LogSource(log.fork(400))
     async with pair.room.open("forked", tmp_path / "forked", source) as forked:
@@ -663,15 +665,15 @@ async def test_a_forked_peer_is_caught_with_both_notes_kept(pair: Pair, log: For
     assert {log.head(), source.log.head()} <= kept
     assert pair.asker.statistics().state == "frozen"
     assert alarm == pair.asker.statistics().alarm
-    # What was proven is served, to peers too, and nothing new gets in.
+    # Verified records are still served, to peers too, but nothing new is accepted.
     assert isinstance(pair.asker.reply(AskRecord(log.name, OTHER.path, OTHER.version, 0, 8)), RecordBundle)
     with pytest.raises(SumdbSecurityError, match="frozen"):
-        await pair.asker.receive(TOML, bundle_of(pair), "giver")
+        await pair.asker.receive(TOML, bundle_of(pair), "provider")
 
 
 @dataclass
 class SilentSource(LogSource):
-    """An upstream that says nothing until `speaks`. `given_up` counts who did not wait for that."""
+    """An upstream that does not respond until `respond` is set. `canceled` counts the requests that gave up."""
 
     speaks: trio.Event = field(default_factory=trio.Event)
     given_up: int = 0
@@ -685,30 +687,31 @@ class SilentSource(LogSource):
         return await super().fetch_sumdb(name, endpoint, url=url)
 
 
-async def test_a_silent_upstream_does_not_keep_peers_from_proving(log: ForkableLog, tmp_path: Path) -> None:
-    room, silent = Room(limits=ChecksumLimits(patience=0.01)), SilentSource(log, online=False)
+async def test_peers_are_asked_while_the_upstream_is_unresponsive(log: ForkableLog, tmp_path: Path) -> None:
+    cluster, unresponsive = Room(limits=ChecksumLimits(patience=0.01)), SilentSource(log, online=False)
     async with (
-        room.open("giver", tmp_path / "giver", LogSource(log)) as giver,
-        room.open("asker", tmp_path / "asker", silent) as asker,
+        cluster.open("provider", tmp_path / "provider", LogSource(log)) as provider,
+        cluster.open("requester", tmp_path / "requester", unresponsive) as requester,
     ):
-        await giver.prove(TOML)
-        assert (await asker.prove(TOML)).zip_h1 == H1
-        silent.speaks.set()
+        await provider.prove(TOML)
+        assert (await requester.prove(TOML)).zip_h1 == H1
+        unresponsive.speaks.set()
         await trio.testing.wait_all_tasks_blocked()
-        assert silent.given_up == 0  # whoever comes next is to know that it is out of reach
+        # The request must finish, so that later ones know that the upstream is unreachable.
+        assert unresponsive.given_up == 0
 
 
-async def test_what_a_slow_upstream_says_counts_when_no_peer_can_help(log: ForkableLog, tmp_path: Path) -> None:
-    room, slow = Room(limits=ChecksumLimits(patience=0.01)), SilentSource(log)
+async def test_slow_upstreams_response_is_used_when_no_peer_can_help(log: ForkableLog, tmp_path: Path) -> None:
+    cluster, slow = Room(limits=ChecksumLimits(patience=0.01)), SilentSource(log)
 
     def cannot_help(_question: object, answer: object) -> object:
         slow.speaks.set()
         return answer
 
-    room.lies["cold"] = cannot_help
+    cluster.lies["cold"] = cannot_help
     async with (
-        room.open("cold", tmp_path / "cold", LogSource(log, online=False)),
-        room.open("asker", tmp_path / "asker", slow) as asker,
+        cluster.open("cold", tmp_path / "cold", LogSource(log, online=False)),
+        cluster.open("requester", tmp_path / "requester", slow) as requester,
     ):
-        assert (await asker.prove(TOML)).zip_h1 == H1
-        assert [type(question) for question in room.questions] == [AskRecord]
+        assert (await requester.prove(TOML)).zip_h1 == H1
+        assert [type(request) for request in cluster.questions] == [AskRecord]

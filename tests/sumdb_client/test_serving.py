@@ -1,4 +1,4 @@
-"""The checksum service proves what it says, asks for nothing twice, and keeps serving offline."""
+"""The client serves only verified data, requests nothing twice, and keeps serving offline."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 from tests.sumdb_client.world import H1, TOML
 
 
-async def test_a_proof_says_what_the_record_says(data: Path, source: LogSource) -> None:
+async def test_proof_has_the_records_hashes(data: Path, source: LogSource) -> None:
     async with open_node(data, source) as node:
         assert node.held_proof(TOML) is None
         proof = await node.prove(TOML)
@@ -35,7 +35,7 @@ async def test_a_proof_says_what_the_record_says(data: Path, source: LogSource) 
         assert node.statistics().state == "ok"
 
 
-async def test_a_held_record_is_answered_with_the_note_of_the_newest_head(data: Path, source: LogSource) -> None:
+async def test_cached_record_is_served_with_the_current_head(data: Path, source: LogSource) -> None:
     async with open_node(data, source) as node:
         await node.prove(TOML)
         newer = source.log.grow(200)[-1]
@@ -45,7 +45,7 @@ async def test_a_held_record_is_answered_with_the_note_of_the_newest_head(data: 
         assert note == await node.latest() == source.log.head()
 
 
-async def test_many_new_records_cost_one_step_of_the_head(data: Path, source: LogSource) -> None:
+async def test_many_new_records_cost_one_advance(data: Path, source: LogSource) -> None:
     async with open_node(data, source) as node:
         await node.prove(TOML)
         source.requests.clear()
@@ -64,7 +64,7 @@ async def test_identical_requests_share_one_fetch(data: Path, source: LogSource)
         assert len(source.requests) == len(set(source.requests))
 
 
-async def test_a_client_that_hangs_up_does_not_stop_the_fetch_for_another(data: Path, source: LogSource) -> None:
+async def test_canceled_lookup_does_not_stop_the_fetch_for_another(data: Path, source: LogSource) -> None:
     async with open_node(data, source) as node:
         with trio.CancelScope() as first:
             first.cancel()
@@ -72,7 +72,7 @@ async def test_a_client_that_hangs_up_does_not_stop_the_fetch_for_another(data: 
         assert await node.lookup(TOML)
 
 
-async def test_after_a_restart_without_network_all_is_as_before(data: Path, source: LogSource) -> None:
+async def test_cached_records_are_served_offline_after_a_restart(data: Path, source: LogSource) -> None:
     async with open_node(data, source) as node:
         before = await node.lookup(TOML)
     source.online = False
@@ -83,7 +83,7 @@ async def test_after_a_restart_without_network_all_is_as_before(data: Path, sour
         assert await go_client(node, source.log.verifier_key).lookup(lookup_path(TOML))
 
 
-async def test_supported_is_said_only_once_a_head_is_held(data: Path, source: LogSource) -> None:
+async def test_supported_succeeds_only_once_there_is_a_head(data: Path, source: LogSource) -> None:
     source.online = False
     async with open_node(data, source) as node:
         with pytest.raises(Unavailable, match="offline"):
@@ -97,7 +97,7 @@ async def test_supported_is_said_only_once_a_head_is_held(data: Path, source: Lo
             await node.lookup(TOML)
 
 
-async def test_a_database_that_is_off_says_so() -> None:
+async def test_requests_fail_when_gosumdb_is_off() -> None:
     node: Checksums = NoChecksums()
     assert node.held_proof(TOML) is None
     assert node.statistics().state == "off"
@@ -108,7 +108,7 @@ async def test_a_database_that_is_off_says_so() -> None:
         await node.tile("8/0/000")
 
 
-async def test_what_the_database_does_not_have_is_not_found_with_its_reason(data: Path, source: LogSource) -> None:
+async def test_unknown_module_is_not_found_with_the_databases_reason(data: Path, source: LogSource) -> None:
     async with open_node(data, source) as node:
         with pytest.raises(NotFound, match="no such module version"):
             await node.lookup(ModuleVersion("example.com/unknown", "v1.0.0"))
@@ -116,18 +116,23 @@ async def test_what_the_database_does_not_have_is_not_found_with_its_reason(data
 
 async def test_the_url_of_gosumdb_reaches_the_source(data: Path, source: LogSource, nursery: trio.Nursery) -> None:
     node = DatabaseChecksums(
-        source.log.verifier_key, data=data, source=source, nursery=nursery, url="https://db.example.org"
+        source.log.verifier_key,
+        data=data,
+        source=source,
+        nursery=nursery,
+        url="https://db.example.org",
+        limits=ChecksumLimits(),
     )
     await node.supported()
     assert source.urls == {"https://db.example.org"}
 
 
-async def test_old_heads_that_come_with_records_are_kept_up_to_a_limit(
+async def test_old_heads_that_arrive_with_records_are_stored_up_to_a_limit(
     data: Path, source: LogSource, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     log, newest = source.log, source.log.head()
     sizes = iter((500, 550, 400, 300))
-    log.change("lookup/", lambda answer: (answer[0], answer[1].replace(newest, log.head(next(sizes)))))
+    log.change("lookup/", lambda response: (response[0], response[1].replace(newest, log.head(next(sizes)))))
     async with open_node(data, source, limits=ChecksumLimits(kept=3)) as node:
         await node.supported()
         for number, heads in enumerate((2, 2, 3, 3)):

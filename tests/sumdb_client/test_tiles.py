@@ -1,4 +1,4 @@
-"""Tiles are served at every width that a client may ask for."""
+"""Tiles are served at every width that a client may request."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ async def test_a_tile_that_the_log_does_not_have_is_not_found(data: Path, source
         assert source.requests.count("latest") <= 2
 
 
-async def test_data_tiles_are_passed_on_once_each_record_is_proven(data: Path, source: LogSource) -> None:
+async def test_data_tiles_are_served_only_if_every_record_verifies(data: Path, source: LogSource) -> None:
     async with open_node(data, source) as node:
         assert await node.tile("8/data/001") == source.log.answer("tile/8/data/001")[1]
         source.log.flip("tile/8/data/", bit=99)
@@ -39,14 +39,14 @@ async def test_data_tiles_are_passed_on_once_each_record_is_proven(data: Path, s
             await node.tile("8/data/002.p/7")
 
 
-async def test_an_endless_answer_is_cut_short(data: Path, source: LogSource) -> None:
+async def test_oversize_response_is_rejected(data: Path, source: LogSource) -> None:
     source.log.replace("tile/8/data/", bytes(MAX_DATA_TILE + 1))
     async with open_node(data, source) as node:
         with pytest.raises(SumdbError, match=f"limit of {MAX_DATA_TILE}"):
             await node.tile("8/data/001")
 
 
-async def test_few_tiles_are_kept_in_memory(data: Path, source: LogSource) -> None:
+async def test_tiles_are_served_after_eviction_from_memory(data: Path, source: LogSource) -> None:
     async with open_node(data, source, limits=ChecksumLimits(tiles=1)) as node:
         for _ in range(2):
             for path in ("8/0/000", "8/0/001"):

@@ -1,4 +1,6 @@
-"""A node's checksum service with a database to misbehave, and go clients of it over HTTP's and over file:// paths."""
+"""Helpers: a checksum database client on a fake log, and reference `go` clients that read from it or from its
+files.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +33,7 @@ TOML = ModuleVersion("github.com/BurntSushi/toml", "v1.2.0")
 
 @dataclass
 class LogSource:
-    """Reads a ForkableLog as the upstream would, and can be cut off. `waiting` holds answers back while set."""
+    """A SumdbSource that reads a ForkableLog, records its requests, and can be taken offline."""
 
     log: ForkableLog
     online: bool = True
@@ -63,7 +65,7 @@ async def open_node(
     alarms: list[DatabaseAlarm] | None = None,
     limits: ChecksumLimits | None = None,
 ) -> AsyncIterator[DatabaseChecksums]:
-    """A node from its start to its end; its state is in `data`."""
+    """Run a checksum database client for the duration of the block, with its state in `data`."""
     async with trio.open_nursery() as nursery:
         yield DatabaseChecksums(
             key or source.log.verifier_key,
@@ -73,23 +75,26 @@ async def open_node(
             gopath=gopath,
             module_cache=module_cache,
             on_alarm=(alarms if alarms is not None else []).append,
-            limits=limits,
+            limits=limits or LIMITS,
         )
         nursery.cancel_scope.cancel()
 
 
 async def until(condition: Callable[[], bool], again: Callable[[], None] = lambda: None) -> None:
-    """Wait for what the disk's threads have a part in, with `again` before each look."""
+    """Wait for a condition that depends on worker threads, calling `advance` between checks.
+
+    Unlike `wait_until`, this does not sleep, so it works with a mock clock.
+    """
     for _ in range(5000):
         if condition():
             return
         again()
         await trio.testing.wait_all_tasks_blocked(0.001)
-    pytest.fail("it never came")
+    pytest.fail("the condition never became true")
 
 
 async def ask(node: Checksums, path: str) -> bytes:
-    """What go gets for `path` below `/sumdb/<name>/`; any error makes its build fail."""
+    """Return the node's response for `path` under `/sumdb/<name>/`. Any error raises BuildFails."""
     kind, _, rest = path.partition("/")
     try:
         if kind == "supported":
@@ -104,12 +109,12 @@ async def ask(node: Checksums, path: str) -> bytes:
 
 
 def go_client(node: Checksums, key: str) -> GoClient:
-    """A go command whose GOPROXY is the node."""
+    """Return a reference client whose GOPROXY is the node."""
     return GoClient(key, lambda path: ask(node, path))
 
 
 async def read_file(root: Path, path: str) -> bytes:
-    """What go gets for `path` over file://."""
+    """Return the content of `path` as the `go` command would read it over file://."""
     try:
         return (root / path).read_bytes()
     except OSError as error:
@@ -117,13 +122,13 @@ async def read_file(root: Path, path: str) -> bytes:
 
 
 def file_client(data: Path, log: ForkableLog) -> GoClient:
-    """A go command whose GOPROXY is `file://DATA/modules`; no node is involved."""
+    """Return a reference client whose GOPROXY is `file://DATA/modules`, with no node involved."""
     root = data / "modules" / "sumdb" / log.name
     return GoClient(log.verifier_key, lambda path: read_file(root, path))
 
 
 def install_client(client: GoClient, gopath: Path, module_cache: Path) -> None:
-    """Write what `client` holds to where the go command keeps it."""
+    """Write the state of `client` to the places where the `go` command keeps it."""
     name = client.key.split("+")[0]
     latest = gopath / "pkg" / "sumdb" / name / "latest"
     latest.parent.mkdir(parents=True, exist_ok=True)
@@ -135,7 +140,7 @@ def install_client(client: GoClient, gopath: Path, module_cache: Path) -> None:
 
 
 async def client_of(log: ForkableLog, *modules: ModuleVersion) -> GoClient:
-    """A go command that looked up `modules` at the database itself."""
+    """Return a reference client that has looked up `modules` directly in the database."""
 
     async def remote(path: str) -> bytes:
         status, body = log.answer(path)
