@@ -1,0 +1,10 @@
+"""Concurrency building blocks on top of trio.
+
+Start with `supervision.py`, whose error boundaries and task groups keep one failure from stopping the node.
+
+- `race.py` runs staggered (hedged) attempts, and `singleflight.py` merges identical requests.
+- `request_context.py` carries the options of a request into its tasks, and `waiters.py` tracks whether a client is
+  blocked on a piece of work.
+- `lag_timeout.py`, `backoff.py` and `timers.py` provide timeouts and retry delays.
+- `subprocesses.py` runs programs with a timeout and an output limit.
+"""

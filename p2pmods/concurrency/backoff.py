@@ -1,8 +1,9 @@
-"""Exponential back-off for work that keeps failing, and for the log lines about it.
+"""Exponential backoff for work that keeps failing, and for the log lines about it.
 
-A node runs for months, and so can a failure: a firewall rule, an expired password, a broken disk. Work that is
-retried at a fixed interval then loads a server and fills the log for just as long. A background loop therefore asks
-a `Retry` how long to wait. Failures that are caused by requests, and so cannot be spaced out, go to a `FailureLog`.
+A node runs for months, and a failure can last as long: a firewall rule, an expired password, a broken disk. Retrying
+at a fixed interval would load a server and fill the log for all that time. A background loop therefore asks a `Retry`
+how long to wait. Failures that are caused by requests cannot be spaced out, so they go to a `FailureLog`, which
+throttles only the logging.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ _MAX_DOUBLINGS: Final = 32  # prevents a float overflow after many failures
 
 @dataclass(frozen=True, slots=True)
 class Backoff:
-    """A delay in seconds that starts at `first` and doubles with every further failure, up to `longest`."""
+    """A delay in seconds that starts at `first` and doubles with every further failure, up to `max_delay`."""
 
     first: float
     longest: float = 1800.0
@@ -43,7 +44,7 @@ class FailureLog:
     def __init__(self, failure: str, recovery: str | None = None) -> None:
         self._failure = failure
         self._recovery = recovery
-        self._warnings = 0  # since the last success
+        self._warnings = 0  # warnings logged since the last success
         self._unlogged = 0
         self._logged_at = -math.inf
 
@@ -63,7 +64,7 @@ class FailureLog:
 
 
 class Retry:
-    """The state of one retry loop: it counts consecutive failures, logs them, and says how long to wait.
+    """The state of one retry loop: it counts consecutive failures, logs them, and computes the next delay.
 
     `action` completes the log message "failed to …".
     """

@@ -1,8 +1,8 @@
-"""Time-outs that do not count the time in which this node itself was held up.
+"""Timeouts that exclude the time that this node loses to its own scheduling lag.
 
-A node that is short of processor or memory takes long for each round of its tasks, and an answer passes through many
-rounds. If it blamed the others for that, it would ask more of them, and be held up still more. Lifeguard (see
-`protocol/membership/timing.py`) does the same for probes.
+On a node that is short of CPU or memory, each iteration of the event loop takes a long time, and a reply passes
+through many iterations. With ordinary timeouts the node would blame its peers for that, send more requests, and fall
+even further behind. Lifeguard (see `protocol/membership/timing.py`) applies the same idea to probes.
 """
 
 from __future__ import annotations
@@ -14,15 +14,20 @@ import trio
 if TYPE_CHECKING:
     from types import TracebackType
 
-ROUND: Final = 0.01  # seconds that count of one round of all tasks: long work is cut into parts of this size
-MOST: Final = 10  # times its own length that a time-out lasts at most
+# Seconds of one event loop iteration that count toward a timeout; the rest is lag. Long-running work is split into
+# slices of this length.
+ROUND: Final = 0.01
+MOST: Final = 10  # lag extends a timeout to at most this multiple of its length
 
 
 class _Stalls(trio.abc.Instrument):
-    """Puts `waits` off by what each round takes too long. Trio calls it only while there are any."""
+    """A trio instrument that extends the active timeouts by the lag of each event loop iteration.
+
+    It is installed only while at least one timeout is active.
+    """
 
     def __init__(self) -> None:
-        self.waits: dict[trio.CancelScope, float] = {}  # with their latest deadlines
+        self.waits: dict[trio.CancelScope, float] = {}  # the latest allowed deadline of each active timeout
         self._began: float | None = trio.current_time()
 
     def before_task_step(self, task: trio.lowlevel.Task) -> None:
@@ -30,17 +35,20 @@ class _Stalls(trio.abc.Instrument):
             self._began = trio.current_time()
 
     def before_io_wait(self, timeout: float) -> None:
-        began, self._began = self._began, None
-        if began is not None and (stall := trio.current_time() - began - ROUND) > 0:
-            for scope, latest in self.waits.items():
-                scope.deadline = min(scope.deadline + stall, latest)
+        start, self._began = self._began, None
+        if start is not None and (lag := trio.current_time() - start - ROUND) > 0:
+            for scope, max_deadline in self.waits.items():
+                scope.deadline = min(scope.deadline + lag, max_deadline)
 
 
 _of_this_run = trio.lowlevel.RunVar[_Stalls | None]("stalls", default=None)
 
 
-class waiting:  # noqa: N801 - it reads as a statement, like `trio.move_on_after`
-    """As that, for a block that waits for another machine."""
+class waiting:  # noqa: N801  # named like `trio.move_on_after`
+    """A context manager like `trio.move_on_after` whose deadline is extended by event loop lag.
+
+    Use it for a block that waits for another machine.
+    """
 
     def __init__(self, seconds: float) -> None:
         self._scope = trio.move_on_after(seconds)

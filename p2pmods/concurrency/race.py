@@ -1,7 +1,11 @@
-"""The one way to try several things of which one is enough: a staggered race, as in RFC 8305.
+"""Run staggered attempts (hedged requests) and return the first result, as in Happy Eyeballs (RFC 8305).
 
-Attempts begin in their order, each when the one before has ended or used up its head start. The first result wins.
-Addresses of a host, sources of a file, sources of a proof and neighbours are all tried so.
+When there are several ways to get something, trying them one by one is slow if the first hangs, and trying all at
+once wastes work. In a race, attempts start in order, each when the previous one has finished or has used up its head
+start. The first result wins and cancels the other attempts.
+
+This is the only fallback mechanism in the node. It is used for the addresses of a host, the sources of a file, the
+sources of an inclusion proof, and neighbors.
 """
 
 from __future__ import annotations
@@ -22,20 +26,20 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 Errors = type[Exception] | tuple[type[Exception], ...]
 
-ROUND_TRIP: Final = 0.25  # seconds: a head start in which a machine that is there has answered (RFC 8305)
+ROUND_TRIP: Final = 0.25  # seconds; a head start within which a reachable machine responds (RFC 8305)
 
 
 class NoOffer(Exception):
-    """An attempt has nothing to offer, which is no failure worth telling."""
+    """Raised by an attempt that has no result. It is not reported as a failure."""
 
 
 @dataclass(frozen=True, slots=True)
 class Attempt(Generic[T]):
-    """One way to the result.
+    """One way to get the result of a race.
 
-    `head_start`: seconds until the next one begins beside it. Without any the next waits for all that have begun.
-    `final`: errors after which nothing else is tried. In `lasting` it goes on when the race is over, and its result
-    is dropped.
+    `head_start` is the number of seconds after which the next attempt starts in parallel. If it is infinite, the next
+    attempt waits for all that have started. An error in `final_errors` ends the race. If `background` is set, the
+    attempt runs in that task group and continues after the race is over; its result is then discarded.
     """
 
     call: Callable[[], Awaitable[T]]
@@ -47,19 +51,19 @@ class Attempt(Generic[T]):
 async def race(
     attempts: Iterable[Attempt[T]], *, losing: Errors = (), close: Callable[[T], object] = lambda _: None
 ) -> T:
-    """The first result; else the last error is raised, or NoOffer if there was none.
+    """Run `attempts` and return the first result. If there is none, raise the last error, or else NoOffer.
 
-    An attempt that raises one of `losing` is out, and any other error ends the race. `close` gets the results that
-    are not returned, also after a cancellation.
+    An error in `recoverable` eliminates only the attempt that raised it; any other error ends the race. `close` is
+    called for each result that is not returned, even after a cancellation.
     """
-    state, taken = _Race[T](losing), 0
+    state, returned_count = _Race[T](losing), 0
     try:
         with state.scope:
             async with trio.open_nursery() as nursery:
                 await state.run(attempts, nursery)
-        taken = 1  # not before: a cancellation may come while the others end
+        returned_count = 1  # set only now, because a cancellation can arrive while the other attempts are finishing
     finally:
-        for result in state.results[taken:]:
+        for result in state.results[returned_count:]:
             close(result)
     if state.results:
         return state.results[0]
@@ -67,28 +71,28 @@ async def race(
 
 
 class _Race(Generic[T]):
-    """It is decided when `scope` is cancelled."""
+    """The state of one race. Canceling `scope` ends the race."""
 
     def __init__(self, losing: Errors) -> None:
         self.scope = trio.CancelScope()
         self.results: list[T] = []
         self.error: Exception | None = None
         self._losing = losing
-        self._ends: list[trio.Event] = []  # of the attempts that have a task
+        self._ends: list[trio.Event] = []  # one for each attempt that runs in a task of its own
 
     async def run(self, attempts: Iterable[Attempt[T]], nursery: trio.Nursery) -> None:
         for attempt in attempts:
-            end = trio.Event()
+            done = trio.Event()
             if attempt.head_start == math.inf and attempt.lasting is None:
-                await self._try(attempt, end)
+                await self._try(attempt, done)
             else:
-                self._ends.append(end)
-                (attempt.lasting or nursery).start_soon(self._try, attempt, end)
+                self._ends.append(done)
+                (attempt.lasting or nursery).start_soon(self._try, attempt, done)
             if attempt.head_start == math.inf:
                 await self._wait_all()
             elif attempt.head_start:
                 with waiting(attempt.head_start):
-                    await end.wait()
+                    await done.wait()
             if self.scope.cancel_called:
                 return
         await self._wait_all()
@@ -103,7 +107,7 @@ class _Race(Generic[T]):
             self.scope.cancel()
         except NoOffer:
             pass
-        except Exception as error:  # raised outside the nursery, so not in a group
+        except Exception as error:  # re-raised outside the nursery, which would wrap it in an ExceptionGroup
             if not self.scope.cancel_called:
                 self.error = error
             if isinstance(error, attempt.final) or not isinstance(error, self._losing):

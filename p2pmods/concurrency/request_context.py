@@ -16,38 +16,39 @@ _HASTE: Final = ContextVar("haste", default=math.inf)
 
 @contextmanager
 def offline_command(is_offline: bool) -> Iterator[None]:
-    """Treat the node as offline, if `is_offline`, in this block and in tasks started there."""
-    before = _COMMAND_IS_OFFLINE.set(is_offline)
+    """Set whether this block, and the tasks started in it, serve a command that was run with `--offline`."""
+    token = _COMMAND_IS_OFFLINE.set(is_offline)
     try:
         yield
     finally:
-        _COMMAND_IS_OFFLINE.reset(before)
+        _COMMAND_IS_OFFLINE.reset(token)
 
 
 def is_command_offline() -> bool:
-    """Whether this task works for a command with `--offline`."""
+    """Return whether the calling task serves a command that was run with `--offline`."""
     return _COMMAND_IS_OFFLINE.get()
 
 
 @contextmanager
 def in_haste(patience: float = 0.0) -> Iterator[None]:
-    """In this block, and in tasks started there, a host that is silent has failed: others can be asked instead.
+    """Fail requests to an unresponsive host early, so that the caller can try another source.
 
-    Who has nobody else to ask tries again without haste (`math.inf`), as a slow line must not fail a build. With
-    another `patience` a silent host has so many seconds for each answer.
+    Applies to this block and to tasks started in it. `timeout` is how many seconds such a host gets for each step of
+    connecting; the default, 0, fails at once. A caller with no source left should retry with `math.inf`, because the
+    connection may only be slow.
     """
-    before = _HASTE.set(patience)
+    token = _HASTE.set(patience)
     try:
         yield
     finally:
-        _HASTE.reset(before)
+        _HASTE.reset(token)
 
 
 def haste() -> float:
-    """The `patience` of that block; infinite outside."""
+    """Return the timeout of the enclosing `fail_fast` block, or infinity if there is none."""
     return _HASTE.get()
 
 
 def is_in_haste() -> bool:
-    """Whether this task runs in such a block."""
+    """Return whether the calling task runs in a `fail_fast` block with a finite timeout."""
     return haste() < math.inf

@@ -1,4 +1,4 @@
-"""One piece of work for many identical requests. It goes on when a caller goes away."""
+"""Merge identical concurrent requests into one piece of work, which continues if a caller is canceled."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ T = TypeVar("T")
 
 
 async def gather(calls: Mapping[K, Callable[[], Awaitable[V]]]) -> dict[K, V]:
-    """The results of all `calls`, by their keys. The first error cancels the others and is raised."""
+    """Run `calls` concurrently and return their results by key. The first error cancels the others and is raised."""
     results: dict[K, V] = {}
     errors: list[Exception] = []
 
@@ -42,12 +42,12 @@ async def gather(calls: Mapping[K, Callable[[], Awaitable[V]]]) -> dict[K, V]:
 
 
 class SharedWork(Generic[T]):
-    """A future for many waiters: each `await wait()` returns the value or raises the error."""
+    """A future that many tasks can wait for. Each `await wait()` returns the value or raises the error."""
 
     __slots__ = ("_done", "_error", "_value", "demand")
 
     def __init__(self, demand: Demand | None = None) -> None:
-        """`demand` is that of the task which does the work, if that task is already running."""
+        """Pass `waiters` if the task that does the work is already running and has its own."""
         self.demand = demand or Demand()
         self._done = trio.Event()
         self._value: T | None = None
@@ -70,16 +70,17 @@ class SharedWork(Generic[T]):
             with self.demand.shared():
                 await self._done.wait()
         if self._error is not None:
-            # A fresh traceback for each waiter: one exception object raised in many tasks grows without bound.
+            # Reset the traceback, which would grow without bound as many tasks raise the same exception object.
             raise self._error.with_traceback(None)
         return cast("T", self._value)
 
 
 class Singleflight(Generic[T]):
-    """Runs at most one `make` per key at a time, in `nursery`, so that it outlives the callers that wait for it.
+    """Runs at most one call per key at a time, in `nursery`, so that the work outlives the callers that wait for it.
 
-    Every waiter gets what it raises. An error that is not `expected` is a bug: it is logged too, and fails these
-    requests, not the node. Offline commands share work only with each other, and so do callers in haste.
+    If the call raises an error, every waiter gets it. An error that is not `expected` is a bug: it is also logged,
+    and it fails these requests but not the node. Offline commands share work only with each other, and so do
+    fail-fast callers with the same timeout.
     """
 
     def __init__(self, nursery: Tasks, expected: type[Exception] | tuple[type[Exception], ...]) -> None:
@@ -91,7 +92,7 @@ class Singleflight(Generic[T]):
         return len(self._works)
 
     def start(self, key: Hashable, make: Callable[[], Awaitable[T]]) -> SharedWork[T]:
-        """The work under way for `key`, begun now with `make` when there is none."""
+        """Return the work in progress for `key`, or start it with `call` if there is none."""
         key = (key, is_command_offline(), haste())
         work = self._works.get(key)
         if work is None:
@@ -108,21 +109,21 @@ class Singleflight(Generic[T]):
         return await self.start(key, make).wait()
 
     async def _run(self, key: Hashable, make: Callable[[], Awaitable[Any]], work: SharedWork[T]) -> None:
-        run = border("a shared fetch", expected=self._expected, work=_first_of(key))
+        boundary = border("a shared fetch", expected=self._expected, work=_first_of(key))
         try:
-            with run:
+            with boundary:
                 work.demand.begin()
                 work.resolve(await make())
         except self._expected as error:
             work.fail(error)
         finally:
             if not work.is_done:
-                work.fail(run.fault or trio.RunFinishedError("the node is shutting down"))
+                work.fail(boundary.fault or trio.RunFinishedError("the node is shutting down"))
             del self._works[key]
 
 
 def _first_of(key: object) -> str:
-    """What the work is about, for the log."""
+    """Return the first element of a possibly nested key, which identifies the work in the log."""
     while isinstance(key, tuple) and key:
         key = key[0]
     return str(key)

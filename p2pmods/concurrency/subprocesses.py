@@ -1,4 +1,4 @@
-"""Run a program with a deadline and limited output, in its own process group, and kill it with its children."""
+"""Run a program in its own process group with a timeout and an output limit, and kill it with its children."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 _READ_SIZE: Final = 64 << 10
-_PIPE_PATIENCE: Final = 2.0  # seconds to wait for more output after the program has ended
-_BACKGROUND_NICENESS: Final = 10  # At 19, a command hardly advances on a busy machine.
+_PIPE_PATIENCE: Final = 2.0  # seconds to wait for more output after the program has exited
+_BACKGROUND_NICENESS: Final = 10  # at 19, a command makes almost no progress on a busy machine
 # Besides its own errors, psutil raises these for a process that is exiting, especially on macOS.
 EXITING_PROCESS_ERRORS: Final = (OSError, SystemError, RuntimeError)
 
 
 class Overrun(Exception):
-    """The program was killed, because it took too long or printed too much. The text says which."""
+    """The program was killed because it ran too long or printed too much. The message says which."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,13 +50,16 @@ async def run_bounded(
     may_leave_some: bool = False,
     in_background: bool = False,
 ) -> Completed:
-    """Run `command` for at most `deadline` seconds, or as long as a client waits for it.
+    """Run `command` and return its exit status and output.
 
-    `cwd` None means the current directory. At most `max_output` bytes are read from each of stdout and stderr.
-    Afterwards, also after a cancellation, no process of the group is left, unless the command ended by itself and
-    `may_leave_some` is set. Raises Overrun, and OSError when the command cannot be started.
+    The command is killed after `timeout` seconds, but not while a client is waiting for it. At most `max_output`
+    bytes are read from each of stdout and stderr. If `cwd` is None, it runs in the current directory. With
+    `low_priority`, it runs at a low CPU priority.
 
-    With `in_background`, the command runs at a low CPU priority.
+    Afterward, even after a cancellation, the whole process group is killed, unless the command exited by itself and
+    `allow_daemons` is set.
+
+    Raises LimitExceeded, or OSError if the command cannot be started.
     """
     process = await trio.lowlevel.open_process(
         invocation(command, env),
@@ -91,15 +94,15 @@ async def _converse(
 ) -> None:
     assert process.stdout is not None
     assert process.stderr is not None
-    too_much = False
+    is_over_limit = False
     async with trio.open_nursery() as nursery:
 
         async def read(stream: trio.abc.ReceiveStream, into: bytearray) -> None:
-            nonlocal too_much
+            nonlocal is_over_limit
             while data := await stream.receive_some(_READ_SIZE):
                 into += data
                 if len(into) > max_output:
-                    too_much = True
+                    is_over_limit = True
                     nursery.cancel_scope.cancel()
 
         if process.stdin is not None:
@@ -107,28 +110,29 @@ async def _converse(
         nursery.start_soon(read, process.stdout, outputs[0])
         nursery.start_soon(read, process.stderr, outputs[1])
         await process.wait()
-        # A child that was left behind may still hold the pipes open.
+        # A child process that outlives the program may keep the pipes open.
         nursery.cancel_scope.deadline = trio.current_time() + _PIPE_PATIENCE
-    if too_much:
+    if is_over_limit:
         raise Overrun(f"output exceeds {max_output} bytes")
 
 
 async def _tell(stream: trio.abc.SendStream, data: bytes) -> None:
-    """Write `data` until the program stops reading."""
+    """Write `data` and close the stream. It is not an error if the program stops reading early."""
     with contextlib.suppress(trio.BrokenResourceError):
         await stream.send_all(data)
     await stream.aclose()
 
 
 async def kill_tree(process: trio.Process) -> None:
-    """Kill the process and its group, and reap it. Does nothing when all have ended."""
+    """Kill the process and its group, and reap it. Do nothing if they have all exited."""
     if sys.platform == "win32":
         if process.returncode is None:
             with trio.CancelScope(shield=True):
                 await trio.to_thread.run_sync(kill_descendants, process.pid)
             process.kill()
     else:
-        with contextlib.suppress(ProcessLookupError, PermissionError):  # all ended; the latter on macOS, for zombies
+        # The group has already exited. macOS raises PermissionError for zombies.
+        with contextlib.suppress(ProcessLookupError, PermissionError):
             os.killpg(process.pid, signal.SIGKILL)
     await process.wait()
 

@@ -1,7 +1,15 @@
-"""Where a fault of p2pmods ends: it fails one piece of work, is logged with its place, and the node lives.
+"""Error boundaries and supervised tasks, which keep a bug from stopping the node.
 
-A `border` is around one request, message, file or callback. Each task of `Tasks` has its own, and what must run for
-as long as the node does is `supervised`. Cancellations, KeyboardInterrupt and SystemExit pass.
+In trio, an exception in one task cancels its siblings and propagates up to the root. In a daemon, that would let one
+unexpected input end every build in progress. So an unexpected exception (an *internal error*) is caught at the
+nearest boundary. It fails one unit of work and is logged with its source location.
+
+- `error_boundary` goes around one request, message, file or callback.
+- `Tasks` is a nursery that gives each task its own boundary.
+- `supervised` restarts a task that must run for as long as the node does.
+
+Cancellations, KeyboardInterrupt and SystemExit always propagate. A peer may be able to trigger a bug at will, so the
+log entries for each source location are rate limited.
 """
 
 from __future__ import annotations
@@ -21,59 +29,64 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
     from types import TracebackType
 
-AGAIN_AFTER: Final = 30.0  # seconds until failed work is first restarted
-QUIET: Final = 10.0  # seconds for which a fault at the same place is only counted: a peer may cause it at will
+AGAIN_AFTER: Final = 30.0  # seconds before the first restart of a failed task
+QUIET: Final = 10.0  # seconds during which further errors at the same location are only counted
 _PLACES: Final = 100
-_PLACE: Final = "logged_as_fault_at"  # an attribute of the error
+_PLACE: Final = "logged_as_fault_at"  # marks an exception as logged, and stores its source location
 
 log = structlog.get_logger()
-_seen: BoundedDict[str, tuple[float, int]] = BoundedDict(_PLACES)  # by place: when logged, and how often since
+# For each source location: when an error was last logged, and how many have been suppressed since.
+_seen: BoundedDict[str, tuple[float, int]] = BoundedDict(_PLACES)
 
 
 def place_of(error: BaseException) -> str:
-    """The innermost file and line of p2pmods that the error came through, `fetch/fetcher.py:120`."""
+    """Return the innermost p2pmods file and line in the traceback, such as `fetch/fetcher.py:120`."""
     error = next(leaves(error))
     if (logged := getattr(error, _PLACE, None)) is not None:
         return str(logged)
-    place, step = "?", error.__traceback__
-    while step is not None:
-        package, _, module = str(step.tb_frame.f_globals.get("__name__")).partition(".")
-        if package == "p2pmods" or place == "?":
-            place = f"{(module or package).replace('.', '/')}.py:{step.tb_lineno}"
-        step = step.tb_next
-    return place
+    location, frame = "?", error.__traceback__
+    while frame is not None:
+        package, _, module = str(frame.tb_frame.f_globals.get("__name__")).partition(".")
+        if package == "p2pmods" or location == "?":
+            location = f"{(module or package).replace('.', '/')}.py:{frame.tb_lineno}"
+        frame = frame.tb_next
+    return location
 
 
 def log_fault(what: str, error: BaseException, **about: object) -> None:
-    """Log an error that nobody foresaw, with its place and traceback; once, though many tasks may wait for it."""
-    now, place, inner = time.monotonic(), place_of(error), next(leaves(error))
+    """Log an unexpected exception with its source location and traceback.
+
+    Each exception is logged only once, even if many tasks receive it.
+    """
+    now, location, inner = time.monotonic(), place_of(error), next(leaves(error))
     if hasattr(inner, _PLACE):
         return
-    setattr(inner, _PLACE, place)
-    at, since = _seen.get(place, (-QUIET, 0))
-    if now < at + QUIET:
-        _seen[place] = at, since + 1
+    setattr(inner, _PLACE, location)
+    logged_at, suppressed = _seen.get(location, (-QUIET, 0))
+    if now < logged_at + QUIET:
+        _seen[location] = logged_at, suppressed + 1
         return
-    _seen[place] = now, 0
-    again = {"times_before": since} if since else {}
-    log.error(f"internal error in {what}", reason=words(inner), at=place, **about, **again, exc_info=error)
+    _seen[location] = now, 0
+    repeats = {"times_before": suppressed} if suppressed else {}
+    log.error(f"internal error in {what}", reason=words(inner), at=location, **about, **repeats, exc_info=error)
 
 
 def internal_error(error: BaseException) -> str:
-    """What a client is told of a fault."""
+    """Return the message that a client gets for an internal error."""
     return f"internal error at {place_of(error)}; see the node's log for details"
 
 
 def _is_fault(error: BaseException) -> bool:
-    # Not a group, which `split` is to look into.
+    # Return False for a group, so that `split` descends into it.
     return isinstance(error, Exception) and not isinstance(error, ExceptionGroup)
 
 
-class border:  # noqa: N801 - it reads as a statement: `with border("a request"):`
-    """Ends every Exception of its block, also one that comes in a group with a cancellation, which goes on.
+class border:  # noqa: N801  # named like a function: `with error_boundary("a request"):`
+    """A context manager that catches and logs every unexpected Exception in its block.
 
-    `fault` is that error, None without one. It is logged as that of `what`, with `about`, unless `report` takes it.
-    Errors that are `expected` pass.
+    Afterward, `internal_error` is the exception, or None. It is logged as an error in `activity`, with `details` as
+    log fields, or else passed to `report` if that is given. Errors in `expected` propagate. If a group contains both
+    an exception and a cancellation, the exception is caught and the cancellation propagates.
     """
 
     __slots__ = ("_about", "_expected", "_report", "_what", "fault")
@@ -133,25 +146,29 @@ class Started:
 
 
 class Tasks:
-    """A nursery whose tasks fail alone."""
+    """A nursery in which the failure of one task is logged and does not affect the others."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self._nursery = nursery
         self.cancel_scope = nursery.cancel_scope
 
     def start_soon(self, work: Callable[..., Awaitable[object]], *args: object) -> None:
-        """Run `work(*args)` in a task."""
+        """Run `work(*args)` in a new task, inside an error boundary."""
         self._nursery.start_soon(_run_alone, work, args)
 
     async def start(self, work: Callable[..., Awaitable[object]], *args: object) -> Any:
-        """Run `work(*args, task_status=…)` in a task, and return what it is started with. Raises its errors until
-        then."""
+        """Run `work(*args, task_status=…)` in a new task, and return the value that it passes to `started`.
+
+        An error that occurs before `started` is called propagates to the caller.
+        """
         return await self._nursery.start(_start_alone, work, args)
 
 
 @asynccontextmanager
 async def open_tasks() -> AsyncIterator[Tasks]:
-    """As `trio.open_nursery`: the block is left when all tasks have ended, and its own errors end them."""
+    """Open a `Tasks` group. Like `trio.open_nursery`, it waits for its tasks, and an error in the block cancels
+    them.
+    """
     async with trio.open_nursery() as nursery:
         yield Tasks(nursery)
 
@@ -177,7 +194,10 @@ async def _start_alone(
 def call_soon(
     token: trio.lowlevel.TrioToken, call: Callable[..., object], *args: object, idempotent: bool = False
 ) -> None:
-    """As `token.run_sync_soon`, from any thread. An error in such a call would end the whole process."""
+    """Schedule `call` from any thread, like `token.run_sync_soon`, but inside an error boundary.
+
+    Without the boundary, an error in the call would end the whole process.
+    """
     token.run_sync_soon(_call, call, *args, idempotent=idempotent)
 
 
@@ -187,7 +207,7 @@ def _call(call: Callable[..., object], *args: object) -> None:
 
 
 def stop_if_cancelled() -> None:
-    """Raise trio.Cancelled in a worker thread whose task has been cancelled. Do nothing in any other thread.
+    """Raise trio.Cancelled in a worker thread whose task has been canceled. Do nothing in any other thread.
 
     A thread cannot be interrupted, and the node cannot stop until it returns. Work that takes longer as the store
     grows must therefore call this between its steps.
@@ -197,7 +217,7 @@ def stop_if_cancelled() -> None:
 
 
 def _name(work: object) -> str:
-    work = getattr(work, "func", work)  # of a partial
+    work = getattr(work, "func", work)  # unwrap a functools.partial
     return str(getattr(work, "__qualname__", work))
 
 
@@ -207,16 +227,17 @@ async def supervised(
     *args: object,
     task_status: trio.TaskStatus[None] | None = None,
 ) -> None:
-    """Run `work(*args)` until it returns or is cancelled. If it fails, log that and restart it with a back-off.
+    """Run `work(*args)` until it returns or is canceled. If it fails, log the error and restart it with backoff.
 
-    With a `task_status` the work gets one too, and counts as started once it has called that or failed.
+    If `task_status` is given, `work` receives one too, and counts as started once it has called `started` or has
+    failed.
     """
     status = None if task_status is None else Started(task_status)
     restarts = Restarts(name, Backoff(AGAIN_AFTER))
     while True:
-        with border(name) as run:
+        with border(name) as boundary:
             await (work(*args) if status is None else work(*args, task_status=status))
-        if run.fault is None:
+        if boundary.fault is None:
             return
         if status is not None:
             status.started()

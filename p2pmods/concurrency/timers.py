@@ -1,4 +1,4 @@
-"""Convert the deadlines of the protocol state machines into times to sleep."""
+"""Convert the deadlines of the protocol state machines into sleep durations."""
 
 from __future__ import annotations
 
@@ -8,5 +8,5 @@ import trio
 
 
 def seconds_until(moment: float) -> float:
-    """Seconds from now until `moment`, between 0 and an hour, so that infinity can be slept too."""
+    """Return the seconds until `deadline`, clamped to between zero and one hour so that infinity is allowed too."""
     return max(0.0, min(moment - trio.current_time(), 3600.0)) if moment < math.inf else 3600.0

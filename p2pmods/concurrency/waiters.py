@@ -1,8 +1,15 @@
-"""Deadlines that are suspended while a client waits for the result.
+"""Track whether a client is blocked on a piece of work, and suspend timeouts while one is.
 
-go has no deadline for an answer, and a proxy may need minutes for a module that it has never seen. So a block under
-`patience` has no deadline while a client waits for its result, directly or through work shared by several requests
-(singleflight). Without a client, or once the last one has hung up, the ordinary deadline holds.
+The `go` command has no response timeout, and a proxy may need minutes for a module that it has never seen. If the
+node gave up first, it would fail a build that succeeds without it. But work that no client needs, such as a prefetch,
+must not hang forever.
+
+So each task belongs to a `Waiters` object, which counts the clients that are blocked on its work. A request handler
+starts with a count of one (`client_waits`). When a task waits for shared work (singleflight), its count is added to
+that work's count, and in turn to any work that this one waits for.
+
+A block under `timeout_unless_client_waits` has no deadline while the count is positive. If there is no client, or
+once the last one has disconnected, the original deadline applies.
 """
 
 from __future__ import annotations
@@ -25,83 +32,83 @@ class Demand:
 
     def __init__(self) -> None:
         self._clients = 0
-        self._waits: dict[trio.CancelScope, float] = {}  # with the deadline that holds without a client
-        self._works: list[Demand] = []  # the work that this one waits for
+        self._waits: dict[trio.CancelScope, float] = {}  # the deadline of each scope while no client is waiting
+        self._works: list[Demand] = []  # the work that this work is waiting for
 
     @property
     def is_there(self) -> bool:
         return self._clients > 0
 
     def begin(self) -> None:
-        """Assign the calling task, and tasks that it starts, to this work."""
+        """Assign the calling task, and the tasks that it starts, to this work."""
         _of_this_task.set(self)
 
     @contextmanager
     def shared(self) -> Iterator[None]:
-        """The calling task waits for this work while the block runs."""
-        waiting = _of_this_task.get()
-        if waiting is None:
+        """Count the calling task's clients as waiting for this work while the block runs."""
+        caller = _of_this_task.get()
+        if caller is None:
             yield
             return
-        waiting._works.append(self)
-        self._change(+waiting._clients)
+        caller._works.append(self)
+        self._change(+caller._clients)
         try:
             yield
         finally:
-            waiting._works.remove(self)
-            self._change(-waiting._clients)
+            caller._works.remove(self)
+            self._change(-caller._clients)
 
     def _change(self, clients: int) -> None:
-        was_there = self.is_there
+        had_clients = self.is_there
         self._clients += clients
-        if self.is_there != was_there:
+        if self.is_there != had_clients:
             for scope, deadline in self._waits.items():
                 scope.deadline = math.inf if self.is_there else deadline
-        for work in self._works:
-            work._change(clients)
+        for dependency in self._works:
+            dependency._change(clients)
 
 
 @contextmanager
 def client_waits() -> Iterator[None]:
-    """A client waits for what this block does, and for what tasks started in it do."""
+    """Mark this block, and the tasks started in it, as work that a client is waiting for."""
     client = Demand()
     client._change(+1)
-    before = _of_this_task.set(client)
+    token = _of_this_task.set(client)
     try:
         yield
     finally:
-        _of_this_task.reset(before)
+        _of_this_task.reset(token)
         client._change(-1)
 
 
 def current_demand() -> Demand | None:
-    """The Demand of the work that the calling task belongs to."""
+    """Return the `Waiters` of the work that the calling task belongs to, or None."""
     return _of_this_task.get()
 
 
 def is_awaited() -> bool:
-    """Whether a client waits for the calling task's work."""
+    """Return whether a client is waiting for the calling task's work."""
     return demand_check()()
 
 
 def demand_check() -> Callable[[], bool]:
-    """`is_awaited` of the calling task, for others to ask later."""
-    demand = _of_this_task.get()
-    return lambda: demand is not None and demand.is_there
+    """Return a function that evaluates `has_waiting_client` for the calling task. Any task may call it later."""
+    waiters = _of_this_task.get()
+    return lambda: waiters is not None and waiters.is_there
 
 
 @contextmanager
 def patience(seconds: float) -> Iterator[trio.CancelScope]:
-    """Cancel the block after `seconds`, but not before the last waiting client has gone."""
+    """Cancel the block after `seconds`, but not while a client is waiting for it."""
     deadline = trio.current_time() + seconds
-    demand = _of_this_task.get()
-    if demand is None:
+    waiters = _of_this_task.get()
+    if waiters is None:
         with trio.CancelScope(deadline=deadline) as scope:
             yield scope
         return
-    with trio.CancelScope(deadline=math.inf if demand.is_there else deadline) as scope:
-        demand._waits[scope] = deadline
+    with trio.CancelScope(deadline=math.inf if waiters.is_there else deadline) as scope:
+        waiters._waits[scope] = deadline
         try:
             yield scope
         finally:
-            del demand._waits[scope]
+            del waiters._waits[scope]

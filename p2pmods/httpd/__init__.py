@@ -1,5 +1,9 @@
-"""A general HTTP/1.1 server on trio and httptools, with sendfile for files and precomputed answers for hot requests.
+"""A general HTTP/1.1 server on trio and httptools, with sendfile and pre-rendered responses for hot requests.
 
-A handler gets a bounded `Request` and returns a `Response`; the server handles HEAD, Range, conditional requests,
-timeouts, limits and malformed input. Open `server.py` first, then `connection.py`.
+A handler receives a size-limited `Request` and returns a `Response` (both in `message.py`). The server takes care of
+HEAD, Range, conditional requests, timeouts, limits and malformed input.
+
+Start with `server.py`, then `connection.py`, which reads requests through `parser.py` or `fast_path.py` and sends
+responses through `response_writer.py`. `guard.py` has the checks against requests from web pages, and
+`socket_table.py` finds the owner of a client socket.
 """

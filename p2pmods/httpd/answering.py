@@ -1,7 +1,7 @@
-"""Send a handler's response as the request demands: HEAD, Range, keep-alive, chunked.
+"""Write a handler's response to the socket, honoring HEAD, Range, keep-alive and chunked encoding.
 
-Range, If-Range and If-None-Match are decided from headers alone (RFC 9110 sections 13 and 14). Files are sent with
-sendfile where the system has it.
+Range, If-Range and If-None-Match are evaluated from the headers alone (RFC 9110, sections 13 and 14). Files are sent
+with sendfile where the system supports it.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _RANGE = re.compile(r"bytes=[ \t]*(\d{0,18})-(\d{0,18})[ \t]*\Z", re.ASCII | re.
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """The part of a body to send: `length` bytes from `offset`, with `status`."""
+    """The part of a body to send (`length` bytes from `offset`), with the matching status and extra headers."""
 
     status: int
     offset: int
@@ -39,16 +39,16 @@ class Part:
 
 
 def choose_part(headers: Headers, etag: str, size: int) -> Part:
-    """The part of a body of `size` bytes for a GET or HEAD with these headers."""
+    """Return the part of a `size`-byte body that a GET or HEAD request with these headers selects."""
     if is_unmodified(headers.get("if-none-match"), etag):
         return Part(304, 0, 0)
     whole = Part(200, 0, size, (("Accept-Ranges", "bytes"),))
-    asked = headers.get("range")
-    if asked is None or not _may_range(headers.get("if-range"), etag):
+    requested = headers.get("range")
+    if requested is None or not _may_range(headers.get("if-range"), etag):
         return whole
-    match = _RANGE.match(asked)
+    match = _RANGE.match(requested)
     if match is None or match[1] == match[2] == "":
-        return whole  # another unit, several ranges or a malformed field, which a server may ignore
+        return whole  # a server may ignore another unit, multiple ranges or a malformed value
     span = _span(match[1], match[2], size)
     if span is None:
         return (
@@ -60,15 +60,15 @@ def choose_part(headers: Headers, etag: str, size: int) -> Part:
 
 
 def is_unmodified(if_none_match: str | None, etag: str) -> bool:
-    """Whether the client already has the content of `etag` (weak comparison)."""
+    """Return whether the client already has the content with this `etag`, using weak comparison."""
     if if_none_match is None:
         return False
-    ours = etag.removeprefix("W/")
-    return any(tag.strip() == "*" or tag.strip().removeprefix("W/") == ours for tag in if_none_match.split(","))
+    tag_value = etag.removeprefix("W/")
+    return any(tag.strip() == "*" or tag.strip().removeprefix("W/") == tag_value for tag in if_none_match.split(","))
 
 
 def _may_range(if_range: str | None, etag: str) -> bool:
-    # Strong comparison; a date never matches, because answers carry no Last-Modified.
+    # This is a strong comparison. A date never matches, because responses have no Last-Modified header.
     return if_range is None or (if_range.strip() == etag and not etag.startswith("W/"))
 
 
@@ -77,23 +77,24 @@ def _is_backwards(first: str, last: str) -> bool:
 
 
 def _span(first: str, last: str, size: int) -> tuple[int, int] | None:
-    """The first and last byte, or None when the range is outside the body."""
+    """Return the offsets of the first and last byte, or None if the range is outside the body."""
     if not first:
-        wanted = min(int(last), size)
-        return (size - wanted, size - 1) if wanted else None
+        suffix_length = min(int(last), size)
+        return (size - suffix_length, size - 1) if suffix_length else None
     start, end = int(first), min(int(last), size - 1) if last else size - 1
     return (start, end) if start <= end else None
 
 
 CAN_SENDFILE = hasattr(os, "sendfile")
-# Files up to this size are read and sent together with the head, which saves a system call over sendfile.
+# Files up to this size are read and sent together with the headers, which takes one system call less than sendfile.
 SMALL_FILE = 32 << 10
-# Bytes per sendfile call, about a millisecond, before other tasks run. Without a limit a fast reader would get the
-# whole file in one call. A sixteenth of it lowers the throughput by a tenth; four times as much does not raise it.
+# Bytes per sendfile call (about a millisecond of work) before other tasks get to run. Without a limit, a fast reader
+# would get the whole file in one call. A sixteenth of this size lowers throughput by 10%, and four times as much does
+# not raise it.
 _TURN = 4 << 20
-_PIECE = 256 << 10  # bytes read into memory at once where sendfile does not work
-# Bytes per send. Windows takes whatever it is given while its buffer has any room, and copies it: a client that does
-# not read would seem to be served.
+_PIECE = 256 << 10  # bytes read into memory at a time if sendfile is unavailable
+# Bytes per send call. Windows accepts and copies any amount as long as its buffer is not full, so a client that is
+# not reading would appear to make progress.
 AT_A_TIME = 64 << 10 if sys.platform == "win32" else _TURN
 _MORE = getattr(socket, "MSG_MORE", 0)
 # Errors that mean that sendfile does not support this kind of file or socket.
@@ -107,9 +108,9 @@ class FileTooShort(Exception):
 
 
 async def send_all(sock: socket.socket, data: bytes, progress: Progress, flags: int = 0) -> None:
-    """Send `data`. Calls `progress` before waiting, and whenever the client has accepted some bytes.
+    """Send `data`, calling `progress` before the first wait and whenever the client has accepted more bytes.
 
-    Raises OSError, trio.ClosedResourceError.
+    Raises OSError or trio.ClosedResourceError.
     """
     try:
         sent = sock.send(data if len(data) <= AT_A_TIME else memoryview(data)[:AT_A_TIME], flags)
@@ -117,7 +118,7 @@ async def send_all(sock: socket.socket, data: bytes, progress: Progress, flags: 
         sent = 0
     if sent == len(data):
         return
-    progress()  # the stall timeout begins now
+    progress()  # start the stall timeout
     rest = memoryview(data)[sent:]
     while rest:
         await trio.lowlevel.wait_writable(sock)
@@ -129,9 +130,9 @@ async def send_all(sock: socket.socket, data: bytes, progress: Progress, flags: 
 
 
 async def send_file(sock: socket.socket, head: bytes, fd: int, offset: int, length: int, progress: Progress) -> None:
-    """Send `head` and then `length` bytes of `fd` from `offset`.
+    """Send `head`, followed by `length` bytes of `fd` starting at `offset`.
 
-    Raises FileTooShort, OSError, trio.ClosedResourceError.
+    Raises FileTooShort, OSError or trio.ClosedResourceError.
     """
     if length <= SMALL_FILE:
         await send_all(sock, head + _read(fd, offset, length), progress)
@@ -147,7 +148,7 @@ async def send_file(sock: socket.socket, head: bytes, fd: int, offset: int, leng
 
 
 async def _sendfile(sock: socket.socket, fd: int, offset: int, length: int, progress: Progress) -> int:
-    """The number of bytes sent: `length`, or 0 if sendfile does not support this file."""
+    """Send the bytes with sendfile and return `length`, or return 0 if sendfile does not support this file."""
     sent = 0
     while sent < length:
         try:
@@ -168,7 +169,7 @@ async def _sendfile(sock: socket.socket, fd: int, offset: int, length: int, prog
 
 
 def _read(fd: int, offset: int, length: int) -> bytes:
-    """Exactly `length` bytes."""
+    """Read exactly `length` bytes, or raise FileTooShort."""
     data = pread(fd, offset, length)
     if len(data) < length:
         raise FileTooShort
@@ -178,9 +179,9 @@ def _read(fd: int, offset: int, length: int) -> bytes:
 async def send_response(
     sock: socket.socket, request: Request, response: Response, *, keep: bool, progress: Progress
 ) -> None:
-    """Send the response, and always close its file. `keep`: the connection stays open afterwards.
+    """Send the response, and close its file in any case. With `keep_alive`, the connection stays open afterward.
 
-    Raises OSError, trio.ClosedResourceError, FileTooShort, and whatever a body iterator raises.
+    Raises OSError, trio.ClosedResourceError, FileTooShort, or whatever a body iterator raises.
     """
     try:
         body = response.body
@@ -228,7 +229,7 @@ async def _send_stream(
     keep: bool,
     progress: Progress,
 ) -> None:
-    """Send chunks to an HTTP/1.1 client; for HTTP/1.0 the end of the connection ends the body."""
+    """Send a streamed body: chunked for an HTTP/1.1 client, and delimited by closing the connection for HTTP/1.0."""
     try:
         coding = [("Transfer-Encoding", "chunked")] if request.http11 else []
         fields = [*response.headers, *coding, *_connection(request, keep=keep)]

@@ -1,4 +1,4 @@
-"""One client's connection: reads requests and answers them in order. Its errors never affect other connections."""
+"""Serve one client connection: read its requests and respond in order. Its errors never affect other connections."""
 
 from __future__ import annotations
 
@@ -26,28 +26,29 @@ _TURNED_AWAY = last_words(503, "too many connections")
 
 
 class Connection:
-    """`deadline` is in the time of `Service.clock`; the server calls `expire` after it."""
+    """One client connection. The server calls `expire` once `Service.clock` has passed `deadline`."""
 
     def __init__(self, service: Service, sock: socket.socket, client: str, *, is_reserved: bool = False) -> None:
-        """A connection that `is_reserved` exceeds the server's limit, and is closed after one request."""
+        """`is_reserved` marks a connection beyond the server's limit, which is closed after one request."""
         self.is_reserved = is_reserved
         self.deadline = math.inf
-        self.is_fresh = True  # nothing was received yet
+        self.is_fresh = True  # nothing has been received yet
         self._waiting = False
         self._is_sending = False
         self._gives_way = False
         self._service = service
         self._sock = sock
-        ends = _ends_of(sock)
-        self._parser = RequestParser(service.limits, service.body_limit, client, ends)
-        self._fast_path = FastPath(service.fast, service.limits.target_bytes, client, ends)
-        self._stage: object = None  # the stage of reading for which the deadline was set
-        self._answering: tuple[trio.CancelScope, float] | None = None  # the running handler, and when it began
-        self._done = False  # the last answer announced that the connection closes
+        endpoints = _ends_of(sock)
+        self._parser = RequestParser(service.limits, service.body_limit, client, endpoints)
+        self._fast_path = FastPath(service.fast, service.limits.target_bytes, client, endpoints)
+        self._stage: object = None  # the stage of reading that the deadline was set for
+        # The cancel scope and start time of the handler, while one is running.
+        self._answering: tuple[trio.CancelScope, float] | None = None
+        self._done = False  # the last response announced that the connection will close
 
     @property
     def is_idle(self) -> bool:
-        """No part of a request has arrived, even unread, and none is being answered."""
+        """Whether no request is being handled, and no part of one has arrived, even in the socket buffer."""
         return self._waiting and self._parser.idle and not self._has_unread()
 
     @property
@@ -56,16 +57,16 @@ class Connection:
         return self._answering is not None or self._is_sending
 
     def _has_unread(self) -> bool:
-        """Whether the socket has unread bytes, as it may under load."""
+        """Return whether the socket has unread bytes, which can happen under load."""
         try:
             return bool(self._sock.recv(1, socket.MSG_PEEK))
         except OSError:
             return False
 
     def expire(self) -> None:
-        """End the connection if it waits for its client.
+        """Close the connection if it is waiting for its client.
 
-        Does nothing while a handler runs, which has deadlines of its own.
+        This has no effect while a handler is running, because handlers have their own deadlines.
         """
         trio.lowlevel.notify_closing(self._sock)
 
@@ -86,22 +87,22 @@ class Connection:
             self._answering[0].cancel()
 
     def give_way(self) -> None:
-        """End an idle connection to make room. A fresh one gets a 503, as its request may be on the way."""
+        """Close an idle connection to free its slot. A new one gets a 503, because its request may be on the way."""
         self._gives_way = True
         self.expire()
 
     async def run(self) -> None:
-        """Serve until the client or a deadline ends the connection. Raises only cancellations."""
+        """Serve requests until the client or a deadline closes the connection. Raises nothing but cancellations."""
         try:
-            with border("an HTTP connection", self._service.report) as served:
+            with border("an HTTP connection", self._service.report) as boundary:
                 try:
                     await self._serve()
                     await self._linger()
                 except (trio.ClosedResourceError, ConnectionError, TimeoutError):
                     pass  # the client disconnected, or the deadline has passed
-            if served.fault is not None and not self._is_sending:
+            if boundary.fault is not None and not self._is_sending:
                 with contextlib.suppress(OSError):
-                    self._sock.send(last_words(500, internal_error(served.fault)))
+                    self._sock.send(last_words(500, internal_error(boundary.fault)))
         finally:
             self._parser.close()
             self._sock.close()
@@ -122,9 +123,9 @@ class Connection:
             await self._send(last_words(parser.refusal.status, parser.refusal.reason))
 
     def _set_read_deadline(self) -> None:
-        """Set the deadline at the beginning of each stage, so that a slow trickle of bytes does not extend it.
+        """Set the deadline once at the start of each stage, so that a slow trickle of bytes does not extend it.
 
-        Each MiB of a body is a stage.
+        Each MiB of a body counts as a stage.
         """
         parser, limits = self._parser, self._service.limits
         stage = (parser.messages, parser.in_head, parser.in_body, parser.body_size >> 20)
@@ -152,20 +153,20 @@ class Connection:
                 raise
             with contextlib.suppress(OSError):
                 self._sock.send(_TOO_SLOW)
-            return b""  # so that it lingers: the client is still sending
+            return b""  # go on to linger, because the client is still sending
         finally:
             self._waiting = False
 
     async def _answer_known(self, data: bytes) -> bytes:
-        """Answer the leading requests that need no parser, and return the rest of `data`."""
+        """Respond to the leading requests that need no parsing, and return the rest of `data`."""
         while not self._done:
-            answers, request, data = self._fast_path.take(data)
-            if not answers and request is None:
+            responses, request, data = self._fast_path.take(data)
+            if not responses and request is None:
                 break
             self._stage = None
-            if answers:
-                self._service.ready_made += len(answers)
-                await self._send(answers[0] if len(answers) == 1 else b"".join(answers))
+            if responses:
+                self._service.ready_made += len(responses)
+                await self._send(responses[0] if len(responses) == 1 else b"".join(responses))
             if request is not None:
                 await self._answer(request)
         return data
@@ -185,7 +186,7 @@ class Connection:
             else:
                 await self._send(ready)
             if self._done:
-                return  # later pipelined requests are not answered
+                return  # later pipelined requests get no response
         if parser.wants_continue and parser.refusal is None:
             parser.wants_continue = False
             await self._send(CONTINUE)
@@ -199,14 +200,14 @@ class Connection:
                 response = await self._service.respond(request)
             finally:
                 self._answering = None
-        if response is None:  # the client hung up
+        if response is None:  # the client disconnected
             self._done = True
             return
-        keep = request.keep_alive and not (self._service.stopping or self.is_reserved)
-        keep &= request.http11 or not isinstance(response.body, AsyncIterator)
-        self._done = not keep
+        keep_alive = request.keep_alive and not (self._service.stopping or self.is_reserved)
+        keep_alive &= request.http11 or not isinstance(response.body, AsyncIterator)
+        self._done = not keep_alive
         self._is_sending = True
-        await send_response(self._sock, request, response, keep=keep, progress=self._progress)
+        await send_response(self._sock, request, response, keep=keep_alive, progress=self._progress)
         self._is_sending = False
 
     async def _send(self, data: bytes) -> None:
@@ -217,11 +218,13 @@ class Connection:
         self.deadline = self._service.clock + self._service.limits.stall_timeout
 
     async def _linger(self) -> None:
-        """Let the client read the last answer: closing with unread input would reset the connection."""
+        """Drain the input so that the client can read the last response. Closing with unread input would send a
+        reset.
+        """
         try:
             self._sock.shutdown(socket.SHUT_WR)
         except OSError:
-            return  # already gone
+            return  # already disconnected
         self.deadline = self._service.clock + self._service.limits.linger_timeout
         lingering = True
         while lingering:
@@ -233,14 +236,15 @@ class Connection:
 def _ends_of(sock: socket.socket) -> Ends | None:
     try:
         return Ends(End.of(*sock.getpeername()[:2]), End.of(*sock.getsockname()[:2]))
-    except (OSError, TypeError):  # it has hung up, or is no TCP socket
+    except (OSError, TypeError):  # the client has disconnected, or this is not a TCP socket
         return None
 
 
 async def peek_head(sock: socket.socket, service: Service) -> bytes:
     """Return the head of the first request without consuming it, or b"" if it does not arrive promptly in one piece.
 
-    The connection counts towards `limits.leaving` while it waits. Beyond that limit, this does not wait.
+    The connection counts toward `limits.max_surplus_connections` while it waits. Beyond that limit, this does not
+    wait.
     """
     service.leaving += 1
     timeout = service.limits.linger_timeout if service.leaving <= service.limits.leaving else 0
@@ -256,19 +260,21 @@ async def peek_head(sock: socket.socket, service: Service) -> bytes:
 
 
 async def turn_away(sock: socket.socket, service: Service) -> None:
-    """Send a 503, and close once the request has arrived or `limits.linger_timeout` has passed: closing with unread
-    input would reset the connection before the client has read the answer. Beyond `limits.leaving` connections, close
-    at once."""
+    """Send a 503, and close the socket once the request has arrived or `limits.linger_timeout` has passed.
+
+    Closing with unread input would reset the connection before the client has read the response. Beyond
+    `limits.max_surplus_connections`, the socket is closed at once.
+    """
     service.leaving += 1
-    patience = service.limits.linger_timeout if service.leaving <= service.limits.leaving else 0
+    timeout = service.limits.linger_timeout if service.leaving <= service.limits.leaving else 0
     try:
-        with sock, contextlib.suppress(OSError), trio.move_on_after(patience):
+        with sock, contextlib.suppress(OSError), trio.move_on_after(timeout):
             sock.send(_TURNED_AWAY)
             sock.shutdown(socket.SHUT_WR)
-            left = _DISCARD
-            while left == _DISCARD:
+            received = _DISCARD
+            while received == _DISCARD:
                 await trio.lowlevel.wait_readable(sock)
                 with contextlib.suppress(BlockingIOError):
-                    left = len(sock.recv(_DISCARD))
+                    received = len(sock.recv(_DISCARD))
     finally:
         service.leaving -= 1

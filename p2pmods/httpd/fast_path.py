@@ -1,7 +1,7 @@
-"""Answer repeated plain GETs of a connection without parsing their headers again. No I/O.
+"""Serve repeated plain GET requests on a connection without parsing their headers again. This module does no I/O.
 
-A client's headers rarely change between requests. Once a plain request was parsed and admitted, its header block is
-remembered. Of a later request with exactly the same bytes there, only the target has to be read.
+A client's headers rarely change between requests. Once a plain request has been parsed and admitted, its header block
+is cached. If a later request has exactly the same header bytes, only its target has to be read.
 """
 
 from __future__ import annotations
@@ -13,9 +13,11 @@ from p2pmods.httpd.message import Headers, Request
 from p2pmods.httpd.parser import is_target
 from p2pmods.httpd.socket_table import Ends
 
-Fast = Callable[[bytes, Ends | None], bytes | None]  # target as sent -> a whole keep-alive answer (see ready_made)
+# Takes a raw request target and returns a complete keep-alive response (see `prerender`), or None.
+Fast = Callable[[bytes, Ends | None], bytes | None]
 
-# Fields that may change the answer or the end of the message. The handler checks the last two, sent by browsers.
+# Headers that can change the response or the framing of the request. The last two are sent by browsers, and the
+# handler must check them.
 _NOT_PLAIN = frozenset(
     {
         "range",
@@ -30,24 +32,26 @@ _NOT_PLAIN = frozenset(
 )
 _LINE_END = b" HTTP/1.1\r\n"
 _LONGEST_TAIL = 2 << 10
-_LONGEST_WRITE = 256 << 10  # bytes of pipelined answers sent at once
+_LONGEST_WRITE = 256 << 10  # bytes of pipelined responses to send at a time
 
 
 def is_plain(request: Request) -> bool:
-    """Whether method and headers allow a ready-made answer."""
+    """Return whether the method and headers of `request` allow a pre-rendered response."""
     return (
         request.method == "GET" and request.http11 and request.keep_alive and _NOT_PLAIN.isdisjoint(request.headers)
     )
 
 
 class FastResult(NamedTuple):
-    answers: list[bytes]  # to the leading requests
-    request: Request | None  # the next request, if `fast` has no answer for it
-    rest: bytes  # for the parser
+    """The outcome of `FastPath.consume`."""
+
+    answers: list[bytes]  # pre-rendered responses to the leading requests
+    request: Request | None  # the next request, if `fast` has no response for it
+    rest: bytes  # the remaining bytes, which go to the parser
 
 
 class FastPath:
-    """The remembered header block of one connection. Only used between two requests."""
+    """The cached header block of one connection. It may be used only between requests."""
 
     __slots__ = ("_client", "_ends", "_fast", "_headers", "_longest", "_tail")
 
@@ -60,31 +64,33 @@ class FastPath:
         self._headers: Headers = {}
 
     def learn(self, data: bytes, headers: Headers) -> None:
-        """Remember the header block of `data`, which was exactly one plain, admitted request with these headers."""
-        line, end, tail = data.partition(_LINE_END)
-        if line.startswith(b"GET ") and b"\n" not in line and end and len(tail) <= _LONGEST_TAIL:
-            self._tail = tail
+        """Cache the header block of `data`, which must be exactly one plain, admitted request with these
+        `headers`.
+        """
+        line, end, header_block = data.partition(_LINE_END)
+        if line.startswith(b"GET ") and b"\n" not in line and end and len(header_block) <= _LONGEST_TAIL:
+            self._tail = header_block
             self._headers = headers
 
     def take(self, data: bytes) -> FastResult:
-        """Process leading requests with the remembered header block; all other bytes go to `rest`."""
-        fast, tail = self._fast, self._tail
-        answers: list[bytes] = []
+        """Process the leading requests that have the cached header block, and return all other bytes in `rest`."""
+        fast, header_block = self._fast, self._tail
+        responses: list[bytes] = []
         start = total = 0
-        while tail and total < _LONGEST_WRITE and data.startswith(b"GET ", start):
+        while header_block and total < _LONGEST_WRITE and data.startswith(b"GET ", start):
             end = data.find(_LINE_END, start)
             after = end + len(_LINE_END)
-            if end < 0 or not data.startswith(tail, after):
+            if end < 0 or not data.startswith(header_block, after):
                 break
             target = data[start + 4 : end]
-            known = fast(target, self._ends) if fast else None
-            if known is None:
+            response = fast(target, self._ends) if fast else None
+            if response is None:
                 request = self._request(target)
-                return FastResult(answers, request, data[after + len(tail) if request else start :])
-            answers.append(known)
-            total += len(known)
-            start = after + len(tail)
-        return FastResult(answers, None, data[start:])
+                return FastResult(responses, request, data[after + len(header_block) if request else start :])
+            responses.append(response)
+            total += len(response)
+            start = after + len(header_block)
+        return FastResult(responses, None, data[start:])
 
     def _request(self, target: bytes) -> Request | None:
         if len(target) > self._longest or not is_target(target):

@@ -1,6 +1,6 @@
-"""Protection against web pages in the user's browser (DNS rebinding, cross-site requests), and ambiguous paths.
+"""Protect against web pages in the user's browser (DNS rebinding, cross-site requests) and ambiguous paths.
 
-Pure functions, called by the server's `admit` hook and by handlers.
+These are pure functions, called by the server's `admit` hook and by handlers.
 """
 
 from __future__ import annotations
@@ -21,25 +21,28 @@ READ_METHODS = ("GET", "HEAD")
 
 
 def allowed_hosts(port: int, more: Iterable[str] = ()) -> frozenset[str]:
-    """The accepted Host values: loopback names and `more`, each alone and with our port.
+    """Return the accepted Host values: the loopback names and `extra_hosts`, each with and without `port`.
 
-    A name in `more` may also include a port (`proxy.example:8080`).
+    A name in `extra_hosts` may include its own port (`proxy.example:8080`).
     """
     names = {name.lower() for name in (*LOOPBACK_HOSTS, *more)}
     return frozenset(names | {f"{name}:{port}" for name in names})
 
 
 def is_host_allowed(host: str | None, allowed: frozenset[str]) -> bool:
-    """Whether Host is in `allowed`, ignoring case. After DNS rebinding a browser still sends the page's own host."""
+    """Return whether `host` is in `allowed`, ignoring case.
+
+    This defeats DNS rebinding, because the browser still sends the host name of the page.
+    """
     return host is not None and host.lower() in allowed
 
 
 def is_same_origin(headers: Headers) -> bool:
-    """False for a browser's request from a page of another origin: an image, a prefetch, a link, a script.
+    """Return False if a browser sent the request for a page of another origin, such as for an image, link or script.
 
-    Check this before anything that changes state or makes the node fetch. Programs other than browsers send neither
-    field; for an address that a person typed or bookmarked, Sec-Fetch-Site is "none". Referer is ignored, as pages
-    can omit it, and go sends one after a redirect.
+    Check this before anything that changes state or makes the node download. Programs other than browsers send
+    neither Origin nor Sec-Fetch-Site. For an address that a person typed or bookmarked, Sec-Fetch-Site is "none".
+    Referer is ignored, because pages can omit it and `go` sends one after a redirect.
     """
     origin = headers.get("origin")
     if origin is not None and origin.lower() != f"http://{headers.get('host', '').lower()}":
@@ -48,7 +51,7 @@ def is_same_origin(headers: Headers) -> bool:
 
 
 def is_read(method: str) -> bool:
-    """Whether the Go API accepts this method; others get a 405 with `Allow: GET, HEAD`."""
+    """Return whether the module proxy API accepts `method`. Other methods get a 405 with `Allow: GET, HEAD`."""
     return method in READ_METHODS
 
 
@@ -57,10 +60,10 @@ _HEX = re.compile(r"[0-9A-Fa-f]{2}\Z")
 
 
 def decode_path(path: str) -> str:
-    """Percent-decode `path` exactly once; `+` is unchanged. Raises MalformedData.
+    """Percent-decode `path` exactly once, leaving `+` unchanged.
 
-    Refuses an encoded slash, which would change the path's segments, control characters, a `%` without two hex
-    digits, and bytes that are not UTF-8.
+    Raises MalformedData for an encoded slash (which would change the path's segments), a control character, a `%`
+    without two hex digits, or invalid UTF-8.
     """
     if "%" not in path:
         return path

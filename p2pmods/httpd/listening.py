@@ -1,4 +1,4 @@
-"""Open listening sockets and accept connections, as plain non-blocking sockets."""
+"""Open listening sockets and accept connections, using plain non-blocking sockets."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from p2pmods.errors import P2pmodsError
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-_ACCEPTS_PER_TURN: Final = 64  # connections taken before other tasks run
+_ACCEPTS_PER_TURN: Final = 64  # connections to accept before other tasks get to run
 _LISTENER_GONE: Final = frozenset({errno.EBADF, errno.EINVAL, errno.ENOTSOCK})
 _REASONS = {
     errno.EADDRINUSE: "address already in use",
@@ -27,14 +27,14 @@ _REASONS = {
     errno.EACCES: "permission denied",
 }
 
-# The system's default may be BBR, whose pacing slows down large zips on loopback for no benefit.
-# Reno does not pace, is built into every Linux, and needs no privileges.
+# The system's default may be BBR, whose pacing slows down large zips on loopback for no benefit. Reno does not pace,
+# is built into every Linux kernel, and needs no privileges.
 _LOOPBACK_CONGESTION_CONTROL = b"reno"
-_LOOPBACK_OF = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 - keys of a table, not bound
+_LOOPBACK_OF = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104  # table keys, not bind addresses
 
 
 class CannotListen(P2pmodsError):
-    """Listening on `address` failed. `errno` is the system's error number or None, `reason` its description."""
+    """Listening on `address` failed. `errno` is the system's error number, or None, and `reason` describes it."""
 
     def __init__(self, host: str, port: int, reason: str, number: int | None = None) -> None:
         super().__init__(f"cannot listen on {address(host, port)}: {reason}")
@@ -44,23 +44,23 @@ class CannotListen(P2pmodsError):
 
 
 def address(host: str, port: int) -> str:
-    """`host:port`, with brackets around an IPv6 address."""
+    """Return `host:port`, with brackets around an IPv6 address."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 async def listen(host: str, port: int, *, backlog: int = 512) -> list[socket.socket]:
-    """One listening socket for each address of `host`, all on the same port; port 0 means a free one.
+    """Return one listening socket for each address of `host`, all on the same port. Port 0 picks a free one.
 
-    `host` is a name or an IPv4 or IPv6 address, without brackets. Raises CannotListen.
+    `host` is a name, or an IPv4 or IPv6 address without brackets. Raises CannotListen.
     """
     try:
-        found = await trio.socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+        address_infos = await trio.socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     except (OSError, UnicodeError) as error:
         raise CannotListen(host, port, "unknown host name") from error
     listeners: list[socket.socket] = []
     try:
-        for family, _, _, _, where in dict.fromkeys(found):
-            listeners.append(_bind(family, (where[0], port, *where[2:]), backlog))
+        for family, _, _, _, sockaddr in dict.fromkeys(address_infos):
+            listeners.append(_bind(family, (sockaddr[0], port, *sockaddr[2:]), backlog))
             port = listeners[0].getsockname()[1]
     except OSError as error:
         for listener in listeners:
@@ -77,22 +77,23 @@ async def accept_from(
     make_room: Callable[[], object],
     pause: float,
 ) -> None:
-    """Pass every new connection (non-blocking, with TCP_NODELAY) and its client's host to `welcome`. Never returns.
+    """Accept connections forever, and call `on_connection` with each socket and its client's host.
 
-    When the process is out of file descriptors or memory, call `make_room` and try again after `pause` seconds.
+    The sockets are non-blocking and have TCP_NODELAY set. If the process runs out of file descriptors or memory, call
+    `free_resources` and try again after `retry_delay` seconds.
     """
     failure_log = FailureLog("failed to accept a connection; will retry")
     while True:
         await trio.lowlevel.wait_readable(listener)
         try:
             for _ in range(_ACCEPTS_PER_TURN):
-                sock, where = listener.accept()
+                sock, sockaddr = listener.accept()
                 sock.setblocking(False)
                 with contextlib.suppress(OSError):
                     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                with border("HTTP connection setup", client=where[0]) as new:
-                    welcome(sock, where[0])
-                if new.fault is not None:
+                with border("HTTP connection setup", client=sockaddr[0]) as boundary:
+                    welcome(sock, sockaddr[0])
+                if boundary.fault is not None:
                     sock.close()
         except BlockingIOError:
             continue
@@ -107,7 +108,7 @@ async def accept_from(
 
 
 def url_of(listener: socket.socket) -> str:
-    """The `http://host:port` of a listening socket for this machine; loopback if it listens on all interfaces."""
+    """Return the `http://host:port` at which this machine reaches `listener`: loopback if it is on all interfaces."""
     host, port = listener.getsockname()[:2]
     return f"http://{address(_LOOPBACK_OF.get(host, host), port)}"
 
@@ -137,5 +138,5 @@ def _disable_pacing(listener: socket.socket) -> None:
     """Choose a congestion control without pacing for accepted connections, where the system allows it."""
     option = getattr(socket, "TCP_CONGESTION", None)
     if option is not None:
-        with contextlib.suppress(OSError):  # a kernel without it, or a sandbox that forbids the choice
+        with contextlib.suppress(OSError):  # the kernel lacks it, or a sandbox forbids the change
             listener.setsockopt(socket.IPPROTO_TCP, option, _LOOPBACK_CONGESTION_CONTROL)

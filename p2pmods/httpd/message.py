@@ -1,4 +1,4 @@
-"""The value types `Request` and `Response`, and the bytes of a response."""
+"""The `Request` and `Response` types, and functions that serialize responses."""
 
 from __future__ import annotations
 
@@ -21,32 +21,34 @@ if TYPE_CHECKING:
     from p2pmods.httpd.socket_table import Ends
 
 
-Headers = Mapping[str, str]  # names in lower case; a repeated field is joined by ", "
+Headers = Mapping[str, str]  # names are lowercase; repeated headers are joined with ", "
 
 _NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+\Z")
-_OURS = frozenset({"content-length", "transfer-encoding", "connection"})  # set by the server
+_OURS = frozenset({"content-length", "transfer-encoding", "connection"})  # only the server sets these
 _VALUE = re.compile(r"[\t\x20-\x7e\x80-\xff]*\Z")  # no CR, LF or NUL, to prevent header injection
 
 
 class Upload(Protocol):
-    """Takes a request's body as it arrives, so that it is never in memory. The server discards it in the end."""
+    """Receives a request body as it arrives, so that it is never held in memory. The server discards it at the
+    end.
+    """
 
     @property
     def limit(self) -> int:
         """The largest body accepted, in bytes."""
 
     def write(self, data: bytes, /) -> None:
-        """Raises StoreError."""
+        """Append `data` to the body. Raises StoreError."""
 
     def discard(self) -> None:
-        """Release what was written, unless the handler has moved it elsewhere. May be called again."""
+        """Delete the data, unless the handler has moved it elsewhere. Safe to call more than once."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Request:
-    """One complete request. `path` and `query` are still percent-encoded; `path` begins with a slash.
+    """A complete request. `path` and `query` are still percent-encoded, and `path` starts with a slash.
 
-    If the body went to an `upload`, `body` is empty, and the connection closes after the answer.
+    If the body was streamed to `upload`, then `body` is empty and the connection closes after the response.
     """
 
     method: str
@@ -55,21 +57,21 @@ class Request:
     headers: Headers
     body: bytes = b""
     upload: Upload | None = None
-    client: str = ""  # IP address
-    ends: Ends | None = None  # of the connection; None: not known
+    client: str = ""  # the client's IP address
+    ends: Ends | None = None  # of the TCP connection, or None if unknown
     keep_alive: bool = True
     http11: bool = True
 
     @property
     def target(self) -> str:
-        """Path and query as on the request line."""
+        """The path and query as they appear on the request line."""
         return f"{self.path}?{self.query}" if self.query else self.path
 
 
 class FileBody:
-    """An open file as the body of a response. It owns the descriptor, and closes it whether it was sent or not.
+    """An open file as a response body. It owns the descriptor, and closes it whether or not the body is sent.
 
-    `size` becomes Content-Length; if the file turns out shorter, the connection is closed.
+    `size` becomes the Content-Length. If the file turns out to be shorter, the connection is closed.
     """
 
     __slots__ = ("_fd", "size")
@@ -80,7 +82,7 @@ class FileBody:
 
     @classmethod
     def open(cls, path: Path) -> Self:
-        """Raises OSError."""
+        """Open the file at `path` for reading. Raises OSError."""
         fd = open_file(path, os.O_RDONLY)
         try:
             return cls(fd, os.fstat(fd).st_size)
@@ -90,13 +92,13 @@ class FileBody:
 
     @property
     def fd(self) -> int:
-        """Raises ValueError once closed."""
+        """The file descriptor. Raises ValueError after `close`."""
         if self._fd < 0:
             raise ValueError("the response body's file is closed")
         return self._fd
 
     def close(self) -> None:
-        """May be called again."""
+        """Close the file. Safe to call more than once."""
         fd, self._fd = self._fd, -1
         if fd >= 0:
             with contextlib.suppress(OSError):
@@ -109,17 +111,18 @@ class FileBody:
 Body = bytes | FileBody | AsyncIterator[bytes] | None
 
 
-@lru_cache(4096)  # nearly all answers have the same few headers
+@lru_cache(4096)  # nearly all responses have the same few headers
 def _is_sendable(name: str, value: str) -> bool:
     return bool(_NAME.match(name) and _VALUE.match(value)) and name.lower() not in _OURS
 
 
 @dataclass(frozen=True, slots=True)
 class Response:
-    """A status, headers without Content-Length (the server adds it), and the whole body.
+    """A status, headers and a body. The server adds Content-Length.
 
-    For a 200 with an ETag the server handles HEAD, Range and If-None-Match. An iterator is sent as it yields, in
-    chunks. Raises ValueError for a header with a line break, and for headers that only the server may set.
+    For a 200 response with an ETag, the server handles HEAD, Range and If-None-Match. An iterator body is sent in
+    chunks as it yields them. Raises ValueError for a header that contains a line break or that only the server may
+    set.
     """
 
     status: int
@@ -132,32 +135,35 @@ class Response:
                 raise ValueError(f"invalid header {printable(name)}: {printable(value)!r}")
 
     def header(self, name: str) -> str | None:
-        """The first value of the header `name` (in lower case), or None."""
+        """Return the first value of the header `name`, which must be lowercase, or None."""
         for key, value in self.headers:
             if key.lower() == name:
                 return value
         return None
 
     def close(self) -> None:
-        """Close the file of a response that is not sent."""
+        """Close the body's file, if there is one. Call this for a response that will not be sent."""
         if isinstance(self.body, FileBody):
             self.body.close()
 
 
 def text(status: int, message: str, headers: list[tuple[str, str]] | None = None) -> Response:
-    """A plain-text answer with a final newline, which the go command shows to its user: without secrets of URLs."""
+    """Return a plain-text response that ends in a newline.
+
+    The `go` command shows this text to the user, so secrets in URLs are redacted.
+    """
     fields = [("Content-Type", "text/plain; charset=utf-8"), *(headers or [])]
     return Response(status, fields, without_secrets(message.rstrip("\n")).encode() + b"\n")
 
 
 CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
-NO_BODY = frozenset({204, 304})  # answers without a body and Content-Length
+NO_BODY = frozenset({204, 304})  # statuses that have neither a body nor a Content-Length
 
 _STATUS_LINES = {int(status): f"HTTP/1.1 {int(status)} {status.phrase}\r\n" for status in HTTPStatus}
 
 
 def head(status: int, headers: Iterable[tuple[str, str]], length: int | None) -> bytes:
-    """Status line and headers with the blank line. `length` None: no Content-Length."""
+    """Return the status line, the headers and the blank line. If `length` is None, omit Content-Length."""
     lines = [_STATUS_LINES.get(status) or f"HTTP/1.1 {status} \r\n"]
     lines += [f"{name}: {value}\r\n" for name, value in headers]
     lines.append("\r\n" if length is None else f"Content-Length: {length}\r\n\r\n")
@@ -165,7 +171,7 @@ def head(status: int, headers: Iterable[tuple[str, str]], length: int | None) ->
 
 
 def ready_made(response: Response) -> bytes:
-    """A complete keep-alive answer to a GET as bytes, for the `fast` hook. The body must be bytes or None."""
+    """Serialize a complete keep-alive response to a GET, for the `fast` hook. The body must be bytes or None."""
     body = response.body
     if body is not None and not isinstance(body, bytes):
         raise TypeError("only an in-memory body can be pre-rendered")
@@ -177,7 +183,7 @@ def ready_made(response: Response) -> bytes:
 
 
 def last_words(status: int, reason: str) -> bytes:
-    """A complete plain-text answer after which the connection closes."""
+    """Serialize a complete plain-text response that announces that the connection will close."""
     body = reason.encode() + b"\n"
     fields = [("Content-Type", "text/plain; charset=utf-8"), ("Connection", "close")]
     if status == 401:

@@ -1,7 +1,7 @@
-"""Parse requests with httptools, and enforce limits and stricter rules. No I/O.
+"""Parse requests with httptools, adding size limits and stricter rules. This module does no I/O.
 
-Pass the bytes of each read (at most `RECEIVE`) to `feed`. Then `take()` returns the complete requests, in
-order, and if `refusal` is set, the connection must be closed after they were answered.
+Pass the bytes of each read (at most `RECEIVE_SIZE`) to `feed`. `take_requests` then returns the complete requests in
+order. If `refusal` is set, the connection must be closed after responding to them.
 """
 
 from __future__ import annotations
@@ -19,34 +19,35 @@ from p2pmods.httpd.message import Headers, Request, Upload
 if TYPE_CHECKING:
     from p2pmods.httpd.socket_table import Ends
 
-# Bytes of one read. This also limits the number of parsed pipelined requests in memory (about 300).
+# Bytes per read. This also limits the number of parsed pipelined requests in memory, to about 300.
 RECEIVE = 8 << 10
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerLimits:
-    """The defaults suit a node on loopback. Times are in seconds."""
+    """The limits of an HTTP server. The defaults suit a node on loopback. Times are in seconds."""
 
-    head_bytes: int = 32 << 10  # request line and headers; may be exceeded by one read before the refusal
-    target_bytes: int = 8 << 10  # module paths and versions are far shorter; longer targets get a 414
+    head_bytes: int = 32 << 10  # bytes of the request line and headers; may be exceeded by one read
+    target_bytes: int = 8 << 10  # bytes; module paths and versions are far shorter, and longer targets get a 414
     headers: int = 100
     connections: int = 512
-    connections_of_one: int | None = None  # from one IP address; None for as many as there are
-    leaving: int = 1024  # surplus connections that wait for their request before they are closed with a 503
+    connections_of_one: int | None = None  # per IP address; None means no separate limit
+    # Connections beyond the limit that may wait for their request before they are closed with a 503.
+    leaving: int = 1024
     head_timeout: float = 15.0  # from the first byte of a request to the end of its headers
     body_timeout: float = 60.0  # for each MiB of the body
-    idle_timeout: float = 120.0  # between two requests; go keeps two idle connections to a host
-    stall_timeout: float = 60.0  # without the client accepting a byte of an answer
-    hangup_after: float = 5.0  # after which a running handler is cancelled if its client has disconnected
-    linger_timeout: float = 2.0  # how long a refused client may go on sending before the connection is cut
-    grace: float = 300.0  # the longest that a stopping server waits for responses in progress …
-    grace_stall: float = 20.0  # … and the longest that it waits while none of them makes progress
+    idle_timeout: float = 120.0  # between two requests; `go` keeps two idle connections per host
+    stall_timeout: float = 60.0  # while the client accepts no bytes of a response
+    hangup_after: float = 5.0  # A handler that has run for this long is canceled if its client has disconnected.
+    linger_timeout: float = 2.0  # how long a refused client may keep sending before the connection is closed
+    grace: float = 300.0  # the longest that a stopping server waits for responses in progress
+    grace_stall: float = 20.0  # the longest that a stopping server waits while no response makes progress
     reserved: int = 8  # extra connections for urgent requests, which are served even when the server is full
-    accept_pause: float = 0.1  # before accepting again when the process is out of file descriptors
+    accept_pause: float = 0.1  # after the process has run out of file descriptors
 
     @property
     def tick(self) -> float:
-        """Seconds between checks of all connections' deadlines."""
+        """The seconds between checks of all connections' deadlines."""
         shortest = min(
             self.head_timeout, self.body_timeout, self.idle_timeout, self.stall_timeout, self.linger_timeout
         )
@@ -54,29 +55,30 @@ class ServerLimits:
 
 
 _TARGET = re.compile(rb"/[!\"$-~]*\Z")  # printable ASCII without a fragment
-# Fields that decide where a message ends or whom it is for. Repeated ones are ambiguous (request smuggling).
+# Headers that determine where a message ends or whom it is for. Repeating one is ambiguous (request smuggling).
 _ONCE = frozenset({"host", "content-length", "transfer-encoding", "expect", "range", "origin", "authorization"})
 
 
 def is_target(target: bytes) -> bool:
-    """Whether `target` is a valid request target in origin form (a path, perhaps with a query)."""
+    """Return whether `target` is a valid request target in origin form: a path with an optional query."""
     return _TARGET.match(target) is not None
 
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """Why nothing more is read from this client."""
+    """The error response that a client gets before the server stops reading from it."""
 
     status: int
     reason: str
 
 
-# (method, path as sent, headers) -> the largest body accepted, in bytes; or what takes it; or why there may be none
+# Takes the method, the raw path and the headers. Returns the maximum body size in bytes, an Upload to stream the body
+# to, or a Refusal.
 BodyLimit = Callable[[str, str, Headers], int | Upload | Refusal]
 
 
 class RequestParser:
-    """Parses the input of one connection. After a `refusal` or `finished` further bytes are ignored."""
+    """Parses the input of one connection. Once `refusal` or `finished` is set, further bytes are ignored."""
 
     def __init__(
         self, limits: ServerLimits, body_limit: BodyLimit, client: str = "", ends: Ends | None = None
@@ -85,9 +87,9 @@ class RequestParser:
         self.finished = False  # no request may follow the last complete one
         self.in_head = False
         self.in_body = False
-        self.messages = 0  # requests begun so far
-        self.wants_continue = False  # the client waits for `100 Continue` before it sends the body
-        self.upload: Upload | None = None  # takes the body of the last request on this connection
+        self.messages = 0  # the number of requests started so far
+        self.wants_continue = False  # the client is waiting for `100 Continue` before it sends the body
+        self.upload: Upload | None = None  # receives the body of the last request on this connection
         self._limits = limits
         self._body_limit = body_limit
         self._client = client
@@ -102,7 +104,7 @@ class RequestParser:
         return not (self.in_head or self.in_body or self.finished or self.refusal)
 
     def feed(self, data: bytes) -> None:
-        """Parse the bytes of one read. Raises nothing, whatever a client sends."""
+        """Parse the bytes of one read. Invalid input sets `refusal` instead of raising an exception."""
         if self.finished or self.refusal:
             return
         self._got_on = False
@@ -110,7 +112,7 @@ class RequestParser:
             self._parser.feed_data(data)
         except httptools.HttpParserUpgrade:
             self.finished = True
-        except httptools.HttpParserCallbackError as error:  # a fault of the methods below
+        except httptools.HttpParserCallbackError as error:  # a bug in one of the callbacks below
             raise error.__context__ or error from None
         except httptools.HttpParserError as error:
             if not self.finished:
@@ -122,7 +124,7 @@ class RequestParser:
             self._check_waste()
 
     def take(self) -> list[Request]:
-        """The requests completed since the last call."""
+        """Return the requests completed since the last call."""
         requests, self._requests = self._requests, []
         return requests
 
@@ -137,10 +139,10 @@ class RequestParser:
         self._headers: dict[str, str] = {}
         self._fields = 0
         self._body: list[bytes] = []
-        self.body_size = 0  # bytes of the body so far
-        self._waste = 0  # bytes read without progress: of an unfinished head, or between pieces of a body
+        self.body_size = 0  # bytes of the body received so far
+        self._waste = 0  # bytes read without progress: in an unfinished head, or between body chunks
 
-    # Callbacks of httptools. They must not raise, as httptools would report a parse error.
+    # httptools callbacks. They must not raise, because httptools would report a parse error.
 
     def on_message_begin(self) -> None:
         self.messages += 1
@@ -157,8 +159,8 @@ class RequestParser:
         if self.in_body or self.refusal:
             return  # trailers are ignored
         key, text = name.decode("latin-1").lower(), value.decode("latin-1")
-        if key != "transfer-encoding":  # which must be exactly `chunked`
-            text = text.rstrip(" \t")  # trailing white space is not part of a value (RFC 9110, 5.5)
+        if key != "transfer-encoding":  # that header must be exactly `chunked`
+            text = text.rstrip(" \t")  # trailing whitespace is not part of a value (RFC 9110, section 5.5)
         if key not in self._headers:
             self._headers[key] = text
         elif key in _ONCE:
@@ -217,7 +219,7 @@ class RequestParser:
             )
         )
 
-    # Our own rules, in addition to those of httptools
+    # Rules that go beyond those of httptools
 
     def _refuse(self, status: int, reason: str) -> None:
         if self.refusal is None:
@@ -261,14 +263,14 @@ class RequestParser:
         return self._check_body(int(length or 0))
 
     def _check_body(self, length: int) -> Refusal | None:
-        """`length` is 0 when it is not stated."""
-        taken = self._body_limit(self._method, self._path, self._headers)
-        if isinstance(taken, Refusal):
-            return taken
-        if isinstance(taken, int):
-            self._max_body = taken
+        """Apply `body_limit` to a body of `length` bytes. `length` is 0 if the request does not state it."""
+        decision = self._body_limit(self._method, self._path, self._headers)
+        if isinstance(decision, Refusal):
+            return decision
+        if isinstance(decision, int):
+            self._max_body = decision
         else:
-            self.upload, self._max_body = taken, taken.limit
+            self.upload, self._max_body = decision, decision.limit
         if self._max_body <= 0 or length > self._max_body:
             return Refusal(413, "request body too large" if self._max_body else "request body not allowed")
         return None

@@ -1,4 +1,4 @@
-"""The server: accepts connections, enforces their deadlines, and shuts down gracefully."""
+"""The HTTP server, which accepts connections, enforces their deadlines, and shuts down gracefully."""
 
 from __future__ import annotations
 
@@ -27,33 +27,40 @@ log = structlog.get_logger()
 
 
 def shield(scope: trio.CancelScope) -> None:
-    """Shield `scope`, unless the calling task is cancelled already: then nobody would get to cancel `scope`."""
+    """Shield `scope`, unless the calling task is already canceled, in which case nothing would ever cancel
+    `scope`.
+    """
     scope.shield = trio.current_effective_deadline() > -math.inf
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerStatistics:
-    """Counts since the server was created, except `open`, the current number of connections."""
+    """A snapshot of a server's counters. `open` is the current number of connections; the rest are totals."""
 
     open: int
     accepted: int
-    turned_away: int  # connections beyond the limit
+    turned_away: int  # connections rejected because of the limit
     handled: int  # requests answered by the handler
     ready_made: int  # requests answered by `fast`
-    refused: int  # connections closed because of what they sent
-    errors: int  # exceptions of handlers and bodies
+    refused: int  # connections closed because of an invalid request
+    errors: int  # exceptions raised by handlers and response bodies
 
 
 class Server:
-    """`handler` answers every request that `admit` accepts; for plain GETs `fast` is tried first.
+    """An HTTP/1.1 server that passes each request to `handler`.
 
-    `admit` sees only the headers, and for answers of `fast` only once per connection and set of headers. `fast` must
-    not block. `body_limit` returns the largest body for a method, path and headers (by default none), an Upload that
-    takes it, or a Refusal. `on_error` gets exceptions of handlers (the client gets a 500) and of connections.
+    The optional hooks are:
 
-    `is_urgent` gets the head of a request that arrives while the server is full, and decides whether it may use one
-    of the reserved connections. `downloaded` returns the bytes that handlers have received from elsewhere so far,
-    which tells a stopping server that they are still making progress.
+    - `admit` can refuse a request based on its headers alone. For responses from `fast`, it is called only once per
+      connection and set of headers.
+    - `fast` is tried before `handler` for plain GET requests, and must not block.
+    - `body_limit` returns, for a method, path and headers, the maximum body size (by default, zero), an Upload to
+      stream the body to, or a Refusal.
+    - `on_error` receives the exceptions of handlers (the client gets a 500) and of connections.
+    - `is_urgent` receives the head of a request that arrives while the server is full, and decides whether it may use
+      a reserved connection.
+    - `downloaded` returns the number of bytes that handlers have downloaded so far, which tells a stopping server
+      that they are still making progress.
     """
 
     def __init__(
@@ -73,7 +80,7 @@ class Server:
         self._aborted = False
         self._limits = limits or ServerLimits()
         self._service = Service(handler, self._limits, fast, admit, body_limit, on_error)
-        self._connections: dict[Connection, str] = {}  # their clients' hosts; oldest first
+        self._connections: dict[Connection, str] = {}  # each with its client's host, oldest first
         self._stopped = trio.Event()
         self._quiet = trio.lowlevel.ParkingLot()
         self._accepted = self._turned_away = 0
@@ -92,10 +99,10 @@ class Server:
     async def run(
         self, listeners: Iterable[socket.socket], *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
-        """Serve until cancelled, then close `listeners` and finish the responses in progress.
+        """Serve until canceled, then close `listeners` and finish the responses in progress.
 
-        The wait ends after `limits.grace`, or after `limits.grace_stall` without any progress.
-        `task_status.started` is called once connections are accepted.
+        That wait ends after `limits.shutdown_timeout`, or after `limits.shutdown_stall_timeout` without any progress.
+        `task_status.started` is called once the server is accepting connections.
         """
         sockets = tuple(listeners)
         self._service.clock = trio.current_time()
@@ -120,7 +127,7 @@ class Server:
         while self._connections:
             await self._quiet.park()
 
-    # Lifetimes of connections
+    # Connection lifetimes
 
     async def _hold_connections(self, *, task_status: trio.TaskStatus[Tasks]) -> None:
         """Run the nursery for connections and their deadlines, shielded so that only `_stop` ends it."""
@@ -183,15 +190,17 @@ class Server:
 
     def _welcome(self, nursery: Tasks, sock: socket.socket, host: str) -> None:
         self._accepted += 1
-        most_of_one = self._limits.connections_of_one
-        is_greedy = most_of_one is not None and list(self._connections.values()).count(host) >= most_of_one
-        if is_greedy or (len(self._connections) >= self._limits.connections and not self._make_room()):
+        per_client_limit = self._limits.connections_of_one
+        is_over_client_limit = (
+            per_client_limit is not None and list(self._connections.values()).count(host) >= per_client_limit
+        )
+        if is_over_client_limit or (len(self._connections) >= self._limits.connections and not self._make_room()):
             nursery.start_soon(self._handle_surplus, nursery, sock, host)
         else:
             self._start_connection(nursery, sock, host)
 
     async def _handle_surplus(self, nursery: Tasks, sock: socket.socket, host: str) -> None:
-        """Answer a connection beyond the limit with a 503, unless its request is urgent and can use the reserve."""
+        """Reject a connection beyond the limit with a 503, unless its request is urgent and can use the reserve."""
         try:
             is_urgent = self._is_urgent is not None and self._is_urgent(await peek_head(sock, self._service))
         except BaseException:
@@ -206,7 +215,7 @@ class Server:
     def _start_connection(self, nursery: Tasks, sock: socket.socket, host: str, *, is_reserved: bool = False) -> None:
         try:
             connection = Connection(self._service, sock, host, is_reserved=is_reserved)
-        except Exception as error:  # no memory for one more is no reason to end the others
+        except Exception as error:  # running out of memory for one connection must not end the others
             sock.close()
             self._service.report(error)
             return
@@ -222,11 +231,12 @@ class Server:
                 self._quiet.unpark_all()
 
     def _make_room(self) -> bool:
-        """End the connection that has been idle longest (to within a tick); False when none is idle.
+        """Close the connection that has been idle the longest (to within one check interval). Return False if none
+        is.
 
-        Connections without any request so far come last, as one may be on its way.
+        Connections that have not sent a request yet are evicted last, because one may be on its way.
         """
-        for connection in sorted(self._connections, key=lambda each: (each.is_fresh, each.deadline)):
+        for connection in sorted(self._connections, key=lambda candidate: (candidate.is_fresh, candidate.deadline)):
             if connection.is_idle:
                 connection.give_way()
                 self._connections.pop(connection)

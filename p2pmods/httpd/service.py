@@ -1,4 +1,4 @@
-"""What the connections of one server share: the answers to requests, the server's state, and counts."""
+"""The handlers, state and counters that all connections of one server share."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ if TYPE_CHECKING:
 
 
 Handler = Callable[[Request], Awaitable[Response]]
-Admit = Callable[[Headers], Response | None]  # a refusal by headers alone, or None
+Admit = Callable[[Headers], Response | None]  # returns a refusal based on the headers alone, or None
 OnError = Callable[[Request | None, BaseException], None]
 
 
 class Service:
-    """See `Server` for the arguments."""
+    """The part of a `Server` that its connections use. See `Server` for the arguments."""
 
     def __init__(
         self,
@@ -35,9 +35,9 @@ class Service:
         self.fast = fast
         self.body_limit = body_limit
         self.stopping = False
-        self.clock = 0.0  # trio's time, updated once per tick, which is enough for deadlines
-        self.progress_at = 0.0  # the `clock` when a request or response last made progress
-        self.leaving = 0  # connections that are being turned away
+        self.clock = 0.0  # trio's time, updated once per `check_interval`, which is precise enough for deadlines
+        self.progress_at = 0.0  # the value of `clock` when a request or response last made progress
+        self.leaving = 0  # connections beyond the limit that are waiting to be rejected
         self.handled = self.ready_made = self.refused = self.errors = 0  # see `ServerStatistics`
         self._handler = handler
         self._admit = admit
@@ -47,20 +47,20 @@ class Service:
         return self._admit(request.headers) is None
 
     def ready_answer(self, request: Request) -> bytes | None:
-        """The answer of `fast` to a plain, admitted GET, or None."""
-        answer = self.fast(request.target.encode("ascii"), request.ends) if self.fast else None
-        self.ready_made += answer is not None
-        return answer
+        """Return the response of `fast` to a plain, admitted GET request, or None."""
+        response = self.fast(request.target.encode("ascii"), request.ends) if self.fast else None
+        self.ready_made += response is not None
+        return response
 
     async def respond(self, request: Request) -> Response:
-        """The handler's answer, or a 500 when it fails. Raises only cancellations."""
-        with border("an HTTP request handler", partial(self.report, request=request)) as run:
+        """Return the handler's response, or a 500 if the handler fails. Raises nothing but cancellations."""
+        with border("an HTTP request handler", partial(self.report, request=request)) as boundary:
             refusal = self._admit(request.headers)
             response = refusal if refusal is not None else await self._handler(request)
             self.handled += 1
             return response
-        assert run.fault is not None
-        return text(500, internal_error(run.fault))
+        assert boundary.fault is not None
+        return text(500, internal_error(boundary.fault))
 
     def report(self, error: BaseException, request: Request | None = None) -> None:
         self.errors += 1

@@ -1,6 +1,7 @@
-"""Whose a TCP connection of this machine is, as Linux tells by sock_diag(7).
+"""Find the owner of a local TCP connection on Linux, using sock_diag(7).
 
-/proc/net/tcp says the same, but has a line for every connection of the last minute, and go makes hundreds.
+/proc/net/tcp has the same information, but it lists every connection of the last minute, and the `go` command opens
+hundreds.
 """
 
 from __future__ import annotations
@@ -14,34 +15,36 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 _NETLINK_SOCK_DIAG, _BY_FAMILY, _DUMP = 4, 20, 0x301
-_STATES: Final = 0xFFF & ~(1 << 6 | 1 << 10)  # without TIME_WAIT, which is nobody's, and LISTEN
+_STATES: Final = 0xFFF & ~(1 << 6 | 1 << 10)  # all except TIME_WAIT, which has no owner, and LISTEN
 _REQUEST: Final = struct.Struct("=IHH8x BB2xI HH44x")  # nlmsghdr and inet_diag_req_v2, with the two ports
 _ANSWER: Final = struct.Struct("=IH10x 8x16s16s24x II")  # nlmsghdr and inet_diag_msg: addresses, user and inode
 
 
 class End(NamedTuple):
-    """One end of a connection."""
+    """The address and port of one end of a connection."""
 
     address: ipaddress.IPv4Address | ipaddress.IPv6Address
     port: int
 
     @classmethod
     def of(cls, host: str | bytes, port: int) -> End:
-        """The same for IPv4, whichever kind of socket has it."""
+        """Return the normalized address, so that an IPv4 address is the same on an IPv4 and an IPv6 socket."""
         address = ipaddress.ip_address(host.partition("%")[0] if isinstance(host, str) else host)
         return cls(getattr(address, "ipv4_mapped", None) or address, port)
 
 
 @dataclass(frozen=True, eq=False)
 class Ends:
-    """Those of one connection. It is equal to no other, also when the ports are used again."""
+    """Both ends of one connection. Instances compare by identity, because ports are reused."""
 
     client: End
     server: End
 
 
 def client_socket(ends: Ends) -> tuple[int, int] | tuple[None, None]:
-    """The user id and inode of the client's socket; None where that is unknown, as on other systems."""
+    """Return the user ID and inode of the client's socket, or (None, None) if unknown, as on systems other than
+    Linux.
+    """
     if sys.platform == "linux":
         with suppress(OSError), socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG) as kernel:
             kernel.settimeout(1.0)

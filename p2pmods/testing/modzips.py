@@ -1,7 +1,7 @@
-"""Module zips as golang.org/x/mod/zip.Create makes them, and zips with one thing wrong.
+"""Build module zips like those of golang.org/x/mod/zip.Create, and zips with specific defects.
 
-Everything but the deflated bytes is what Go's archive/zip writes: data descriptors with signature, no CRC and no
-sizes in local headers, no time, no attributes.
+Apart from the deflated bytes, the output is identical to that of Go's archive/zip: data descriptors with a signature,
+no CRC or sizes in the local headers, no timestamps and no attributes.
 """
 
 from __future__ import annotations
@@ -23,18 +23,18 @@ _ZIP64_FROM = 0xFFFF  # entries; archive/zip.uint16max
 
 
 def make_module_zip(module: ModuleVersion, files: Mapping[str, bytes]) -> bytes:
-    """The zip of `module` with `files` (names below the module's root) in their order."""
+    """Return the zip of `module` with `files`, in order. The names are relative to the module's root."""
     return craft_zip(Crafted(f"{module}/{name}".encode(), content) for name, content in files.items())
 
 
 @dataclass(frozen=True, slots=True)
 class Crafted:
-    """One entry, right unless told otherwise.
+    """One zip entry, which is valid unless a field overrides part of it.
 
-    `local` and `central` change single fields of the two headers: needed, flags, method, time, date, crc, packed,
-    size, name, extra; in `central` also made, comment, disk, external, offset. `raw` stands in place of the deflated
-    content, `descriptor` in place of the right one, `before` in front of the local header. `streamed` is Go's way:
-    CRC and sizes follow the content.
+    `local` and `central` override individual fields of the two headers: needed, flags, method, time, date, crc,
+    packed, size, name and extra, and in `central` also made, comment, disk, external and offset. `raw` replaces the
+    deflated content, `descriptor` replaces the data descriptor, and `before` is inserted before the local header. If
+    `streamed` is true, the CRC and sizes follow the content, as in Go.
     """
 
     name: bytes
@@ -50,10 +50,10 @@ class Crafted:
 
 @dataclass(frozen=True, slots=True)
 class Ending:
-    """What is wrong with a zip as a whole: bytes where none belong, and fields of the end records.
+    """Defects of a zip as a whole: extra bytes in various places, and wrong fields in the end records.
 
-    `before` is put in front of the finished zip, as self-extracting archives do; `shift` is added to the directory's
-    offset; `locator` stands in place of the offset of the zip64 record.
+    `before` is prepended to the finished zip, as in a self-extracting archive. `shift` is added to the offset of the
+    central directory. `locator` replaces the offset of the zip64 record.
     """
 
     before: bytes = b""
@@ -68,7 +68,7 @@ class Ending:
 
 
 def craft_zip(entries: Iterable[Crafted], ending: Ending | None = None) -> bytes:
-    """The bytes of a zip with these entries and this ending."""
+    """Return the bytes of a zip with these entries and defects."""
     ending = ending or Ending()
     out = bytearray()
     directory = bytearray()
@@ -86,11 +86,11 @@ def craft_zip(entries: Iterable[Crafted], ending: Ending | None = None) -> bytes
 
 
 def _add(out: bytearray, entry: Crafted) -> bytes:
-    """Append the entry to `out`; its directory header."""
+    """Append `entry` to `out`, and return its central directory header."""
     packed = entry.raw
     if packed is None:
         packed = deflate(entry.content) if entry.method == _DEFLATED else entry.content
-    needs_utf8 = not entry.name.isascii() or b"~" in entry.name  # as archive/zip.detectUTF8 sees it
+    needs_utf8 = not entry.name.isascii() or b"~" in entry.name  # like archive/zip.detectUTF8
     fields: dict[str, int | bytes] = {
         "made": 20,
         "needed": 20,
@@ -118,7 +118,7 @@ def _add(out: bytearray, entry: Crafted) -> bytes:
 
 
 def deflate(content: bytes) -> bytes:
-    """`content` as a raw deflate stream."""
+    """Return `content` as a raw deflate stream."""
     stream = zlib.compressobj(wbits=-zlib.MAX_WBITS)
     return stream.compress(content) + stream.flush()
 
@@ -142,7 +142,7 @@ def _central_header(f: Mapping[str, int | bytes]) -> bytes:
 
 
 def _end(at: int, count: int, length: int, offset: int, ending: Ending) -> bytes:
-    """The end record, behind a zip64 record and its locator where they are needed."""
+    """Return the end of central directory record, preceded by a zip64 record and its locator if they are needed."""
     comment = len(ending.comment)
     if not (count >= _ZIP64_FROM if ending.zip64 is None else ending.zip64):
         return pack("<4s4H2IH", b"PK\x05\x06", 0, 0, count, count, length, offset, comment)

@@ -1,4 +1,4 @@
-"""A checksum database in memory that grows, forks and misbehaves on demand; the demo's real little one too."""
+"""An in-memory checksum database that can grow, fork and misbehave on demand. The demo uses it too."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ _NOT_FOUND = 404
 
 
 class ForkableLog:
-    """The log of the database `name`, signed with a key made of `seed`.
+    """The log of the checksum database `name`, signed with a key derived from `seed`.
 
-    `answer` is what the real one says over HTTP; the verbs below `fork` make it lie. `requests` lists every path
-    asked for, in order.
+    `respond` returns what the real database would over HTTP. The methods from `roll_back` to `change` inject faults,
+    and `clear_faults` removes them. `requests` lists every requested path, in order.
     """
 
     def __init__(self, name: str = "sum.example.org", seed: bytes | str = b"") -> None:
@@ -47,16 +47,16 @@ class ForkableLog:
 
     @property
     def verifier_key(self) -> str:
-        """`name+hash+key`, as GOSUMDB takes it."""
+        """The key in the `name+hash+key` format of GOSUMDB."""
         return str(self._signer.verifier)
 
     @property
     def size(self) -> int:
-        """How many records there are."""
+        """The number of records."""
         return len(self._texts)
 
     def add(self, module: ModuleVersion, zip_h1: str | None, mod_h1: str | None) -> int:
-        """Append the record of `module` and return its id; the one it has when it is there already."""
+        """Append the record for `module` unless it already has one, and return the record's ID."""
         lines = []
         if zip_h1 is not None:
             lines.append(f"{module.path} {module.version} {zip_h1}\n")
@@ -65,7 +65,7 @@ class ForkableLog:
         return self.add_text(module, "".join(lines).encode())
 
     def add_text(self, module: ModuleVersion, text: bytes) -> int:
-        """Append a record with exactly this text, which may be nonsense."""
+        """Like `add`, but with exactly this record text, which may be malformed."""
         name = lookup_path(module)
         if name not in self._ids:
             self._ids[name] = self.size
@@ -73,7 +73,9 @@ class ForkableLog:
         return self._ids[name]
 
     def grow(self, count: int) -> list[ModuleVersion]:
-        """Append `count` records of invented modules, and return those. A fork invents other hashes for them."""
+        """Append `count` records for made-up modules, and return those modules. In a fork, they get different
+        hashes.
+        """
         modules = [ModuleVersion("example.com/filler", f"v0.{self.size + i}.0") for i in range(count)]
         for module in modules:
             text = f"{module} {self._forks}"
@@ -81,7 +83,7 @@ class ForkableLog:
         return modules
 
     def tree(self, size: int | None = None) -> Tree:
-        """The tree of the first `size` records, of all by default."""
+        """Return the tree of the first `size` records, or of all records by default."""
         size = self.size if size is None else size
         root, end = b"", size
         for level, hashes in enumerate(self._levels):
@@ -92,27 +94,30 @@ class ForkableLog:
         return Tree(size, root or EMPTY_ROOT)
 
     def head(self, size: int | None = None) -> bytes:
-        """The signed note for `tree(size)`."""
+        """Return the signed note for `tree(size)`."""
         return self._signing.sign(format_tree(self.tree(size)))
 
     def tile(self, tile: Tile) -> bytes:
-        """The bytes of `tile`, fewer when the log is not that far yet."""
+        """Return the bytes of `tile`, or only its beginning if the log is still too short."""
         start = tile.index * 256 * HASH_SIZE
         level = self._levels[8 * tile.level] if 8 * tile.level < len(self._levels) else b""
         return bytes(level[start : start + tile.size])
 
     def answer(self, path: str) -> Answer:
-        """Status and body for `path`: `supported`, `latest`, `lookup/…` or `tile/…`; `/sumdb/<name>/` may precede."""
+        """Return the status and body for `path`: `supported`, `latest`, `lookup/…` or `tile/…`.
+
+        The path may start with `/sumdb/<name>/`.
+        """
         path = path.removeprefix(f"/sumdb/{self.name}").lstrip("/")
         self.requests.append(path)
-        answer = self._honest_answer(path)
+        response = self._honest_answer(path)
         for prefix, change in self._changes.items():
             if path.startswith(prefix):
-                answer = change(answer)
-        return answer
+                response = change(response)
+        return response
 
     def fork(self, at: int | None = None) -> ForkableLog:
-        """Another log with the same key whose first `at` records are ours, and whose next ones are its own."""
+        """Return a log with the same key that shares the first `at` records with this one and then diverges."""
         size = self.size if at is None else at
         other = ForkableLog(self.name)
         other._signer = other._signing = self._signer
@@ -123,44 +128,46 @@ class ForkableLog:
         return other
 
     def roll_back(self, size: int | None) -> None:
-        """Show only the first `size` records from now on; None shows all again."""
+        """Serve only the first `size` records from now on, or all of them again if `size` is None."""
         self._shown = size
 
     def sign_with(self, signer: Signer | None) -> None:
-        """Sign with another key from now on; None is our own again."""
+        """Sign with `signer` from now on, or with the log's own key again if it is None."""
         self._signing = signer or self._signer
 
     def cosign(self) -> None:
-        """Add to every head the signature of a second key, 3.3 kB long, as the public database does."""
+        """Add a second, 3.3 kB signature to every tree head, as the public database does."""
         signature = base64.b64encode(
             b"\xc9\x87\x40\x7f" + bytes(8) + hashlib.shake_128(b"ML-DSA").digest(2420)
         ).decode()
         line = f"— {self.name} {signature}\n".encode()
         for prefix in ("latest", "lookup/"):
-            self.change(prefix, lambda answer: (answer[0], answer[1] + line if answer[0] == _FOUND else answer[1]))
+            self.change(
+                prefix, lambda response: (response[0], response[1] + line if response[0] == _FOUND else response[1])
+            )
 
     def flip(self, prefix: str, bit: int = 0) -> None:
-        """Flip one bit in every answer to a path that begins with `prefix`."""
-        self.change(prefix, lambda answer: (answer[0], _flipped(answer[1], bit)))
+        """Flip one bit in every response for a path that starts with `prefix`."""
+        self.change(prefix, lambda response: (response[0], _flipped(response[1], bit)))
 
     def omit(self, prefix: str) -> None:
-        """Answer 404 to every path that begins with `prefix`."""
+        """Respond with 404 to every path that starts with `prefix`."""
         self.change(prefix, lambda _: (_NOT_FOUND, b"not found\n"))
 
     def fail(self, prefix: str, status: int) -> None:
-        """Answer `status` to every path that begins with `prefix`."""
+        """Respond with `status` to every path that starts with `prefix`."""
         self.change(prefix, lambda _: (status, b"out of order\n"))
 
     def replace(self, prefix: str, body: bytes) -> None:
-        """Answer 200 with `body` (empty, too long, a login page) to every path that begins with `prefix`."""
+        """Respond with 200 and `body` (such as a login page) to every path that starts with `prefix`."""
         self.change(prefix, lambda _: (_FOUND, body))
 
     def change(self, prefix: str, change: Callable[[Answer], Answer]) -> None:
-        """Put every answer to a path that begins with `prefix` through `change`."""
+        """Apply `change` to every response for a path that starts with `prefix`."""
         self._changes[prefix] = change
 
     def behave(self) -> None:
-        """Undo every verb above."""
+        """Remove all injected faults."""
         self._changes.clear()
         self._shown = None
         self._signing = self._signer

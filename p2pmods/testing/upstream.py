@@ -1,4 +1,4 @@
-"""A module proxy on loopback, over real HTTP: serves modules from memory, remembers who asked, fails on command."""
+"""A fake module proxy that serves modules from memory over HTTP on loopback, logs requests, and injects faults."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ FIRST_BYTE: Final = "bytes=0-0"
 
 @dataclass(slots=True)
 class _Order:
-    """Requests whose path contains `part` get `fault`, the next `times` of them."""
+    """Applies `fault` to the next `times` requests whose path contains `part`."""
 
     part: str
     fault: Fault
@@ -39,11 +39,14 @@ class _Order:
 
 
 class FakeUpstream:
-    """`url` is its GOPROXY. `requests` are the paths asked for, in order, and `questions` those of which only the
-    first byte was, as in a policy probe; `log` has both, with their headers."""
+    """A fake module proxy. Use `url` as the value of GOPROXY.
+
+    `log` has every request with its headers, in order. `probes` lists the paths of the requests for only the first
+    byte (policy probes), and `requests` lists the paths of all others.
+    """
 
     def __init__(self, *, sumdb: SumdbAnswer | None = None, tls: ssl.SSLContext | None = None) -> None:
-        """`sumdb` answers everything below `/sumdb/`; `tls` makes it an https server."""
+        """`sumdb` handles every path under `/sumdb/`. With `tls`, the server uses HTTPS."""
         self.files: dict[str, bytes] = {}
         self.log: list[FakeRequest] = []
         self.port = 0
@@ -51,10 +54,10 @@ class FakeUpstream:
         self._sumdb = sumdb
         self._tls = tls
         self._orders: list[_Order] = []
-        self._admitted = 0  # connections that are open
+        self._admitted = 0  # open connections within the limit
         self._most = math.inf
         self._refusal: Fault = send
-        self.refused = 0  # requests on other connections
+        self.refused = 0  # requests on connections beyond the limit
         self._versions: dict[str, set[str]] = {}
 
     @property
@@ -63,16 +66,16 @@ class FakeUpstream:
 
     @property
     def requests(self) -> list[str]:
-        return [asked.path for asked in self.log if asked.headers.get("range") != FIRST_BYTE]
+        return [request.path for request in self.log if request.headers.get("range") != FIRST_BYTE]
 
     @property
     def questions(self) -> list[str]:
-        return [asked.path for asked in self.log if asked.headers.get("range") == FIRST_BYTE]
+        return [request.path for request in self.log if request.headers.get("range") == FIRST_BYTE]
 
     def add(
         self, module: ModuleVersion, zip_data: bytes, *, mod: bytes | None = None, info: Info | None = None
     ) -> None:
-        """Serve this version: its three files, and its line in `list`."""
+        """Serve this version's three files, and add it to the version list."""
         mod = f"module {module.path}\n".encode() if mod is None else mod
         info = info or Info(module.version, "2024-01-02T03:04:05Z")
         bodies = {FileKind.INFO: format_info(info), FileKind.MOD: mod, FileKind.ZIP: zip_data}
@@ -86,7 +89,7 @@ class FakeUpstream:
         self.files[f"{prefix}/@latest"] = self.files[f"{prefix}/@v/{escape_version(newest)}.info"]
 
     def remove(self, module: ModuleVersion) -> None:
-        """The version was deleted upstream."""
+        """Stop serving this version, as if it had been deleted upstream."""
         for kind in FileKind:
             self.files.pop(f"/{FileKey(module, kind).url_path}", None)
         versions = self._versions.get(module.path, set())
@@ -94,20 +97,22 @@ class FakeUpstream:
         self.files[f"/{escape_path(module.path)}/@v/list"] = format_list(versions)
 
     def fault(self, part: str, fault: Fault, *, times: float = float("inf")) -> None:
-        """Let the next `times` requests whose path contains `part` fail so. Earlier orders go first."""
+        """Apply `fault` to the next `times` requests whose path contains `part`. Earlier rules take precedence."""
         self._orders.append(_Order(part, fault, times))
 
     def admit(self, most: int, refusal: Fault) -> None:
-        """Answer so on all connections beyond the first `most` that are open at a time."""
+        """Serve at most `max_connections` connections at a time, and apply `refusal` to the requests on all
+        others.
+        """
         self._most, self._refusal = most, refusal
 
     def behave(self) -> None:
-        """Forget all faults."""
+        """Remove all faults that were added with `fault`."""
         self._orders.clear()
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[FakeUpstream]:
-        """Serve for as long as the block lasts; then every connection is cut."""
+        """Serve while the block runs, and then close every connection."""
         async with trio.open_nursery() as nursery:
             await nursery.start(self.serve)
             yield self
@@ -119,7 +124,10 @@ class FakeUpstream:
         *,
         task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED,
     ) -> None:
-        """Serve until cancelled, on `listener` or the same port as before if there was one; starts with the port."""
+        """Serve until canceled, and pass the port to `task_status.started`.
+
+        Without `listener`, a restarted server listens on the same port as before.
+        """
         listeners = [listener] if listener else await trio.open_tcp_listeners(self.port, host="127.0.0.1")
         self.port = listeners[0].socket.getsockname()[1]
         async with trio.open_nursery() as nursery:
@@ -135,12 +143,12 @@ class FakeUpstream:
             stream = trio.SSLStream(tcp, self._tls, server_side=True, https_compatible=True)
         try:
             buffer = bytearray()
-            while (asked := await _read_request(stream, buffer)) is not None:
-                self.log.append(asked)
-                whole = partial(self.answer, replace(asked, headers={}))
-                exchange = Exchange(stream, tcp, asked, self.answer(asked), whole, self.url)
+            while (request := await _read_request(stream, buffer)) is not None:
+                self.log.append(request)
+                whole = partial(self.answer, replace(request, headers={}))
+                exchange = Exchange(stream, tcp, request, self.answer(request), whole, self.url)
                 self.refused += not is_admitted
-                await (self._fault_for(asked.path) if is_admitted else self._refusal)(exchange)
+                await (self._fault_for(request.path) if is_admitted else self._refusal)(exchange)
         except (trio.BrokenResourceError, trio.ClosedResourceError, _Hangup):
             pass
         finally:
@@ -148,39 +156,39 @@ class FakeUpstream:
             await trio.aclose_forcefully(stream)
 
     def _fault_for(self, path: str) -> Fault:
-        for order in self._orders:
-            if order.part in path and order.times > 0:
-                order.times -= 1
-                return order.fault
+        for rule in self._orders:
+            if rule.part in path and rule.times > 0:
+                rule.times -= 1
+                return rule.fault
         return send
 
     def answer(self, asked: FakeRequest) -> FakeResponse:
-        """What an honest proxy says."""
+        """Return the response of a correctly working proxy."""
         if asked.path.startswith("/sumdb/") and self._sumdb is not None:
             status, body = self._sumdb(asked.path.partition("?")[0])
             return FakeResponse(status, body, {"Content-Type": "text/plain; charset=utf-8"})
-        held = self.files.get(asked.path.partition("?")[0].replace("%21", "!"))
-        if held is None:
+        content = self.files.get(asked.path.partition("?")[0].replace("%21", "!"))
+        if content is None:
             return answer_text(404, f"not found: {asked.path} is not here")
-        return _ranged(asked.headers, held)
+        return _ranged(asked.headers, content)
 
 
 def _ranged(headers: Mapping[str, str], body: bytes) -> FakeResponse:
     etag = f'"{hashlib.sha256(body).hexdigest()}"'
-    answer = FakeResponse(200, body, {"ETag": etag, "Accept-Ranges": "bytes"})
-    found = _RANGE.fullmatch(headers.get("range", ""))
-    if found is None or headers.get("if-range", etag) != etag:
-        return answer
-    start = int(found[1])
+    response = FakeResponse(200, body, {"ETag": etag, "Accept-Ranges": "bytes"})
+    match = _RANGE.fullmatch(headers.get("range", ""))
+    if match is None or headers.get("if-range", etag) != etag:
+        return response
+    start = int(match[1])
     if start >= len(body):
         return answer_text(416, "range not satisfiable")
-    end = min(int(found[2] or len(body)), len(body) - 1)
-    answer.headers["Content-Range"] = f"bytes {start}-{end}/{len(body)}"
-    return FakeResponse(206, body[start : end + 1], answer.headers)
+    end = min(int(match[2] or len(body)), len(body) - 1)
+    response.headers["Content-Range"] = f"bytes {start}-{end}/{len(body)}"
+    return FakeResponse(206, body[start : end + 1], response.headers)
 
 
 class _Hangup(Exception):
-    """The client went away, or sent what is no request."""
+    """The client disconnected, or sent something that is not a request."""
 
 
 async def _read_request(stream: trio.abc.Stream, buffer: bytearray) -> FakeRequest | None:

@@ -1,4 +1,6 @@
-"""What can be wrong with an upstream: each fault is a function that answers one request its own way."""
+"""Faults to inject into a `FakeUpstream`. A fault is an async function that takes over the response to one
+request.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +19,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class FakeRequest:
-    """One request: its path as sent, and headers by lower-case name."""
+    """A request, with its raw path and with lowercase header names."""
 
     method: str
     path: str
@@ -26,7 +28,7 @@ class FakeRequest:
 
 @dataclass(frozen=True, slots=True)
 class FakeResponse:
-    """Status, body and headers; Content-Length is added when it is not there."""
+    """A response. Content-Length is added unless `headers` has it."""
 
     status: int
     body: bytes
@@ -35,9 +37,9 @@ class FakeResponse:
 
 @dataclass(frozen=True, slots=True)
 class Exchange:
-    """A request, the answer an honest proxy would give, and the connection to give it over.
+    """A request, the response that a correct proxy would send, and the connection to send it on.
 
-    `whole` is that answer when no range is asked for; `base` is the server's URL.
+    `full_response` returns that response as if no range had been requested. `base` is the server's URL.
     """
 
     stream: trio.abc.Stream
@@ -48,13 +50,13 @@ class Exchange:
     base: str
 
     async def head(self, answer: FakeResponse) -> None:
-        """Send the head of `answer` only."""
+        """Send only the status line and headers of `response`."""
         headers = {"Content-Length": str(len(answer.body)), **answer.headers}
         lines = [f"HTTP/1.1 {answer.status} X", *(f"{name}: {value}" for name, value in headers.items() if value)]
         await self.stream.send_all("\r\n".join([*lines, "", ""]).encode("latin-1"))
 
     def cut(self) -> None:
-        """Break the connection off with a reset."""
+        """Close the connection with a TCP reset."""
         self.tcp.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         self.tcp.socket.close()
         raise trio.ClosedResourceError
@@ -68,7 +70,7 @@ def answer_text(status: int, text: str) -> FakeResponse:
 
 
 async def send(exchange: Exchange) -> None:
-    """No fault at all."""
+    """Send the correct response, without any fault."""
     await exchange.head(exchange.answer)
     if exchange.asked.method != "HEAD":
         await exchange.stream.send_all(exchange.answer.body)
@@ -82,18 +84,18 @@ def _answering(answer: FakeResponse) -> Fault:
 
 
 def status(code: int, text: str = "go away", *, retry_after: str = "") -> Fault:
-    """Answer with a status and a reason: 403, 429 (for `times` requests), 500 …"""
-    answer = answer_text(code, text)
-    return _answering(replace(answer, headers={**answer.headers, "Retry-After": retry_after}))
+    """Return a fault that responds with the status `code`, such as 403, 429 or 500, and a text body."""
+    response = answer_text(code, text)
+    return _answering(replace(response, headers={**response.headers, "Retry-After": retry_after}))
 
 
 def body(data: bytes, content_type: str = "application/octet-stream") -> Fault:
-    """Answer 200 with something else."""
+    """Return a fault that responds with 200 and `data` instead of the file."""
     return _answering(FakeResponse(200, data, {"Content-Type": content_type}))
 
 
 def login_page() -> Fault:
-    """Answer 200 with a web page, as a captive portal does."""
+    """Return a fault that responds with 200 and a web page, as a captive portal does."""
     return body(b"<!DOCTYPE html><title>Welcome to the hotel</title>", "text/html")
 
 
@@ -110,7 +112,7 @@ def redirect_loop() -> Fault:
 
 
 def redirects(times: int) -> Fault:
-    """Redirect so many times to a longer query, then answer honestly."""
+    """Return a fault that redirects `times` times, each time to a longer query, and then responds correctly."""
 
     async def fault(exchange: Exchange) -> None:
         path = exchange.asked.path
@@ -124,7 +126,7 @@ def redirects(times: int) -> Fault:
 
 
 def only_if(is_allowed: Callable[[FakeRequest], bool], otherwise: Fault) -> Fault:
-    """Answer honestly those requests of which `is_allowed` is true."""
+    """Return a fault that responds correctly if `is_allowed` accepts the request, and else applies `otherwise`."""
 
     async def fault(exchange: Exchange) -> None:
         await (send if is_allowed(exchange.asked) else otherwise)(exchange)
@@ -133,30 +135,30 @@ def only_if(is_allowed: Callable[[FakeRequest], bool], otherwise: Fault) -> Faul
 
 
 def gzipped() -> Fault:
-    """Compress every body, whether the client takes that or not."""
+    """Return a fault that compresses every body, whether or not the client accepts gzip."""
 
     async def fault(exchange: Exchange) -> None:
-        answer = exchange.answer
-        headers = {**answer.headers, "Content-Encoding": "gzip"}
-        await send(replace(exchange, answer=replace(answer, body=gzip.compress(answer.body), headers=headers)))
+        response = exchange.answer
+        headers = {**response.headers, "Content-Encoding": "gzip"}
+        await send(replace(exchange, answer=replace(response, body=gzip.compress(response.body), headers=headers)))
 
     return fault
 
 
 def wrong_length(more: int) -> Fault:
-    """State a Content-Length that is `more` than the body, which then ends."""
+    """Return a fault that overstates the Content-Length by `extra` bytes and then closes the connection."""
 
     async def fault(exchange: Exchange) -> None:
-        answer = exchange.answer
-        length = {"Content-Length": str(len(answer.body) + more)}
-        await send(replace(exchange, answer=replace(answer, headers={**answer.headers, **length})))
+        response = exchange.answer
+        length = {"Content-Length": str(len(response.body) + more)}
+        await send(replace(exchange, answer=replace(response, headers={**response.headers, **length})))
         await exchange.stream.aclose()
 
     return fault
 
 
 def truncated(at: int) -> Fault:
-    """Close the connection after `at` bytes of the body."""
+    """Return a fault that closes the connection after `at` bytes of the body."""
 
     async def fault(exchange: Exchange) -> None:
         await exchange.head(exchange.answer)
@@ -167,7 +169,10 @@ def truncated(at: int) -> Fault:
 
 
 def reset(at: int | None = None) -> Fault:
-    """Reset the connection: before the head, or after `at` bytes of the body (the last of which may be lost)."""
+    """Return a fault that resets the connection before the headers, or after `at` bytes of the body.
+
+    The reset may discard the last of those bytes.
+    """
 
     async def fault(exchange: Exchange) -> None:
         if at is not None:
@@ -179,7 +184,7 @@ def reset(at: int | None = None) -> Fault:
 
 
 def ignore_range() -> Fault:
-    """Answer 200 with all of it, whatever part was asked for."""
+    """Return a fault that ignores Range and responds with 200 and the whole file."""
 
     async def fault(exchange: Exchange) -> None:
         await send(replace(exchange, answer=exchange.whole()))
@@ -188,7 +193,7 @@ def ignore_range() -> Fault:
 
 
 def late(seconds: float) -> Fault:
-    """Answer honestly after so many seconds."""
+    """Return a fault that responds correctly after a delay of `seconds`."""
 
     async def fault(exchange: Exchange) -> None:
         await trio.sleep(seconds)
@@ -198,7 +203,7 @@ def late(seconds: float) -> Fault:
 
 
 def hang() -> Fault:
-    """Take the request and never answer."""
+    """Return a fault that never responds."""
 
     async def fault(exchange: Exchange) -> None:
         await trio.sleep_forever()
@@ -207,7 +212,7 @@ def hang() -> Fault:
 
 
 def stall(at: int) -> Fault:
-    """Send `at` bytes of the body and then nothing more."""
+    """Return a fault that sends `at` bytes of the body and then hangs."""
 
     async def fault(exchange: Exchange) -> None:
         await exchange.head(exchange.answer)
@@ -218,7 +223,7 @@ def stall(at: int) -> Fault:
 
 
 def pause(at: int, seconds: float) -> Fault:
-    """Send `at` bytes of the body, wait, and send the rest."""
+    """Return a fault that sends `at` bytes of the body, waits for `seconds`, and sends the rest."""
 
     async def fault(exchange: Exchange) -> None:
         await exchange.head(exchange.answer)
@@ -230,7 +235,7 @@ def pause(at: int, seconds: float) -> Fault:
 
 
 def trickle(piece: int = 1, every: float = 1.0) -> Fault:
-    """Send `piece` bytes `every` so many seconds: one byte a second, or a line of a certain bandwidth."""
+    """Return a fault that sends `piece` bytes once per `every` seconds, which simulates a slow connection."""
 
     async def fault(exchange: Exchange) -> None:
         await exchange.head(exchange.answer)
@@ -243,7 +248,7 @@ def trickle(piece: int = 1, every: float = 1.0) -> Fault:
 
 
 def endless(start: bytes = b"PK\x03\x04") -> Fault:
-    """A body without a length that never ends."""
+    """Return a fault that sends an endless body without a Content-Length."""
 
     async def fault(exchange: Exchange) -> None:
         await exchange.head(FakeResponse(200, b"", {"Content-Length": "", "Connection": "close"}))

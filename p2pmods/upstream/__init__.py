@@ -1,4 +1,11 @@
-"""Fetch modules and checksum records from outside: module proxies, checksum databases and version control.
+"""Download modules and checksum records from upstream: module proxies, checksum databases and version control.
 
-Open `route.py` first: `Upstream` walks the GOPROXY list. `proxy.py` is the HTTP client, `vcs.py` runs the go command.
+Start with `goproxy_list.py`, whose `Upstream` class tries the entries of GOPROXY in the same order as the `go`
+command. It uses:
+
+- `proxy/`, the HTTP client, which gets its connections from `net/`;
+- `vcs/` for `direct` entries, and `file_url.py` for `file://` entries;
+- `sumdb.py` to reach a checksum database;
+- `policy.py` to find out whether a proxy blocks a version;
+- `prefix_search.py` to avoid contacting upstreams that the `go` command would not.
 """

@@ -1,4 +1,4 @@
-"""Errors of upstreams, and which one to report when all steps of the upstream list fail, as go's TryProxies does."""
+"""Upstream errors, and the rule for which one to report when every entry of the GOPROXY list has failed."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from p2pmods.errors import NotFound, Refused, SourceError, Unavailable
 
 @dataclass(frozen=True, slots=True)
 class Attempt:
-    """A failed step of the upstream list: its name (without credentials), the reason, and the HTTP status if any."""
+    """A failed request to one upstream: its name (without credentials), the reason, and the HTTP status, if any."""
 
     source: str
     reason: str
@@ -17,7 +17,7 @@ class Attempt:
 
 
 class UpstreamFailed(SourceError):
-    """An upstream, or every step of the upstream list, failed. `attempts` names each one tried, in order."""
+    """An upstream, or the whole GOPROXY list, failed. `attempts` lists the upstreams that were tried, in order."""
 
     def __init__(
         self,
@@ -33,19 +33,19 @@ class UpstreamFailed(SourceError):
 
 
 class UpstreamNotFound(UpstreamFailed, NotFound):
-    """The file does not exist there (404, 410), or the step is `off`."""
+    """The upstream does not have the file (404 or 410), or the GOPROXY entry is `off`."""
 
 
 class UpstreamRefused(UpstreamFailed, Refused):
-    """The upstream refuses (401, 403, 451), or our own rules forbid the request."""
+    """The upstream refused the request (401, 403 or 451), or this node's own rules forbid it."""
 
 
 class RedirectRefused(UpstreamRefused):
-    """The proxy answered with a redirect, and its target refused the request."""
+    """The proxy responded with a redirect, and its target refused the request."""
 
 
 class MalwareNotice(UpstreamRefused):
-    """A 403 whose body says that the module is malicious. `PolicyClient` decides whether that is a verdict."""
+    """A 403 response whose body says that the module is malicious. `PolicyClient` decides whether to trust it."""
 
 
 class PolicyRefusal(UpstreamRefused):
@@ -57,32 +57,33 @@ class MalwareRefusal(PolicyRefusal):
 
 
 class UpstreamUnavailable(UpstreamFailed, Unavailable):
-    """The upstream cannot answer now, or its answer made no sense."""
+    """The upstream is temporarily unavailable, or its response was invalid."""
 
 
 class Unreachable(UpstreamUnavailable):
-    """The upstream itself did not answer: no DNS name, no connection, no answer, or a captive portal's page."""
+    """The upstream could not be reached: DNS or the connection failed, it timed out, or a captive portal answered."""
 
 
 class Silent(Unreachable):
-    """Nobody has answered so far, and others can be asked. If they cannot help, ask again without haste."""
+    """The host has not responded so far. Try other sources, and if they fail, retry without `fail_fast`."""
 
 
 class CaptivePortal(Unreachable):
-    """A web page came instead of a file: probably a login page that answers for every host until the user logs in."""
+    """The response was a web page instead of the file, probably the login page of a captive portal."""
 
 
 class ProxiesLackIt(Unreachable):
-    """Every proxy said "not found", and the next step, version control, is out of reach.
+    """Every proxy responded "not found", and the next GOPROXY entry, version control, is unreachable.
 
-    go reports that as "not found": without a repository for its path, a module does not exist.
+    The `go` command reports this as "not found", because a module does not exist without a repository for its path.
     """
 
 
 class StepFailures:
-    """Collects the failures of the steps tried so far, and picks the one to report, as go's TryProxies does.
+    """Collects the failures of the GOPROXY entries tried so far and picks one to report, like modfetch.TryProxies.
 
-    That is the error of version control, else the last proxy error other than "not found", else the last "not found".
+    It prefers the error from version control, then the last proxy error other than "not found", then the last "not
+    found".
     """
 
     _NOT_FOUND, _PROXY, _DIRECT = range(3)
@@ -94,7 +95,7 @@ class StepFailures:
         self._proxies_lack_it = False
 
     def add(self, error: UpstreamFailed, *, direct: bool) -> None:
-        """Add one step's failure; `direct` when the step was version control."""
+        """Record the failure of one entry. `direct` is true if the entry was version control."""
         self._attempts += error.attempts
         not_found = isinstance(error, NotFound)
         if direct:
@@ -106,7 +107,7 @@ class StepFailures:
             self._best = error
 
     def error(self) -> UpstreamFailed:
-        """The failure to raise, with all attempts."""
+        """Return the error to raise, with all attempts attached."""
         best = self._best
         if best is None:
             return UpstreamNotFound("upstream", "the upstream list is empty")

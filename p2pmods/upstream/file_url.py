@@ -1,4 +1,4 @@
-"""Fetch from a module proxy that is a directory: `file://` in GOPROXY."""
+"""Fetch files from a module proxy that is a local directory (a `file://` entry in GOPROXY)."""
 
 from __future__ import annotations
 
@@ -23,7 +23,10 @@ _READ_SIZE = 1 << 20
 
 
 def file_path(url: str, path: str, *, windows: bool = os.name == "nt") -> str:
-    """The file for `path` below a file:// URL, percent-decoded once; `file:///C:/x` is `C:/x` on Windows."""
+    """Return the local path of `path` under a file:// URL.
+
+    The URL is percent-decoded once. On Windows, `file:///C:/x` becomes `C:/x`.
+    """
     directory = unquote(urlsplit(url).path)
     if windows and directory[:1] == "/" and directory[2:3] == ":":
         directory = directory[1:]
@@ -31,10 +34,10 @@ def file_path(url: str, path: str, *, windows: bool = os.name == "nt") -> str:
 
 
 async def fetch_from_directory(url: str, path: str, want: Want, sink: Sink, *, follow_links: bool = True) -> None:
-    """Like `ProxyClient.fetch`. A permission error counts as a 403.
+    """Copy the file at `path` into `sink`, like `ProxyClient.fetch`. A permission error is treated like a 403.
 
-    Without `follow_links` a file that a link leads to is not there: links of a disk that somebody else wrote may lead
-    to any file of this machine.
+    If `follow_links` is false, a file that symbolic links place outside the directory is reported as not found. On a
+    disk that someone else wrote, a link could point to any file on this machine.
     """
     elements = path.split("/")
     if ".." in elements or "\0" in path or "\\" in path or (os.name == "nt" and ":" in path):
@@ -60,6 +63,6 @@ def _open(url: str, path: str, follow_links: bool) -> BinaryIO:
     try:
         return stream_regular(name)
     except OSError as error:
-        if error.errno == errno.ELOOP:  # not a regular file, or a loop of links
+        if error.errno == errno.ELOOP:  # not a regular file, or a symbolic link loop
             raise FileNotFoundError(name) from error
         raise

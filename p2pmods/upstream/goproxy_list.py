@@ -1,4 +1,9 @@
-"""Try the steps of the upstream list (GOPROXY) as the go command does, and report the same failure."""
+"""Try the entries of the GOPROXY list in the same order as the `go` command, and report the same error.
+
+Each entry is a `ProxyStep`: a proxy URL, `direct` (version control) or `off`. After a comma, the next entry is tried
+only if this one responded "not found"; after a pipe, it is tried after any error. Module paths that match GONOPROXY
+go straight to version control.
+"""
 
 from __future__ import annotations
 
@@ -43,17 +48,20 @@ if TYPE_CHECKING:
     from p2pmods.upstream.vcs.client import VersionControl
 
 _VCS: Final = "version control"
-MAX_NAMED: Final = 64  # files that `statistics` can name
+MAX_NAMED: Final = 64  # the number of files that `statistics` can list as being downloaded
 
 T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
 class UpstreamStatistics:
-    """`state` is `online`, `offline`, or `off` when the list is empty or begins with `off`.
+    """A snapshot of the state of the upstream.
 
-    `is_captive`: there is probably a captive portal. `last_success` is Unix time. `fetching`: files under way, and
-    those that came just now. `is_tried`: without it nothing has been asked yet, and `online` is a hope.
+    - `state` is `online`, `offline`, or `off` if the GOPROXY list is empty or starts with `off`.
+    - `is_captive` is true if there is probably a captive portal.
+    - `last_success` is a Unix time.
+    - `fetching` lists the files that are being downloaded or have just finished.
+    - `is_tried` is false if no request has been made yet, in which case `online` is only an assumption.
     """
 
     state: str
@@ -66,7 +74,7 @@ class UpstreamStatistics:
 
 
 class Upstream:
-    """The upstream list, with go's meaning of `,` and `|`, `off` and `direct`, and of GONOPROXY."""
+    """The client for the whole GOPROXY list. It treats `,`, `|`, `off`, `direct` and GONOPROXY as `go` does."""
 
     def __init__(
         self,
@@ -84,7 +92,8 @@ class Upstream:
         self._vcs = vcs
         self._offline = offline
         self._clock = clock
-        self._fetched: BoundedDict[FileKey, float] = BoundedDict(MAX_NAMED)  # and when that ended
+        # infinity while the download is in progress
+        self._fetched: BoundedDict[FileKey, float] = BoundedDict(MAX_NAMED)
         self._policy = PolicyClient(client, steps)
         self._sumdb = SumdbAccess(steps, self._get, offline)
         self._sumdb_for_peers = SumdbAccess(steps, partial(self._get, anonymous=True), offline)
@@ -98,18 +107,19 @@ class Upstream:
         anonymous: bool = False,
         listener: TransferListener = SILENT,
     ) -> T:
-        """Fetch one immutable file into an empty sink, and return the result of `accept`. Raises UpstreamFailed.
+        """Download one immutable file into an empty sink, and return the result of `accept`. Raises UpstreamFailed.
 
-        A SourceError of `accept` (wrong bytes, say) counts as a failure of the step that delivered the file.
-        `anonymous`: for another node, so only from proxies that anybody may ask, without the user's credentials.
-        `listener` is told about transfers from a proxy.
+        If `accept` raises a SourceError, for example on a checksum mismatch, that counts as a failure of the entry
+        that delivered the file. Set `anonymous` when downloading on behalf of a peer: the request then goes only to
+        proxies that anyone may use, without the user's credentials. `listener` receives the progress of transfers
+        from a proxy.
         """
 
         async def from_proxy(step: ProxyStep) -> T:
             sink.restart()
-            shell = None if anonymous else shell_for(key.module.path)
-            want = WANTS[key.kind]
-            await self._fetch(step, key.url_path, want, sink, listener, anonymous=anonymous, shell=shell)
+            client_env = None if anonymous else shell_for(key.module.path)
+            kind = WANTS[key.kind]
+            await self._fetch(step, key.url_path, kind, sink, listener, anonymous=anonymous, shell=client_env)
             return await _accepted(accept, self._source(step))
 
         async def from_vcs(vcs: VersionControl) -> T:
@@ -128,7 +138,7 @@ class Upstream:
             self._fetched[key] = trio.current_time()
 
     async def probe_zip(self, key: FileKey, *, corporate_only: bool) -> Availability:
-        """Find out whether the proxies serve a zip; see `PolicyClient.probe`. Raises PolicyRefusal."""
+        """Check whether the proxies serve a zip; see `PolicyClient.probe`. Raises PolicyRefusal."""
         path = key.module.path
         if self.is_forbidden or not self._steps:
             return Availability.UNKNOWN
@@ -137,70 +147,76 @@ class Upstream:
         return await self._policy.probe(key.url_path, shell_for(path), corporate_only=corporate_only)
 
     async def fetch_list(self, path: str) -> tuple[bytes, Source]:
-        """The body of `@v/list`. Raises UpstreamFailed, InvalidPath."""
+        """Return the body of `@v/list` and its source. Raises UpstreamFailed or InvalidPath."""
         url = f"{escape_path(path)}/@v/list"
-        ask = partial(self._get, path=url, want=Want.LIST, shell=shell_for(path))
-        return await self._search(path, url, ask, lambda vcs: vcs.versions(path))
+        request = partial(self._get, path=url, want=Want.LIST, shell=shell_for(path))
+        return await self._search(path, url, request, lambda vcs: vcs.versions(path))
 
     async def fetch_latest(self, path: str) -> tuple[bytes, Source]:
-        """The `.info` of `@latest`. Raises NotFound if the upstream has none; then use the list."""
+        """Return the `.info` for `@latest` and its source.
+
+        Raises NotFound if the upstream has none, in which case the caller should use the version list.
+        """
         url = f"{escape_path(path)}/@latest"
-        ask = partial(self._get, path=url, want=Want.INFO, shell=shell_for(path))
-        return await self._search(path, url, ask, lambda vcs: vcs.query(path, "latest"))
+        request = partial(self._get, path=url, want=Want.INFO, shell=shell_for(path))
+        return await self._search(path, url, request, lambda vcs: vcs.query(path, "latest"))
 
     async def fetch_query(self, path: str, query: str) -> tuple[bytes, Source]:
-        """The `.info` for a branch, a tag or a commit hash. Raises UpstreamFailed, InvalidVersion."""
+        """Return the `.info` for a branch, tag or commit hash, and its source. Raises UpstreamFailed or
+        InvalidVersion.
+        """
         url = f"{escape_path(path)}/@v/{escape_version(query)}.info"
-        ask = partial(self._get, path=url, want=Want.INFO, shell=shell_for(path))
-        return await self._search(path, url, ask, lambda vcs: vcs.query(path, query))
+        request = partial(self._get, path=url, want=Want.INFO, shell=shell_for(path))
+        return await self._search(path, url, request, lambda vcs: vcs.query(path, query))
 
     async def fetch_sumdb(
         self, name: str, endpoint: str, *, url: str | None = None, anonymous: bool = False
     ) -> bytes:
-        """`lookup/…`, `tile/…`, `latest` or `supported` of the checksum database `name`. Raises UpstreamFailed.
+        """Return `endpoint` (`lookup/…`, `tile/…`, `latest` or `supported`) of the checksum database `name`.
 
-        Asks the first proxy that supports the database, else the database itself; with `url` (of GOSUMDB) only that.
-        Module paths in GONOPROXY are looked up at the database itself. `anonymous`: as for `fetch_file`.
+        The request goes to the first proxy that supports the database, or else to the database itself. If `url` (from
+        GOSUMDB) is given, it goes only there. Module paths in GONOPROXY are looked up at the database itself. See
+        `fetch_file` for `anonymous`. Raises UpstreamFailed.
         """
         if url is None and self._is_for_version_control_alone(endpoint):
             url = f"https://{name}"
         return await (self._sumdb_for_peers if anonymous else self._sumdb).fetch(name, endpoint, url)
 
     def _is_for_version_control_alone(self, endpoint: str) -> bool:
-        """Whether `endpoint` names a module path in GONOPROXY."""
+        """Return whether `endpoint` is a lookup of a module path that matches GONOPROXY."""
         if not endpoint.startswith("lookup/"):
             return False
         return self._no_proxy.matches(unescape_path(endpoint.removeprefix("lookup/").rpartition("@")[0]))
 
     def when_lost(self, told: Callable[[], None]) -> None:
-        """Call `told` when nothing outside answers any more."""
+        """Set the function to call when no upstream host responds anymore."""
         self._offline.on_lost = told
 
     def when_back(self, told: Callable[[], None]) -> None:
-        """Call `told` when the node was offline and an upstream answers again."""
+        """Set the function to call when an upstream host responds again after the node was offline."""
         self._offline.on_back = told
 
     def network_changed(self) -> None:
-        """As of ProxyClient."""
+        """Reset the connections and circuit breakers; see `ProxyClient.network_changed`."""
         self._client.network_changed()
 
     @property
     def is_forbidden(self) -> bool:
-        """Whether the node, or the command that this task works for, is set to be offline."""
+        """Whether the node, or the command that the calling task serves, is in offline mode."""
         return self._offline.forced
 
     @property
     def is_lost(self) -> bool:
-        """Whether nothing outside answers, though it may be asked."""
+        """Whether requests are allowed but no upstream host responds."""
         return self._offline.offline and not self.is_forbidden
 
     @property
     def is_offline(self) -> bool:
-        """Whether nothing outside is asked now, or would answer."""
+        """Whether the upstream is unavailable for any reason: it is turned off, unreachable, or in offline mode."""
         return not self._steps or self._steps[0].kind == "off" or self._offline.offline
 
     def statistics(self) -> UpstreamStatistics:
-        """Frozen figures for status, metrics and dashboard."""
+        """Return a snapshot for the status report, the metrics and the dashboard."""
         hosts = self._client.statistics()
         successes = [host.last_success for host in hosts if host.last_success is not None]
         state = "offline" if self._offline.offline else "online"
@@ -227,7 +243,7 @@ class Upstream:
         from_proxy: Callable[[ProxyStep], Awaitable[T]],
         from_vcs: Callable[[VersionControl], Awaitable[T]],
     ) -> tuple[T, Source]:
-        """Walk the upstream list for `url`. A prefix probe stops where `go` would; see prefix_search.py."""
+        """Try the GOPROXY list for `url`. A prefix probe stops where `go` would; see `prefix_search.py`."""
         probe, steps = current_probe(url), [step for step in self._steps if step.kind != "off"]
         if probe is None or len(steps) < 2:
             return await self._walk(path, from_proxy, from_vcs)
@@ -235,8 +251,8 @@ class Upstream:
         async def request(step: ProxyStep, other: str) -> bytes:
             if self._no_proxy.matches(other):
                 raise UpstreamNotFound(step.redacted, "private module paths are not sent to a proxy")
-            want = Want.LIST if probe.endpoint == LIST else Want.INFO
-            return await self._get(step, f"{escape_path(other)}/{probe.endpoint}", want, shell=shell_for(other))
+            kind = Want.LIST if probe.endpoint == LIST else Want.INFO
+            return await self._get(step, f"{escape_path(other)}/{probe.endpoint}", kind, shell=shell_for(other))
 
         return await probe.walk(lambda step: self._walk(path, step, from_vcs), from_proxy, request, steps)
 
@@ -246,10 +262,10 @@ class Upstream:
         from_proxy: Callable[[ProxyStep], Awaitable[T]],
         from_vcs: Callable[[VersionControl], Awaitable[T]],
     ) -> tuple[T, Source]:
-        """As go's modfetch.TryProxies. Paths in `no_proxy` are never sent to a proxy, whatever the list says."""
+        """Try each entry in order, like modfetch.TryProxies. Paths in GONOPROXY are never sent to a proxy."""
         if self.is_forbidden:
             raise UpstreamUnavailable("upstream", self._offline.offline_reason)
-        tried = StepFailures()
+        failures = StepFailures()
         if self._no_proxy.matches(path):
             return await self._from_vcs(from_vcs)
         for step in self._steps:
@@ -261,13 +277,13 @@ class Upstream:
                 result = await from_proxy(step)
             except UpstreamFailed as error:
                 if isinstance(error, Silent) and is_in_haste():
-                    raise  # the next step is for those that wait for this one
-                tried.add(error, direct=step.kind == "direct")
+                    raise  # only a request that has waited for this entry may move on to the next
+                failures.add(error, direct=step.kind == "direct")
                 if isinstance(error, MalwareRefusal) or not (step.fall_through_any or isinstance(error, NotFound)):
                     break
             else:
                 return result, self._source(step)
-        raise tried.error()
+        raise failures.error()
 
     async def _from_vcs(self, fetch: Callable[[VersionControl], Awaitable[T]]) -> tuple[T, Source]:
         if self._vcs is None:
@@ -276,7 +292,7 @@ class Upstream:
         return result, self._source(None)
 
     def _source(self, step: ProxyStep | None) -> Source:
-        """The source of a file that arrived now from a proxy, or (None) from version control."""
+        """Return the `Source` of a file that just arrived from `step`, or from version control if `step` is None."""
         if step is None:
             return Source(SourceKind.VCS, _VCS, self._clock())
         return Source(SourceKind.UPSTREAM, step.redacted, self._clock())
@@ -323,6 +339,7 @@ class Upstream:
 
 
 async def _accepted(accept: Callable[[Source], Awaitable[T]], source: Source) -> T:
+    """Call `accept`, and convert its SourceError into the corresponding UpstreamFailed."""
     try:
         return await accept(source)
     except UpstreamFailed:

@@ -1,4 +1,4 @@
-"""Bounds, deadlines and the minimum transfer rate for everything that comes from an upstream."""
+"""Size limits, timeouts, concurrency limits and the minimum transfer rate for upstream requests."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from p2pmods.gomod.module import FileKind
 
 MAX_ZIP: Final = 500 << 20  # x/mod/zip.MaxZipFile
 MAX_MOD: Final = 16 << 20  # x/mod/zip.MaxGoMod
-MAX_SUMDB: Final = 2 << 20  # a data tile has 256 records of some hundred bytes; a hash tile has 8 KiB
+MAX_SUMDB: Final = 2 << 20  # a data tile has 256 records of a few hundred bytes each; a hash tile has 8 KiB
 
 
 class Want(Enum):
-    """The kind of file requested; the value is (name, largest size in bytes)."""
+    """The kind of file being requested. Each value is its name and its maximum size in bytes."""
 
     ZIP = ("zip", MAX_ZIP)
     MOD = ("mod", MAX_MOD)
@@ -34,52 +34,63 @@ WANTS: Final = {FileKind.INFO: Want.INFO, FileKind.MOD: Want.MOD, FileKind.ZIP: 
 
 @dataclass(frozen=True, slots=True)
 class UpstreamLimits:
-    """Times are seconds, rates bytes a second. Tests make them small."""
+    """The limits for upstream requests. Times are in seconds, and rates in bytes per second."""
 
-    # While a connection is made, until the next answer: of a resolver, of TCP, of TLS. Go gives 10 s, and TCP 30 s.
+    # The timeout for each step of connecting: DNS, TCP and TLS. Go allows 10 s, and 30 s for TCP.
     connect: float = 10.0
-    # After that the host is silent, and others are asked at once: TCP and many resolvers have tried twice by then.
+    # The time without a reply after which a host counts as unresponsive and other sources are tried. TCP and many
+    # resolvers have tried twice by then.
     unanswered: float = 1.5
-    # The next two hold only while no client waits (see `demand`): like go, clients wait as long as the host is alive.
-    answer: float = 60.0  # from the request to the head of an answer
-    silence: float = 15.0  # between two reads of a body
-    floor: int = 4 << 10  # minimum rate over `window`, of all bodies together, so that a slow line is no failure
+    # `response_timeout` and `read_timeout` apply only while no client is waiting (see `concurrency/waiters.py`). Like
+    # the `go` command, clients wait for as long as the host is alive.
+    answer: float = 60.0  # from sending the request to receiving the response headers
+    silence: float = 15.0  # between two reads of a response body
+    floor: int = 4 << 10  # for all bodies together, so that a slow connection does not cause failures
+    # `min_rate` is measured over windows of this length.
     window: float = 15.0
-    # Between two reads of a body that a client waits for. After that the rest is requested on another connection, if
-    # little would be lost; the next stall may last twice as long. Otherwise all who want the file would hang.
+    # The timeout between two reads of a body that a client is waiting for. The rest is then requested on another
+    # connection, if little would be lost, and the timeout doubles. Without it, every client that needs the file would
+    # hang.
     stall: float = 60.0
-    # For so long after a lost connection the rest of a body is retried. go's connections survive an outage of that
-    # length, by the keepalives of net/http (after 30 s, then 9 times every 15 s).
+    # How long after a lost connection the rest of a body is still retried. The `go` command's connections survive an
+    # outage of this length, given the keepalive settings of net/http (after 30 s, then 9 times every 15 s).
     outage: float = 165.0
     small_total: float = 120.0
     zip_total: float = 3600.0
-    attempts: int = 4  # of one request at one upstream
-    backoff: float = 0.25  # before the second attempt; doubles, with jitter
+    attempts: int = 4  # for one request to one upstream
+    backoff: float = 0.25  # before the second attempt; it then doubles, with jitter
     backoff_longest: float = 5.0
-    retry_after: float = 10.0  # a longer Retry-After is not waited for
-    redirects: int = 10  # as net/http
-    small: int = 32  # requests under way at one host
-    for_peers: int = 16  # of these for other nodes, so that the user's own builds always get a slot
+    retry_after: float = 10.0  # a request fails instead of waiting for a longer Retry-After
+    redirects: int = 10  # the same as in net/http
+    small: int = 32  # per host, for everything except zips
+    # The share of `max_concurrent_requests` that peers may use, so that the user's own builds always get a slot.
+    for_peers: int = 16
     zips: int = 8
-    zip_probes: int = 32  # policy probes have their own slots, so that slow ones delay no download
-    probe_detection_wait: float = 0.5  # for the first probe of a proxy to find out which HTTP method suits it
-    malware_control_timeout: float = 0.5  # for the control request after a malware notice, which stands without it
-    idle: float = 50.0  # after which a connection is closed; most servers do so after 60 or more
-    race_after: float = 1.0  # without an answer on an idle connection, after which a new one is tried beside it
-    races: int = 4  # under way at one host, which may only be slow, and should not get every request twice
-    probe_every: float = 2.0  # in an outage, and up to a quarter more: its end is noticed so much later
-    probe: float = 15.0  # for the answer, on the slowest line
-    just_now: float = 2.0  # for which a file that has come still counts as being fetched, so that a page shows it
+    zip_probes: int = 32  # Policy probes have their own slots, so that slow ones do not delay downloads.
+    # How long other probes wait while the first one finds out which HTTP method the proxy supports.
+    probe_detection_wait: float = 0.5
+    # The timeout for the control request after a malware notice. If it expires, the notice is trusted.
+    malware_control_timeout: float = 0.5
+    idle: float = 50.0  # for pooled connections; most servers close them after 60 s or more
+    # The time without a response on a reused connection after which the request is repeated on a new one.
+    race_after: float = 1.0
+    races: int = 4  # per host; a host that is only slow should not get every request twice
+    # The interval between background probes during an outage, plus up to 25% jitter. It determines how soon the end
+    # of the outage is noticed.
+    probe_every: float = 2.0
+    probe: float = 15.0  # long enough for the slowest connection
+    # How long a finished download is still listed as in progress, so that the dashboard shows it.
+    just_now: float = 2.0
 
     def total(self, want: Want) -> float:
-        """Seconds for one whole request, all attempts included."""
+        """Return the timeout in seconds for a whole request, including all attempts."""
         return self.zip_total if want is Want.ZIP else self.small_total
 
 
 class RateFloor:
-    """Checks once per window whether a body arrives fast enough.
+    """Checks once per window whether a response body is arriving fast enough.
 
-    Concurrent bodies share the line, so each of `sharers` needs only its part of the minimum rate.
+    Concurrent downloads share the bandwidth, so each needs only its share of the minimum rate.
     """
 
     def __init__(self, limits: UpstreamLimits, *, now: float) -> None:
@@ -89,7 +100,7 @@ class RateFloor:
         self._received = 0
 
     def receive(self, size: int, *, sharers: int, now: float) -> bool:
-        """Count `size` bytes; False when a window ends now and was below the minimum rate."""
+        """Count `size` bytes. Return False if a window has just ended and its rate was below the minimum."""
         self._received += size
         elapsed = now - self._since
         if elapsed < self._window:

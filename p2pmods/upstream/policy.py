@@ -1,8 +1,8 @@
-"""Finds out whether the upstream refuses a module version on purpose.
+"""Find out whether the upstream blocks a module version on purpose.
 
 The public mirror refuses known malware with a 403 whose body says so. Corporate proxies enforce a block list with 403
-or 451. The same statuses also mean things that say nothing about the version, and peers must keep helping in those
-cases:
+or 451. The same statuses also occur for reasons that have nothing to do with the version, and peers must keep helping
+in those cases:
 
 - A proxy refuses everything, because it blocks a region or a login has expired. A control request detects this.
 - The target of a redirect refuses, for example because a signed URL has expired.
@@ -51,23 +51,23 @@ _UNKNOWN_ZIP: Final = "p2pmods.invalid/control/@v/v0.0.0.zip"
 
 
 class Availability(Enum):
-    """The result of a probe that met no refusal."""
+    """The result of a probe that was not refused."""
 
     SERVED = auto()  # a proxy serves the zip
     ABSENT = auto()  # no proxy has it, so `go` would turn to version control or fail
-    UNKNOWN = auto()  # no usable answer: a timeout, a server error or a failed login
+    UNKNOWN = auto()  # no usable response: a timeout, a server error or a failed login
 
 
 @dataclass(slots=True)
 class _ProbeMethod:
-    """The HTTP method that suits one proxy. It is None until a probe has succeeded there."""
+    """The HTTP method for probing one proxy. It is None until a probe has succeeded there."""
 
     method: bytes | None
     detecting: trio.Lock
 
 
 class PolicyClient:
-    """Probes the proxies of the upstream list for zips, and classifies their refusals."""
+    """Probes the proxies in the GOPROXY list for zips, and classifies their refusals."""
 
     def __init__(self, client: ProxyClient, steps: Sequence[ProxyStep]) -> None:
         self._client = client
@@ -75,9 +75,10 @@ class PolicyClient:
         self._methods = {step.url: _ProbeMethod(None, trio.Lock()) for step in steps}
 
     async def probe(self, path: str, shell: CommandShell | None, *, corporate_only: bool) -> Availability:
-        """Walk the upstream list for the zip at `path` as `go` would. Raises PolicyRefusal if the walk ends in one.
+        """Probe the GOPROXY list for the zip at `path`, in the order that `go` uses.
 
-        With `corporate_only`, the walk stops at the first proxy that is not a corporate one.
+        With `corporate_only`, stop at the first proxy that is not a corporate proxy. Raises PolicyRefusal if the last
+        result is a deliberate refusal.
         """
         result, refusal = Availability.ABSENT, None
         for step in self._steps:
@@ -100,7 +101,7 @@ class PolicyClient:
         return result
 
     async def refusal_in(self, error: UpstreamFailed, base: str, shell: CommandShell | None) -> PolicyRefusal | None:
-        """Return `error` of the proxy at `base` as a PolicyRefusal, or None if it is not about the module version."""
+        """Convert `error` from the proxy at `base` to a PolicyRefusal. Return None if it is not about the version."""
         status = error.attempts[-1].status
         if status not in _POLICY_STATUSES or isinstance(error, RedirectRefused):
             return None
@@ -110,8 +111,8 @@ class PolicyClient:
                 if isinstance(await self._control(base, _NO_MODULE, shell), MalwareNotice):
                     return None
             return MalwareRefusal(error.source, error.reason, status=status)
-        # A corporate proxy may refuse all unknown modules (an allow list) or the checksum database, but not both.
-        # A public one that refuses unknown zips refuses this network.
+        # A corporate proxy may refuse all unknown modules (an allow list) or the checksum database, but not both. If
+        # a public proxy refuses unknown zips, it is refusing this whole network.
         with trio.move_on_after(limits.probe):
             for path in (_NO_MODULE, _UNKNOWN_ZIP) if await self._is_corporate(base, shell) else (_UNKNOWN_ZIP,):
                 failure = await self._control(base, path, shell)
@@ -120,7 +121,7 @@ class PolicyClient:
         return None
 
     async def _control(self, base: str, path: str, shell: CommandShell | None) -> UpstreamFailed | None:
-        """Send a control request, and return its error."""
+        """Send a control request and return its error, or None if it succeeds."""
         try:
             await self._client.fetch(base, path, Want.SUMDB, BytesSink(), has_next=True, shell=shell)
         except UpstreamFailed as error:
@@ -128,34 +129,34 @@ class PolicyClient:
         return None
 
     async def _is_corporate(self, base: str, shell: CommandShell | None) -> bool:
-        """Whether the proxy is on an internal network or is used with credentials."""
+        """Return whether the proxy is on an internal network or is used with credentials."""
         try:
             return await self._client.sends_login(base, shell) or await self._client.is_inside(base)
         except UpstreamFailed:
             return False
 
     async def _probe_proxy(self, base: str, path: str, shell: CommandShell | None) -> None:
-        """Return if the proxy serves the zip at `path`. Raises UpstreamFailed."""
+        """Return normally if the proxy serves the zip at `path`. Otherwise raise UpstreamFailed."""
         if base.startswith("file:"):
             if not await trio.to_thread.run_sync(os.path.isfile, file_path(base, path), abandon_on_cancel=True):
                 raise UpstreamNotFound(base, "no such file")
             return
-        known = self._methods[base]
-        if known.method is None:  # detection takes two requests, so let one probe do it for all
-            with trio.move_on_after(self._client.limits.probe_detection_wait) as waiting:
-                async with known.detecting:
-                    if known.method is None:
-                        waiting.deadline = math.inf
-                        await self._request(known, base, path, shell)
+        state = self._methods[base]
+        if state.method is None:  # Detection takes two requests, so only one probe does it while the others wait.
+            with trio.move_on_after(self._client.limits.probe_detection_wait) as scope:
+                async with state.detecting:
+                    if state.method is None:
+                        scope.deadline = math.inf
+                        await self._request(state, base, path, shell)
                         return
-        await self._request(known, base, path, shell)
+        await self._request(state, base, path, shell)
 
     async def _request(self, known: _ProbeMethod, base: str, path: str, shell: CommandShell | None) -> None:
-        """Probe with the method that suits the proxy, and learn which one that is. Raises UpstreamFailed.
+        """Send a probe with the method that suits the proxy, and record which one that is. Raises UpstreamFailed.
 
-        A GET for the first byte passes the same rules as a download, so it is preferred. But a proxy that ignores
-        Range would answer it with the whole zip, and is probed with HEAD. Only a successful HEAD is trusted: many
-        proxies do not implement the method, and the reason for a refusal is in the body.
+        A GET for the first byte is subject to the same rules as a download, so it is preferred. But a proxy that
+        ignores Range would respond with the whole zip, so it is probed with HEAD. Only a successful HEAD is trusted,
+        because many proxies do not implement the method, and the reason for a refusal is in the body.
         """
         head = None
         if known.method != b"GET":
@@ -166,11 +167,14 @@ class PolicyClient:
         first_byte = await self._client.probe_zip(base, path, b"GET", shell)
         if first_byte.status == 206:
             known.method = b"GET"
-        elif known.method != b"HEAD":  # a HEAD that has worked before failed by chance
+        elif known.method != b"HEAD":  # if HEAD has worked before, its failure this time was transient
             known.method = b"GET" if head is None else b"HEAD"
 
     async def _successful_head(self, base: str, path: str, shell: CommandShell | None) -> ResponseHead | None:
-        """The response to a HEAD request, or None if it does not show that the zip is there. Raises Unreachable."""
+        """Send a HEAD request and return the response, or None unless it shows that the zip exists.
+
+        Raises Unreachable.
+        """
         try:
             head = await self._client.probe_zip(base, path, b"HEAD", shell)
         except Unreachable:

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
     from p2pmods.gomod.goproxy import ProxyStep
 
-    Request = Callable[[ProxyStep, str], Awaitable[object]]  # It requests a module path from a proxy.
+    Request = Callable[[ProxyStep, str], Awaitable[object]]  # Requests a module path from a proxy.
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -41,9 +41,9 @@ R = TypeVar("R")
 LIST: Final = "@v/list"
 LATEST: Final = "@latest"
 AMBIGUOUS_TIMEOUT: Final = 1.5  # seconds
-ARRIVAL_SPREAD: Final = 0.1  # seconds by which the other probes of a search may arrive later
+ARRIVAL_SPREAD: Final = 0.1  # seconds by which the other probes of the same search may arrive later
 BURST_WINDOW: Final = 1.0  # seconds within which the requests of an unidentified client count as one command
-MAX_REMEMBERED: Final = 2048  # requests of one command
+MAX_REMEMBERED: Final = 2048  # requests per command
 MAX_DEPTH: Final = 32  # elements of an import path; longer paths are not treated as probes
 _QUERY_FOR_LIST: Final = re.compile(r"|latest|upgrade|patch|[<>].*|v[0-9]+(\.[0-9]+)?")  # modload.newQueryMatcher
 
@@ -52,7 +52,7 @@ _current: ContextVar[Probe | None] = ContextVar("probe", default=None)
 
 @dataclass(slots=True)
 class _Answer:
-    """A proxy's answer to one request. `is_found` is None if the request failed."""
+    """The result of one request to a proxy. `is_found` is None if the request failed."""
 
     started: float
     done: trio.Event = field(default_factory=trio.Event)
@@ -60,11 +60,11 @@ class _Answer:
 
 
 class PrefixSearch:
-    """The requests of one `go` command and the proxies' answers to them.
+    """The requests of one `go` command, and the proxies' responses to them.
 
     `targets` are the `PATH[@QUERY]` arguments that the command resolves by prefix search, or None if the client is
-    not an identified command. `has_fallback` says that its GOPROXY has more entries than this node. `is_listed`
-    reports whether its go.sum lists a module path, at the given version unless that is None.
+    not an identified command. `has_fallback` is true if the command's GOPROXY has other entries besides this node.
+    `is_listed` reports whether its go.sum lists a module path, at the given version unless that is None.
     """
 
     def __init__(
@@ -140,7 +140,7 @@ class Probe:
     ) -> R:
         """Run `walk(from_proxy)` over `steps`, but raise a proxy's "not found" where `go` would stop.
 
-        `request` is used for the other prefixes that no request of the client has brought to that proxy.
+        `request` is used to look up other prefixes that the client has not already requested from that proxy.
         """
         error: Exception | None = None
         all_arrived = trio.current_time() + ARRIVAL_SPREAD
@@ -174,7 +174,7 @@ class Probe:
         async with trio.open_nursery() as nursery:
             try:
                 return await walk(try_step)
-            except Exception as failure:  # It is raised outside the nursery, which would wrap it in a group.
+            except Exception as failure:  # Re-raised outside the nursery, which would wrap it in an ExceptionGroup.
                 error = failure
             finally:
                 nursery.cancel_scope.cancel()
@@ -205,10 +205,10 @@ class Probe:
 
         They are the command's targets, and the longest paths of which the client has requested every prefix.
         """
-        search, below = self._search, f"{self.path}/"
+        search, subtree = self._search, f"{self.path}/"
 
         def is_included(path: str, endpoint: str) -> bool:
-            return endpoint == self.endpoint and f"{path}/".startswith(below) and path.count("/") < MAX_DEPTH
+            return endpoint == self.endpoint and f"{path}/".startswith(subtree) and path.count("/") < MAX_DEPTH
 
         def is_requested(path: str) -> bool:
             return (path, self.endpoint) in search.requested and search.requested[path, self.endpoint] >= self._since
@@ -222,7 +222,7 @@ class Probe:
         return named | seen.difference(prefix for path in seen | named for prefix in _prefixes(path)[1:])
 
     async def _find_module(self, step: ProxyStep, import_path: str, request: Request) -> str | None:
-        """Return a prefix of `import_path` whose answer makes `go` stop at this proxy, or None if there is none."""
+        """Return a prefix of `import_path` whose response makes `go` stop at this proxy, or None if there is none."""
         for prefix in _prefixes(import_path):
             is_found = prefix != self.path and await self._proxy_has(step, prefix, request)
             if len(prefix) > len(self.path):
@@ -236,8 +236,8 @@ class Probe:
 
     async def _proxy_has(self, step: ProxyStep, path: str, request: Request) -> bool | None:
         key = (step, path, self.endpoint)
-        answer = self._search.answers.get(key)
-        if answer is None or answer.started < self._since:
+        result = self._search.answers.get(key)
+        if result is None or result.started < self._since:
             try:
                 await self._record(step, path, partial(request, step, path))
             except (NotFound, InvalidPath):
@@ -245,22 +245,22 @@ class Probe:
             except UpstreamFailed:
                 return None
             return True
-        await answer.done.wait()
-        return answer.is_found
+        await result.done.wait()
+        return result.is_found
 
     async def _record(self, step: ProxyStep, path: str, request: Callable[[], Awaitable[T]]) -> T:
         """Make a request and share its outcome with the command's other probes."""
-        answer = self._search.answers[step, path, self.endpoint] = _Answer(trio.current_time())
+        record = self._search.answers[step, path, self.endpoint] = _Answer(trio.current_time())
         try:
             result = await request()
         except (NotFound, InvalidPath, trio.Cancelled):
-            answer.is_found = False
+            record.is_found = False
             raise
         else:
-            answer.is_found = True
+            record.is_found = True
             return result
         finally:
-            answer.done.set()
+            record.done.set()
 
 
 def _prefixes(path: str) -> list[str]:

@@ -1,4 +1,4 @@
-"""Sinks, into which a source writes a file: a temporary file of the store, or memory for small files."""
+"""Destinations for a download: the `Sink` interface, an in-memory sink, and callbacks for transfer progress."""
 
 from __future__ import annotations
 
@@ -9,11 +9,14 @@ if TYPE_CHECKING:
 
 
 class Sink(Protocol):
-    """Takes a file's bytes in order. `restart` drops all of them, so that a source can start over."""
+    """Receives the bytes of a file in order. `restart` discards them, so that a source can start over.
+
+    Implemented by the store's temporary files and by `BytesSink`.
+    """
 
     @property
     def size(self) -> int:
-        """Bytes held."""
+        """The number of bytes written so far."""
 
     def write(self, data: bytes, /) -> None: ...
 
@@ -21,26 +24,27 @@ class Sink(Protocol):
 
 
 class TransferListener:
-    """Callbacks about the progress of a transfer. This base class ignores them."""
+    """Receives callbacks about the progress of a transfer. This base class ignores them."""
 
     def expects(self, length: int | None) -> None:
-        """An answer begins; the whole file has `length` bytes, if known."""
+        """Handle the start of a response. `length` is the size of the whole file in bytes, if known."""
 
     def comes_from(self, servers: Sequence[str] | None) -> None:
-        """The next bytes come from the last of these servers (IP addresses); the others redirected to it.
+        """Handle the IP addresses of the servers: the last one sends the body, and the others redirected to it.
 
-        None when the file is not public there: the request used the user's credentials or a web proxy.
+        `servers` is None if the file is not known to be public there, because the request used the user's credentials
+        or a web proxy.
         """
 
     def limited(self) -> None:
-        """The transfer pauses, as the upstream demands (Retry-After)."""
+        """Handle a pause in the transfer that the upstream demanded with Retry-After."""
 
 
 SILENT: Final = TransferListener()
 
 
 class BytesSink:
-    """A Sink in memory. Needs no bound, as sources bound what they write."""
+    """An in-memory Sink. It needs no size limit, because every source limits what it writes."""
 
     def __init__(self) -> None:
         self._chunks: list[bytes] = []
@@ -59,5 +63,5 @@ class BytesSink:
         self._size = 0
 
     def getvalue(self) -> bytes:
-        """All bytes held."""
+        """Return all bytes written so far."""
         return b"".join(self._chunks)

@@ -1,4 +1,4 @@
-"""Reach a checksum database through a proxy that supports it, or directly, as modfetch's dbClient does."""
+"""Reach a checksum database through a proxy that supports it, or else directly, like modfetch.dbClient."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ from p2pmods.upstream.limits import Want
 if TYPE_CHECKING:
     from p2pmods.upstream.net.reachability import OfflineState
 
-REMEMBERED: Final = 600.0  # seconds until the decision is made again; go makes it once in each process
+REMEMBERED: Final = 600.0  # seconds until the route is chosen again; `go` chooses it once per process
 
-_NO_SUCH_SERVICE: Final = frozenset({400, 501})  # answers of some company proxies without checksum databases
+_NO_SUCH_SERVICE: Final = frozenset({400, 501})  # sent by some corporate proxies that do not proxy checksum databases
 _PARTIAL_TILE: Final = re.compile(r"(tile/8/[0-9]+/(?:x[0-9]{3}/)*[0-9]{3})\.p/([0-9]{1,3})")
 _HASH_SIZE: Final = 32
 
@@ -29,7 +29,7 @@ Get = Callable[[ProxyStep, str, Want], Awaitable[bytes]]
 
 @dataclass(frozen=True, slots=True)
 class _Base:
-    """The decision for one database, made at trio time `since`: requests go to `prefix` below the step's URL."""
+    """The route to one database: requests go to `prefix` under the URL of `step`. `chosen_at` is a trio time."""
 
     step: ProxyStep
     prefix: str
@@ -37,9 +37,9 @@ class _Base:
 
 
 class SumdbAccess:
-    """Chooses a proxy or the database itself, caches the choice for REMEMBERED seconds, and sends requests there.
+    """Sends requests to checksum databases, through a proxy or directly.
 
-    May be used by many tasks at the same time.
+    The route to each database is cached for ROUTE_TTL seconds. Safe for concurrent use by many tasks.
     """
 
     def __init__(self, steps: tuple[ProxyStep, ...], get: Get, offline: OfflineState) -> None:
@@ -50,16 +50,16 @@ class SumdbAccess:
         self._deciding = trio.Lock()
 
     async def fetch(self, name: str, endpoint: str, url: str | None) -> bytes:
-        """The body at `endpoint` of database `name`. Raises UpstreamFailed."""
+        """Return the body of `endpoint` in the database `name`. Raises UpstreamFailed."""
         if self._offline.forced:
             raise UpstreamUnavailable(name, self._offline.offline_reason)
-        base = await self._base(name, url)
+        route = await self._base(name, url)
         try:
-            return await self._get_tile(base, endpoint)
+            return await self._get_tile(route, endpoint)
         except NotFound:
             raise
         except UpstreamFailed:
-            if self._bases.get((name, url)) is base:
+            if self._bases.get((name, url)) is route:
                 del self._bases[name, url]
             raise
 
@@ -67,36 +67,36 @@ class SumdbAccess:
         try:
             return await self._get(base.step, base.prefix + endpoint, Want.SUMDB)
         except NotFound:
-            # A proxy that is a directory may have only the full tile; the partial one is its beginning.
-            found = _PARTIAL_TILE.fullmatch(endpoint)
-            if found is None:
+            # A file:// proxy may have only the full tile, and a partial tile is a prefix of it.
+            match = _PARTIAL_TILE.fullmatch(endpoint)
+            if match is None:
                 raise
-            full = await self._get(base.step, base.prefix + found[1], Want.SUMDB)
-            return full[: int(found[2]) * _HASH_SIZE]
+            full = await self._get(base.step, base.prefix + match[1], Want.SUMDB)
+            return full[: int(match[2]) * _HASH_SIZE]
 
     async def _base(self, name: str, url: str | None) -> _Base:
-        if self._offline.offline:  # without the lock: one request may try, and the others must fail fast
+        if self._offline.offline:  # Skip the lock: one request may try the host, and the others must fail fast.
             return self._fresh(name, url) or await self._decide_anew(name, url)
         async with self._deciding:
             return self._fresh(name, url) or await self._decide_anew(name, url)
 
     def _fresh(self, name: str, url: str | None) -> _Base | None:
-        base = self._bases.get((name, url))
-        return None if base is None or trio.current_time() - base.since > REMEMBERED else base
+        route = self._bases.get((name, url))
+        return None if route is None or trio.current_time() - route.since > REMEMBERED else route
 
     async def _decide_anew(self, name: str, url: str | None) -> _Base:
-        base = self._bases[name, url] = await self._decide(name, url)
-        return base
+        route = self._bases[name, url] = await self._decide(name, url)
+        return route
 
     async def _decide(self, name: str, url: str | None) -> _Base:
-        """The first proxy that answers `supported`, else the database itself, as dbClient.initBase.
+        """Choose the first proxy that serves `supported`, or else the database itself, like dbClient.initBase.
 
-        Unlike go, this treats a 400 or 501 as "not supported" and tries the next step.
+        Unlike the `go` command, this treats a 400 or 501 as "not supported" and tries the next entry.
         """
         direct = _Base(ProxyStep("url", url or f"https://{name}"), "", trio.current_time())
         if url is not None:
             return direct
-        tried = StepFailures()
+        failures = StepFailures()
         for step in self._steps:
             try:
                 if step.kind != "url":
@@ -105,17 +105,17 @@ class SumdbAccess:
             except UpstreamFailed as error:
                 if isinstance(error, Silent) and is_in_haste():
                     raise
-                tried.add(error, direct=step.kind == "direct")
+                failures.add(error, direct=step.kind == "direct")
                 if not (step.fall_through_any or isinstance(error, NotFound)):
                     break
             else:
                 return _Base(step, f"sumdb/{name}/", trio.current_time())
-        if isinstance(failure := tried.error(), NotFound):
+        if isinstance(failure := failures.error(), NotFound):
             return direct
         raise failure
 
     async def _ask_for_support(self, step: ProxyStep, name: str) -> None:
-        """Raises UpstreamNotFound when the proxy does not support the database, UpstreamFailed for other failures."""
+        """Raise UpstreamNotFound if the proxy does not support the database, or UpstreamFailed on other errors."""
         try:
             await self._get(step, f"sumdb/{name}/supported", Want.SUMDB)
         except UpstreamFailed as error:

@@ -1,4 +1,4 @@
-"""Resolve a host name, with a cache, and connect to the address that answers first (happy eyeballs, RFC 8305)."""
+"""Resolve host names with a cache, and connect to the address that responds first (Happy Eyeballs, RFC 8305)."""
 
 from __future__ import annotations
 
@@ -19,13 +19,17 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _REMEMBERED: Final = 30.0  # seconds for which addresses are cached
-_AGAIN: Final = 2.0  # seconds without an answer after which a question is asked once more; systems wait ever longer
+# Seconds without a reply after which a query or dial is repeated. The operating system's own retries back off further
+# each time.
+_AGAIN: Final = 2.0
 _MAX_ADDRESSES: Final = 16
 _MAX_THREADS: Final = 100
 
 
 @dataclass(slots=True)
 class _Resolution:
+    """The cached result of resolving one name."""
+
     asking: trio.Lock = field(default_factory=trio.Lock)
     addresses: tuple[str, ...] = ()
     until: float = -math.inf
@@ -34,43 +38,48 @@ class _Resolution:
 
 
 class NameResolver:
-    """Resolves names, with one query for concurrent connections to a host: resolvers drop bursts of queries."""
+    """A caching resolver. Concurrent connections to a host share one query, because resolvers drop bursts of
+    queries.
+    """
 
     def __init__(self) -> None:
         self._names: dict[str, _Resolution] = {}
 
     async def resolve(self, host: str) -> tuple[str, ...]:
-        """The numeric addresses of `host`, at least one, IPv6 and IPv4 alternating. Raises OSError.
+        """Return the numeric addresses of `host` (at least one), alternating between IPv6 and IPv4. Raises OSError.
 
-        Waits for a resolver that does not answer: the caller has the deadline.
+        This has no timeout, so the caller must set one.
         """
-        name, began = self._names.setdefault(host, _Resolution()), trio.current_time()
-        async with name.asking:
-            if name.failure is not None and name.failed > began:
-                raise name.failure.with_traceback(None)
-            if trio.current_time() >= name.until:
+        entry_state, started = self._names.setdefault(host, _Resolution()), trio.current_time()
+        async with entry_state.asking:
+            if entry_state.failure is not None and entry_state.failed > started:
+                raise entry_state.failure.with_traceback(None)
+            if trio.current_time() >= entry_state.until:
                 try:
                     found = await repeated(partial(_ask_resolver, host), close=lambda _: None)
                 except OSError as error:
-                    name.failure, name.failed = error, trio.current_time()
+                    entry_state.failure, entry_state.failed = error, trio.current_time()
                     raise
-                name.addresses = interleaved([str(entry[4][0]) for entry in found])[:_MAX_ADDRESSES]
-                name.until = trio.current_time() + _REMEMBERED
-        return name.addresses
+                entry_state.addresses = interleaved([str(entry[4][0]) for entry in found])[:_MAX_ADDRESSES]
+                entry_state.until = trio.current_time() + _REMEMBERED
+        return entry_state.addresses
 
 
 class ResolverThreads(trio.abc.HostnameResolver):
-    """Looks names up in threads of its own. A silent resolver keeps each for long, and the store needs the others."""
+    """A trio hostname resolver with its own thread pool.
+
+    An unresponsive DNS server blocks each thread for a long time, and the store needs trio's default pool.
+    """
 
     def __init__(self) -> None:
         self._threads = trio.CapacityLimiter(_MAX_THREADS)
 
     async def getaddrinfo(self, *question: Any, **named: Any) -> Any:
-        """As socket.getaddrinfo."""
+        """Run `socket.getaddrinfo` in a resolver thread."""
         return await self._run(partial(socket.getaddrinfo, *question, **named))
 
     async def getnameinfo(self, *question: Any, **named: Any) -> Any:
-        """As socket.getnameinfo."""
+        """Run `socket.getnameinfo` in a resolver thread."""
         return await self._run(partial(socket.getnameinfo, *question, **named))
 
     async def _run(self, ask: Callable[[], Any]) -> Any:
@@ -78,30 +87,30 @@ class ResolverThreads(trio.abc.HostnameResolver):
 
 
 def look_up_names_apart() -> None:
-    """Do so from now on in this run of trio, unless it has a resolver of its own, as in tests."""
-    before = trio.socket.set_custom_hostname_resolver(ResolverThreads())
-    if before is not None:
-        trio.socket.set_custom_hostname_resolver(before)
+    """Install `ResolverThreads` for this trio run, unless it already has a custom resolver, as in tests."""
+    previous = trio.socket.set_custom_hostname_resolver(ResolverThreads())
+    if previous is not None:
+        trio.socket.set_custom_hostname_resolver(previous)
 
 
 async def _ask_resolver(host: str) -> list[Any]:
-    """The answer of getaddrinfo. Raises OSError."""
+    """Return the result of getaddrinfo, and retry if it timed out. Raises OSError."""
     while True:
-        began = trio.current_time()
+        started = trio.current_time()
         try:
             return await trio.socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
         except socket.gaierror as error:
-            was_silent = trio.current_time() - began > _AGAIN / 2
-            if error.errno != socket.EAI_AGAIN or not was_silent:
+            timed_out = trio.current_time() - started > _AGAIN / 2
+            if error.errno != socket.EAI_AGAIN or not timed_out:
                 raise
 
 
 def interleaved(addresses: list[str]) -> tuple[str, ...]:
-    """The addresses without duplicates, IPv6 and IPv4 alternating, so that a dead family costs one head start."""
+    """Remove duplicates and alternate IPv6 with IPv4, so that a broken address family costs only one head start."""
     unique = list(dict.fromkeys(addresses))
-    six = [address for address in unique if ":" in address]
-    four = [address for address in unique if ":" not in address]
-    first, second = (six, four) if unique[:1] == six[:1] else (four, six)
+    ipv6 = [address for address in unique if ":" in address]
+    ipv4 = [address for address in unique if ":" not in address]
+    first, second = (ipv6, ipv4) if unique[:1] == ipv6[:1] else (ipv4, ipv6)
     mixed: list[str] = []
     for index in range(max(len(first), len(second))):
         mixed += first[index : index + 1] + second[index : index + 1]
@@ -109,15 +118,15 @@ def interleaved(addresses: list[str]) -> tuple[str, ...]:
 
 
 async def dial(addresses: tuple[str, ...], port: int) -> trio.SocketStream:
-    """Connect to the address that answers first. Raises the last OSError when none does."""
+    """Connect to the address that responds first. Raises the last OSError if none does."""
     attempts = [Attempt(partial(trio.open_tcp_stream, address, port), ROUND_TRIP) for address in addresses]
     close: Callable[[trio.SocketStream], None] = lambda stream: stream.socket.close()  # noqa: E731
     return await repeated(partial(race, attempts, losing=OSError, close=close), close=close)
 
 
 async def repeated(ask: Callable[[], Awaitable[T]], *, close: Callable[[T], None]) -> T:
-    """What the first call of `ask` to end returns or raises; while none ends, another one starts every two seconds.
+    """Start `call` again every two seconds until one of the calls finishes, and return or raise its outcome.
 
-    A network that comes up is so noticed at once. `close` gets the results of other calls.
+    This notices quickly when the network comes back. `close` is called with the results of the other calls.
     """
     return await race(itertools.repeat(Attempt(ask, _AGAIN)), close=close)

@@ -1,4 +1,4 @@
-"""Names and addresses inside this network, which nobody outside can reach."""
+"""Recognize internal names and addresses, which cannot be reached from the internet. These checks prevent SSRF."""
 
 from __future__ import annotations
 
@@ -10,9 +10,10 @@ _FAKE: Final = ipaddress.IPv4Network("198.18.0.0/15")
 
 
 def is_fake_address(text: str) -> bool:
-    """Whether `text` is a fake address: some local proxies resolve every name to one, to intercept the connection.
+    """Return whether `text` is a fake IP address.
 
-    They use the range for benchmarks (RFC 2544), which no real host has.
+    Some local proxies resolve every name to such an address in order to intercept the connection. They use the
+    benchmarking range (RFC 2544), which no real host has.
     """
     try:
         return ipaddress.ip_address(text) in _FAKE
@@ -21,12 +22,12 @@ def is_fake_address(text: str) -> bool:
 
 
 def is_inside_name(host: str) -> bool:
-    """Whether a name always means this machine or this network, whatever it resolves to."""
+    """Return whether `host` always refers to this machine or this network, whatever it resolves to."""
     return host == "localhost" or host.endswith((".localhost", ".local", ".internal"))
 
 
 def is_for_this_machine(text: str) -> bool:
-    """Whether `text` is an address at which other machines, also in this network, find something else or nothing."""
+    """Return whether the address `text` is meaningful only on this machine, and not even to others on the LAN."""
     try:
         address = ipaddress.ip_address(text)
     except ValueError:
@@ -36,7 +37,7 @@ def is_for_this_machine(text: str) -> bool:
 
 
 def is_inside_address(text: str) -> bool:
-    """Whether `text` is an address (not a name) that is reachable only from this machine or network."""
+    """Return whether `text` is an address (not a name) that is reachable only from this machine or network."""
     try:
         address = ipaddress.ip_address(text.strip("[]"))
     except ValueError:

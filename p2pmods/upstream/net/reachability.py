@@ -1,9 +1,19 @@
-"""What is known of the reachability of upstream hosts, so that no request waits for what another one found out.
+"""A circuit breaker for each upstream host, shared by all requests.
 
-A host is silent when it leaves a connection unanswered for a moment. From then on requests fail at once if others
-can be asked (`in_haste`). The rest wait for the attempt under way, as the line may only be slow. Once that has
-failed, all requests to the host fail at once for a while, which begins anew with each background probe that fails.
-Any answer ends the outage. `now` is any monotonic clock.
+When the network is down, a connection attempt takes many seconds to fail. A build makes hundreds of requests, and
+none should have to wait to learn what an earlier one has already found out. But a slow connection must not fail a
+build either. So a host is in one of three states:
+
+- Healthy: requests go to the host.
+- Unresponsive: a connection attempt has had no reply for a moment. Requests under `fail_fast`, which have other
+  sources, fail at once. The others wait for the attempt in progress, because the connection may only be slow.
+- Unreachable: that attempt has failed. All requests to the host fail at once for RETRY_HOLDOFF seconds, and each
+  failed background probe restarts that period.
+
+Any response ends the outage. The node as a whole is offline when a host is in an outage and no other host has
+responded recently.
+
+This module does no I/O. `now` may come from any monotonic clock.
 """
 
 from __future__ import annotations
@@ -18,19 +28,22 @@ from p2pmods.concurrency.request_context import haste, is_command_offline
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator
 
-LEFT_ALONE: Final = 5.0  # seconds without requests to a host after a failure; two probes fit into it
-PORTAL_FOR: Final = 300.0  # seconds after a captive portal's page, unless a file arrives
-WANTED_FOR: Final = 120.0  # seconds after a failed request for which its host is probed
-SPEAKS_FOR: Final = 5.0  # seconds for which a host that answered shows that there is a network
-TRIAL: Final = 10.0  # seconds after which another attempt may begin, if the first one never reports
+LEFT_ALONE: Final = 5.0  # seconds without requests to a host after a failure; long enough for two probes
+# seconds for which a captive portal is assumed after its page was seen, unless a file arrives
+PORTAL_FOR: Final = 300.0
+WANTED_FOR: Final = 120.0  # seconds after a failed request during which its host is probed
+SPEAKS_FOR: Final = 5.0  # seconds for which a host's response shows that the network is up
+TRIAL: Final = 10.0  # seconds after which a new attempt may start if the previous one never reports a result
 
 
 @dataclass(frozen=True, slots=True)
 class Outage:
-    """A host that does not answer, `since` the beginning of the first attempt that it left unanswered.
+    """The outage of one host.
 
-    `tried`: when the newest attempt began. It is under way while `until` is None; later requests fail until then.
-    Meanwhile those fail that are no more patient than one that `waited` so many seconds in vain.
+    `since` is the start of the first attempt that got no reply, and `last_attempt_at` the start of the latest one.
+    While `blocked_until` is None, that attempt is still in progress, and only requests whose fail-fast timeout is at
+    most `waited` fail at once: an attempt has already waited that many seconds without success. Otherwise all
+    requests fail until `blocked_until`.
     """
 
     since: float
@@ -40,34 +53,34 @@ class Outage:
 
 
 class OfflineState:
-    """What is known of the reachability of each host (`host:port`)."""
+    """The circuit breakers of all upstream hosts, keyed by `host:port`."""
 
     def __init__(self, *, forced: bool = False) -> None:
         self._forced = forced
         self._outages: dict[str, Outage] = {}
-        self._answered: dict[str, float] = {}  # time of the last answer to a request by host
-        self._heard: dict[str, float] = {}  # the same, or of the last connection that it accepted
-        self._attempts: dict[str, list[float]] = {}  # when each connection was begun that is being made, by host
-        self._slowest = 0.0  # seconds until a step of a connection was answered, on this network
+        self._answered: dict[str, float] = {}  # when each host last responded to a request
+        self._heard: dict[str, float] = {}  # when each host last responded or accepted a connection
+        self._attempts: dict[str, list[float]] = {}  # start times of the connection attempts in progress
+        self._slowest = 0.0  # the longest time in seconds that a step of connecting has taken on this network
         self._portal_at = -math.inf
-        self._wanted: dict[str, float] = {}  # time of the last request by host
-        self._probed: dict[str, float] = {}  # time of the last background probe by host
-        self.on_lost: Callable[[], None] = lambda: None  # called when the node is offline from now on
-        self.on_back: Callable[[], None] = lambda: None  # called when the node was offline and a host answers again
+        self._wanted: dict[str, float] = {}
+        self._probed: dict[str, float] = {}
+        self.on_lost: Callable[[], None] = lambda: None  # called when the node goes offline
+        self.on_back: Callable[[], None] = lambda: None  # called when a host responds after the node was offline
 
     @property
     def forced(self) -> bool:
-        """Whether the settings of the node, or of the command that this task works for, forbid any request."""
+        """Whether the node, or the command that the calling task serves, is in offline mode."""
         return self._forced or is_command_offline()
 
     @property
     def offline_reason(self) -> str:
-        """Which of the two forbids requests, as an error text."""
+        """An error message that says whether the node or the command is in offline mode."""
         return f"{'the node' if self._forced else 'this command'} is in offline mode"
 
     @property
     def offline(self) -> bool:
-        """Whether the settings say so, or a host does not answer and no other does, as far as is known."""
+        """Whether offline mode is on, or a host is in an outage and no other host has responded recently."""
         return self.forced or self._is_lost
 
     @property
@@ -80,18 +93,21 @@ class OfflineState:
 
     @property
     def is_untried(self) -> bool:
-        """Whether nothing outside has been asked yet."""
+        """Whether no upstream host has been contacted yet."""
         return not self._outages and not self._heard
 
     def wait(self, host: str, *, now: float) -> float:
-        """0.0: ask the host now, then call `failed` or `succeeded`. Else the seconds until it may be tried again."""
-        left, outage = self.left(host, now=now), self._outages.get(host)
-        if not left and outage is not None and (outage.until is not None or now >= outage.tried + TRIAL):
+        """Return the seconds until `host` may be tried again, or 0.0 if the caller may send a request now.
+
+        After 0.0, the caller must report the result with `failed` or `succeeded`.
+        """
+        delay, outage = self.left(host, now=now), self._outages.get(host)
+        if not delay and outage is not None and (outage.until is not None or now >= outage.tried + TRIAL):
             self._outages[host] = Outage(outage.since, now)
-        return left
+        return delay
 
     def left(self, host: str, *, now: float) -> float:
-        """The same seconds, for a request that is not sent yet."""
+        """Return the same delay as `begin_attempt`, but without starting an attempt."""
         self._wanted[host] = now
         outage = self._outages.get(host)
         if outage is None:
@@ -101,12 +117,12 @@ class OfflineState:
         return max(outage.tried + TRIAL - now, 0.0) if haste() <= outage.waited else 0.0
 
     def is_out(self, host: str) -> bool:
-        """Whether the host is in an outage. Unlike `wait`, this begins no attempt."""
+        """Return whether `host` is in an outage. Unlike `begin_attempt`, this changes no state."""
         return host in self._outages
 
     @contextmanager
     def connecting(self, host: str, *, now: float) -> Iterator[None]:
-        """A connection to the host is made in this block."""
+        """Record that a connection to `host` is being opened while this block runs."""
         attempts = self._attempts.setdefault(host, [])
         attempts.append(now)
         try:
@@ -115,18 +131,23 @@ class OfflineState:
             attempts.remove(now)
 
     def unanswered_since(self, host: str, *, now: float) -> float:
-        """When the first of the attempts began that wait for this host now; `now` without any."""
+        """Return the start time of the oldest attempt that is still waiting for `host`, or `now` if there is none."""
         outage = self._outages.get(host)
-        tried = [outage.tried] if outage is not None and outage.until is None else []
-        heard = self._heard.get(host, -math.inf)
-        return min((at for at in (*self._attempts.get(host, ()), *tried) if at >= heard), default=now)
+        trial_start = [outage.tried] if outage is not None and outage.until is None else []
+        last_contact = self._heard.get(host, -math.inf)
+        return min((at for at in (*self._attempts.get(host, ()), *trial_start) if at >= last_contact), default=now)
 
     def patience(self, usual: float) -> float:
-        """The seconds after which an unanswered host is silent: `usual`, more on a line that is known to be slow."""
+        """Return the seconds without a reply after which a host is unresponsive: `default`, or more on a slow
+        network.
+        """
         return max(usual, min(2 * self._slowest, TRIAL / 2))
 
     def silent(self, host: str, *, started: float, waited: float = 0.0) -> None:
-        """An attempt to connect, begun at `started`, is still unanswered. It may go on, or ends after `waited`."""
+        """Record that the connection attempt that began at `started` has had no reply yet.
+
+        `waited` is the timeout after which the attempt gave up, or zero if it continues.
+        """
         outage = self._outages.get(host)
         if outage is not None:
             self._outages[host] = replace(outage, waited=max(outage.waited, waited))
@@ -134,7 +155,7 @@ class OfflineState:
             self._set_out(host, Outage(started, started, waited=waited))
 
     def heard(self, host: str, *, after: float, now: float) -> None:
-        """The host accepted a connection, `after` so many seconds. Whether it answers requests is not known yet."""
+        """Record that `host` accepted a connection after `elapsed` seconds. It may still fail to answer requests."""
         self._slowest = max(self._slowest, after)
         self._heard[host] = now
         outage = self._outages.get(host)
@@ -142,7 +163,7 @@ class OfflineState:
             del self._outages[host]
 
     def failed(self, host: str, *, started: float, now: float) -> None:
-        """A request begun at `started` could not reach the host. Of several that fail together one counts."""
+        """Record that a request that began at `started` could not reach `host`. Concurrent failures count as one."""
         if self._answered.get(host, -math.inf) > started:
             return  # another request succeeded after this one began
         outage = self._outages.get(host)
@@ -151,52 +172,53 @@ class OfflineState:
             self._set_out(host, Outage(since, started, now + LEFT_ALONE))
 
     def _set_out(self, host: str, outage: Outage) -> None:
-        was_lost = self._is_lost
+        was_down = self._is_lost
         self._outages[host] = outage
-        if self._is_lost and not was_lost:
+        if self._is_lost and not was_down:
             self.on_lost()
 
     def succeeded(self, host: str, *, now: float) -> None:
-        """The host answered. If the node was offline, this ends the outages of all hosts."""
-        was_lost = self._is_lost
-        if was_lost and host in self._outages:
+        """Record a response from `host`. If the node was offline, this ends the outages of all hosts."""
+        was_down = self._is_lost
+        if was_down and host in self._outages:
             self._outages.clear()
         self._outages.pop(host, None)
         self._answered[host] = self._heard[host] = now
-        if was_lost:
+        if was_down:
             self.on_back()
 
     def next_to_probe(self, known: Collection[str], *, now: float) -> str | None:
-        """The least recently probed host of `known` that is in an outage and had a recent request.
+        """Return the least recently probed host in `known` that is in an outage and has had a recent request.
 
-        While the node is offline those are probed too that answered once: they may show that there is a network. None
-        without such a host, and behind a captive portal. Call `succeeded` or `failed` afterwards.
+        While the node is offline, hosts that responded earlier are candidates too, because they can show that the
+        network is up. Returns None if there is no candidate, or behind a captive portal. The caller must report the
+        result with `succeeded` or `failed`.
         """
         if self.forced or self.is_captive(now=now):
             return None
-        out = [host for host in known if host in self._outages]
-        wanted = [host for host in out if now - self._wanted.get(host, -math.inf) < WANTED_FOR]
-        if wanted and self._is_lost:
-            wanted += [host for host in known if host in self._heard and host not in self._outages]
-        host = min(wanted, key=lambda one: self._probed.get(one, -math.inf), default=None)
+        in_outage = [host for host in known if host in self._outages]
+        candidates = [host for host in in_outage if now - self._wanted.get(host, -math.inf) < WANTED_FOR]
+        if candidates and self._is_lost:
+            candidates += [host for host in known if host in self._heard and host not in self._outages]
+        host = min(candidates, key=lambda candidate: self._probed.get(candidate, -math.inf), default=None)
         if host is not None:
             self._probed[host] = now
         return host
 
     def met_portal(self, *, now: float) -> None:
-        """A captive portal's login page came instead of a file."""
+        """Record that a response was a captive portal's login page instead of a file."""
         self._portal_at = now
 
     def delivered(self) -> None:
-        """A file arrived, so there is no captive portal."""
+        """Record that a file has arrived, which shows that there is no captive portal."""
         self._portal_at = -math.inf
 
     def is_captive(self, *, now: float) -> bool:
-        """Whether a login page came in the last PORTAL_FOR seconds, and no file since."""
+        """Return whether a login page was seen in the last CAPTIVE_PORTAL_TTL seconds, and no file since."""
         return now - self._portal_at < PORTAL_FOR
 
     def network_changed(self) -> None:
-        """An interface or address of this machine changed: end every outage, and forget the captive portal."""
+        """End every outage and forget the captive portal. Call this when a network interface or address changes."""
         self._portal_at = -math.inf
         self._slowest = 0.0
         self._outages.clear()

@@ -1,7 +1,7 @@
-"""Plain and TLS streams beneath the HTTP client, which read large pieces into a reused buffer.
+"""TCP and TLS streams for the HTTP client, which read large chunks into a reused buffer.
 
-trio's TLS stream returns one record (16 KiB) at a time, each as new bytes. Here one read empties the socket's buffer,
-and returns everything decrypted from it as one piece.
+trio's TLS stream returns one record (16 KiB) at a time, each in a new bytes object. Here, one read drains the
+socket's buffer and returns all of the decrypted data as a single chunk.
 """
 
 from __future__ import annotations
@@ -17,41 +17,46 @@ from p2pmods.errors import words
 from p2pmods.protocol.wire.tls import TlsMachine
 
 READ_SIZE: Final = 256 << 10
-DEAD: Final = 10  # seconds without a TCP acknowledgement after which a connection is given up
+DEAD: Final = 10  # seconds without a TCP acknowledgment after which a connection is dropped
 _PROBED: Final = 3  # seconds between keepalive probes on an idle connection
 _TRIO_CONNECT_ERROR: Final = re.compile(r"Error connecting to \('([^']*)', (\d+)[^)]*\): (.+)")
 
 
 class ConnectFailed(Exception):
-    """TCP, TLS, or a web proxy failed to connect."""
+    """The connection could not be established, because of TCP, TLS or a web proxy."""
 
 
 class BrokeOff(Exception):
-    """The connection ended too early, or the other end broke the protocol."""
+    """The connection closed too early, or the other end violated the protocol."""
 
 
 class Stream(Protocol):
-    """A byte stream in both directions, for one task at a time. After an error or a cancellation, only `close` it."""
+    """A bidirectional byte stream, for one task at a time. After an error or a cancellation, only `close` is
+    valid.
+    """
 
     async def receive(self) -> memoryview:
-        """The bytes that have arrived, empty at the end; valid until the next call. Raises OSError, ssl.SSLError."""
+        """Return the bytes that have arrived, or an empty view at EOF. Raises OSError or ssl.SSLError.
+
+        The view is valid only until the next call.
+        """
 
     async def send(self, data: bytes) -> None:
-        """Send all of `data`. Raises OSError, ssl.SSLError."""
+        """Send all of `data`. Raises OSError or ssl.SSLError."""
 
     @property
     def server(self) -> str:
-        """The IP address of the other end, empty when the system does not know it any more."""
+        """The IP address of the other end, or an empty string if the system no longer knows it."""
 
     def is_quiet(self) -> bool:
-        """Whether the stream is open and no bytes are waiting."""
+        """Return whether the stream is open and has no unread bytes."""
 
     def close(self) -> None:
-        """Close at once, without a TLS close_notify. May be called again."""
+        """Close the stream immediately, without a TLS close_notify. Safe to call more than once."""
 
 
 class TcpStream:
-    """A plain TCP connection, which owns `sock`."""
+    """A plain TCP connection. It takes ownership of `sock`."""
 
     def __init__(self, sock: socket.socket) -> None:
         sock.setblocking(False)
@@ -108,7 +113,7 @@ class TcpStream:
 
 
 class TlsStream:
-    """TLS over another stream, which is a TLS stream itself behind an https web proxy."""
+    """A TLS connection over another stream, which is itself a TLS stream if there is an HTTPS web proxy."""
 
     def __init__(self, stream: Stream, context: ssl.SSLContext, server_hostname: str) -> None:
         self._stream = stream
@@ -116,7 +121,7 @@ class TlsStream:
         self._buffer = memoryview(bytearray(READ_SIZE))
 
     async def handshake(self) -> None:
-        """Raises OSError, and ssl.SSLError, also for an untrusted certificate."""
+        """Perform the handshake. Raises OSError or ssl.SSLError, including for an untrusted certificate."""
         while not self._tls.handshake():
             await self._flush()
             await self._feed()
@@ -153,7 +158,7 @@ class TlsStream:
 
 
 def cause(error: BaseException) -> str:
-    """The message of the operating system or OpenSSL that is the root cause of `error`."""
+    """Return the message of the operating system or OpenSSL error that is the root cause of `error`."""
     while error.__cause__ is not None:
         error = error.__cause__
     if isinstance(error, BaseExceptionGroup):
@@ -161,16 +166,19 @@ def cause(error: BaseException) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"TLS certificate verification failed: {getattr(error, 'verify_message', error)}"
     text = words(TimeoutError() if isinstance(error, trio.TooSlowError) else error)
-    if found := _TRIO_CONNECT_ERROR.fullmatch(text):  # trio prints the address as a Python tuple
-        host, port, reason = found.groups()
+    if match := _TRIO_CONNECT_ERROR.fullmatch(text):  # trio prints the address as a Python tuple
+        host, port, reason = match.groups()
         return f"cannot connect to {f'[{host}]' if ':' in host else host}:{port}: {reason.lower()}"
     return text
 
 
 def _enable_keepalive(sock: socket.socket) -> None:
-    """Notice an unreachable server within DEAD seconds, though a live one may take minutes to answer."""
+    """Configure TCP to detect an unreachable server within TCP_DEAD_TIMEOUT seconds.
+
+    A read timeout cannot do this, because a live server may take minutes to respond.
+    """
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    wanted = {"TCP_KEEPIDLE": DEAD, "TCP_KEEPINTVL": _PROBED, "TCP_KEEPCNT": 3, "TCP_USER_TIMEOUT": DEAD * 1000}
-    for name, value in wanted.items():
+    options = {"TCP_KEEPIDLE": DEAD, "TCP_KEEPINTVL": _PROBED, "TCP_KEEPCNT": 3, "TCP_USER_TIMEOUT": DEAD * 1000}
+    for name, value in options.items():
         if hasattr(socket, name):
             sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)

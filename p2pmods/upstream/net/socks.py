@@ -1,4 +1,4 @@
-"""A SOCKS5 client (RFC 1928, RFC 1929): the proxy resolves the host name and connects to it."""
+"""A SOCKS5 client (RFC 1928 and RFC 1929). The proxy resolves the host name."""
 
 from __future__ import annotations
 
@@ -27,34 +27,34 @@ _REFUSALS: Final = {
 
 
 async def connect_through(stream: Stream, host: str, port: int, login: tuple[str, str] | None) -> None:
-    """Make the SOCKS proxy at the other end of `stream` connect it to `host`. Raises ConnectFailed, OSError.
+    """Ask the SOCKS proxy at the other end of `stream` to connect it to `host`. Raises ConnectFailed or OSError.
 
-    `login` is (name, password), sent only if the proxy demands it.
+    `login` is a username and a password, which are sent only if the proxy requires them.
     """
-    answers = _Answers(stream)
+    reader = _Answers(stream)
     methods = bytes([_NO_LOGIN] if login is None else [_NO_LOGIN, _PASSWORD])
     await stream.send(bytes([_VERSION, len(methods)]) + methods)
-    version, method = await answers.read(2)
+    version, method = await reader.read(2)
     if version != _VERSION:
         raise ConnectFailed("the SOCKS proxy does not support SOCKS5")
     if method == _PASSWORD and login is not None:
         await stream.send(b"\x01" + b"".join(map(_short, login)))
-        if (await answers.read(2))[1] != 0:
+        if (await reader.read(2))[1] != 0:
             raise ConnectFailed("the SOCKS proxy rejected the username or password")
     elif method != _NO_LOGIN:
         raise ConnectFailed("the SOCKS proxy requires authentication")
     await stream.send(bytes([_VERSION, 1, 0]) + _address(host) + struct.pack(">H", port))
-    _, refusal, _, kind = await answers.read(4)
-    if refusal:
-        raise ConnectFailed(f"the SOCKS proxy cannot connect: {_REFUSALS.get(refusal, f'error {refusal}')}")
-    length = {_IPV4: 4, _IPV6: 16}.get(kind) or (await answers.read(1))[0]
-    await answers.read(length + 2)
-    if answers.rest:
+    _, reply_code, _, kind = await reader.read(4)
+    if reply_code:
+        raise ConnectFailed(f"the SOCKS proxy cannot connect: {_REFUSALS.get(reply_code, f'error {reply_code}')}")
+    length = {_IPV4: 4, _IPV6: 16}.get(kind) or (await reader.read(1))[0]
+    await reader.read(length + 2)
+    if reader.rest:
         raise ConnectFailed("the SOCKS proxy sent an invalid reply")
 
 
 class _Answers:
-    """Reads exact numbers of bytes; `rest` has arrived and is not read yet."""
+    """Reads an exact number of bytes at a time. `unread` contains the bytes that have arrived beyond those."""
 
     def __init__(self, stream: Stream) -> None:
         self._stream = stream
@@ -66,8 +66,8 @@ class _Answers:
             if not data:
                 raise ConnectFailed("the SOCKS proxy closed the connection")
             self.rest += data
-        found, self.rest = self.rest[:size], self.rest[size:]
-        return found
+        result, self.rest = self.rest[:size], self.rest[size:]
+        return result
 
 
 def _address(host: str) -> bytes:

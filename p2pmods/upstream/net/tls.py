@@ -1,4 +1,4 @@
-"""The TLS context for upstreams, which trusts the same root certificates as the go command on this system."""
+"""The TLS context for upstream connections, which trusts the same root certificates as the `go` command."""
 
 from __future__ import annotations
 
@@ -18,11 +18,12 @@ from p2pmods.system.files import reading
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-MAX_BUNDLE: Final = 16 << 20  # bytes read of one file; the usual system bundles have some 220 kB
+MAX_BUNDLE: Final = 16 << 20  # bytes read from one file; a typical system bundle has about 220 kB
 
-_NAMED_EVERYWHERE: Final = (1, 27)  # the first Go that reads these variables on macOS and Windows too
+# The first Go release that reads SSL_CERT_FILE and SSL_CERT_DIR on macOS and Windows too.
+_NAMED_EVERYWHERE: Final = (1, 27)
 
-# As crypto/x509 (root_linux.go, loadSystemRoots): the first file that can be read, and all directories
+# Like loadSystemRoots in crypto/x509, use the first of these files that can be read, and all the directories.
 _SYSTEM_FILES: Final = (
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
@@ -33,24 +34,26 @@ _SYSTEM_FILES: Final = (
 )
 _SYSTEM_DIRECTORIES: Final = ("/etc/ssl/certs", "/etc/pki/tls/certs")
 
-# Python's defaults, and what crypto/tls also accepts from old servers: HMAC-SHA1, RSA keys of 1024 bits.
+# Python's default ciphers, plus what crypto/tls also accepts from old servers: HMAC-SHA1 and 1024-bit RSA keys.
 _CIPHERS: Final = "@SECLEVEL=1:ECDH+AESGCM:ECDH+CHACHA20:ECDH+AES:DHE+AES:!aNULL:!eNULL:!aDSS:!AESCCM"
-_OP_LEGACY_SERVER_CONNECT: Final = 0x4  # accept servers without RFC 5746; in the ssl module from Python 3.12 on
+# accept servers without RFC 5746; the ssl module defines this from Python 3.12
+_OP_LEGACY_SERVER_CONNECT: Final = 0x4
 
 _CERTIFICATE: Final = re.compile(rb"-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----")
 
 
 def client_context(environ: Mapping[str, str], alpn: Sequence[str]) -> ssl.SSLContext:
-    """A context that verifies the server. Raises OSError when certificates exist and none can be read."""
-    named = named_roots(environ)
+    """Return a context that verifies servers. Raises OSError if certificates exist but none can be read."""
+    locations = named_roots(environ)
     context: ssl.SSLContext
-    if sys.platform in ("win32", "darwin") and not any(named):
+    if sys.platform in ("win32", "darwin") and not any(locations):
         context = truststore.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     else:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.hostname_checks_common_name = False
-        context.verify_flags |= ssl.VerifyFlags.VERIFY_X509_PARTIAL_CHAIN  # as in Go, each one is a trust anchor
-        _trust(context, _read_roots(*named))
+        # As in Go, every certificate in the pool is a trust anchor.
+        context.verify_flags |= ssl.VerifyFlags.VERIFY_X509_PARTIAL_CHAIN
+        _trust(context, _read_roots(*locations))
     refuse_cuts(context)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.set_ciphers(_CIPHERS)
@@ -60,15 +63,15 @@ def client_context(environ: Mapping[str, str], alpn: Sequence[str]) -> ssl.SSLCo
 
 
 def named_roots(environ: Mapping[str, str], platform: str = sys.platform) -> tuple[str, str]:
-    """SSL_CERT_FILE and SSL_CERT_DIR, or nothing where the go command here looks at neither."""
-    named = environ.get("SSL_CERT_FILE", ""), environ.get("SSL_CERT_DIR", "")
-    if any(named) and platform in ("win32", "darwin") and go_release(environ) < _NAMED_EVERYWHERE:
+    """Return SSL_CERT_FILE and SSL_CERT_DIR, or empty strings if the installed `go` command ignores them."""
+    locations = environ.get("SSL_CERT_FILE", ""), environ.get("SSL_CERT_DIR", "")
+    if any(locations) and platform in ("win32", "darwin") and go_release(environ) < _NAMED_EVERYWHERE:
         return "", ""
-    return named
+    return locations
 
 
 def _read_roots(file: str, directories: str) -> list[bytes]:
-    """All certificates in PEM, without duplicates. Missing files are skipped."""
+    """Return all root certificates in PEM format, without duplicates. Missing files are skipped."""
     found: dict[bytes, None] = {}
     failure: OSError | None = None
     for name in [file] if file else _SYSTEM_FILES:
@@ -98,7 +101,7 @@ def _read_roots(file: str, directories: str) -> list[bytes]:
 
 
 def _is_second_name(path: Path) -> bool:
-    """Whether `path` is a link to another file of its directory: many directories have one for each certificate."""
+    """Return whether `path` is a symbolic link within its directory. Many systems have one for each certificate."""
     try:
         return path.is_symlink() and path.readlink().parent == Path()
     except OSError:
@@ -113,7 +116,7 @@ def _read_certificates(path: Path) -> dict[bytes, None]:
 
 
 def _trust(context: ssl.SSLContext, roots: Sequence[bytes]) -> None:
-    """Load all certificates at once; if one is invalid, load them one by one and skip it."""
+    """Load all certificates at once. If that fails, load them one by one and skip the invalid ones."""
     try:
         if roots:
             context.load_verify_locations(cadata=b"\n".join(roots).decode("latin-1"))

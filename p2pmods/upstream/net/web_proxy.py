@@ -1,4 +1,4 @@
-"""HTTP_PROXY, HTTPS_PROXY and NO_PROXY, read as golang.org/x/net/http/httpproxy does."""
+"""Interpret HTTP_PROXY, HTTPS_PROXY and NO_PROXY in the same way as golang.org/x/net/http/httpproxy."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ _PORTS: Final = {"http": 80, "https": 443}
 
 @dataclass(frozen=True, slots=True)
 class NetProxies:
-    """The web proxies for requests to upstreams. Loopback addresses are always reached directly."""
+    """The web proxies to use for upstream requests. Loopback addresses are always reached directly."""
 
     http: str = ""
     https: str = ""
     exceptions: tuple[str, ...] = ()
 
     def proxy_for(self, scheme: str, host: str, port: int | None) -> str | None:
-        """The proxy's URL for a request to `scheme://host:port`, or None to connect directly."""
+        """Return the URL of the proxy for a request to `scheme://host:port`, or None to connect directly."""
         proxy = self.https if scheme == "https" else self.http
         if not proxy or self._is_direct(host.lower().rstrip("."), port or _PORTS.get(scheme, 0)):
             return None
@@ -35,13 +35,13 @@ class NetProxies:
 
 
 def net_proxies(environ: Mapping[str, str]) -> NetProxies:
-    """Read the environment; upper-case names win."""
+    """Read the proxy settings from `environ`. Uppercase names take precedence."""
 
     def value(name: str) -> str:
         return environ.get(name) or environ.get(name.lower()) or ""
 
-    exceptions = tuple(e.strip().lower() for e in value("NO_PROXY").split(",") if e.strip())
-    return NetProxies(value("HTTP_PROXY"), value("HTTPS_PROXY"), exceptions)
+    no_proxy = tuple(e.strip().lower() for e in value("NO_PROXY").split(",") if e.strip())
+    return NetProxies(value("HTTP_PROXY"), value("HTTPS_PROXY"), no_proxy)
 
 
 def _address(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
@@ -52,7 +52,10 @@ def _address(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
 
 
 def _excepts(entry: str, host: str, port: int, address: ipaddress.IPv4Address | ipaddress.IPv6Address | None) -> bool:
-    """One entry of NO_PROXY: `*`, an address, a network, or a domain with its subdomains, perhaps with a port."""
+    """Return whether one NO_PROXY entry matches the host.
+
+    An entry is `*`, an address, a network, or a domain with its subdomains, optionally with a port.
+    """
     if entry == "*":
         return True
     if "/" in entry:
@@ -61,11 +64,11 @@ def _excepts(entry: str, host: str, port: int, address: ipaddress.IPv4Address | 
         except ValueError:
             return False
     if entry.count(":") == 1 or entry.startswith("["):
-        entry, _, wanted = entry.rpartition(":") if not entry.endswith("]") else (entry, "", "")
-        if wanted and wanted != str(port):
+        entry, _, entry_port = entry.rpartition(":") if not entry.endswith("]") else (entry, "", "")
+        if entry_port and entry_port != str(port):
             return False
-    if (alone := _address(entry)) is not None:
-        return alone == address
+    if (entry_address := _address(entry)) is not None:
+        return entry_address == address
     name = entry.removeprefix("*")
     if name.startswith("."):  # `.example.com`: subdomains only
         return host.endswith(name)

@@ -1,4 +1,8 @@
-"""Rules for requests on behalf of other nodes: no credentials of the user, and no hosts inside this network."""
+"""Rules for anonymous requests, which the node makes on behalf of peers.
+
+Such a request must never carry the user's credentials. For the public swarm it must not reach an internal host
+either, because that would let a peer use this node for SSRF.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,10 @@ if TYPE_CHECKING:
 
 
 class Anonymity:
-    """`strangers`: the other nodes may be anybody's, so hosts inside this network are not asked for them."""
+    """Decides which requests may be made on behalf of peers.
+
+    If `public_peers` is true, the peers may be anyone's machines, so internal hosts are never contacted for them.
+    """
 
     def __init__(self, connections: Connections, goauth: GoAuth, *, strangers: bool) -> None:
         self._connections = connections
@@ -25,44 +32,49 @@ class Anonymity:
         self._strangers = strangers
 
     def has_no_credentials(self, base: str) -> bool:
-        """Whether requests below the URL `base` carry no credentials, neither for the upstream nor for a web proxy.
+        """Return whether requests under the URL `base` carry no credentials, for either the upstream or a web proxy.
 
-        This runs no GOAUTH command: until a request of the user has done so, the answer is False.
+        This runs no GOAUTH command. Until one of the user's own requests has run them, the result is False.
         """
-        known = self._goauth.known()
-        if known is None and not base.lower().startswith("http:"):
+        credentials = self._goauth.known()
+        if credentials is None and not base.lower().startswith("http:"):
             return False
         try:
-            origin = parse_origin(base, "", known or {})
-            return not has_login(base, known or {}) and self._connections.sends_no_proxy_password(origin)
-        except UpstreamFailed:  # such as a URL that is not http
+            url = parse_origin(base, "", credentials or {})
+            return not has_login(base, credentials or {}) and self._connections.sends_no_proxy_password(url)
+        except UpstreamFailed:  # for example, a URL whose scheme is not HTTP
             return False
 
     async def check_redirect(self, origin: Origin) -> None:
-        """Redirects drop the user's credentials, but the new host may be behind a web proxy with a password."""
+        """Raise UpstreamRefused unless an anonymous request may follow a redirect to `url`.
+
+        A redirect drops the user's credentials, but the new host may be behind a web proxy that needs a password.
+        """
         if not self._connections.sends_no_proxy_password(origin):
             raise credentials_refusal(origin)
         await self.check_outside(origin)
 
     async def check_outside(self, origin: Origin) -> None:
-        """Raises UpstreamRefused for a host inside this network, which strangers could not ask themselves."""
+        """Raise UpstreamRefused if `url` is on an internal host, which public peers could not reach themselves."""
         if not self._strangers:
             return
         try:
-            is_inside = await self._connections.is_inside(origin)
+            is_internal = await self._connections.is_inside(origin)
         except OSError:  # the name does not exist, or only a web proxy can resolve it
-            is_inside = True
-        if is_inside:
+            is_internal = True
+        if is_internal:
             raise UpstreamRefused(origin.name, "internal hosts are not contacted on behalf of public swarm peers")
 
 
 def has_login(base: str, known: Mapping[str, Headers]) -> bool:
-    """Whether requests below the URL `base` carry credentials for it. Raises UpstreamRefused."""
-    url = parse_url(base)
-    is_known = bool(parse_origin(base, "", known).credentials) or has_credentials_below(known, url.host + url.path)
-    return is_known or bool(url.query)  # a query may be a signature
+    """Return whether requests under the URL `base` carry credentials for that upstream. Raises UpstreamRefused."""
+    parts = parse_url(base)
+    has_credentials = bool(parse_origin(base, "", known).credentials) or has_credentials_below(
+        known, parts.host + parts.path
+    )
+    return has_credentials or bool(parts.query)  # the query may be a signature
 
 
 def credentials_refusal(origin: Origin) -> UpstreamRefused:
-    """The error for a request that would carry credentials of the user."""
+    """Return the error for an anonymous request that would carry the user's credentials."""
     return UpstreamRefused(origin.name, "not used on behalf of peers, because it may send this user's credentials")

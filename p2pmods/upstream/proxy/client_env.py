@@ -1,10 +1,10 @@
-"""The environment of the shell in which a command was typed, for the private modules that this command asks for.
+"""The environment variables of a client command, used to download that command's private modules.
 
-Without a node go runs git in that shell, with its ssh agent, netrc, credential helpers and tokens. The node does the
-same for the requests of the command's session, and for module paths that the user calls private. A public path may be
-a stranger's choice: for it nothing of the shell is used.
+Without a node, the `go` command runs Git in the user's shell, with its SSH agent, netrc, credential helpers and
+tokens. The node does the same for the requests in that command's session, but only for module paths that the user has
+marked private. A public path may have been chosen by an attacker, so nothing from the environment is used for it.
 
-Only the session keeps the environment, so it is gone when that ends.
+Only the session holds a strong reference to the environment, so it is discarded when the session ends.
 """
 
 from __future__ import annotations
@@ -26,41 +26,44 @@ from p2pmods.upstream.proxy.goauth import GoAuth
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
 
-MAX_ENVIRON: Final = 6 << 20  # bytes; Linux starts no program with more (exec/bprm_stack_limits)
+MAX_ENVIRON: Final = 6 << 20  # bytes; Linux cannot start a program with more (see bprm_stack_limits)
 
-# A weak reference, as tasks that a request starts may outlive the session.
+# A weak reference, because tasks that a request starts may outlive the session.
 _OF_THIS_TASK: Final[ContextVar[weakref.ref[CommandShell] | None]] = ContextVar("command_shell", default=None)
-MAX_DOWNLOADS: Final = min(
-    max(os.cpu_count() or 1, 4), 16
-)  # go runs as many downloads at once as there are processors
+# The `go` command runs one download per processor.
+MAX_DOWNLOADS: Final = min(max(os.cpu_count() or 1, 4), 16)
 _numbers: Final = count(1)
 
 
 class CommandShell:
-    """One command's shell; `is_private` says of a module path whether the user calls it private.
+    """The environment of one client command. `is_private` reports whether the user has marked a module path private.
 
-    No two are equal, for what one may see may be refused to the other.
+    Instances compare by identity, because one client may have access to modules that another does not.
     """
 
     def __init__(self, environ: Mapping[str, str], is_private: Callable[[str], bool]) -> None:
         self.environ = environ
         self.is_private = is_private
         self.number = next(_numbers)
-        self.offline = OfflineState()  # its proxies and prompts may fail or hang where those of others work
+        # Separate circuit breakers, because this client's proxies or prompts may fail or hang while others work.
+        self.offline = OfflineState()
         self.places = trio.CapacityLimiter(MAX_DOWNLOADS)
-        self.go_settings: Mapping[str, str] | None = None  # set by VersionControl, once its go command was asked
+        self.go_settings: Mapping[str, str] | None = None  # cached here by VersionControl after it has run `go env`
 
     def __repr__(self) -> str:
-        return f"<CommandShell {self.number}>"  # the environment is shown to nobody
+        return f"<CommandShell {self.number}>"  # never reveal the variables
 
     @cached_property
     def goauth(self) -> GoAuth:
-        """Its credentials for module proxies."""
+        """The client's credentials for module proxies."""
         return GoAuth(self.environ, partial(GoSettings(self.environ).get, "GOAUTH"))
 
 
 def parse_environ(table: Any) -> dict[str, str]:
-    """The environment of a command as it came over the control API. Raises ValueError, which quotes none of it."""
+    """Validate and return an environment received over the control API.
+
+    Raises ValueError, whose message never quotes the environment.
+    """
     if not isinstance(table, dict) or not all(isinstance(value, str) for value in table.values()):
         raise ValueError("environ must be an object with string values")
     if any(not name or "=" in name or "\0" in name or "\0" in value for name, value in table.items()):
@@ -76,16 +79,16 @@ def parse_environ(table: Any) -> dict[str, str]:
 
 @contextmanager
 def command_shell(shell: CommandShell | None) -> Iterator[None]:
-    """This block, and tasks started there, work for a command of this shell."""
-    before = _OF_THIS_TASK.set(None if shell is None else weakref.ref(shell))
+    """Mark this block, and the tasks started in it, as serving a client with this environment."""
+    token = _OF_THIS_TASK.set(None if shell is None else weakref.ref(shell))
     try:
         yield
     finally:
-        _OF_THIS_TASK.reset(before)
+        _OF_THIS_TASK.reset(token)
 
 
 def shell_for(path: str) -> CommandShell | None:
-    """The shell to use for module `path`: that of the command for which this task works, if the path is private."""
+    """Return the environment of the client that the calling task serves if module `path` is private, else None."""
     reference = _OF_THIS_TASK.get()
-    shell = None if reference is None else reference()
-    return shell if shell is not None and shell.is_private(path) else None
+    client_env = None if reference is None else reference()
+    return client_env if client_env is not None and client_env.is_private(path) else None

@@ -1,8 +1,11 @@
-"""The user's credentials for https upstreams, from netrc, git and commands, as GOAUTH says.
+"""Find the user's credentials for HTTPS upstreams in netrc, Git and helper commands, as configured by GOAUTH.
 
-go runs the commands of GOAUTH at its first request, and again after a 4xx answer, with the URL and that answer. A
-node lives longer than a go command: it notices changes of netrc and GOAUTH, and keeps the output of the commands
-until an upstream rejects it. netrc, GOAUTH and what its commands print are read as cmd/go/internal/auth reads them.
+The `go` command runs the GOAUTH commands before its first request, and again after a 4xx response, passing them the
+URL and that response. A node lives longer than a `go` command, so it watches netrc and GOAUTH for changes, and caches
+the output of the commands until an upstream rejects it. netrc, GOAUTH and the commands' output are parsed in the same
+way as in cmd/go/internal/auth.
+
+Credentials are keyed by *URL prefix*: `host[:port][/path]`, without the scheme.
 """
 
 from __future__ import annotations
@@ -31,26 +34,26 @@ if TYPE_CHECKING:
 
 MAX_NETRC: Final = 1 << 20
 
-Headers = tuple[tuple[str, str], ...]  # (name, value) of headers with credentials; never logged or shown
+Headers = tuple[tuple[str, str], ...]  # (name, value) pairs that contain credentials; never log or display them
 
 
 def basic_auth(login: str, password: str) -> str:
-    """The value of an Authorization header."""
+    """Return the value of an Authorization header for HTTP basic authentication."""
     return "Basic " + base64.b64encode(f"{login}:{password}".encode()).decode("ascii")
 
 
 def authorization(value: str) -> Headers:
-    """Headers with a single Authorization."""
+    """Return `Headers` that consist of one Authorization header."""
     return (("Authorization", value),)
 
 
 def parse_netrc(text: str) -> dict[str, Headers]:
-    """Machine (`host`, `host:port` or `host/path`) → headers; the first entry of a machine wins.
+    """Return the headers for each machine (`host`, `host:port` or `host/path`). A machine's first entry wins.
 
-    As in cmd/go/internal/auth, each line is read in pairs of words, `macdef` skips to the next empty line, and
+    As in cmd/go/internal/auth, each line is read as pairs of words, `macdef` skips to the next empty line, and
     `default` credentials are never used.
     """
-    found: dict[str, Headers] = {}
+    credentials: dict[str, Headers] = {}
     entry: dict[str, str] = {}
     in_macro = False
     for line in text.split("\n"):
@@ -67,23 +70,23 @@ def parse_netrc(text: str) -> dict[str, Headers]:
             in_macro = in_macro or key == "macdef"
             if len(entry) == 3:
                 value = basic_auth(entry["login"], entry["password"])
-                found.setdefault(entry["machine"].removesuffix("/"), authorization(value))
+                credentials.setdefault(entry["machine"].removesuffix("/"), authorization(value))
                 entry = {}
         if len(words) % 2 and words[-1] == "default":
             break
-    return found
+    return credentials
 
 
 def netrc_path(environ: Mapping[str, str], home: Path, *, windows: bool) -> Path:
-    """`$NETRC`, or `_netrc` (Windows, when it exists) or `.netrc` in the home directory."""
-    if named := environ.get("NETRC"):
-        return Path(named)
+    """Return `$NETRC` if set, else `_netrc` (on Windows, if it exists) or `.netrc` in the home directory."""
+    if configured := environ.get("NETRC"):
+        return Path(configured)
     legacy = home / "_netrc"
     return legacy if windows and legacy.exists() else home / ".netrc"
 
 
 def read_netrc(path: Path) -> dict[str, Headers]:
-    """Parse the file; empty when it cannot be read, as for go."""
+    """Parse the netrc file at `path`. Like the `go` command, treat an unreadable file as empty."""
     try:
         with stream_regular(path) as file:
             return parse_netrc(file.read(MAX_NETRC).decode("utf-8", "replace"))
@@ -92,12 +95,12 @@ def read_netrc(path: Path) -> dict[str, Headers]:
 
 
 def has_credentials_below(credentials: Mapping[str, Headers], place: str) -> bool:
-    """Whether there are credentials for a path below `place` (`host[:port]/path`)."""
-    return any(one.startswith(f"{place.rstrip('/')}/") for one in credentials)
+    """Return whether there are credentials for any path under `url_prefix`."""
+    return any(key.startswith(f"{place.rstrip('/')}/") for key in credentials)
 
 
 def find_credentials(credentials: Mapping[str, Headers], place: str) -> Headers:
-    """The headers for `place` (`host[:port]/path`): those of its longest prefix of whole path elements."""
+    """Return the headers for the longest match of `url_prefix`, comparing whole path elements."""
     prefix = place.rstrip("/")
     while prefix not in credentials:
         prefix, slash, _ = prefix.rpartition("/")
@@ -110,7 +113,7 @@ _WORD: Final = re.compile(r"\s*(?:'([^']*)'|\"([^\"]*)\"|([^\s'\"]\S*))")  # cmd
 _URL: Final = re.compile(r"(?:[A-Za-z][A-Za-z0-9+.-]*://|/)[^\x00-\x20\x7f]*")
 _NAME: Final = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 _CONTROL: Final = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
-# Headers that a command may not set: net/http ignores them, or they belong to a single request.
+# Headers that a command may not set, because net/http ignores them or they are specific to one request.
 _OURS: Final = frozenset(
     {"host", "connection", "content-length", "transfer-encoding", "trailer", "range", "if-range", "accept-encoding"}
 )
@@ -118,14 +121,16 @@ _OURS: Final = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class Method:
-    """A source of credentials: `netrc`, `git` with the directory to run it in, or a `command` with its arguments."""
+    """One entry of GOAUTH: `netrc`, `git` with its working directory, or a `command` with its arguments."""
 
     kind: str
     words: tuple[str, ...] = ()
 
 
 def parse_goauth(text: str) -> tuple[Method, ...]:
-    """The methods, highest precedence first; none for `off`. Raises ValueError for a value that go rejects."""
+    """Return the methods in order of precedence, or none for `off`. Raises ValueError if `go` would reject the
+    value.
+    """
     methods = tuple(_parse_method(part.strip()) for part in (text or "netrc").split(";"))
     if all(method.kind != "off" for method in methods):
         return methods
@@ -150,27 +155,32 @@ def _parse_method(text: str) -> Method:
 def _split(text: str) -> tuple[str, ...]:
     words, end = [], 0
     while end < len(text):
-        found = _WORD.match(text, end)
-        if found is None:
+        match = _WORD.match(text, end)
+        if match is None:
             raise ValueError("unterminated quoted string")
-        words.append(next(word for word in found.groups() if word is not None))
-        end = found.end()
+        words.append(next(word for word in match.groups() if word is not None))
+        end = match.end()
     return tuple(words)
 
 
 def parse_credentials(output: bytes) -> dict[str, Headers]:
-    """Place (a URL without https://) → headers, from a command's output: URL lines, an empty line, header lines, an
-    empty line, and so on. Raises ValueError, whose text quotes nothing of the output."""
+    """Parse the output of a GOAUTH command into the headers for each URL prefix.
+
+    The output repeats this pattern: URL lines, an empty line, header lines, an empty line. Raises ValueError, whose
+    message never quotes the output.
+    """
     *lines, rest = output.decode("latin-1").split("\n")
     if rest:
         raise ValueError("output does not end with a newline")
     lines.reverse()
-    found: dict[str, Headers] = {}
+    credentials: dict[str, Headers] = {}
     while lines:
-        places = [_parse_place(line) for line in _take_block(lines)]
+        url_prefixes = [_parse_place(line) for line in _take_block(lines)]
         headers = [_parse_header(line) for line in _take_block(lines)]
-        found |= dict.fromkeys(places, tuple(header for header in headers if header[0].lower() not in _OURS))
-    return found
+        credentials |= dict.fromkeys(
+            url_prefixes, tuple(header for header in headers if header[0].lower() not in _OURS)
+        )
+    return credentials
 
 
 def _take_block(lines: list[str]) -> list[str]:
@@ -189,7 +199,7 @@ def _parse_place(line: str) -> str:
 
 
 def place_of(url: str) -> str:
-    """The key for credentials, as in netrc: `host[:port]/path`."""
+    """Return the key under which the credentials for `url` are stored: `host[:port]/path`, as in netrc."""
     return url.removeprefix("https://").rstrip("/")
 
 
@@ -201,34 +211,34 @@ def _parse_header(line: str) -> tuple[str, str]:
 
 
 def format_answer(head: ResponseHead) -> bytes:
-    """The status line and headers of an answer, for a command's standard input."""
+    """Format the status line and headers of a response for a command's standard input."""
     lines = [f"HTTP/1.1 {head.status} {head.phrase}"]
     lines += [f"{'-'.join(part.capitalize() for part in name.split('-'))}: {v}" for name, v in head.headers.items()]
     return "\n".join([*lines, "", ""]).encode("latin-1")
 
 
 def parse_git_credential(output: bytes) -> tuple[str, str]:
-    """The URL prefix and the Authorization value in the output of `git credential fill`. Raises ValueError."""
+    """Return the URL prefix and Authorization value from the output of `git credential fill`. Raises ValueError."""
     pairs = (line.strip().partition("=") for line in output.decode("utf-8", "replace").split("\n"))
-    said = {key: value for key, equals, value in pairs if equals}
-    if not said.get("protocol") or not said.get("host"):
+    fields = {key: value for key, equals, value in pairs if equals}
+    if not fields.get("protocol") or not fields.get("host"):
         raise ValueError("output has no protocol or host")
-    path = f"/{said['path'].lstrip('/')}" if said.get("path") else ""
-    value = basic_auth(said.get("username", ""), said.get("password", ""))
-    return f"{said['protocol']}://{said['host']}{path}", value
+    path = f"/{fields['path'].lstrip('/')}" if fields.get("path") else ""
+    value = basic_auth(fields.get("username", ""), fields.get("password", ""))
+    return f"{fields['protocol']}://{fields['host']}{path}", value
 
 
-DEADLINE: Final = 60.0  # seconds for a command when no client waits; it may ask the user something
+DEADLINE: Final = 60.0  # seconds, while no client is waiting; the command may prompt the user
 MAX_OUTPUT: Final = 1 << 20
-MAX_PLACES: Final = 1000  # URL prefixes kept from one command; the next answer beyond that replaces them
+MAX_PLACES: Final = 1000  # cached per command; beyond that, its next output replaces them all
 MAX_COMMANDS: Final = 8
-FRESH: Final = 60.0  # seconds before the commands are run without a URL again
+FRESH: Final = 60.0  # minimum seconds between runs of the commands without a URL
 
 log = structlog.get_logger()
 
 
 class GoAuth:
-    """Finds headers by place (`host[:port]/path`). Requests for other nodes may only use `known`."""
+    """Provides the credential headers for each URL prefix. Requests on behalf of peers may use only `cached`."""
 
     def __init__(
         self,
@@ -237,7 +247,7 @@ class GoAuth:
         *,
         netrc: Mapping[str, Headers] | None = None,
     ) -> None:
-        """`setting` returns the current GOAUTH, "" for go's default. `netrc` replaces the file."""
+        """`setting` returns the current value of GOAUTH, or "" for Go's default. `netrc` replaces the netrc file."""
         self._environ = environ
         self._setting = setting
         self._fixed_netrc = netrc
@@ -247,24 +257,25 @@ class GoAuth:
         self._netrc: Mapping[str, Headers] = {}
         self._netrc_seen: tuple[int, ...] = ()
         self._command_output: dict[Method, dict[str, Headers]] = {}
-        self._asked = False  # whether the commands were run without a URL
+        self._asked = False  # whether the commands have been run without a URL
         self._asked_at = 0.0
-        self._unconfirmed: dict[str, tuple[str, bytes]] = {}  # by place, credentials of git to approve or reject
+        # Credentials from Git that have yet to be approved or rejected, keyed by URL prefix.
+        self._unconfirmed: dict[str, tuple[str, bytes]] = {}
         self._credentials: dict[str, Headers] = {}
         self._logged: set[tuple[str, str]] = set()
         self._one_at_a_time = trio.Lock()
         self._limiter = trio.CapacityLimiter(MAX_COMMANDS)
 
     def known(self) -> Mapping[str, Headers] | None:
-        """The credentials known without running a command; None while a command has still to be run."""
+        """Return the credentials if they are available without running a command, else None."""
         self._reload_settings()
         is_known = self._asked or all(method.kind != "command" for method in self._methods)
         return self._credentials if is_known and not self._problem else None
 
     async def prepare(self) -> Mapping[str, Headers]:
-        """The credentials for a request of the user; runs the commands if needed.
+        """Return the credentials for one of the user's own requests, running the commands if necessary.
 
-        Raises ValueError for a GOAUTH that go rejects.
+        Raises ValueError if `go` would reject the value of GOAUTH.
         """
         known = self.known()
         if self._problem:
@@ -277,11 +288,11 @@ class GoAuth:
         return self._credentials
 
     async def renew(self, url: str, answer: ResponseHead, sent: Headers) -> Headers | None:
-        """New credentials after a 4xx `answer` from `url` to a request with the headers `sent`; None without any."""
+        """Return new credentials after a 4xx `response` to a request for `url` with the headers `sent`, or None."""
         self._reload_settings()
         if self._problem or all(method.kind == "netrc" for method in self._methods):
             return None
-        # When a login expires, many requests get a 401 at once: the lock makes the command ask the user only once.
+        # When a login expires, many requests get a 401 at once. The lock makes the command prompt the user only once.
         async with self._one_at_a_time if answer.status == 401 else self._limiter:
             found = find_credentials(self._credentials, place_of(url))
             if found != sent:
@@ -293,16 +304,16 @@ class GoAuth:
         return None if found == sent else found
 
     async def confirm(self, url: str, status: int) -> None:
-        """Tell git's credential helpers whether the upstream accepted their credentials for `url`."""
-        for place, (directory, output) in list(self._unconfirmed.items()):
-            if f"{place_of(url)}/".startswith(f"{place}/") and status in (200, 401):
-                del self._unconfirmed[place]
+        """Tell Git's credential helpers whether the upstream accepted their credentials for `url`."""
+        for url_prefix, (directory, output) in list(self._unconfirmed.items()):
+            if f"{place_of(url)}/".startswith(f"{url_prefix}/") and status in (200, 401):
+                del self._unconfirmed[url_prefix]
                 verb = "approve" if status == 200 else "reject"
                 with contextlib.suppress(ValueError, Overrun, OSError):
                     await self._run(["git", "credential", verb], stdin=output, directory=directory)
 
     async def _run_commands(self, url: str = "", answer: bytes = b"") -> None:
-        """Run all commands, with `url` or without. If one fails, its earlier output stays in use."""
+        """Run all commands, passing them `url` if it is set. If a command fails, its earlier output stays in use."""
         for method in reversed(self._methods):
             try:
                 if method.kind == "command":
@@ -315,8 +326,8 @@ class GoAuth:
             except (ValueError, Overrun, OSError) as error:
                 self._log_failure(method, words(error))
             else:
-                before = self._command_output.get(method, {}) if url else {}
-                self._command_output[method] = {**before, **found} if len(before) < MAX_PLACES else found
+                previous = self._command_output.get(method, {}) if url else {}
+                self._command_output[method] = {**previous, **found} if len(previous) < MAX_PLACES else found
         if not url:
             self._asked, self._asked_at = True, trio.current_time()
         self._merge_methods()
@@ -337,7 +348,9 @@ class GoAuth:
         return {place_of(prefix): authorization(value)}
 
     async def _run(self, command: Sequence[str], *, stdin: bytes, directory: str | None = None) -> bytes:
-        """The output of a program with the user's environment. Raises ValueError, Overrun, OSError."""
+        """Run a program in the user's environment and return its output. Raises ValueError, LimitExceeded or
+        OSError.
+        """
         program = look_path(command[0], self._environ)
         if program is None:
             raise ValueError("command not found")
@@ -384,14 +397,16 @@ class GoAuth:
                 self._netrc_seen, self._netrc = (), {}
                 self._merge_methods()
             return
-        seen = (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
-        if seen != self._netrc_seen:
-            self._netrc_seen, self._netrc = seen, read_netrc(path)
+        signature = (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
+        if signature != self._netrc_seen:
+            self._netrc_seen, self._netrc = signature, read_netrc(path)
             self._merge_methods()
 
     def _merge_methods(self) -> None:
-        """Merge the credentials of all methods. The first in GOAUTH wins, even if it has no headers for a place."""
+        """Merge the credentials of all methods. The first in GOAUTH wins, even if it has no headers for a URL
+        prefix.
+        """
         table: dict[str, Headers] = {}
         for method in reversed(self._methods):
             table |= self._netrc if method.kind == "netrc" else self._command_output.get(method, {})
-        self._credentials = {place: headers for place, headers in table.items() if headers}
+        self._credentials = {url_prefix: headers for url_prefix, headers in table.items() if headers}

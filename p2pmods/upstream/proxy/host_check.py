@@ -1,4 +1,4 @@
-"""Whether anybody answers at an upstream host, for the work that makes its connections itself or waits for them."""
+"""Check whether an upstream host responds while other code, such as Git or a GOAUTH command, is waiting for it."""
 
 from __future__ import annotations
 
@@ -28,32 +28,33 @@ T = TypeVar("T")
 
 
 class Reach:
-    """What is found out here counts in `offline`, for all requests to the same host."""
+    """Opens test connections to hosts, and reports the results to the circuit breakers that all requests share."""
 
     def __init__(self, connections: Connections, offline: OfflineState, limits: UpstreamLimits) -> None:
         self._connections = connections
         self._offline = offline
         self._limits = limits
-        self._visited: dict[str, Origin] = {}  # by `host:port`
+        self._visited: dict[str, Origin] = {}  # keyed by `host:port`
 
     @property
     def visited(self) -> Collection[str]:
-        """The hosts of `visit`."""
+        """The hosts that have been passed to `run_external`."""
         return self._visited.keys()
 
     def contact(self, origin: Origin, *, is_peers_choice: bool = False) -> Contact:
-        """For one connection that serves a request to `origin`.
+        """Return a watchdog for one connection attempt for a request to `url`.
 
-        `is_peers_choice`: another node chose whereto the request was redirected, and could make the host look dead.
+        Set `is_peer_controlled` if a peer could have chosen the redirect target. A timeout is then not recorded,
+        because the peer could use it to make the host look unreachable.
         """
-        offline, limits = OfflineState() if is_peers_choice else self._offline, self._limits
-        return Contact(offline, origin.authority, silence=limits.unanswered, patience=limits.connect)
+        reachability, limits = OfflineState() if is_peers_choice else self._offline, self._limits
+        return Contact(reachability, origin.authority, silence=limits.unanswered, patience=limits.connect)
 
     async def is_inside(self, origin: Origin) -> bool:
-        """Whether `origin` is inside this network, as far as can be told."""
-        if self._connections.proxy_for(origin) is not None:  # perhaps only that can resolve the name
+        """Return whether `url` is known to be on an internal network."""
+        if self._connections.proxy_for(origin) is not None:  # only the web proxy may be able to resolve the name
             return is_inside_name(origin.host) or is_inside_address(origin.host)
-        if self._offline.is_out(origin.authority):  # who asks need not wait for its name
+        if self._offline.is_out(origin.authority):  # do not make the caller wait for DNS
             return False
         try:
             return await self.contact(origin).make(partial(self._connections.is_inside, origin))
@@ -61,22 +62,27 @@ class Reach:
             return False
 
     async def during(self, origin: Origin, work: Callable[[], Awaitable[T]]) -> T:
-        """The result of `work`, which may wait for `origin` unseen. Raises Silent if nobody answers there."""
+        """Run `work`, which may be blocked on the host of `url`, and raise Unresponsive if that host does not
+        respond.
+        """
         return await race([Attempt(work, self._limits.unanswered), Attempt(partial(self._fail_if_silent, origin))])
 
     async def visit(self, host: str, work: Callable[[], Awaitable[T]]) -> T:
-        """As `during`, for a program that goes to `host` by itself. Requests there fail at once afterwards."""
-        origin, started = parse_origin(f"https://{host}", "", {}), trio.current_time()
-        self._visited[origin.authority] = origin
+        """Like `run_checked`, for an external program that connects to `host` by itself.
+
+        If the host does not respond, later requests to it fail at once.
+        """
+        url, started = parse_origin(f"https://{host}", "", {}), trio.current_time()
+        self._visited[url.authority] = url
         try:
-            return await self.during(origin, work)
+            return await self.during(url, work)
         except Silent:
             if not is_in_haste():
-                self._offline.failed(origin.authority, started=started, now=trio.current_time())
+                self._offline.failed(url.authority, started=started, now=trio.current_time())
             raise
 
     async def probe(self, authority: str) -> None:
-        """Tell `offline` whether a visited host accepts connections."""
+        """Tell `reachability` whether one of the `external_hosts` accepts connections."""
         started = trio.current_time()
         try:
             await self._look(self._visited[authority])
@@ -90,7 +96,10 @@ class Reach:
         await trio.sleep_forever()
 
     async def _look(self, origin: Origin) -> None:
-        """Raises Silent. Any other failure, such as a certificate that only a program trusts, says nothing here."""
+        """Connect to the host, and raise Unresponsive if it does not respond.
+
+        Other failures are ignored. For example, the external program may trust a certificate that the node does not.
+        """
         try:
             connection = await self._connections.connect(origin, self.contact(origin))
         except NoAnswer as error:
@@ -102,5 +111,5 @@ class Reach:
 
 
 def silent(origin: Origin, error: NoAnswer) -> Silent:
-    """The same for who asks an upstream."""
+    """Convert a ConnectTimeout into the corresponding upstream error."""
     return Silent(origin.name, printable(cause(error)))

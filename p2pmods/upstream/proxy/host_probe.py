@@ -16,14 +16,17 @@ if TYPE_CHECKING:
 
 
 class HostProbe:
-    """Probes one host in each round, and only hosts with recent requests."""
+    """The background task that detects the end of an outage.
+
+    It probes one host per round, and only hosts that have had recent requests.
+    """
 
     def __init__(self, client: ProxyClient, random_fraction: Callable[[], float] = random.random) -> None:
         self._client = client
         self._random = random_fraction
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Probe until cancelled."""
+        """Probe until canceled."""
         async with open_tasks() as nursery:
             task_status.started()
             while True:
@@ -32,7 +35,7 @@ class HostProbe:
                 now = trio.current_time()
                 host = self._client.offline.next_to_probe(self._client.authorities, now=now)
                 if host is not None:
-                    # Do not wait for the answer: packets of this probe may have been lost with the network.
+                    # Do not wait for the response, because this probe's packets may have been lost in the outage.
                     nursery.start_soon(self._probe, host)
 
     async def _probe(self, host: str) -> None:

@@ -1,4 +1,4 @@
-"""Request limits and statistics of each upstream host."""
+"""The state of each upstream host: concurrency limits, adaptive throttling and statistics."""
 
 from __future__ import annotations
 
@@ -22,18 +22,21 @@ if TYPE_CHECKING:
     from p2pmods.upstream.limits import UpstreamLimits
 
 
-RISE: Final = 1.0  # seconds
+RISE: Final = 1.0  # seconds without rejections before a lowered concurrency limit doubles
 LONGEST_RISE: Final = 60.0
-TOGETHER: Final = 1.0  # seconds between refusals that have one reason
+TOGETHER: Final = 1.0  # rejections at most this many seconds apart are assumed to have the same cause
 
 
 @dataclass(frozen=True, slots=True)
 class HostStatistics:
-    """Counts of one host (`host:port`): files requested, bytes received, failures, and attempts beyond the first.
+    """A snapshot of the counters of one host (`host:port`).
 
-    `last_success` is Unix time. `last_failure`: why the last file did not come, None when it came. `clock_error`:
-    seconds by which this machine's clock is ahead of the host's, None until it told the time. `errors` counts the
-    failures other than "not found".
+    - `requests` counts files, `received` counts bytes, and `retries` counts attempts after the first.
+    - `failures` counts all failed requests, and `errors` those that failed with anything but "not found".
+    - `last_failure` is the reason why the most recent request failed, or None if it succeeded.
+    - `last_success` is a Unix time.
+    - `clock_error` is the number of seconds by which this machine's clock is ahead of the host's, or None if the host
+      has not sent a date yet.
     """
 
     host: str
@@ -48,15 +51,16 @@ class HostStatistics:
 
 
 class RequestSlots:
-    """Limits concurrent requests (`async with`); each also takes a slot of `within`.
+    """A resizable semaphore for requests, used with `async with`. Each request also takes a slot of `parent`.
 
-    A free slot goes to a request that a client waits for, before those that only look ahead.
+    A request that a client is waiting for gets a free slot before a prefetch does.
     """
 
     def __init__(self, total: int, within: RequestSlots | None = None) -> None:
         self._total = total
-        self._free = total  # below 0 when more are taken than there are since `resize`
-        self._waiting: dict[trio.Event, Callable[[], bool]] = {}  # with whether a client waits for it now
+        self._free = total  # negative if `resize` has lowered the total below the number in use
+        # each with a function that reports whether a client is waiting for it
+        self._waiting: dict[trio.Event, Callable[[], bool]] = {}
         self._within = within
 
     async def __aenter__(self) -> None:
@@ -82,7 +86,7 @@ class RequestSlots:
         try:
             await turn.wait()
         except trio.Cancelled:
-            if self._waiting.pop(turn, None) is None:  # the slot came at the same moment
+            if self._waiting.pop(turn, None) is None:  # the slot was granted at the same moment
                 self._pass_on()
             raise
 
@@ -91,7 +95,7 @@ class RequestSlots:
         return self._total - self._free
 
     def resize(self, total: int) -> None:
-        """From now on so many may be taken; who has one keeps it."""
+        """Change the number of slots. Requests that already have a slot keep it."""
         self._free += total - self._total
         self._total = total
         while self._free > 0 and self._waiting:
@@ -102,45 +106,53 @@ class RequestSlots:
         if not self._waiting or self._free < 0:
             self._free += 1
             return
-        turn = next((turn for turn, is_awaited in self._waiting.items() if is_awaited()), next(iter(self._waiting)))
+        turn = next((turn for turn, has_client in self._waiting.items() if has_client()), next(iter(self._waiting)))
         del self._waiting[turn]
         turn.set()
 
 
 class HostLoad:
-    """How many requests a host bears: some admit few connections, and answer all others with 429, 503 or a reset.
+    """An adaptive concurrency limit for a host that throttles its clients.
 
-    When it refuses several, the number falls to those that it has taken. It doubles after a second without refusals;
-    each time that this was too early, the next pause is twice as long. `slots` are for single attempts, so that who
-    was refused waits for one again. `now` is any monotonic clock.
+    Some hosts accept only a few connections, and reject all others with 429, 503 or a reset. After several
+    rejections, the limit drops to the number of requests that the host has accepted. It doubles after a second
+    without rejections, and each time that this turns out to be too soon, the delay doubles.
+
+    A slot covers a single attempt, so a rejected request has to wait for one again. `now` may come from any monotonic
+    clock.
     """
 
     def __init__(self, most: int) -> None:
         self.slots = RequestSlots(most)
-        self.bodies = 0  # being received
-        self.accepted = 0  # requests
+        self.bodies = 0  # response bodies being received
+        self.accepted = 0  # requests that the host has accepted so far
         self._most = self.allowed = most
-        self._since = -math.inf  # when that number last changed
-        self._refused = -math.inf  # when a request was last refused
+        self._since = -math.inf  # when `limit` last changed
+        self._refused = -math.inf  # when a request was last rejected
         self._pause = RISE
         self._has_risen = False
 
     def serves_others(self, *, since: int) -> bool:
-        """Whether it does so now, or has since `accepted` had that value."""
+        """Return whether the host is sending a body now, or has accepted a request since `accepted` equaled
+        `since`.
+        """
         return self.bodies > 0 or self.accepted > since
 
     def accept(self, *, now: float) -> None:
-        """It answered a request."""
+        """Record that the host answered a request without throttling it."""
         self.accepted += 1
         if self.allowed < self._most and now >= max(self._since, self._refused) + self._pause:
             self._has_risen = True
             self._allow(min(2 * self.allowed, self._most), now)
 
     def refuse(self, *, now: float) -> None:
-        """It refused a request, which still has its slot, for the first time. One alone may be for its file."""
-        is_alone, self._refused = now > self._refused + TOGETHER, now
+        """Record the first rejection of a request, which must still hold its slot.
+
+        An isolated rejection does not lower the limit, because it may be specific to that file.
+        """
+        is_isolated, self._refused = now > self._refused + TOGETHER, now
         others = self.slots.taken - 1
-        if is_alone or not others:
+        if is_isolated or not others:
             return
         if self._has_risen:
             self._has_risen, self._pause = False, min(2 * self._pause, LONGEST_RISE)
@@ -152,7 +164,7 @@ class HostLoad:
 
 
 class UpstreamHost:
-    """One host; `authority` is its `host:port`."""
+    """The request slots and counters of one host. `authority` is its `host:port`."""
 
     def __init__(self, authority: str, limits: UpstreamLimits) -> None:
         self._limits = limits
@@ -175,28 +187,34 @@ class UpstreamHost:
         self._clock_error: float | None = None
 
     def raced(self, seconds: float, *, won: bool) -> None:
-        """An answer came on an idle connection (`won`), or on a new one that raced it, as the idle one was dead."""
+        """Adapt `hedge_delay` after a request on a reused connection got a response in `seconds`.
+
+        `reused_won` is false if the response came on the new connection instead, because the reused one was dead.
+        """
         if not won:
             self.race_after = self._limits.race_after
         elif seconds >= self.race_after:
             self.race_after = min(2 * seconds, DEAD)
 
     def succeeded(self, *, at: float) -> None:
-        """A file was delivered at Unix time `at`."""
+        """Record that a file was received at Unix time `at`."""
         self._successes += 1
         self._last_success = at
         self._last_failure = None
         self._log.succeeded(upstream=self._authority)
 
     def told(self, headers: Mapping[str, str], *, at: float) -> None:
-        """It answered at Unix time `at`. A cache leaves the Date of its copy, and adds the Age (RFC 9111, 4.2.3)."""
+        """Estimate the clock error from the headers of a response that arrived at Unix time `at`.
+
+        A cache keeps the Date of its copy and adds an Age header (RFC 9111, section 4.2.3).
+        """
         age = headers.get("age", "0")
         with suppress(ValueError, OverflowError):
             served = parsedate_to_datetime(headers.get("date", "")).timestamp()
             self._clock_error = at - served - (int(age) if age.isascii() and age.isdigit() and len(age) < 10 else 0)
 
     def failed(self, error: SourceError) -> None:
-        """A file was not delivered."""
+        """Record that a request for a file has failed."""
         self._failures += 1
         self._last_failure = error.reason
         if not isinstance(error, NotFound):
@@ -204,7 +222,7 @@ class UpstreamHost:
             self._log.failed(error.reason, upstream=self._authority)
 
     def statistics(self) -> HostStatistics:
-        """Frozen figures."""
+        """Return a snapshot of the counters."""
         return HostStatistics(
             self._authority,
             self._successes + self._failures,

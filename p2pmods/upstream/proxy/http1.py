@@ -1,7 +1,7 @@
-"""An HTTP/1.1 client connection: one request at a time, the answer's body in pieces.
+"""An HTTP/1.1 client connection, which sends one request at a time and streams the response body.
 
-httptools parses, as leniently as net/http does with servers that break the rules. This module adds bounds, and bodies
-that end with the connection.
+httptools does the parsing, configured to be as lenient as net/http with servers that break the rules. This module
+adds size limits, and support for bodies that end when the connection closes.
 """
 
 from __future__ import annotations
@@ -18,33 +18,34 @@ from p2pmods.upstream.proxy.response import TOO_MANY, ResponseHead
 if TYPE_CHECKING:
     from p2pmods.upstream.net.sockets import Stream
 
-MAX_HEAD: Final = 1 << 20  # bytes of status line and headers, interim (1xx) answers included; also of trailers
+# The maximum bytes of the status line and headers, including interim (1xx) responses. It also limits trailers.
+MAX_HEAD: Final = 1 << 20
 
 _END_OF_HEAD: Final = re.compile(rb"\r?\n\r?\n")
 _SPACE_BEFORE_COLON: Final = re.compile(rb"^([^\s:]+)[ \t]+:", re.MULTILINE)
 
 
 class _Parser:
-    """Parses one answer. `feed` raises BrokeOff for bytes that are not HTTP."""
+    """Parses one response. `feed` raises ConnectionLost if the bytes are not valid HTTP."""
 
     def __init__(self, *, is_head: bool) -> None:
         self._is_head = is_head  # the response to a HEAD request has no body, whatever its headers say
         self.head: ResponseHead | None = None
         self.is_complete = False
-        self.has_extra_bytes = False  # after the answer's end
+        self.has_extra_bytes = False  # whether bytes arrived after the end of the response
         self.keeps_alive = False
         self.pieces: list[bytes] = []
         self._headers: list[tuple[bytes, bytes]] = []
-        self._fed = 0  # bytes since the last piece of the body: headers, trailers, chunk extensions
-        self._size = 0  # of the headers
+        self._fed = 0  # bytes since the last piece of the body: headers, trailers and chunk extensions
+        self._size = 0
         self._parser: Any = None
         self._begin()
 
     def _begin(self) -> None:
         self._parser = httptools.HttpResponseParser(self)
         self._parser.set_dangerous_leniencies(
-            lenient_headers=True,  # folded over several lines
-            lenient_chunked_length=True,  # Content-Length beside Transfer-Encoding, which is then ignored
+            lenient_headers=True,  # headers folded over several lines
+            lenient_chunked_length=True,  # Content-Length together with Transfer-Encoding; the length is ignored
             lenient_optional_cr_before_lf=True,
             lenient_spaces_after_chunk_size=True,
         )
@@ -56,12 +57,12 @@ class _Parser:
             try:
                 self._parser.feed_data(data)
             except httptools.HttpParserError:
-                if not is_first or self.head is not None or (mended := mend_head(bytes(data))) == data:
+                if not is_first or self.head is not None or (repaired := mend_head(bytes(data))) == data:
                     raise
                 self._headers.clear()
                 self._size = 0
                 self._begin()
-                self._parser.feed_data(mended)
+                self._parser.feed_data(repaired)
         except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
             if not self.is_complete:
                 raise BrokeOff(f"invalid HTTP response: {error}") from error
@@ -70,7 +71,7 @@ class _Parser:
             raise BrokeOff(f"response headers exceed {MAX_HEAD} bytes")
 
     def end(self) -> None:
-        """The connection was closed. Raises BrokeOff when the answer is incomplete."""
+        """Handle the end of the connection. Raises ConnectionLost if the response is incomplete."""
         framed = self.head is None or not {"content-length", "transfer-encoding"}.isdisjoint(self.head.headers)
         if not self.is_complete and framed:
             raise BrokeOff("unexpected EOF")
@@ -81,7 +82,7 @@ class _Parser:
         """Break the reference cycle with httptools' parser."""
         self._parser = None
 
-    # Callbacks of httptools
+    # httptools callbacks
 
     def on_message_begin(self) -> None:
         self.has_extra_bytes = self.is_complete
@@ -94,14 +95,14 @@ class _Parser:
     def on_headers_complete(self) -> None:
         status = self._parser.get_status_code()
         if self.is_complete or status < 200:
-            self._headers.clear()  # an interim answer: the final one follows
+            self._headers.clear()  # an interim response; the final one follows
             return
         self._fed = 0
         self.head = ResponseHead.parse(status, self._headers)
-        # With both headers it is unclear where the server ends the answer, so do not reuse the connection.
-        is_clear = not {"content-length", "transfer-encoding"} <= self.head.headers.keys()
-        # One that refuses connections may go on to refuse all that comes on this one.
-        self.keeps_alive = is_clear and status not in TOO_MANY and self._parser.should_keep_alive()
+        # With both headers it is unclear where the response ends, so do not reuse the connection.
+        is_unambiguous = not {"content-length", "transfer-encoding"} <= self.head.headers.keys()
+        # A server that throttled this connection may go on rejecting every request on it.
+        self.keeps_alive = is_unambiguous and status not in TOO_MANY and self._parser.should_keep_alive()
         self.is_complete = self._is_head
 
     def on_body(self, piece: bytes) -> None:
@@ -116,19 +117,21 @@ class _Parser:
 
 
 def mend_head(data: bytes) -> bytes:
-    """`data` with spaces before header colons and duplicate lines (such as Content-Length) removed from its head."""
-    found = _END_OF_HEAD.search(data)
-    if found is None:
+    """Return `data` without spaces before header colons and without duplicate header lines (such as
+    Content-Length).
+    """
+    match = _END_OF_HEAD.search(data)
+    if match is None:
         return data
-    lines = _SPACE_BEFORE_COLON.sub(rb"\1:", data[: found.start()]).split(b"\n")
-    once = dict.fromkeys(line.removesuffix(b"\r") for line in lines)
-    return b"\r\n".join(once) + b"\r\n\r\n" + data[found.end() :]
+    lines = _SPACE_BEFORE_COLON.sub(rb"\1:", data[: match.start()]).split(b"\n")
+    unique = dict.fromkeys(line.removesuffix(b"\r") for line in lines)
+    return b"\r\n".join(unique) + b"\r\n\r\n" + data[match.end() :]
 
 
 class UpstreamConnection:
-    """A connection to an upstream: call `ask`, then `read` until it returns nothing, then perhaps `ask` again.
+    """A connection to an upstream. Call `send_request`, then `read` until it returns b"", and repeat if needed.
 
-    Both raise BrokeOff. After that, or after a cancellation, `is_reusable` is False.
+    Both methods raise ConnectionLost. After that error, or after a cancellation, `is_reusable` is False.
     """
 
     def __init__(self, stream: Stream) -> None:
@@ -138,38 +141,38 @@ class UpstreamConnection:
 
     @property
     def server(self) -> str:
-        """The IP address of the other end, empty when the system does not know it any more."""
+        """The IP address of the other end, or an empty string if the system no longer knows it."""
         return self._stream.server
 
     @property
     def is_reusable(self) -> bool:
-        """Whether the last answer was read completely and another request may follow."""
+        """Whether the last response was read completely and another request may follow."""
         parser = self._parser
         return parser is None or (parser.is_complete and parser.keeps_alive and not parser.has_extra_bytes)
 
     @property
     def is_new(self) -> bool:
-        """Whether it was never idle."""
+        """Whether the connection has never been idle in the pool."""
         return self.idle_since == -math.inf
 
     def is_quiet(self) -> bool:
-        """Whether an idle connection is still open and has received nothing."""
+        """Return whether an idle connection is still open and has received nothing."""
         return self._stream.is_quiet()
 
     async def ask(self, request: bytes) -> ResponseHead:
-        """Send a complete request without a body, and return the head of the answer."""
+        """Send a complete request that has no body, and return the response head."""
         self.close_parser()
         parser = self._parser = _Parser(is_head=request.startswith(b"HEAD "))
         try:
             await self._stream.send(request)
-        except OSError as error:  # ssl.SSLError is one
+        except OSError as error:  # includes ssl.SSLError
             raise BrokeOff from error
         while parser.head is None:
             await self._feed(parser)
         return parser.head
 
     async def read(self) -> bytes:
-        """The part of the body that arrived since the last call; waits for some. Empty at the end."""
+        """Wait for more of the body, and return all that has arrived since the last call. Return b"" at the end."""
         parser = self._parser
         assert parser is not None
         while not parser.pieces and not parser.is_complete:
@@ -178,7 +181,7 @@ class UpstreamConnection:
         return pieces[0] if len(pieces) == 1 else b"".join(pieces)
 
     async def read_start(self, most: int) -> bytes:
-        """At most the first `most` bytes of the body. After a longer body the connection cannot be reused."""
+        """Return up to the first `max_bytes` bytes of the body. If it is longer, the connection cannot be reused."""
         start = bytearray()
         while len(start) < most and (piece := await self.read()):
             start += piece
@@ -199,6 +202,6 @@ class UpstreamConnection:
             self._parser.close()
 
     def close(self) -> None:
-        """Close at once. May be called again."""
+        """Close the connection immediately. Safe to call more than once."""
         self.close_parser()
         self._stream.close()

@@ -1,4 +1,4 @@
-"""The pool of connections to upstreams, direct or through a web proxy."""
+"""The pool of connections to upstreams, which are either direct or go through a web proxy."""
 
 from __future__ import annotations
 
@@ -32,13 +32,13 @@ if TYPE_CHECKING:
 
     from p2pmods.upstream.proxy.hosts import UpstreamHost
 
-_SCHEMES: Final = ("http", "https")  # of upstreams
+_SCHEMES: Final = ("http", "https")  # the schemes that an upstream may use
 _Answered = tuple[UpstreamConnection, ResponseHead]
 _PROXY_PORTS: Final = {"http": 80, "https": 443, "socks5": 1080, "socks5h": 1080}
 
 
 class Connections:
-    """Opens and pools connections. `environ` has the trusted certificates and the web proxies."""
+    """Opens and pools connections. The trusted certificates and the web proxies are taken from `environ`."""
 
     def __init__(self, environ: Mapping[str, str], idle_for: float) -> None:
         self._idle_for = idle_for
@@ -50,16 +50,19 @@ class Connections:
         self._is_closed = False
 
     def proxy_for(self, origin: Origin) -> str | None:
-        """The URL of the web proxy for `origin`, or None."""
+        """Return the URL of the web proxy for `url`, or None."""
         return self._proxies.proxy_for(origin.scheme, origin.host, origin.port)
 
     def web_proxy_for(self, origin: Origin) -> str | None:
-        """The proxy that gets the request itself instead of a tunnel: for http, not through SOCKS. Or None."""
+        """Return the web proxy that receives the request itself instead of tunneling it, or None.
+
+        This is the case only for plain HTTP through a proxy that is not SOCKS.
+        """
         via = self.proxy_for(origin) if origin.scheme == "http" else None
         return None if via is None or via.lower().startswith("socks5") else via
 
     def sends_no_proxy_password(self, origin: Origin) -> bool:
-        """Whether `origin` is reached without sending a password to a web proxy."""
+        """Return whether `url` can be reached without sending a password to a web proxy."""
         via = self.proxy_for(origin)
         try:
             return via is None or not _read_proxy(via)[1].user
@@ -67,26 +70,27 @@ class Connections:
             return False
 
     async def is_inside(self, origin: Origin) -> bool:
-        """Whether `origin` is inside this network. Raises OSError for a name that cannot be resolved here."""
+        """Return whether `url` is on an internal network. Raises OSError if the name cannot be resolved locally."""
         if is_inside_name(origin.host):
             return True
         return any(map(is_inside_address, await self._names.resolve(origin.host)))
 
     async def take(self, origin: Origin, contact: Contact) -> UpstreamConnection:
-        """A connection for `ask`: an idle one, or a new one as by `connect`."""
+        """Return a connection for `send_request`: an idle one if possible, or else a new one from `connect`."""
         return self._take_idle(origin) or await self.connect(origin, contact)
 
     async def ask(
         self, taken: UpstreamConnection, origin: Origin, request: bytes, contact: Contact, host: UpstreamHost
     ) -> _Answered:
-        """Send a complete request. The head of the answer, and its connection, which is to be returned by `put_back`.
+        """Send a complete request, and return the connection that was used and the response head.
 
-        The other end of an idle connection may be gone: if `taken` was one and is silent, a new one races it. Raises
-        as `connect` does, and BrokeOff.
+        The caller must `release` that connection. The other end of an idle connection may be gone, so if a reused
+        `connection` is slow to respond, a hedged request on a new connection races it. Raises ConnectionLost and the
+        errors of `connect`.
         """
         if taken.is_new:
             return await _asked(taken, request)
-        began = trio.current_time()
+        started = trio.current_time()
 
         async def on_idle() -> _Answered | NoAnswer:
             return await _asked(taken, request)
@@ -94,24 +98,24 @@ class Connections:
         async def on_new() -> _Answered | NoAnswer:
             try:
                 async with host.races:
-                    answered = await _asked(await self.connect(origin, contact), request)
-            except NoAnswer as silence:
+                    response = await _asked(await self.connect(origin, contact), request)
+            except NoAnswer as timeout:
                 if is_in_haste():
-                    return silence  # without a sign of life on either
+                    return timeout  # neither connection has shown any sign of life
                 raise
-            if answered[1].status in TOO_MANY:  # which says nothing of the other connection
-                answered[0].close()
-                raise BrokeOff(f"server returned HTTP {answered[1].status}")
-            return answered
+            if response[1].status in TOO_MANY:  # this says nothing about the reused connection
+                response[0].close()
+                raise BrokeOff(f"server returned HTTP {response[1].status}")
+            return response
 
         first = await race(
             [Attempt(on_idle, host.race_after), Attempt(on_new)],
             losing=Exception,
-            close=lambda one: None if isinstance(one, NoAnswer) else one[0].close(),
+            close=lambda result: None if isinstance(result, NoAnswer) else result[0].close(),
         )
         if isinstance(first, NoAnswer):
             raise first
-        host.raced(trio.current_time() - began, won=first[0] is taken)
+        host.raced(trio.current_time() - started, won=first[0] is taken)
         return first
 
     def _take_idle(self, origin: Origin) -> UpstreamConnection | None:
@@ -124,9 +128,9 @@ class Connections:
         return None
 
     async def connect(self, origin: Origin, contact: Contact) -> UpstreamConnection:
-        """A new connection, which `contact` watches while it is made; return it with `put_back`.
+        """Open a new connection under `watchdog`. The caller must `release` it.
 
-        Raises ConnectFailed; Unreachable and UpstreamRefused for unusable settings.
+        Raises ConnectFailed, or Unreachable or UpstreamRefused if the settings are unusable.
         """
         try:
             stream = await contact.make(partial(self._open, origin, contact), close=lambda stream: stream.close())
@@ -135,7 +139,7 @@ class Connections:
             raise ConnectFailed(cause(error)) from error
 
     def put_back(self, origin: Origin, connection: UpstreamConnection) -> None:
-        """Return a connection to the pool after its request has ended or was given up."""
+        """Return a connection to the pool after its request has finished or was abandoned."""
         self._close_stale()
         if self._is_closed or not connection.is_reusable:
             connection.close()
@@ -149,13 +153,15 @@ class Connections:
                 idle.pop(0).close()
 
     def forget(self, authority: str) -> None:
-        """Close idle connections to a host that could not be reached."""
+        """Close the idle connections to a host that could not be reached."""
         for scheme in _SCHEMES:
             for connection in self._idle.pop((scheme, authority), []):
                 connection.close()
 
     def network_changed(self) -> None:
-        """Forget names, and close every idle connection: its address may be gone, and nobody would say so."""
+        """Clear the DNS cache and close all idle connections, whose local address may have disappeared without
+        notice.
+        """
         self._names = NameResolver()
         for idle in self._idle.values():
             for connection in idle:
@@ -163,7 +169,7 @@ class Connections:
         self._idle.clear()
 
     def close(self) -> None:
-        """Close every idle connection now, and those in use when they are put back."""
+        """Close all idle connections now, and the others when they are released."""
         self._is_closed = True
         self.network_changed()
 
@@ -183,7 +189,7 @@ class Connections:
         return TcpStream(socket.socket(fileno=stream.socket.detach()))
 
     async def _dial_proxy(self, via: str, origin: Origin, contact: Contact) -> Stream:
-        """A stream to the web proxy `via`; for https or SOCKS, a tunnel through it to `origin`."""
+        """Return a stream to the web proxy `via`. For HTTPS or SOCKS, the stream is a tunnel to `url`."""
         try:
             scheme, parts = _read_proxy(via)
             host, port = split_host(parts.host)
@@ -207,7 +213,8 @@ class Connections:
     async def _start_tls(self, stream: Stream, origin: Origin, host: str) -> Stream:
         try:
             context = self._tls_context(origin.name)
-            secured = TlsStream(stream, context, host.rstrip("."))  # certificates have no final dot; as crypto/tls
+            # Like crypto/tls, drop a trailing dot, which names in certificates do not have.
+            secured = TlsStream(stream, context, host.rstrip("."))
             await secured.handshake()
         except BaseException:
             stream.close()
@@ -226,7 +233,7 @@ class Connections:
 
 
 async def _asked(connection: UpstreamConnection, request: bytes) -> _Answered:
-    """The connection, and the head of the answer. It is closed if none comes."""
+    """Send `request`, and return the connection and the response head. Close the connection on any error."""
     try:
         return connection, await connection.ask(request)
     except BaseException:
@@ -235,7 +242,7 @@ async def _asked(connection: UpstreamConnection, request: bytes) -> _Answered:
 
 
 def _read_proxy(via: str) -> tuple[str, Url]:
-    """The scheme and the other parts of a web proxy's URL. Raises ValueError."""
+    """Return the scheme and the other parts of a web proxy's URL. Raises ValueError."""
     scheme, _, rest = via.partition("://")
     if scheme.lower() not in _PROXY_PORTS:
         raise ValueError("scheme must be http, https, socks5 or socks5h")
@@ -243,19 +250,19 @@ def _read_proxy(via: str) -> tuple[str, Url]:
 
 
 def _login(user: str) -> tuple[str, str] | None:
-    """Name and password from the user part of a URL."""
+    """Return the username and password in the userinfo part of a URL, or None if it is empty."""
     login, _, password = user.partition(":")
     return (unquote(login), unquote(password)) if user else None
 
 
 def proxy_authorization(via: str) -> bytes:
-    """The Proxy-Authorization header line for the credentials in a web proxy's URL; empty without any."""
+    """Return the Proxy-Authorization header line for the credentials in a web proxy's URL, or b"" if it has none."""
     login = _login(_read_proxy(via)[1].user)
     return b"" if login is None else f"Proxy-Authorization: {basic_auth(*login)}\r\n".encode("ascii")
 
 
 async def _tunnel(stream: Stream, origin: Origin, authorization: bytes) -> None:
-    """Make the web proxy connect `stream` to `origin`. Raises ConnectFailed, BrokeOff."""
+    """Ask the web proxy to connect `stream` to `url`, with CONNECT. Raises ConnectFailed or ConnectionLost."""
     connection = UpstreamConnection(stream)
     target = origin.authority.encode("ascii")
     try:

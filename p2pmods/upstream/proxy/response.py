@@ -1,4 +1,4 @@
-"""Classify an upstream's HTTP answer: found, not found, refused, worth a retry, or nonsense."""
+"""Classify an upstream's HTTP response as found, not found, refused, retryable or invalid."""
 
 from __future__ import annotations
 
@@ -24,20 +24,21 @@ from p2pmods.upstream.limits import Want
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-MAX_ERROR_BODY: Final = 4 << 10  # bytes read of an error's body
-MAX_DETAIL: Final = 648  # characters shown of it, as many as the go command shows
+MAX_ERROR_BODY: Final = 4 << 10  # bytes read from the body of an error response
+MAX_DETAIL: Final = 648  # characters of that body to show, the same number as the `go` command shows
 REDIRECTS: Final = frozenset({301, 302, 303, 307, 308})
 _TRANSIENT: Final = frozenset({408, 425, 429, 500, 502, 503, 504})
-TOO_MANY: Final = frozenset({429, 503})  # what a server answers that takes no more requests or connections
+TOO_MANY: Final = frozenset({429, 503})  # sent by a server that accepts no more requests or connections
 _REFUSALS: Final = frozenset({401, 403, 451})
 _MALWARE_NOTICE: Final = b"considers this module to be malicious"  # the wording of the public mirror
 _WEB_PAGE: Final = "returned an HTML page instead of the file (captive portal or login page?)"
 
 
 class TryAgain(Exception):
-    """Tells the retry loop that a failure may be temporary.
+    """Tells the retry loop that `error` may be temporary.
 
-    `attempts`: most attempts worth making for this kind of failure; `delay`: the seconds of Retry-After.
+    `max_attempts` is the number of attempts that this kind of failure is worth, and `delay` is the value of
+    Retry-After in seconds.
     """
 
     def __init__(self, error: UpstreamFailed, *, attempts: int = 1 << 30, delay: float = 0.0) -> None:
@@ -49,7 +50,7 @@ class TryAgain(Exception):
 
 @dataclass(frozen=True, slots=True)
 class ResponseHead:
-    """Status and headers of an answer. Names are in lower case; of repeated headers the last one counts."""
+    """The status and headers of a response. Header names are lowercase; if a header repeats, the last value wins."""
 
     status: int
     headers: Mapping[str, str]
@@ -71,7 +72,10 @@ class ResponseHead:
 
     @property
     def length(self) -> int | None:
-        """Content-Length, ignored beside Transfer-Encoding. httptools has refused anything but a number."""
+        """The Content-Length, or None if there is none or Transfer-Encoding overrides it.
+
+        httptools has already rejected any value that is not a number.
+        """
         value = "" if "transfer-encoding" in self.headers else self.headers.get("content-length", "")
         return int(value) if value.isascii() and value.isdigit() else None
 
@@ -82,10 +86,11 @@ class ResponseHead:
 
 
 def refusal_type(head: ResponseHead, body: bytes, path: str, redirect_target: str | None) -> type[UpstreamRefused]:
-    """The error class for a refused request for `path`. `redirect_target` is None if the proxy itself answered.
+    """Return the error class for a refused request for `path`.
 
-    The target of a redirect is usually a storage service, whose refusals say nothing about the module. Its malware
-    notice counts only if it is another module proxy, as when Athens redirects to the public mirror.
+    `redirect_target` is None if the proxy itself responded. The target of a redirect is usually a storage service,
+    whose refusals say nothing about the module. Its malware notice counts only if it is another module proxy, as when
+    Athens redirects to the public mirror.
     """
     is_from_proxy = redirect_target is None or unquote(redirect_target).endswith(f"/{path}")
     if head.status == 403 and is_from_proxy and _MALWARE_NOTICE in b" ".join(body.lower().split()):
@@ -96,7 +101,7 @@ def refusal_type(head: ResponseHead, body: bytes, path: str, redirect_target: st
 def raise_for_status(
     source: str, head: ResponseHead, body: bytes, *, had_credentials: bool, refusal: type[UpstreamRefused]
 ) -> None:
-    """Raise the error for any status but 200 and 206. `body` is the beginning of the answer's body."""
+    """Raise the matching error for any status except 200 and 206. `body` is the start of the response body."""
     status = head.status
     if status in (200, 206):
         return
@@ -106,9 +111,9 @@ def raise_for_status(
     if status in (404, 410):
         raise UpstreamNotFound(source, reason, status=status)
     if status == 401:
-        wanted = "credentials are required (netrc or GOAUTH)"
-        whose = "the credentials were rejected" if had_credentials else wanted
-        raise UpstreamRefused(source, f"{reason}; {whose}", status=status)
+        missing = "credentials are required (netrc or GOAUTH)"
+        explanation = "the credentials were rejected" if had_credentials else missing
+        raise UpstreamRefused(source, f"{reason}; {explanation}", status=status)
     if status == http.HTTPStatus.NETWORK_AUTHENTICATION_REQUIRED:
         raise CaptivePortal(source, reason, status=status)
     if status in _REFUSALS:
@@ -120,7 +125,7 @@ def raise_for_status(
 
 
 def _retry_after(head: ResponseHead) -> float:
-    """Retry-After in seconds; 0 when it is missing or makes no sense. A date is compared with that of the answer."""
+    """Return Retry-After in seconds, or 0 if it is missing or invalid. A date is relative to the Date header."""
     value = head.headers.get("retry-after", "").strip()
     if value.isascii() and value.isdigit() and len(value) < 10:
         return float(value)
@@ -131,7 +136,7 @@ def _retry_after(head: ResponseHead) -> float:
 
 
 def error_detail(content_type: str, body: bytes) -> str:
-    """The text of a `text/plain` error body up to its first blank line, as go shows it, on one line."""
+    """Return the text of a `text/plain` error body on one line, up to its first blank line, as `go` shows it."""
     media_type, _, parameters = content_type.lower().partition(";")
     charset = parameters.partition("charset=")[2].strip(' "')
     if media_type.strip() != "text/plain" or charset not in ("", "utf-8", "us-ascii"):
@@ -142,9 +147,9 @@ def error_detail(content_type: str, body: bytes) -> str:
 
 
 def check_start(source: str, want: Want, start: bytes) -> None:
-    """Raise when the body of a 200, which begins with `start`, cannot be what was requested."""
+    """Raise an error if a 200 response whose body begins with `start` cannot be the requested file."""
     text = start.removeprefix(b"\xef\xbb\xbf").lstrip()
-    # No text of the module proxy protocol and no zip begins with "<", but the hashes of a tile may.
+    # No zip or text file of the module proxy protocol begins with "<", but the hashes in a tile may.
     if text[:9].lower().startswith((b"<!doctype", b"<html")) or (text.startswith(b"<") and want is not Want.SUMDB):
         raise CaptivePortal(source, _WEB_PAGE, status=200)
     if want is Want.ZIP and not b"PK".startswith(start[:2]):

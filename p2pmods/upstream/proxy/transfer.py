@@ -1,4 +1,4 @@
-"""Receive one file from an upstream into a sink, resuming over as many connections as it takes."""
+"""Receive one file from an upstream into a sink, resuming on new connections as needed, or only probe for it."""
 
 from __future__ import annotations
 
@@ -19,19 +19,20 @@ if TYPE_CHECKING:
     from p2pmods.upstream.sink import Sink, TransferListener
 
 _CONTENT_RANGE: Final = re.compile(r"bytes ([0-9]{1,15})-([0-9]{1,15})/([0-9]{1,15})")
-# Encodings that change the bytes. Others do not, such as the `aws-chunked` that storage keeps from an upload.
+# Content encodings that change the bytes. Others do not, such as the `aws-chunked` that some object stores keep from
+# the upload.
 _PACKED: Final = frozenset({"gzip", "x-gzip", "deflate", "compress", "x-compress", "br", "zstd"})
-_START: Final = 64  # bytes checked to see what a body is
-PIECE: Final = 256 << 10  # bytes unpacked at once
+_START: Final = 64  # bytes examined to recognize the type of a body
+PIECE: Final = 256 << 10  # bytes decompressed at a time
 _GZIP: Final = 16 + zlib.MAX_WBITS
 MAX_DRAINED: Final = 64 << 10  # bytes of an unwanted body that are read so that the connection can be reused
 
 
 class Transfer:
-    """Checks size, exact length and resumption of one file. Does no I/O and knows no time.
+    """Validates the size and length of one file, and resumes it across responses. It has no I/O and no clock.
 
-    For every answer call `begin`, `receive` for each piece, and `finish`; they raise TryAgain or an UpstreamFailed.
-    `source` is named in errors.
+    For each response, call `begin`, then `receive` for each chunk, then `finish`. They raise Retryable or
+    UpstreamFailed. `source` is the name of the upstream in error messages.
     """
 
     method = b"GET"
@@ -49,19 +50,19 @@ class Transfer:
 
     @property
     def is_soon_resumed(self) -> bool:
-        """Whether a new connection loses little: the file is small, or the server supports ranges."""
+        """Whether a new connection would lose little, because the file is small or the server supports ranges."""
         return self._want is not Want.ZIP or (self._has_ranges and self._total is not None)
 
     def comes_from(self, servers: Sequence[str] | None) -> None:
-        """See `TransferListener.comes_from`."""
+        """See `TransferListener.on_servers`."""
         self._listener.comes_from(servers)
 
     def limited(self) -> None:
-        """See `TransferListener.limited`."""
+        """See `TransferListener.on_rate_limited`."""
         self._listener.limited()
 
     def request_headers(self) -> list[tuple[bytes, bytes]]:
-        """Range headers for the rest of a zip, if a part has arrived and the total length is known."""
+        """Return the Range headers for the rest of a zip, if part of it has arrived and its total length is known."""
         if self._want is not Want.ZIP or not self._sink.size or self._total is None:
             return []
         headers = [(b"Range", b"bytes=%d-" % self._sink.size)]
@@ -70,13 +71,13 @@ class Transfer:
         return headers
 
     def begin(self, head: ResponseHead) -> None:
-        """Process the head of a 200 or 206."""
+        """Process the head of a 200 or 206 response."""
         encoding = head.headers.get("content-encoding", "").strip().lower()
-        is_packed = encoding in ("gzip", "x-gzip")
-        if not is_packed and not _PACKED.isdisjoint(re.split("[ ,]+", encoding)):
+        is_gzip = encoding in ("gzip", "x-gzip")
+        if not is_gzip and not _PACKED.isdisjoint(re.split("[ ,]+", encoding)):
             raise UpstreamUnavailable(self.source, "invalid response: unsupported Content-Encoding", status=200)
         self._gunzip = None
-        if is_packed and head.length != 0:  # some storage sends gzip unasked, and go accepts it
+        if is_gzip and head.length != 0:  # Some object stores send gzip without being asked, and `go` accepts it.
             self._restart()
             self._gunzip = Gunzip()
         elif head.status == 206:
@@ -91,8 +92,8 @@ class Transfer:
         self._listener.expects(self._total)
 
     def _resume(self, head: ResponseHead) -> None:
-        found = _CONTENT_RANGE.fullmatch(head.headers.get("content-range", ""))
-        first, _, total = map(int, found.groups()) if found else (-1, -1, -1)
+        match = _CONTENT_RANGE.fullmatch(head.headers.get("content-range", ""))
+        first, _, total = map(int, match.groups()) if match else (-1, -1, -1)
         if not self._sink.size or first != self._sink.size or total != self._total:
             self._restart()
             raise TryAgain(
@@ -105,12 +106,12 @@ class Transfer:
         self._sink.restart()
 
     def refuse_range(self) -> None:
-        """The server cannot send the rest (416): start over."""
+        """Handle a 416 response: discard what has arrived, and raise Retryable."""
         self._restart()
         raise TryAgain(UpstreamUnavailable(self.source, "cannot resume download: range not satisfiable", status=416))
 
     def receive(self, data: bytes) -> None:
-        """Process one piece of the body."""
+        """Process one chunk of the body."""
         if self._gunzip is None:
             self._take(data)
         else:
@@ -132,7 +133,7 @@ class Transfer:
         self._sink.write(data)
 
     def finish(self) -> None:
-        """The body has ended: check that the file is complete."""
+        """Check that the file is complete, now that the body has ended."""
         if self._gunzip is not None and not self._gunzip.is_complete:
             raise TryAgain(UpstreamUnavailable(self.source, "invalid response: truncated gzip data"))
         if self._total is not None and self._sink.size != self._total:
@@ -149,15 +150,18 @@ class Transfer:
         return TryAgain(UpstreamUnavailable(self.source, f"wrong length: got {size} bytes, expected {self._total}"))
 
     def _too_large(self, size: int | None) -> UpstreamFailed:
-        """Refused for good beyond one of Go's own limits, as no go command would accept such a file."""
+        """Return the error for an oversized file.
+
+        A file that exceeds one of Go's own limits is refused permanently, because no `go` command would accept it.
+        """
         actual = "" if size is None else f" of {size} bytes"
         reason = f"{self._want.value[0]} file{actual} exceeds the limit of {self._want.cap} bytes"
-        kind = UpstreamRefused if self._want in (Want.ZIP, Want.MOD) else UpstreamUnavailable
-        return kind(self.source, reason, status=200)
+        error_type = UpstreamRefused if self._want in (Want.ZIP, Want.MOD) else UpstreamUnavailable
+        return error_type(self.source, reason, status=200)
 
 
 def _validator(head: ResponseHead) -> str | None:
-    """The value for If-Range: a strong ETag or a date (RFC 9110, 13.1.5)."""
+    """Return the value for If-Range: a strong ETag or a date (RFC 9110, section 13.1.5)."""
     etag = head.headers.get("etag", "")
     if etag.startswith('"'):
         return etag
@@ -165,9 +169,9 @@ def _validator(head: ResponseHead) -> str | None:
 
 
 class Gunzip:
-    """Unpacks a gzip stream as it arrives, in pieces of at most PIECE bytes.
+    """Decompresses a gzip stream as it arrives, in chunks of at most GUNZIP_CHUNK_SIZE bytes.
 
-    Accepts several members in a row, as Go's compress/gzip does.
+    Like Go's compress/gzip, it accepts several concatenated members.
     """
 
     def __init__(self) -> None:
@@ -175,7 +179,7 @@ class Gunzip:
         self.is_complete = False  # whether the last member is complete
 
     def unpack(self, data: bytes) -> Iterator[bytes]:
-        """The unpacked bytes of `data`, piece by piece. Raises zlib.error."""
+        """Yield the decompressed bytes of `data` in chunks. Raises zlib.error."""
         while data:
             if self._member.eof:
                 self._member = zlib.decompressobj(_GZIP)
@@ -183,7 +187,8 @@ class Gunzip:
             data = self._member.unused_data or self._member.unconsumed_tail
             if piece:
                 yield piece
-            while len(piece) == PIECE and not data and not self._member.eof:  # zlib may hold more than it took in
+            # zlib may still have buffered output after it has consumed all input.
+            while len(piece) == PIECE and not data and not self._member.eof:
                 piece = self._member.decompress(b"", PIECE)
                 if piece:
                     yield piece
@@ -191,11 +196,14 @@ class Gunzip:
 
 
 class BodyStarted(Exception):
-    """The proxy has begun to send a large body. The probe has succeeded, and its connection is closed."""
+    """The proxy has started to send a large body. The probe has succeeded, and its connection will be closed."""
 
 
 class Probe(Transfer):
-    """A HEAD request, or a GET request for the first byte. After a success, `head` holds the response."""
+    """A request that checks whether a proxy serves a zip, without downloading it.
+
+    It is a HEAD request, or a GET request for the first byte. After it succeeds, `head` is the response.
+    """
 
     head: ResponseHead
 

@@ -1,4 +1,4 @@
-"""The URL of an upstream in its parts. Credentials never appear in its name or repr."""
+"""Parse upstream URLs and redirects, and decide which credentials go with them."""
 
 from __future__ import annotations
 
@@ -16,15 +16,15 @@ if TYPE_CHECKING:
 
 
 _PORTS: Final = {"http": 80, "https": 443}
-_AS_IS: Final = "/!:@&=+$,;~*()?%'[]"  # not to be quoted in a Location, which is percent-encoded already
+_AS_IS: Final = "/!:@&=+$,;~*()?%'[]"  # not quoted in a Location, which is already percent-encoded
 
 
 @dataclass(frozen=True, slots=True)
 class Origin:
-    """The destination of a request: `target` is the path and query as sent; `name` is for people, without
-    credentials.
+    """The parsed URL of a request, with the credentials to send.
 
-    A query may be a signature that grants access, so it is hidden like a password.
+    `target` is the path and query as they are sent. `name` identifies the upstream in messages. Credentials appear in
+    neither `name` nor the repr. A query may be a signature that grants access, so it is hidden like a password.
     """
 
     name: str
@@ -36,7 +36,7 @@ class Origin:
 
     @property
     def authority(self) -> str:
-        """`host:port`, the key for everything kept by host."""
+        """The `host:port`, which is the key for all per-host state."""
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
     @property
@@ -46,7 +46,7 @@ class Origin:
 
     @property
     def explicit_port(self) -> int | None:
-        """The port, or None for the scheme's default."""
+        """The port, or None if it is the scheme's default."""
         return None if self.port == _PORTS[self.scheme] else self.port
 
     @property
@@ -56,10 +56,10 @@ class Origin:
 
 
 def parse_origin(url: str, path: str, known: Mapping[str, Headers]) -> Origin:
-    """The origin for `path` (with Go's escapes, not yet percent-encoded) below the upstream `url`.
+    """Return the URL for `path` (with Go's case escapes, not yet percent-encoded) under the upstream URL `base`.
 
-    `known` maps places to credentials. Raises UpstreamRefused for a URL that the go command would not use: another
-    scheme, or credentials without TLS.
+    `known_credentials` is keyed by URL prefix. Raises UpstreamRefused for a URL that the `go` command would not use:
+    one with another scheme, or with credentials but no TLS.
     """
     try:
         parts = parse_url(url)
@@ -77,23 +77,23 @@ def parse_origin(url: str, path: str, known: Mapping[str, Headers]) -> Origin:
         credentials = authorization(basic_auth(unquote(login), unquote(password)))
     elif parts.scheme == "https":
         credentials = find_credentials(known, parts.host + target)
-    if parts.query:  # go appends the query of the proxy's URL to each request
+    if parts.query:  # `go` appends the query of the proxy's URL to every request
         target += f"?{quote(parts.query, safe=_AS_IS)}"
     name = parts.redacted.rstrip("/")
     return Origin(name, parts.scheme, host, port or _PORTS[parts.scheme], target, credentials)
 
 
 def redirected(origin: Origin, location: str, first: Origin) -> Origin:
-    """The target of a redirect from `origin`; `first` is the origin at the start of the chain.
+    """Return the target of a redirect from `current`. `first` is the URL at the start of the redirect chain.
 
-    As in net/http, only the host of `first` and its subdomains get the credentials, and once a redirect has dropped
-    them, they do not come back. Raises UpstreamUnavailable for an invalid URL, and for https to http.
+    As in net/http, credentials go only to the host of `first` and its subdomains, and once a redirect has dropped
+    them, they are not restored. Raises UpstreamUnavailable for an invalid URL, or a redirect from HTTPS to HTTP.
     """
     try:
-        url = urlsplit(urljoin(origin.url, location))
-        parts = parse_url(url._replace(query="", fragment="").geturl())
+        resolved = urlsplit(urljoin(origin.url, location))
+        parts = parse_url(resolved._replace(query="", fragment="").geturl())
         host, port = split_host(parts.host)
-        query = url.query  # signed queries may have thousands of characters; the header limit bounds them
+        query = resolved.query  # signed queries may have thousands of characters; the header size limit bounds them
     except ValueError as error:
         raise UpstreamUnavailable(origin.name, f"invalid redirect URL: {error}") from error
     if parts.scheme != origin.scheme and parts.scheme != "https":
@@ -106,19 +106,19 @@ def redirected(origin: Origin, location: str, first: Origin) -> Origin:
 
 
 def _is_same_or_below(host: str, parent: str) -> bool:
-    """net/http.isDomainOrSubdomain."""
+    """Return whether `host` is `parent` or a subdomain of it, like isDomainOrSubdomain in net/http."""
     return host == parent or (":" not in host and host.endswith(f".{parent}"))
 
 
 @lru_cache(64)
 def split_host(authority: str) -> tuple[str, int | None]:
-    """The host in ASCII and lower case (IPv6 without brackets) and port of `host`, `host:port`, `[address]:port`.
+    """Split `host`, `host:port` or `[address]:port` into a lowercase ASCII host without brackets, and a port.
 
-    Raises ValueError for a name that cannot be looked up: with an empty or overlong label, say.
+    Raises ValueError for a name that cannot be resolved, such as one with an empty or overlong label.
     """
     name, bracket, rest = authority.lower().removeprefix("[").partition("]")
     if not bracket:
         name, _, rest = name.partition(":")
     port = rest.removeprefix(":")
-    # Without its port, which would count as part of the last label.
+    # Encode the name without its port, which would count as part of the last label.
     return name.encode("idna").decode("ascii"), int(port) if port else None

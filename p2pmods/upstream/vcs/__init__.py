@@ -1,0 +1,5 @@
+"""Download modules directly from version control (`direct` in GOPROXY) by running the `go` command.
+
+Start with `client.py`. `checkouts.py` manages the temporary directories, and `env.py` builds the command's
+environment. `errors.py` classifies its error messages and keeps it away from internal hosts.
+"""

@@ -1,4 +1,4 @@
-"""Temporary directories for the go command; requests for the same module path share one for a short time."""
+"""Temporary directories in which the `go` command runs. Requests for one module path share one for a short time."""
 
 from __future__ import annotations
 
@@ -21,8 +21,11 @@ _PREFIX: Final = "vcs-"
 
 @dataclass(slots=True, eq=False)
 class Checkout:
-    """The directory of one module path. `spoilt`: must not be used again, because a run was killed in it or fetched
-    content that must not be delivered. `owner`: see Checkouts.use."""
+    """The temporary directory for one module path.
+
+    `is_tainted` means that it must not be reused, because a run was killed in it or downloaded content that must not
+    be served. For `owner`, see `Checkouts.use`.
+    """
 
     path: str
     directory: Path
@@ -34,7 +37,7 @@ class Checkout:
 
     @property
     def empty(self) -> Path:
-        """The working directory of the go command, where no go.mod of a project is found."""
+        """The working directory for the `go` command. It is empty, so that no project's go.mod is found."""
         return self.directory / "empty"
 
     @property
@@ -43,24 +46,27 @@ class Checkout:
 
 
 class Checkouts:
-    """Keeps at most `most` idle checkouts for `keep` seconds, as `.mod` and zip are often requested after `.info`."""
+    """A cache of checkouts, since the `.mod` and the zip of a version are often requested soon after its `.info`.
+
+    It keeps at most `max_idle` idle checkouts, each for `idle_timeout` seconds.
+    """
 
     def __init__(self, parent: Path, *, keep: float, most: int) -> None:
-        """`parent` must not be shared: the first use removes what an earlier process left there."""
+        """`parent` must not be shared, because the first use deletes whatever an earlier process left there."""
         self._parent = parent
         self._keep = keep
         self._most = most
-        self._held: dict[tuple[str, int], Checkout] = {}  # by path and owner
+        self._held: dict[tuple[str, int], Checkout] = {}  # keyed by module path and owner
         self._spoilt: list[Checkout] = []
         self._sweeping = trio.Lock()
         self._swept = False
 
     @asynccontextmanager
     async def use(self, path: str, owner: int = 0) -> AsyncIterator[Checkout]:
-        """The checkout of module `path`, exclusive to this task until the block ends. Raises UpstreamUnavailable.
+        """Lock and yield the checkout for module `path`. Raises UpstreamUnavailable.
 
-        `owner` is the number of the CommandShell in which its programs run, or 0: with other credentials the same
-        path may be another repository.
+        `owner` is the number of the ClientEnvironment in which its programs run, or 0 for the node's own. With
+        different credentials, the same path may lead to a different repository.
         """
         await self._sweep()
         checkout = await self._take_turn(path, owner)
@@ -109,15 +115,15 @@ class Checkouts:
                 self._swept = True
 
     async def expire(self) -> None:
-        """Remove checkouts that are spoilt, idle for too long, or beyond `most`."""
+        """Remove the checkouts that are tainted, have been idle for too long, or exceed `max_idle`."""
         now = trio.current_time()
         idle = sorted((c for c in self._held.values() if not c.users), key=lambda c: c.idle_since)
-        spare = max(len(idle) - self._most, 0)
-        spoilt, self._spoilt = self._spoilt, []
-        await self._remove(spoilt + idle[:spare] + [c for c in idle[spare:] if now - c.idle_since >= self._keep])
+        excess = max(len(idle) - self._most, 0)
+        tainted, self._spoilt = self._spoilt, []
+        await self._remove(tainted + idle[:excess] + [c for c in idle[excess:] if now - c.idle_since >= self._keep])
 
     def next_expiry(self) -> float:
-        """The trio time of the next expiry; infinity when no checkout is idle."""
+        """Return the trio time at which the next checkout expires, or infinity if none is idle."""
         return min((c.idle_since + self._keep for c in self._held.values() if not c.users), default=float("inf"))
 
     async def aclose(self) -> None:
@@ -135,7 +141,7 @@ class Checkouts:
 
 
 def make_directory(parent: Path) -> Path:
-    """A new directory below `parent` with the subdirectories that `go_environment` names. Raises OSError."""
+    """Create a directory under `parent` with the subdirectories that `go_environment` needs. Raises OSError."""
     parent.mkdir(parents=True, exist_ok=True)
     directory = Path(tempfile.mkdtemp(prefix=_PREFIX, dir=parent))
     for name in ("empty", "tmp", "mod", "gp", "c"):

@@ -1,4 +1,4 @@
-"""Fetch modules from version control by running the go command, which defines how their files are built."""
+"""Download modules from version control by running the `go` command, which defines how their files are built."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ if TYPE_CHECKING:
 _MAX_OUTPUT: Final = 8 << 20  # bytes; more than the version list of the largest repository
 _READ_SIZE: Final = 1 << 20
 _NO_GO: Final = "the `go` command is required but was not found"
-LONG: Final = 30.0  # seconds after which a run is logged
+LONG: Final = 30.0  # seconds after which a run of the `go` command is logged as slow
 
 T = TypeVar("T")
 
@@ -56,28 +56,28 @@ log = structlog.get_logger()
 
 @dataclass(frozen=True, slots=True)
 class VcsLimits:
-    """Seconds and counts."""
+    """The limits for downloads from version control. Times are in seconds."""
 
-    deadline: float = 600.0  # one run of the go command that no client waits for, a clone included
-    at_once: int = MAX_DOWNLOADS  # runs in the node's own environment; each shell may have as many
-    keep: float = 60.0  # for which an idle checkout is kept
-    most: int = 6  # idle checkouts
+    deadline: float = 600.0  # for one run of `go`, including a clone, while no client is waiting
+    at_once: int = MAX_DOWNLOADS  # In the node's own environment. Each client environment has its own limit.
+    keep: float = 60.0
+    most: int = 6
 
 
 @dataclass(frozen=True, slots=True)
 class _Go:
-    """A go command, and the changes to its usual environment."""
+    """A `go` executable, and overrides for its usual environment."""
 
     command: Path
     environ: Mapping[str, str]
 
 
 class VersionControl:
-    """Runs `go` (its path) in temporary directories below `temp_dir`, which must not be shared.
+    """Downloads module files by running `go` in temporary directories under `temp_dir`, which must not be shared.
 
-    For a `.mod` or `.info` no zip is built, and consecutive requests for one module path share a checkout. What is
-    private to the command that asks is fetched in that command's shell, by the go command there. Methods raise
-    UpstreamFailed.
+    No zip is built for a `.mod` or `.info` request, and consecutive requests for one module path share a checkout. A
+    module that is private to the requesting client is downloaded in that client's environment, with the `go` command
+    found there. The methods raise UpstreamFailed.
     """
 
     def __init__(
@@ -95,8 +95,10 @@ class VersionControl:
         node: Callable[[], str] = str,
         reach: Reach | None = None,
     ) -> None:
-        """`settings` is called in a thread, once for each shell. `node` returns the URL of a module proxy that has
-        toolchains. `reach` tells of a silent host, for which git would wait long.
+        """`settings` reads Go's settings from an environment. It is called in a thread, once per environment.
+
+        `node_url` returns the URL of a module proxy that serves toolchains. `host_checker` detects an unresponsive
+        host, which Git would wait a long time for.
         """
         self._go = go
         self._offline = offline
@@ -112,44 +114,44 @@ class VersionControl:
         self._git_http: tuple[tuple[str, str], ...] = ()
         self._places = trio.CapacityLimiter(self._limits.at_once)
         self._checkouts = Checkouts(temp_dir, keep=self._limits.keep, most=self._limits.most)
-        self.runs = 0  # of the go command, since the start
-        self._began: dict[Checkout, float] = {}  # start times of the runs under way
+        self.runs = 0  # how many times the `go` command has been run
+        self._began: dict[Checkout, float] = {}  # for the runs in progress
 
     async def fetch_file(self, key: FileKey, sink: Sink) -> None:
-        """Fetch one file of a version into an empty sink."""
+        """Download one file of a module version into an empty sink."""
         module = str(key.module)
-        async with self._checkout(key.module.path) as (checkout, shell):
+        async with self._checkout(key.module.path) as (checkout, client_env):
             file = checkout.downloads / key.url_path
             if not file.is_file():
-                wanted = ["mod", "download", "-json"] if key.kind is FileKind.ZIP else ["list", "-m", "-json"]
+                arguments = ["mod", "download", "-json"] if key.kind is FileKind.ZIP else ["list", "-m", "-json"]
                 try:
-                    await self._run(checkout, shell, [*wanted, module])
+                    await self._run(checkout, client_env, [*arguments, module])
                 except NeedsNewerGo as error:
-                    newer = self._newer_go(error.needed, key.module.path, await self._read_settings(shell))
+                    newer = self._newer_go(error.needed, key.module.path, await self._read_settings(client_env))
                     if newer is None:
                         raise
-                    await self._run(checkout, shell, [*wanted, module], newer)
+                    await self._run(checkout, client_env, [*arguments, module], newer)
             await self._deliver(file, Want[key.kind.name], sink)
 
     async def versions(self, path: str) -> bytes:
-        """The body of `@v/list`, including retracted versions."""
-        answer = await self._ask(path, "latest", "-versions", "-retracted")
-        versions = answer.get("Versions") or []
+        """Return the body of `@v/list`, including retracted versions."""
+        output = await self._ask(path, "latest", "-versions", "-retracted")
+        versions = output.get("Versions") or []
         if not isinstance(versions, list) or not all(isinstance(version, str) for version in versions):
             raise UpstreamUnavailable(SOURCE, "unexpected output from `go`: invalid Versions field")
         return format_list(versions)
 
     async def query(self, path: str, query: str) -> bytes:
-        """The `.info` for `latest`, a branch, a tag or a commit hash."""
-        answer = await self._ask(path, query)
-        version, time, origin = answer.get("Version"), answer.get("Time"), answer.get("Origin")
+        """Return the `.info` for `latest`, a branch, a tag or a commit hash."""
+        output = await self._ask(path, query)
+        version, time, origin = output.get("Version"), output.get("Time"), output.get("Origin")
         try:
             return format_info(Info(str(version or ""), time, origin))
         except (MalformedData, TypeError) as error:
             raise UpstreamUnavailable(SOURCE, f"unexpected output from `go`: {error}") from error
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Remove expired checkouts until cancelled, then all of them."""
+        """Remove expired checkouts until canceled, and then remove all of them."""
         task_status.started()
         try:
             while True:
@@ -160,40 +162,40 @@ class VersionControl:
             await self.aclose()
 
     def _log_long_runs(self) -> None:
-        """Log long runs once each, as clients may be waiting: a host may need minutes to pack a repository."""
-        for checkout, began in self._began.items():
-            if trio.current_time() - began >= LONG:
+        """Log each slow run once, because clients may be waiting. A host may need minutes to pack a repository."""
+        for checkout, started in self._began.items():
+            if trio.current_time() - started >= LONG:
                 self._began[checkout] = math.inf
                 log.info("version control download is slow", module=checkout.path)
 
     async def aclose(self) -> None:
-        """Remove all checkouts. Needed only without `run`."""
+        """Remove all checkouts. This is needed only if `run` is not used."""
         await self._checkouts.aclose()
 
     @asynccontextmanager
     async def _checkout(self, path: str) -> AsyncIterator[tuple[Checkout, CommandShell | None]]:
         check_path(path)
-        shell = shell_for(path)
-        if shell is None:
+        client_env = shell_for(path)
+        if client_env is None:
             if self._go is None:
                 raise UpstreamUnavailable(SOURCE, _NO_GO)
             self._check_reach(self._offline, path)
             await self._visit(path, partial(self._hosts.check, path))
-        async with self._checkouts.use(path, shell.number if shell is not None else 0) as checkout:
-            yield checkout, shell
+        async with self._checkouts.use(path, client_env.number if client_env is not None else 0) as checkout:
+            yield checkout, client_env
 
     async def _ask(self, path: str, query: str, *flags: str) -> dict[str, Any]:
-        async with self._checkout(path) as (checkout, shell):
-            result = await self._run(checkout, shell, ["list", "-m", "-json", *flags, f"{path}@{query}"])
+        async with self._checkout(path) as (checkout, client_env):
+            result = await self._run(checkout, client_env, ["list", "-m", "-json", *flags, f"{path}@{query}"])
         return _parse(result.stdout)
 
     async def _run(
         self, checkout: Checkout, shell: CommandShell | None, arguments: list[str], go: _Go | None = None
     ) -> Completed:
-        host, offline = _host_of(checkout.path), self._offline if shell is None else shell.offline
+        host, reachability = _host_of(checkout.path), self._offline if shell is None else shell.offline
         async with self._places if shell is None else shell.places:
             started = trio.current_time()
-            self._check_reach(offline, checkout.path)
+            self._check_reach(reachability, checkout.path)
             self.runs += 1
             self._began[checkout] = started
             try:
@@ -202,29 +204,30 @@ class VersionControl:
                 await self._check_result(result, checkout, shell)
             except UpstreamFailed as failure:
                 if isinstance(failure, Silent):
-                    pass  # counted where it was noticed
+                    pass  # already recorded by the code that raised it
                 elif isinstance(failure, Unreachable):
-                    offline.failed(host, started=started, now=trio.current_time())
-                elif not isinstance(failure, UpstreamUnavailable):  # the host answered, with a refusal
-                    offline.succeeded(host, now=trio.current_time())
+                    reachability.failed(host, started=started, now=trio.current_time())
+                elif not isinstance(failure, UpstreamUnavailable):  # the host responded, although with a refusal
+                    reachability.succeeded(host, now=trio.current_time())
                 raise
             finally:
                 self._began.pop(checkout, None)
-            offline.succeeded(host, now=trio.current_time())
+            reachability.succeeded(host, now=trio.current_time())
         return result
 
     def _check_reach(self, offline: OfflineState, path: str) -> None:
-        """Raises Silent if the host of module `path` did not answer a moment ago."""
-        if wait := offline.wait(_host_of(path), now=trio.current_time()):
-            raise Silent(SOURCE, f"{path.partition('/')[0]} is unreachable (next attempt in {wait:.0f} s)")
+        """Raise Unresponsive if the circuit breaker for the host of module `path` is open."""
+        if delay := offline.wait(_host_of(path), now=trio.current_time()):
+            raise Silent(SOURCE, f"{path.partition('/')[0]} is unreachable (next attempt in {delay:.0f} s)")
 
     async def _visit(self, path: str, work: Callable[[], Awaitable[T]]) -> T:
-        """The result of `work` at the host of module `path`. Raises Silent if nobody answers there.
+        """Run `work`, and raise Unresponsive if the host of module `path` does not respond.
 
-        The user's git configuration may lead elsewhere, so with that nobody looks.
+        The check is skipped if the user's Git configuration is in effect, because it may route the connection
+        elsewhere.
         """
-        has_own_way = self._credentials or any(key.lower().endswith("proxy") for key, _ in self._git_http)
-        if self._reach is None or has_own_way:
+        has_custom_route = self._credentials or any(key.lower().endswith("proxy") for key, _ in self._git_http)
+        if self._reach is None or has_custom_route:
             return await work()
         return await self._reach.visit(path.partition("/")[0], work)
 
@@ -247,18 +250,18 @@ class VersionControl:
                 credentials=self._credentials,
                 extra=self._extra_env,
             )
-        deadline = self._limits.deadline
+        timeout = self._limits.deadline
         try:
             return await run_bounded(
                 [go.command, *arguments],
                 cwd=checkout.empty,
                 env={**env, **go.environ},
-                deadline=deadline,
+                deadline=timeout,
                 max_output=_MAX_OUTPUT,
                 may_leave_some=shell is not None,  # such as git-credential-cache--daemon
             )
         except Overrun as error:
-            checkout.spoilt = True  # git's lock files are left there
+            checkout.spoilt = True  # Git leaves its lock files behind
             raise Unreachable(SOURCE, f"the `go` command was killed: {error}") from error
         except OSError as error:
             raise UpstreamUnavailable(SOURCE, f"cannot start {go.command}: {error.strerror}") from error
@@ -267,28 +270,35 @@ class VersionControl:
             raise
 
     def _usual_go(self, settings: Mapping[str, str]) -> _Go | None:
-        """The go command in GOROOT, as `go` on PATH may be a version manager's script that fails in a checkout."""
+        """Return the `go` command in GOROOT. The one on PATH may be a version manager's shim that fails in a
+        checkout.
+        """
         command = program_in(settings.get("GOROOT", "")) or self._go
         return None if command is None else _Go(command, {})
 
     def _newer_go(self, needed: str, path: str, settings: Mapping[str, str]) -> _Go | None:
-        """A go command for a module that requires Go `needed`: a toolchain that the user's go has downloaded, or the
-        usual one, set to download a toolchain from the node. The latter only if GOTOOLCHAIN allows switching."""
+        """Return a `go` command for a module that requires Go `needed`, or None.
+
+        Prefer a toolchain that the user has already downloaded. Otherwise, if GOTOOLCHAIN allows switching, use the
+        default command and let it download a toolchain from the node.
+        """
         toolchains = Path(settings.get("GOMODCACHE") or "/nowhere", "golang.org").glob("toolchain@v0.0.1-go*")
-        version, goroot = max(((_numbers(found.name), str(found)) for found in toolchains), default=((), ""))
+        version, goroot = max(
+            ((_numbers(directory.name), str(directory)) for directory in toolchains), default=((), "")
+        )
         command = program_in(goroot)
         if version >= _numbers(f"-go{needed}") and command is not None:
             return _Go(command, {})
-        usual = self._usual_go(settings)
-        if settings.get("GOTOOLCHAIN") == "local" or usual is None or not self._node():
+        default = self._usual_go(settings)
+        if settings.get("GOTOOLCHAIN") == "local" or default is None or not self._node():
             return None
-        return _Go(usual.command, toolchain_environment(self._node(), path, settings))
+        return _Go(default.command, toolchain_environment(self._node(), path, settings))
 
     async def _read_settings(self, shell: CommandShell | None) -> Mapping[str, str]:
-        """Those of the go command in `shell`, or else of the node's own."""
-        known = self._settings if shell is None else shell.go_settings
-        if known is not None:
-            return known
+        """Return Go's settings in `client_env`, or in the node's own environment if it is None."""
+        cached = self._settings if shell is None else shell.go_settings
+        if cached is not None:
+            return cached
         try:
             if shell is not None:
                 shell.go_settings = await trio.to_thread.run_sync(self._ask_settings, shell.environ)
@@ -303,8 +313,8 @@ class VersionControl:
     async def _check_result(self, result: Completed, checkout: Checkout, shell: CommandShell | None) -> None:
         directory = str(checkout.directory)
         if result.status != 0:
-            answer = _parse(result.stdout) if result.stdout.strip() else {}
-            error = answer.get("Error")
+            output = _parse(result.stdout) if result.stdout.strip() else {}
+            error = output.get("Error")
             text = error if isinstance(error, str) else result.stderr.decode("utf-8", "replace")
             has_login = shell is not None or self._credentials
             private = (self._settings or {}).get("GOPRIVATE", "")
@@ -328,21 +338,21 @@ class VersionControl:
 
 
 def _host_of(path: str) -> str:
-    """The `host:port` where go looks for module `path`."""
+    """Return the `host:port` at which the `go` command looks for module `path`."""
     return f"{path.partition('/')[0]}:443"
 
 
 def _numbers(toolchain: str) -> tuple[int, ...]:
-    """(1, 27, 1) for `…-go1.27.1.linux-amd64`."""
+    """Return the version in a toolchain's name, such as (1, 27, 1) for `…-go1.27.1.linux-amd64`."""
     version = re.match(r"[0-9.]*", toolchain.partition("-go")[2])
     return tuple(int(number) for number in version[0].split(".") if number) if version else ()
 
 
 def _parse(output: bytes) -> dict[str, Any]:
     try:
-        answer = json.loads(output)
+        parsed = json.loads(output)
     except (ValueError, RecursionError) as error:
         raise UpstreamUnavailable(SOURCE, "unexpected output from `go`: not JSON") from error
-    if not isinstance(answer, dict):
+    if not isinstance(parsed, dict):
         raise UpstreamUnavailable(SOURCE, "unexpected output from `go`: not a JSON object")
-    return answer
+    return parsed

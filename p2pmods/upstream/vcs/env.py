@@ -1,7 +1,7 @@
-"""The environment for our runs of the go command.
+"""Build the environment in which the node runs the `go` command.
 
-For public modules it is built from scratch, so that no setting of the user leaks in. For a command's private modules
-it is that of the command's shell, in which go alone would run version control.
+For public modules it is built from scratch, so that none of the user's settings leak in. For a client's private
+modules it is the client's own environment, in which `go` would run version control without the node.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ if TYPE_CHECKING:
 _ALWAYS: Final = (
     "PATH",
     *("HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "http_proxy", "https_proxy", "no_proxy"),
-    *("ALL_PROXY", "all_proxy"),  # which git reads, and go does not
+    *("ALL_PROXY", "all_proxy"),  # read by Git, but not by `go`
     *("SSL_CERT_FILE", "SSL_CERT_DIR", "GIT_SSL_CAINFO"),
     *("SYSTEMROOT", "SYSTEMDRIVE", "COMSPEC", "PATHEXT", "WINDIR"),  # Windows programs need these to start
 )
-# Needed by ssh, credential helpers and netrc, if the user allows their use.
+# Needed by SSH, credential helpers and netrc, if the user allows them to be used.
 _CREDENTIALS: Final = (
     *("HOME", "USER", "LOGNAME", "USERPROFILE", "HOMEDRIVE", "HOMEPATH", "USERNAME", "APPDATA", "LOCALAPPDATA"),
     *("XDG_CONFIG_HOME", "XDG_RUNTIME_DIR", "DBUS_SESSION_BUS_ADDRESS", "SSH_AUTH_SOCK", "NETRC"),
@@ -33,32 +33,33 @@ _CREDENTIALS: Final = (
     *("GIT_ALLOW_PROTOCOL", "GIT_CONFIG_GLOBAL"),
 )
 _GIT_CONFIG: Final = (
-    ("gc.auto", "0"),  # else git leaves a garbage collection running in the background
+    ("gc.auto", "0"),  # otherwise Git leaves a garbage collection running in the background
     ("maintenance.auto", "false"),
 )
 
 
-# Keys of `http.` and `http.URL.` in the user's git configuration that say how to reach repositories. Client
-# certificates and headers are left out, as they are credentials.
+# The `http.*` and `http.URL.*` keys in the user's Git configuration that control how repositories are reached. Client
+# certificates and extra headers are excluded, because they are credentials.
 _GIT_HTTP_KEYS: Final = frozenset(
     {"proxy", "proxyauthmethod", "proxysslcainfo", "sslcainfo", "sslcapath", "sslbackend", "sslverify", "version"}
     | {"schannelcheckrevoke", "schannelusesslcainfo"}
 )
-# Of a shell: its directory, GOROOT, for the go command is the one there, and what makes git print passwords.
+# Removed from a client's environment: its working directory, GOROOT (the node runs the `go` command from that
+# directory), and the variables that make Git print passwords.
 _LEFT_OUT: Final = re.compile("(OLD)?PWD|GOROOT|GIT_(TRACE|CURL_VERBOSE).*", re.DOTALL)
 MAX_GIT_CONFIG: Final = 1 << 20
 GIT_DEADLINE: Final = 10.0  # seconds
 
 _RULES: Final = ("GOVCS", "GOINSECURE", "GOPRIVATE")
-_GO_SETTINGS: Final = (*_RULES, "GOAUTH", "GOROOT", "GOMODCACHE", "GOSUMDB")  # of the user's go command
+_GO_SETTINGS: Final = (*_RULES, "GOAUTH", "GOROOT", "GOMODCACHE", "GOSUMDB")  # read from the user's `go`
 
 
 def read_go_settings(environ: Mapping[str, str]) -> dict[str, str]:
-    """Settings of the go command in this environment, none without one. Blocks. Raises UserError."""
+    """Return the settings of the `go` command in `environ`, or {} if there is none. Blocks. Raises UserError."""
     go = find_go(environ)
     if go is None:
         return {}
-    toolchain = GoSettings(environ).get("GOTOOLCHAIN")  # `go env` is run with another one
+    toolchain = GoSettings(environ).get("GOTOOLCHAIN")  # `go env` is run with a different GOTOOLCHAIN
     return {**read_go_env(go, _GO_SETTINGS, environ), "GOTOOLCHAIN": toolchain}
 
 
@@ -72,10 +73,11 @@ def go_environment(
     credentials: bool = False,
     extra: Mapping[str, str] | None = None,
 ) -> dict[str, str]:
-    """The whole environment of the go command and git, which write only below `directory`.
+    """Return the complete environment for `go` and Git, in which they write only under `directory`.
 
-    `settings` are those of `read_go_settings`, `git_http` is what `read_git_http_config` gives. `is_insecure`:
-    GOINSECURE names the module, so git may use http for it. `extra` is put on top, its GIT_CONFIG_* beside ours.
+    `settings` comes from `read_go_settings`, and `git_http` from `read_git_http_config`. `is_insecure` means that
+    GOINSECURE matches the module, so Git may use plain HTTP. `extra` overrides everything else, except that its
+    GIT_CONFIG_* entries are appended to the others.
     """
     home, extra = str(directory), dict(extra or {})
     config = [*_GIT_CONFIG, *git_http, *_take_git_config(extra)]
@@ -85,26 +87,26 @@ def go_environment(
     env |= {"HOME": home, "USERPROFILE": home, "LOCALAPPDATA": home, "APPDATA": home}
     env |= {name: str(directory / "tmp") for name in ("TMPDIR", "TMP", "TEMP")}
     env |= _direct_to(directory) | {"GOENV": "off", "GOAUTH": "off", "GOTELEMETRY": "off"}
-    # GOPRIVATE only defines `private` in GOVCS here: GONOPROXY and GOSUMDB above turn its other effects off.
+    # Here GOPRIVATE only defines `private` in GOVCS. GONOPROXY and GOSUMDB above disable its other effects.
     env |= {name: settings[name] for name in _RULES if settings.get(name)}
     env |= {"GIT_ALLOW_PROTOCOL": "https:ssh:http" if is_insecure else "https:ssh", "GIT_CONFIG_NOSYSTEM": "1"}
     env |= {"GIT_TERMINAL_PROMPT": "0", "GIT_LFS_SKIP_SMUDGE": "1"}
     if credentials:
         env |= {name: environ[name] for name in _CREDENTIALS if name in environ}
         env |= {"GOAUTH": settings.get("GOAUTH") or "netrc"}
-        del env["GIT_CONFIG_NOSYSTEM"]  # the system configuration often has the credential helpers
+        del env["GIT_CONFIG_NOSYSTEM"]  # credential helpers are often set in the system configuration
     return env | _git_config(config) | extra
 
 
 def shell_environment(directory: Path, environ: Mapping[str, str]) -> dict[str, str]:
-    """The environment `environ` of a command's shell, in which go fetches one module directly, to `directory`.
+    """Return a client's `environ`, adapted so that `go` downloads one module directly into `directory`.
 
-    go finds all that says how to reach private modules where it would find it there, its own settings included.
+    Everything that controls access to private modules, including Go's own settings, stays as the client has it.
     """
     env = {name: value for name, value in environ.items() if not _LEFT_OUT.fullmatch(name)}
     env |= _direct_to(directory)
     count = env.get("GIT_CONFIG_COUNT") or "0"
-    if re.fullmatch("[0-9]{1,9}", count):  # else git says what is wrong with it
+    if re.fullmatch("[0-9]{1,9}", count):  # otherwise leave it to Git to report the invalid value
         for index, (key, value) in enumerate(_GIT_CONFIG, int(count)):
             env |= {f"GIT_CONFIG_KEY_{index}": key, f"GIT_CONFIG_VALUE_{index}": value}
         env["GIT_CONFIG_COUNT"] = str(int(count) + len(_GIT_CONFIG))
@@ -112,7 +114,7 @@ def shell_environment(directory: Path, environ: Mapping[str, str]) -> dict[str, 
 
 
 def _direct_to(directory: Path) -> dict[str, str]:
-    """What makes go fetch a module directly, whatever else is set, and write only below `directory`."""
+    """Return the variables that force `go` to download directly and to write only under `directory`."""
     return {
         "GOPATH": str(directory / "gp"),
         "GOMODCACHE": str(directory / "mod"),
@@ -125,12 +127,15 @@ def _direct_to(directory: Path) -> dict[str, str]:
         "GOPROXY": "direct",
         "GONOPROXY": "none",
         "GOSUMDB": "off",
-        "LC_ALL": "C",  # `explain` knows the messages in English
+        "LC_ALL": "C",  # `classify_error` matches English messages
     }
 
 
 def read_git_http_config(environ: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
-    """Proxies and certificates from the user's git configuration; none when it cannot be read. Blocks."""
+    """Return the proxy and certificate entries of the user's Git configuration, or none if it is unreadable.
+
+    This call blocks.
+    """
     command = ["git", "config", "--null", "--type=path", "--get-regexp", "^http[.]"]
     try:
         done = subprocess.run(
@@ -149,12 +154,12 @@ def read_git_http_config(environ: Mapping[str, str]) -> tuple[tuple[str, str], .
 
 
 def toolchain_environment(proxy: str, path: str, settings: Mapping[str, str]) -> dict[str, str]:
-    """Changes that let go download a newer toolchain from `proxy`, and still fetch module `path` directly."""
+    """Return overrides that let `go` download a newer toolchain from `proxy` but still get module `path` directly."""
     return {
         "GOTOOLCHAIN": settings.get("GOTOOLCHAIN") or "auto",
         "GOPROXY": proxy,
         "GONOPROXY": path,
-        "GOSUMDB": settings.get("GOSUMDB") or "sum.golang.org",  # go accepts no toolchain without one
+        "GOSUMDB": settings.get("GOSUMDB") or "sum.golang.org",  # `go` requires one for toolchains
         "GONOSUMDB": path,
     }
 

@@ -1,4 +1,4 @@
-"""Why version control failed, or is not asked: the go command's texts as errors, and hosts inside this network."""
+"""Classify the error messages of the `go` command, and keep version control away from internal hosts."""
 
 from __future__ import annotations
 
@@ -27,18 +27,18 @@ if TYPE_CHECKING:
 
 
 _SOURCE: Final = "version control"
-_MAX_WORDS_BEFORE_HINT: Final = 250  # characters; `go` prints only the start of an error, and the hint must fit
+_MAX_WORDS_BEFORE_HINT: Final = 250  # `go` prints only the start of an error, and the hint must fit
 _INTERNAL_RULE: Final = "which is allowed only for modules in GOPRIVATE or GONOPROXY"
 _URL: Final = re.compile(r"(?:([a-z+]+)://)?(?:[^/]*@)?(\[[^\]]*\]|[^/:]*)", re.IGNORECASE)
 
 
 class HostRule:
-    """Keeps version control away from hosts inside this network. `allowed`, the user's private patterns, are exempt.
+    """Keeps version control away from internal hosts, except for paths in `allowed`, the user's private patterns.
 
-    A stranger may choose a module path, and `go` would connect to its host from inside this network. So the host of
-    the path is resolved and checked before the go command runs, and the host of the repository that a `go-import` tag
-    named afterwards. A name that changes its address in between, or a tag that points inside, can still cause one
-    blind `GET …/info/refs`, but nothing of its answer is delivered.
+    An attacker may choose a module path, and `go` would connect to its host from inside this network (SSRF). So the
+    host of the path is resolved and checked before `go` runs, and the host of the repository in the `go-import` tag
+    is checked afterward. DNS rebinding, or a tag that points to an internal host, can still cause one blind `GET
+    …/info/refs`, but nothing from its response is served.
     """
 
     def __init__(
@@ -53,20 +53,23 @@ class HostRule:
         self._resolve = resolve or resolve_host
 
     async def check(self, path: str) -> None:
-        """Raises UpstreamRefused when the host of module `path` is inside. Unknown names pass, for go to report."""
+        """Raise UpstreamRefused if the host of module `path` is internal. Unknown names are left for `go` to
+        report.
+        """
         if not self._allowed.matches(path):
             await self._check_host("https", path.partition("/")[0])
 
     async def check_url(self, url: str, path: str) -> None:
-        """As `check`, for the repository at `url` (also `git@host:path`) that was used for module `path`."""
-        found = _URL.match(url)
-        if found and not self._allowed.matches(path):
-            await self._check_host((found[1] or "ssh").lower(), found[2].lower().rstrip("."))
+        """Like `check`, for the repository `url` (or `git@host:path`) that was used for module `path`."""
+        match = _URL.match(url)
+        if match and not self._allowed.matches(path):
+            await self._check_host((match[1] or "ssh").lower(), match[2].lower().rstrip("."))
 
     def cure_for_login(self, path: str, patterns: str) -> str:
-        """The advice that follows git's error, for a user who may have a login, and whose GOPRIVATE is `patterns`.
+        """Return the advice to show after a Git authentication error. `patterns` is the user's GOPRIVATE.
 
-        go itself would need that setting too, as the checksum database knows no private module.
+        The `go` command would need that setting even without the node, because the checksum database has no private
+        modules.
         """
         if self._allowed.matches(path):
             return f"to let git use your credentials, build with `{hint('run -- go ...')}` or enable vcs_credentials"
@@ -91,12 +94,12 @@ def _refuse_inside(host: str, addresses: Iterable[str]) -> None:
 
 
 async def resolve_host(host: str) -> list[str]:
-    """The addresses of a name; empty when it does not resolve."""
+    """Return the addresses of `host`, or an empty list if it does not resolve."""
     try:
-        found = await trio.socket.getaddrinfo(host, 443, type=socket.SOCK_STREAM)
+        results = await trio.socket.getaddrinfo(host, 443, type=socket.SOCK_STREAM)
     except OSError:
         return []
-    return [str(entry[4][0]) for entry in found]
+    return [str(entry[4][0]) for entry in results]
 
 
 SOURCE: Final = "version control"
@@ -105,19 +108,19 @@ _MAX_WORDS: Final = 400
 
 
 class NeedsNewerGo(UpstreamUnavailable):
-    """The module requires a newer Go than our go command; `needed` is that version."""
+    """The module requires a newer Go than the installed one. `needed` is the required version."""
 
     @property
     def needed(self) -> str:
-        found = _NEWER_GO.search(self.reason)
-        return found[1] if found else ""
+        match = _NEWER_GO.search(self.reason)
+        return match[1] if match else ""
 
 
 _NEWER_GO: Final = re.compile(r"requires go >= ([0-9][0-9A-Za-z.]*)")
 
 _NO_GIT: Final = re.compile(r"executable file not found")
 
-# The first match counts. Messages of go, git, curl and ssh in the C locale.
+# The error class for messages from `go`, Git, curl and SSH in the C locale. The first match wins.
 _MEANINGS: Final[tuple[tuple[type[UpstreamFailed], re.Pattern[str]], ...]] = tuple(
     (kind, re.compile(words, re.IGNORECASE))
     for kind, words in (
@@ -141,7 +144,7 @@ _MEANINGS: Final[tuple[tuple[type[UpstreamFailed], re.Pattern[str]], ...]] = tup
         (UpstreamNotFound, r"no go-import meta tag|unrecognized import path|not a valid object"),
     )
 )
-_NAMES: Final = re.compile(r"(?<!\S)(?!i/o\b)\S*/\S*")  # paths and URLs, removed before matching
+_NAMES: Final = re.compile(r"(?<!\S)(?!i/o\b)\S*/\S*")  # removed before matching
 _NOISE: Final = (
     "go: downloading",
     "Please make sure",
@@ -151,7 +154,7 @@ _NOISE: Final = (
     "Confirm the import path",
     "If this is a private repository, see",
 )
-# What go puts before the words of a program: the module, which the caller names, and the command.
+# The prefix that `go` puts before a program's output: the module, which the caller already names, and the command.
 _BEFORE: Final = re.compile(
     r"\A(?:go: )?(?:(?:[^\s:]+@|module )[^\s:]+: )?"
     r"(?:(?:invalid version: )?(?:git|hg|svn|bzr|fossil) .*: exit status \d+:\n)?"
@@ -166,19 +169,20 @@ _NO_LOGIN: Final = re.compile(
 
 
 def explain(text: str, directory: str, login: str = "") -> UpstreamFailed:
-    """The error for `text` (`Error` or stderr of the go command), with our `directory` removed from its message.
+    """Return the error for `text`, which is the `Error` field or the stderr of the `go` command.
 
-    Its advice is `login` if the host may have wanted one.
+    The temporary `directory` is removed from the message. If authentication may have failed, the error carries
+    `auth_advice`.
     """
     text = re.sub(rf" in {re.escape(directory)}[^\s:]*", "", text).replace(directory, "…")
     lines = [line.strip() for line in _BEFORE.sub("", text).split("\n")]
-    told = "; ".join(line for line in dict.fromkeys(lines) if line and not line.startswith(_NOISE))
-    words = printable(told, _MAX_WORDS) or "the `go` command failed with no error message"
+    summary = "; ".join(line for line in dict.fromkeys(lines) if line and not line.startswith(_NOISE))
+    message = printable(summary, _MAX_WORDS) or "the `go` command failed with no error message"
     if _NO_GIT.search(text):
-        words = f"git is not installed: {words}"
+        message = f"git is not installed: {message}"
     advice = login if _NO_LOGIN.search(text) else ""
     if advice:
-        words = f"cannot access the repository: {printable(words, _MAX_WORDS_BEFORE_HINT)}"
+        message = f"cannot access the repository: {printable(message, _MAX_WORDS_BEFORE_HINT)}"
     plain = _NAMES.sub(" ", text)
     kinds = (kind for kind, pattern in _MEANINGS if pattern.search(plain))
-    return next(kinds, UpstreamUnavailable)(SOURCE, words, advice=advice)
+    return next(kinds, UpstreamUnavailable)(SOURCE, message, advice=advice)
