@@ -119,7 +119,6 @@ class Connection:
             if data and not self._done:
                 await self._take_in(data)
         if parser.refusal:
-            self._service.refused += 1
             await self._send(last_words(parser.refusal.status, parser.refusal.reason))
 
     def _set_read_deadline(self) -> None:

@@ -42,7 +42,6 @@ class ServerStatistics:
     turned_away: int  # connections rejected because of the limit
     handled: int  # requests answered by the handler
     ready_made: int  # requests answered by `fast`
-    refused: int  # connections closed because of an invalid request
     errors: int  # exceptions raised by handlers and response bodies
 
 
@@ -92,7 +91,6 @@ class Server:
             turned_away=self._turned_away,
             handled=self._service.handled,
             ready_made=self._service.ready_made,
-            refused=self._service.refused,
             errors=self._service.errors,
         )
 

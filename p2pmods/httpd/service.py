@@ -38,7 +38,7 @@ class Service:
         self.clock = 0.0  # trio's time, updated once per `check_interval`, which is precise enough for deadlines
         self.progress_at = 0.0  # the value of `clock` when a request or response last made progress
         self.leaving = 0  # connections beyond the limit that are waiting to be rejected
-        self.handled = self.ready_made = self.refused = self.errors = 0  # see `ServerStatistics`
+        self.handled = self.ready_made = self.errors = 0  # see `ServerStatistics`
         self._handler = handler
         self._admit = admit
         self._on_error = on_error
