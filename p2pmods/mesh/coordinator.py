@@ -1,4 +1,7 @@
-"""How the machines of one node follow each other. Has no clock and no socket, so simulations run it as it is."""
+"""Passes events between the protocol state machines of one node, so that they agree on its role and its peers.
+
+This module uses no clock and no socket, so the simulations run it unchanged.
+"""
 
 from __future__ import annotations
 
@@ -22,13 +25,17 @@ if TYPE_CHECKING:
     from p2pmods.protocol.membership.actions import Event
     from p2pmods.protocol.roles.machine import Roles
 
-MEET_AGAIN: Final = 600.0  # seconds after which a new link to a known node counts as a new meeting
+MEET_AGAIN: Final = 600.0  # seconds after which a new link to a known node counts as meeting it again
+# nodes whose last link time is remembered
 MAX_MET: Final = 1024
 
 
 @dataclass(slots=True)
 class Wiring:
-    """Call `settle` after any other method, and after any call of `roles`."""
+    """Keeps a node's directory machines, link table and discovery effort consistent with its role.
+
+    Call `reconcile` after any other method, and after any call to `roles`.
+    """
 
     roles: Roles
     links: LinkTable[Any]
@@ -39,26 +46,27 @@ class Wiring:
     leaves: LeafHoldings
     looking: Looking = field(default_factory=Looking)
     _neighbourhood: Neighbourhood = field(init=False)
-    _met: BoundedDict[str, float] = field(init=False)  # times of the last new links
+    _met: BoundedDict[str, float] = field(init=False)  # when the latest link to each node was opened
 
     def __post_init__(self) -> None:
         self._neighbourhood, self._met = Neighbourhood(self.claims.node), BoundedDict(MAX_MET)
 
     def moved(self, endpoints: tuple[Endpoint, ...], flags: int, *, now: float) -> None:
-        """The node has started, woken or changed its network, and has these addresses."""
+        """Handle a start, a resume from sleep or a network change, after which the node has these addresses."""
         self._met.clear()
         self._neighbourhood.moved()
         self.roles.moved(endpoints, flags, now=now)
 
     def hinted(self, node: str) -> None:
-        """Multicast DNS names it."""
+        """Record that `node` announced itself over mDNS."""
         self._neighbourhood.heard(node, self.roles.view)
 
     def needs_no_dial(self, node: str) -> bool:
+        """Return whether discovery can skip `node`, because it is linked or this node already has enough links."""
         return self.links.find(node) is not None or self.looking.skips(node, self.roles.view)
 
     def linked(self, node: str, *, now: float) -> bool:
-        """There is a new link, whichever side dialled. Whether that counts as meeting a new node."""
+        """Handle a new link, whichever side dialed. Return whether it counts as meeting a new node."""
         is_new = now - self._met.get(node, -math.inf) >= MEET_AGAIN
         self._met[node] = now
         self.claims.cold_start.linked()
@@ -69,35 +77,43 @@ class Wiring:
         return is_new
 
     def unlinked(self, node: str, *, now: float) -> None:
+        """Handle the end of the last link to `node`."""
         self.leaves.forget(node, now=now)
         self.roles.lost(node, now=now)
 
     def heard(self, events: list[Event], *, now: float) -> None:
-        """News of the membership."""
+        """Handle events from the membership protocol."""
         if any(isinstance(event, Joined) for event in events):
             self.claims.cold_start.newcomer(now=now)
         self.providers.follow(events, now=now)
         self.roles.heard(events, now=now)
 
     def tells(self, notice: object, *, now: float) -> bool:
-        """A notice goes to a home. Whether to `settle`: a home that a fetcher does not know would grant again."""
+        """Handle a notice that is about to be sent to a home. Return whether the caller must call `reconcile`.
+
+        A leaf that renews a lease refreshes its list of directors, because a home that it does not know of would
+        grant the lease again.
+        """
         if is_due := isinstance(notice, Renew) and self.roles.view.through is not None:
             self.roles.refresh(now=now)
         return is_due
 
     def settle(self, *, now: float) -> bool:
-        """Let all follow the role. Whether the view has changed, and with it the timers of the directory."""
+        """Apply the node's current role and view of the directors to the other machines.
+
+        Return whether the view has changed, in which case the directory's timers have changed too.
+        """
         roles, rendezvous = self.roles, self.claims.rendezvous
-        view, before = roles.view, rendezvous.view
+        view, previous = roles.view, rendezvous.view
         self.advertiser.record, self.links.pinned = roles.record.raw, frozenset(roles.held)
         self.looking = self._neighbourhood.looking(view, self.links.peers)
-        if view == before:
+        if view == previous:
             return False
         rendezvous.see(view)
         self.advertiser.directors_changed()
-        self.home.directors_changed(before.directors, now=now)
+        self.home.directors_changed(previous.directors, now=now)
         self.links.be_frugal(is_crowded=view.is_crowded, is_leaf=not roles.is_director)
         self.claims.receive_rate.set_crowded(is_crowded=view.is_crowded)
-        if view.through is not None and self.claims.node in before.directors:
-            self.links.tidy(0.0, now=now)  # so that its leaves go to another director at once
+        if view.through is not None and self.claims.node in previous.directors:
+            self.links.tidy(0.0, now=now)  # Its leaves then move to another director immediately.
         return True

@@ -1,4 +1,4 @@
-"""The limits of a mesh's parts, as one value. Tests pass smaller ones. Times are in seconds."""
+"""The limits and timeouts of a mesh's components. Times are in seconds. Tests override them with smaller values."""
 
 from __future__ import annotations
 
@@ -13,43 +13,43 @@ from p2pmods.protocol.transfer.limits import GivingLimits, ReceivingLimits
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DiscoveryLimits:
-    """Of multicast DNS, which anybody on the network can speak."""
+    """Limits for mDNS, whose traffic anyone on the network can send."""
 
-    looks_per_second: float = 50.0  # at announcements: what a flood of them can make this node do
-    looks_burst: float = 300.0  # a room full of nodes that start together
-    asking: int = 16  # queries for addresses under way
-    second_look: float = 30.0  # between two looks at what was heard before: how long a dropped hint is missed
-    second_looks: int = 32  # announcements each time
-    try_again: float = 60.0  # without multicast; a change of network ends the wait
+    looks_per_second: float = 50.0  # announcements processed; bounds the work that a flood can cause
+    looks_burst: float = 300.0  # enough for a LAN full of nodes that start together
+    asking: int = 16  # address queries in flight
+    second_look: float = 30.0  # between passes over cached announcements, which recover dropped hints
+    second_looks: int = 32  # announcements that each of those passes repeats
+    try_again: float = 60.0  # before mDNS is tried again after a failure; a network change ends the wait
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MemberLimits:
-    """What other members can make this node do."""
+    """Limits on the work that other members can make this node do."""
 
-    dials_per_second: float = 16.0  # on behalf of all peers together, as node ids cost nothing
+    dials_per_second: float = 16.0  # dial-backs for all peers together, because anyone can create more node IDs
     dials_burst: float = 128.0
-    dials_per_second_of_peer: float = 2.0  # it takes all / one peers to keep the others out
-    dials_burst_of_peer: float = 64.0  # a leaf that meets a room
-    secrets: int = 4  # of one swarm at a time: each has sockets and tasks of its own
+    dials_per_second_of_peer: float = 2.0  # It takes eight peers at this rate to use up `dials_per_second`.
+    dials_burst_of_peer: float = 64.0  # enough for a leaf that connects to a LAN full of nodes
+    secrets: int = 4  # secrets of one swarm in use at once; each has its own sockets and tasks
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SwarmLimits:
-    """Of the life of a node's meshes."""
+    """Timeouts for restarting, stopping and replacing a node's meshes."""
 
-    again_after: float = 5.0  # before the first attempt to restart a failed mesh; the delay doubles …
-    max_restart_delay: float = 300.0  # … up to this, and the node has no peers meanwhile
-    farewell: float = 0.2  # to give leases back when it ends; else each costs its waiters `grace`
-    handover: float = 2.0  # for the uploads under way when the node stops, which takes so much longer
-    meeting: float = 5.0  # to meet the members under a new secret, before the old one is given up
-    last_uploads: float = 60.0  # to finish what is under way under the old one
-    private_look: float = 10.0  # for so long what has become private may still be advertised
+    again_after: float = 5.0  # before the first attempt to restart a failed mesh; doubles after each failure
+    max_restart_delay: float = 300.0  # upper bound of the restart delay, during which the node has no peers
+    farewell: float = 0.2  # to release leases at shutdown; an unreleased lease costs its waiters a grace period
+    handover: float = 2.0  # for uploads in flight when the node stops; delays shutdown by at most this much
+    meeting: float = 5.0  # to reach the members under a new secret before the old one is retired
+    last_uploads: float = 60.0  # to finish the requests in flight under the old secret
+    private_look: float = 10.0  # A module that becomes private may still be advertised for this long.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MeshLimits:
-    """A field that ends in `of_peer` is the share of one peer."""
+    """The limits of all components of a mesh."""
 
     swarms: SwarmLimits = field(default_factory=SwarmLimits)
     discovery: DiscoveryLimits = field(default_factory=DiscoveryLimits)

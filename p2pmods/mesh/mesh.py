@@ -1,4 +1,7 @@
-"""A node's membership in one swarm: builds all parts of the mesh, connects them and runs them."""
+"""`Mesh`, a node's presence in one swarm.
+
+It builds the mesh's components, routes events between them and runs them.
+"""
 
 from __future__ import annotations
 
@@ -79,8 +82,12 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class MeshStart:
-    """`ports`: see `open_sockets`. `may_meet`: wait for other nodes at the start; False in `CI`. `started`: when the
-    process started, in trio's time."""
+    """The circumstances in which a mesh starts.
+
+    `ports` are the preferred peer ports (see `open_sockets`). `may_wait_for_peers` says whether the first download
+    may wait briefly for other nodes to appear; it is False in CI. `started_at` is when the process started, on trio's
+    clock.
+    """
 
     ports: Sequence[int]
     may_meet: bool
@@ -89,9 +96,12 @@ class MeshStart:
 
 @dataclass(frozen=True, slots=True)
 class MeshContext:
-    """What the mesh needs from the rest of the node. `tree`: see LookupClient. `reply` answers peers' questions about
-    the checksum database, `note_head` checks a peer's tree head. `rate_cap` and `names` are for all meshes of a
-    node."""
+    """The services that a mesh needs from the rest of the node.
+
+    `capabilities` returns how well this node can download for others. `tree_state` is described in `LookupClient`.
+    `answer_sumdb` answers a peer's request about the checksum database, and `check_head` checks a peer's tree head.
+    `on_uploaded` is described in `FileSender`. All meshes of a node share `rate_limiter` and `names`.
+    """
 
     peer_files: FilesForPeers
     ability: Callable[[], Ability]
@@ -105,7 +115,14 @@ class MeshContext:
 
 
 class Mesh:
-    """Raises CannotListenForPeers, and OSError when the key cannot be written to a temporary file."""
+    """This node's presence in one swarm: its sockets, links, membership, directory and transfers.
+
+    The constructor binds the peer ports; `run` starts the tasks. A Mesh is not restarted: after an internal error or
+    a key change, its owner builds a new one.
+
+    Raises CannotListenForPeers if a port cannot be bound, and OSError if the key cannot be written to a temporary
+    file.
+    """
 
     def __init__(
         self,
@@ -122,8 +139,9 @@ class Mesh:
         self.swarm = swarm
         self.node_id = id_of_key(key)
         self.policy = policy
-        self.cloned = trio.Event()  # another running node has this key
-        # One mesh of a node tells its directory what the store holds; members of the others ask by hashes.
+        self.cloned = trio.Event()  # set when another running node turns out to have the same key
+        # Only a node's first mesh advertises the store in its directory. Members of the other swarms request files by
+        # hash.
         self.is_first = trio.Event()
         self._settings = settings
         self._store = store
@@ -282,11 +300,11 @@ class Mesh:
         self.roles.settle()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Run until cancelled. Started once peers can be asked, though none may be known yet."""
+        """Run until canceled. The task counts as started once requests can be sent, even if no peer is known yet."""
         watch = MachineWatch(on_wake=self._woke, on_change=self._changed)
         async with open_tasks() as self._services, trio.open_nursery() as core:
             for part in (self.directory, self.links, self.members, self.piece_lists, self.relay):
-                await core.start(part.run)  # without one of them there is no mesh: see SwarmEntry
+                await core.start(part.run)  # A failure of any of these ends the mesh, and its owner builds a new one.
             self._services.start_soon(self._advertise)
             for work in (self.roles, self.replication, self._upload_policy, self._identification, watch):
                 self._services.start_soon(supervised, type(work).__name__, work.run)
@@ -305,43 +323,43 @@ class Mesh:
         return {str(mark.module) for mark in self._store.all_marks()}
 
     def pardon_all(self) -> None:
-        """See Penalties."""
+        """Lift all bans except those for bad data, and let this home grant leases again. See `PeerBans.unban_all`."""
         self.blame.pardon_all()
         self._home.reopen(now=trio.current_time())
 
     def know(self, records: Iterable[bytes]) -> None:
-        """Learn the addresses of other nodes from signed records that a peer passed on."""
+        """Learn the addresses of other nodes from signed records that a peer forwarded. Ignore invalid records."""
         for raw in records:
             with suppress(MalformedData):
                 self.own_record.know(open_record(raw))
 
     def connected(self) -> frozenset[str]:
-        """The nodes with a link, and the directors to which there is none only because there are enough."""
+        """Return the linked nodes, plus the directors that are not linked only because this node has enough links."""
         return self.links.linked().union(filter(self._wiring.needs_no_dial, self.peers.known))
 
     @property
     def has_mdns(self) -> bool:
-        """Whether it looks for nodes by multicast DNS."""
+        """Whether mDNS discovery is enabled."""
         return self._mdns is not None
 
     @property
     def mdns_problem(self) -> str | None:
-        """Why there is no multicast DNS, though it is on; None when there is."""
+        """Why mDNS is not working although it is enabled, or None."""
         return self._mdns.statistics().problem or None if self._mdns is not None else None
 
     @property
     def silent(self) -> int:
-        """Nodes that mDNS found on this network, and that do not answer."""
+        """The number of nodes that announce themselves over mDNS on this network but do not respond."""
         return self._discovery.statistics().silent
 
     @property
     def unreached(self) -> tuple[tuple[Address, str], ...]:
-        """Configured addresses where no node answers, and why."""
+        """The configured addresses at which no node responds, each with the reason."""
         return self._discovery.statistics().unreached
 
     @property
     def address(self) -> str:
-        """The best `host:port` for neighbours to reach this node."""
+        """The best `host:port` at which peers can reach this node."""
         return str(self.presence.best)
 
     async def _dial(self, address: Address, expect: str | None) -> str:
@@ -351,7 +369,7 @@ class Mesh:
         return node
 
     def _linked(self, node: str) -> None:
-        """There is a new link to `node`, whichever side dialled."""
+        """Handle a new link to `node`, whichever side dialed."""
         self.blame.pardon(node)
         self._identification.tell(node)
         self._note_addresses(node)
@@ -375,7 +393,7 @@ class Mesh:
             self.roles.settle()
 
     def _note_addresses(self, node: str) -> None:
-        """Remember those addresses of a node's record that the link to it confirms."""
+        """Remember the addresses in a node's record that the link to it confirms."""
         host = self.links.host(node)
         if host is not None:
             self._discovery.met(node, self._addresses.linked(host, self.own_record.addresses(node)))
@@ -385,35 +403,37 @@ class Mesh:
         self._wiring.moved(self.presence.endpoints, flags | SEED * self._settings.seed, now=trio.current_time())
 
     def _read_presence(self) -> int:
-        """Update `presence` from this machine's interfaces; returns the flags of the node's record."""
+        """Update `local_addresses` from this machine's interfaces, and return the flags for the node's record."""
         self.presence, flags = current_presence(self._settings.peer_listen, self.sockets.port)
         return flags
 
     def is_near(self, node: str) -> bool:
-        """Whether its record has an address in one of this machine's networks."""
+        """Return whether the node's record has an address in one of this machine's subnets."""
         return any(self.presence.is_near(endpoint.host) for endpoint in self.own_record.addresses(node))
 
     def _is_within(self, host: str) -> bool:
         return self.presence.is_within(host)
 
     def is_colleague(self, node: str) -> bool:
-        """Whether it is in this swarm, which is the user's own, or was and gave something; or is on this machine's
-        network."""
+        """Return whether `node` is a teammate or is on this machine's network.
+
+        In a team, a node that has left still counts if this node downloaded something from it.
+        """
         if not self.policy.is_public:
-            gave = self.receiving.by_peer.of(node) + self.peers.small_by_peer.of(node)
-            return gave.bytes > 0 or node in self.peers.known or node in self.links.linked()
-        is_named = bool(self.context.names.shown([node]))  # strangers tell no name
-        is_close = self._is_close(self.links.here(node), self.links.host(node) or "")
-        return is_named or is_close or self.presence.is_loopback_only
+            received = self.receiving.by_peer.of(node) + self.peers.small_by_peer.of(node)
+            return received.bytes > 0 or node in self.peers.known or node in self.links.linked()
+        is_named = bool(self.context.names.shown([node]))  # Remote peers do not send their names.
+        may_see_name = self._is_close(self.links.here(node), self.links.host(node) or "")
+        return is_named or may_see_name or self.presence.is_loopback_only
 
     def _is_close(self, here: str, host: str) -> bool:
-        """Whether the peer with address `host` may know this machine's name: a host name is often a person's."""
+        """Return whether the peer at `host` may see this machine's name. A host name often identifies a person."""
         return not self.policy.is_public or (self.presence.is_near(host) and here not in self.presence.tunnels)
 
     def _heard(self, events: list[Event]) -> None:
-        """News of the membership."""
+        """Handle events from the membership protocol."""
         for event in events:
-            if isinstance(event, Joined | Changed):  # perhaps it was suspected before
+            if isinstance(event, Joined | Changed):  # The node may have been suspected before.
                 self.own_record.know(event.record)
                 self.blame.pardon(event.node_id)
             if isinstance(event, Joined):
@@ -425,20 +445,20 @@ class Mesh:
         self.roles.settle()
 
     def _named(self, record: SignedRecord) -> None:
-        """A peer sent the record of a director, or its own."""
+        """Handle a record that a peer sent, which is either a director's or the peer's own."""
         self.own_record.know(record)
         self._note_addresses(record.record.node_id)
 
     def _settle(self) -> None:
-        """Wake the drivers of what has followed the role."""
+        """Apply the node's current role to the other machines, and wake the drivers of those that changed."""
         before = self._wiring.looking
         if self._wiring.settle(now=trio.current_time()):
             self.directory.nudge()
             self.directory.server.nudge()
-        if (looking := self._wiring.looking) != before:
-            self._discovery.look(looking)
+        if (effort := self._wiring.looking) != before:
+            self._discovery.look(effort)
             if self._mdns is not None:
-                self._mdns.look(looking)
+                self._mdns.look(effort)
         self.members.settle()
 
     def _hinted(self, node: str) -> None:
@@ -446,17 +466,18 @@ class Mesh:
         self._settle()
 
     def _changed(self) -> None:
-        """Interfaces or addresses changed; ignored when the mesh uses none of them."""
+        """Handle a change of interfaces or addresses. Ignore it if the mesh uses none of them."""
         before, flags = self.presence, self._read_presence()
         if self.presence != before:
-            self._moved(flags, lambda here: self.presence.is_same_at(here, before))
+            self._moved(flags, lambda local_host: self.presence.is_same_at(local_host, before))
 
     def _moved(self, flags: int, stays: Callable[[str], bool]) -> None:
-        """The node has other addresses now. Links end unless `stays(local address)` says that theirs is unchanged."""
+        """Rejoin the swarm with new addresses. Close every link unless `keep(its local address)` is true."""
         self._addresses.forget()
         self.sender.rate_cap.rate = upload_rate(self._settings.upload_limit, self.presence.kinds)
         self.pardon_all()
-        self.zip_claims.moved(was_alone=self.peers.is_alone)  # before the links end that claims are waiting for
+        # This must happen before the links that claims are waiting on are closed.
+        self.zip_claims.moved(was_alone=self.peers.is_alone)
         self.links.reset("the network changed", stays=stays)
         self._publish_addresses(flags)
         self._upload_policy.moved()
@@ -466,8 +487,8 @@ class Mesh:
             self._mdns.move(self.presence)
 
     def _woke(self) -> None:
-        """The machine slept: leases and agreements from before are void."""
+        """Handle a resume from sleep, after which earlier leases and agreements are void."""
         self.directory.server.wake()
         self.zip_claims.wake()
         self.members.wake()
-        self._moved(self._read_presence(), lambda _here: False)
+        self._moved(self._read_presence(), lambda _local_host: False)

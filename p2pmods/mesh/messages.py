@@ -1,4 +1,4 @@
-"""Messages that help nodes reach each other: introductions, relayed zips, names; and withdrawal reports."""
+"""Wire messages for introductions, relayed files, machine names and withdrawal reports."""
 
 from __future__ import annotations
 
@@ -19,9 +19,10 @@ _VERSION: Final = re.compile(r"[0-9A-Za-z.+-]{1,32}")
 
 @message(17)
 class FetchFor:
-    """Request to a director: get me a zip from `node`, which I cannot reach, from `offset` on. Answered like GetFile.
+    """A request that a director relay a zip, starting at `offset`, from `node`, which the sender cannot reach.
 
-    Either `sha256` names a whole zip, or `token` one that `node` is still receiving.
+    Exactly one of two fields identifies the zip: `sha256` for a complete one, or `token` for one that `node` is still
+    downloading. The response is the same as for GetFile.
     """
 
     node: str = attrs.field(validator=size(NODE_ID_SIZE))
@@ -38,18 +39,21 @@ class FetchFor:
 
 @message(18)
 class FindFor(GetByHash):
-    """Request to a director: get me this file from anybody that you reach. Answered as GetByHash."""
+    """A request that a director get a file from any peer that it can reach. The response is as for GetByHash."""
 
 
-# Outcomes of an introduction.
+# The outcomes of an introduction.
 LINKED: Final = 0
-NOT_HERE: Final = 1  # the director has no link to that node
-UNREACHED: Final = 2  # that node dialled, but could not connect
+NOT_HERE: Final = 1  # The director has no link to the target node.
+UNREACHED: Final = 2  # The target node dialed, but could not connect.
 
 
 @message(14)
 class Introduce:
-    """Request to a director: ask `node` to dial me. `record` is my signed record. Answered by Introduced."""
+    """A request that a director ask `node` to dial the sender, whose signed record is `record`.
+
+    The response is Introduced.
+    """
 
     node: str = attrs.field(validator=size(NODE_ID_SIZE))
     record: bytes = attrs.field(validator=at_most(MAX_RECORD))
@@ -57,7 +61,7 @@ class Introduce:
 
 @message(15)
 class DialFor:
-    """Request from a director: dial the node of this record at these of its addresses. Answered by Introduced."""
+    """A director's request to dial the node that signed `record`, at `endpoints`. The response is Introduced."""
 
     record: bytes = attrs.field(validator=at_most(MAX_RECORD))
     endpoints: tuple[Endpoint, ...] = attrs.field(validator=at_most(MAX_ENDPOINTS))
@@ -65,7 +69,7 @@ class DialFor:
 
 @message(16)
 class Introduced:
-    """Answer: LINKED, NOT_HERE or UNREACHED."""
+    """The response to Introduce or DialFor. `outcome` is LINKED, NOT_CONNECTED or UNREACHABLE."""
 
     outcome: int = attrs.field(validator=between(LINKED, UNREACHED))
 
@@ -82,9 +86,9 @@ def _check_name(_: object, __: object, name: str | None) -> None:
 
 @message(30)
 class Identify:
-    """Notice over each new link: the sender's version of p2pmods, and what its machine is called.
+    """A notice, sent over each new link, with the sender's p2pmods version and machine name.
 
-    `name` is "" for a machine without one, and None for a receiver that is not to know it.
+    `name` is "" if the machine has no name, and None if the receiver may not see it.
     """
 
     version: str = attrs.field(validator=_check_version)
@@ -93,7 +97,7 @@ class Identify:
 
 @message(32)
 class WithdrawalReport:
-    """Notice: the sender's upstream refuses this version. The receiver checks that with its own upstream."""
+    """A notice that the sender's upstream refuses this version. The receiver checks with its own upstream."""
 
     path: str = attrs.field(validator=at_most(MAX_PATH))
     version: str = attrs.field(validator=at_most(MAX_VERSION))

@@ -1,4 +1,4 @@
-"""The mesh as `p2pmods status` shows it: peers, traffic and state."""
+"""Builds the JSON reports about a mesh and its peers for `p2pmods status` and `p2pmods peers`."""
 
 from __future__ import annotations
 
@@ -12,17 +12,22 @@ if TYPE_CHECKING:
 
 
 def peer_reports(mesh: Mesh) -> list[dict[str, Any]]:
-    """Linked peers and other directors: `node_id`, `name` and `version` (None if not told), `address`, `state`,
-    `swarm`, `rtt_ms` (None without a link), `linked`, `given` and `received` {`files`, `bytes`}, both since the
-    start, and `giving` and `receiving`: the module version whose bytes went last, or None."""
+    """Return a report for each linked peer and each other director.
+
+    - `node_id`, `address`, `state`, `swarm` and `linked` describe the peer.
+    - `name` and `version` are None if the peer has not sent them.
+    - `rtt_ms` is None without a link.
+    - `given` and `received` count `files` and `bytes` since this node started.
+    - `giving` and `receiving` are the module versions that were transferred most recently, or None.
+    """
     links = {peer.node_id: peer for peer in mesh.links.statistics().peers}
     members = mesh.members.machine.members()
     nodes = (links.keys() | members.keys()) - {mesh.node_id}
     names = mesh.context.names
-    shown = names.shown(nodes)
+    display_names = names.shown(nodes)
     return [
         {
-            "name": shown.get(node),
+            "name": display_names.get(node),
             "version": names.version(node),
             **_peer_report(mesh, node, links.get(node), members.get(node)),
         }
@@ -46,7 +51,7 @@ def _peer_report(mesh: Mesh, node: str, link: PeerStatistics | None, record: Sig
 
 
 def _address(link: PeerStatistics | None, record: SignedRecord | None) -> str | None:
-    """The address in its record, else the one at the other end of the link."""
+    """Return the address in the peer's record, or else the remote address of the link."""
     if record is not None and record.record.endpoints:
         return str(record.record.endpoints[0])
     return link.host if link is not None else None
@@ -60,12 +65,18 @@ def _state(mesh: Mesh, node: str) -> str:
 
 
 def mesh_report(mesh: Mesh) -> dict[str, Any]:
-    """The mesh itself: `swarm`, `database`, `state` (`on`, `paused`), `problem` (None), `role` (`director`, `leaf`),
-    `mdns`, `unreached` (configured addresses where no node answers: `address`, `reason`), `reluctance` (why nothing
-    is shared now, though not paused; None), `upload_limit` (bytes a second, None), `offered` (files), `given_now`
-    (uploads under way), and since the start `given`, `received` and `claims`: how many zips came from where
-    (zip_claim.OUTCOMES). In a crowd also `crowded`."""
-    given = mesh.sender.statistics()
+    """Return the report about the mesh itself.
+
+    - `swarm`, `database` and `mdns` describe its configuration, and `problem` is always None.
+    - `state` is `on` or `paused`, and `role` is `director` or `leaf`.
+    - `unreached` lists the configured addresses at which no node responds, as `address` and `reason`.
+    - `reluctance` is why the node is not uploading although it is not paused, or None.
+    - `upload_limit` is in bytes per second, or None.
+    - `offered` counts the advertised files, and `given_now` the uploads in flight.
+    - `given`, `received` and `claims` count since the start. `claims` counts zips by `zip_claim.OUTCOMES`.
+    - `crowded` is present only in a large cluster.
+    """
+    sent = mesh.sender.statistics()
     return {
         "state": "paused" if mesh.policy.paused else "on",
         "problem": None,
@@ -77,8 +88,8 @@ def mesh_report(mesh: Mesh) -> dict[str, Any]:
         "reluctance": mesh.policy.reluctance,
         "upload_limit": mesh.sender.rate_cap.rate,
         "offered": len(mesh.offers),
-        "given": {"files": given.files, "bytes": given.bytes},
-        "given_now": given.now,
+        "given": {"files": sent.files, "bytes": sent.bytes},
+        "given_now": sent.now,
         "received": _tally(mesh.receiving.by_peer.total + mesh.peers.small_by_peer.total),
         "claims": dict(mesh.zip_claims.outcomes),
         **({"crowded": True} if mesh.roles.machine.view.is_crowded else {}),

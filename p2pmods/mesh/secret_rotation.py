@@ -1,4 +1,4 @@
-"""Hands the new secret of a swarm to its members, each over a link of the old one, and meets them under the new."""
+"""Rotates a team's secret: sends the new secret to each member over the old mesh, then reconnects in the new one."""
 
 from __future__ import annotations
 
@@ -19,47 +19,48 @@ if TYPE_CHECKING:
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.protocol.identity.records import Endpoint
 
-ANSWER_TIME: Final = 10.0  # seconds; a member opens its sockets under the new secret first
+ANSWER_TIME: Final = 10.0  # seconds; a member opens its sockets for the new secret before it responds
 DIAL_TIME: Final = 5.0  # seconds
 
 
 async def hand_over(
     old: Mesh, new: Mesh, nodes: Iterable[str], out: str | None, nursery: Tasks
 ) -> dict[str, str | None]:
-    """Tell these nodes at once that `old` goes on as `new`, without the node `out`; meet them there in `nursery`.
+    """Send `new`'s secret to all of `nodes` concurrently, naming `revoked` as the node that is being removed.
 
-    Returns for each why it did not take the secret, None when it did.
+    Each node that accepts is then dialed in the new mesh, by a task in `nursery`. Return a map from each node to the
+    reason why it did not accept the secret, or to None if it did.
     """
     message = NewSecret(new.swarm.secret, out, addresses_of(new))
-    told: dict[str, str | None] = {}
+    failures: dict[str, str | None] = {}
 
-    async def tell(node: str) -> None:
+    async def send_secret(node: str) -> None:
         try:
-            answer = await old.links.request(node, message, deadline=trio.current_time() + ANSWER_TIME)
-            await answer.discard()
+            response = await old.links.request(node, message, deadline=trio.current_time() + ANSWER_TIME)
+            await response.discard()
         except PeerRefused as error:
-            told[node] = (
+            failures[node] = (
                 "its version of p2pmods does not support secret rotation"
                 if error.code == Code.UNKNOWN
                 else error.text
             )
         except PeerError as error:
-            told[node] = error.reason
+            failures[node] = error.reason
         else:
-            if isinstance(answer.message, SecretTaken):
-                told[node] = None
-                nursery.start_soon(meet, new, node, answer.message.addresses)
+            if isinstance(response.message, SecretTaken):
+                failures[node] = None
+                nursery.start_soon(meet, new, node, response.message.addresses)
             else:
-                told[node] = "unexpected response"
+                failures[node] = "unexpected response"
 
-    async with open_tasks() as telling:
+    async with open_tasks() as senders:
         for node in nodes:
-            telling.start_soon(tell, node)
-    return told
+            senders.start_soon(send_secret, node)
+    return failures
 
 
 async def meet(new: Mesh, node: str, addresses: Iterable[Endpoint]) -> None:
-    """Make a link to this node, if it answers at one of these addresses. Both try, as one may not be reached."""
+    """Open a link to `node` if it responds at one of `addresses`. Both sides dial, because one may be unreachable."""
     with trio.move_on_after(DIAL_TIME):
         for endpoint in addresses:
             if node in new.links.linked():
@@ -69,5 +70,5 @@ async def meet(new: Mesh, node: str, addresses: Iterable[Endpoint]) -> None:
 
 
 def addresses_of(mesh: Mesh) -> tuple[Endpoint, ...]:
-    """Where others find this node."""
+    """Return the addresses at which other nodes can reach this one."""
     return mesh.presence.endpoints[:MAX_ADDRESSES]

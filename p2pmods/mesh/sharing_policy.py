@@ -1,4 +1,4 @@
-"""What may be asked of peers and what may be shared with them. Nothing else decides that."""
+"""The single place that decides which module paths peers may see and which files they may download."""
 
 from __future__ import annotations
 
@@ -16,10 +16,14 @@ if TYPE_CHECKING:
 
 
 class SharingPolicy:
-    """Ask for anything that no private pattern matches; share only what the swarm's checksum database proves.
+    """The rules for what this node requests from, and uploads to, the peers of one swarm.
 
-    `database` is that database's name, as in proofs. `is_private` matches module paths. `is_public`: anybody may join
-    the swarm. `owns` matches the private paths that the members of this swarm share with each other, and nobody else.
+    The node may request any module that matches no private pattern, and uploads only files that the swarm's checksum
+    database has verified.
+
+    `database` is the name of that database, as it appears in proofs. `is_private` matches private module paths.
+    `is_public` says that anyone may join the swarm. `is_team_module` matches the private paths that this swarm's
+    members share with each other and with nobody else.
     """
 
     def __init__(
@@ -34,31 +38,37 @@ class SharingPolicy:
         self.database = database
         self.owns = owns
         self._is_private = is_private
-        self.paused = False  # by the user
-        self.is_metered: bool | None = None  # whether the connection is metered; None until `line_known`
+        self.paused = False  # whether the user has paused uploads
+        self.is_metered: bool | None = None  # whether the connection is metered; None until `metered_known` is set
         self.line_known = trio.Event()
-        self.tunnels: frozenset[str] = frozenset()  # this machine's VPN addresses: nothing is shared over them
-        self.reluctance: str | None = None  # why nothing is shared now, though the user did not pause it
+        self.tunnels: frozenset[str] = frozenset()  # this machine's VPN addresses, over which nothing is uploaded
+        self.reluctance: str | None = None  # why uploads are suspended although the user did not pause them
 
     @property
     def gives(self) -> bool:
+        """Whether the node is uploading at all."""
         return not self.paused and self.reluctance is None
 
     def gives_over(self, here: str) -> bool:
-        """Whether anything is shared now over links whose local address is `here`."""
+        """Return whether the node is uploading over links whose local address is `local_host`."""
         return self.gives and here not in self.tunnels
 
     def may_ask(self, path: str) -> bool:
-        """Whether peers may see this module path."""
+        """Return whether peers may see this module path."""
         return self.owns(path) or not self._is_private(path)
 
     def may_look_up(self, path: str) -> bool:
-        """Whether the directory may be asked about this module path: its homes ask their upstream for what they lack,
-        and not all of them need know which paths are private."""
+        """Return whether this module path may be sent to the directory.
+
+        A home requests missing files from its own upstream, and it may not know which paths are private.
+        """
         return not self._is_private(path)
 
     def may_give(self, stored: StoredFile) -> bool:
-        """Whether peers may get this file. An `.info` has no proof: it is sent along with a proven `.mod`."""
+        """Return whether peers may download this file.
+
+        An `.info` file has no proof; it travels with a verified `.mod`.
+        """
         if not self.gives or stored.key.kind is FileKind.INFO or self._is_private(stored.key.module.path):
             return False
         return any(isinstance(item, SumdbProof) and item.database == self.database for item in stored.evidence)

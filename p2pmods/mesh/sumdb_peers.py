@@ -1,4 +1,4 @@
-"""Records, tiles and tree heads of the checksum database, exchanged with peers."""
+"""Exchanges checksum database records, tiles and tree heads with peers."""
 
 from __future__ import annotations
 
@@ -19,12 +19,15 @@ if TYPE_CHECKING:
     from p2pmods.mesh.sharing_policy import SharingPolicy
     from p2pmods.protocol.directory.bans import Strikes
 
-DEADLINE: Final = 5.0  # seconds for an answer, which a peer gives from what it holds
+DEADLINE: Final = 5.0  # seconds; a peer responds from local data
 MOST: Final = 8  # nodes that `candidates` returns
 
 
 class ChecksumPeers:
-    """Lets the checksum database's client ask peers (a PeerChecksumSource), and answers theirs with `reply`."""
+    """The mesh's side of the checksum database client.
+
+    It sends the client's requests to peers, and answers peers' requests by calling `reply`.
+    """
 
     def __init__(
         self,
@@ -43,26 +46,26 @@ class ChecksumPeers:
             links.on(question, self._answer)
 
     async def candidates(self, module: ModuleVersion | None) -> Sequence[str]:
-        """Nodes to ask, the best first: providers of the module's files, then its homes, then other linked nodes."""
+        """Return the nodes to ask, best first: the module's providers, then its homes, then other linked nodes."""
         likely = await self._peers.likely(module) if module is not None else []
         found = dict.fromkeys([*likely, *sorted(self._links.linked())])
-        struck = self._strikes.struck(now=trio.current_time())
-        return [node for node in found if node not in struck and node != self._links.node_id][:MOST]
+        banned = self._strikes.struck(now=trio.current_time())
+        return [node for node in found if node not in banned and node != self._links.node_id][:MOST]
 
     async def ask(self, node_id: str, question: Question) -> object:
-        """The peer's answer. Raises PeerSilent."""
+        """Return the peer's response. Raise PeerTimeout if the request fails for any reason."""
         try:
             return await self._links.ask(node_id, question, DEADLINE)
         except PeerError as error:
             raise PeerSilent(node_id, error.reason) from error
 
     async def head_of(self, node_id: str) -> bytes | None:
-        """The peer's tree head as a signed note, None when it has none. Raises PeerError."""
-        answer = await self.ask(node_id, AskHead(self._policy.database, None))
-        return answer.note if isinstance(answer, HeadBundle) else None
+        """Return the peer's tree head as a signed note, or None if it has none. Raise PeerError on failure."""
+        response = await self.ask(node_id, AskHead(self._policy.database, None))
+        return response.note if isinstance(response, HeadBundle) else None
 
     async def compare_heads(self, node_id: str, note_head: Callable[[bytes, str], Awaitable[object]]) -> None:
-        """Pass the peer's tree head to `note_head`, which detects a database that shows each of us another log."""
+        """Pass the peer's tree head to `check_head`, which detects a forked checksum database."""
         try:
             note = await self.head_of(node_id)
             if note is not None:
@@ -71,11 +74,15 @@ class ChecksumPeers:
             self.blame(error)
 
     def blame(self, error: PeerError) -> None:
-        """Count a strike against the peer: its answer was wrong or late."""
+        """Ban the peer that caused `error`, because its response was wrong or late."""
         self._strikes.strike(error.node_id, now=trio.current_time(), is_silence=isinstance(error, PeerSilent))
 
     async def _answer(self, call: PeerRequest) -> None:
-        """Where nothing is shared, answer only tree heads: records and tiles would tell which modules are here."""
+        """Answer a peer's request.
+
+        If the node is not uploading over this link, it sends only tree heads. Records and tiles would reveal which
+        modules it has.
+        """
         question: Question = call.message
         if not self._policy.gives_over(call.here):
             if not isinstance(question, AskHead):

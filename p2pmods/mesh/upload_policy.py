@@ -1,4 +1,8 @@
-"""Upload limits: no cap on Ethernet, a cap on Wi-Fi, nothing on a weak battery or a metered connection."""
+"""Decides when and how fast the node uploads.
+
+By default, uploads are unlimited on Ethernet, rate limited on Wi-Fi, and suspended on a low battery or a metered
+connection. An explicit upload limit overrides all of these.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +25,8 @@ if TYPE_CHECKING:
     from p2pmods.mesh.sharing_policy import SharingPolicy
 
 
-NETWORK_MANAGER: Final = Path("/run/NetworkManager")  # exists while it runs, so that no process is started in vain
+# exists while NetworkManager runs; saves starting `busctl` otherwise
+NETWORK_MANAGER: Final = Path("/run/NetworkManager")
 COMMAND: Final = (
     "busctl",
     "--system",
@@ -32,10 +37,10 @@ COMMAND: Final = (
     "org.freedesktop.NetworkManager",
     "Metered",
 )
-DEADLINE: Final = 3.0  # seconds for the answer
-MAX_ANSWER: Final = 4 << 10  # bytes; what it prints in vain has some hundred
+DEADLINE: Final = 3.0  # seconds
+MAX_ANSWER: Final = 4 << 10  # bytes; an error message from `busctl` has a few hundred
 _ANSWER: Final = re.compile(rb"u ([0-4])\s{0,2}")
-# NMMetered: 1 yes, 2 no, 3 guessed yes (a phone's hotspot), 4 guessed no, 0 unknown.
+# The values of NMMetered: 1 yes, 2 no, 3 guessed yes (a phone's hotspot), 4 guessed no, 0 unknown.
 _METERED: Final = {b"1": True, b"2": False, b"3": True, b"4": False}
 
 log = structlog.get_logger()
@@ -44,29 +49,32 @@ log = structlog.get_logger()
 async def is_metered(
     command: Sequence[str] = COMMAND, running: Path = NETWORK_MANAGER, deadline: float = DEADLINE
 ) -> bool | None:
-    """Whether the connection to the internet is metered; None when unknown.
+    """Return whether the internet connection is metered, or None if that is unknown.
 
-    NetworkManager is asked over D-Bus with systemd's `busctl`, which prints one number in every locale.
+    This queries NetworkManager over D-Bus with systemd's `busctl`, whose output is the same in every locale.
     """
     if not running.is_dir():
         return None
     try:
-        done = await run_bounded(command, cwd=None, env=os.environ, deadline=deadline, max_output=MAX_ANSWER)
+        result = await run_bounded(command, cwd=None, env=os.environ, deadline=deadline, max_output=MAX_ANSWER)
     except (OSError, Overrun) as error:
         log.debug("failed to check whether the connection is metered", reason=str(error))
         return None
-    found = _ANSWER.fullmatch(done.stdout)
-    return None if found is None else _METERED.get(found[1])
+    match = _ANSWER.fullmatch(result.stdout)
+    return None if match is None else _METERED.get(match[1])
 
 
-WIFI_RATE: Final = 50e6 / 8  # bytes a second: all stations share the channel
-WEAK: Final = 50  # per cent, of a discharging battery
+WIFI_RATE: Final = 50e6 / 8  # bytes per second; all stations share the Wi-Fi channel
+WEAK: Final = 50  # A discharging battery below this charge suspends uploads.
 EVERY: Final = 30.0  # seconds between checks of the battery and the connection
 
 
 class UploadPolicy:
-    """Updates `policy` from the battery and the connection. `metered` is the user's setting, None to detect it.
-    `on_change` is called when sharing starts or stops."""
+    """A background task that suspends and resumes uploads as the battery and the connection change.
+
+    It writes the result to `policy`. `metered` is the user's setting, or None to detect it. `on_change` is called
+    when uploads start or stop.
+    """
 
     def __init__(
         self, limit: UploadLimit, metered: bool | None, policy: SharingPolicy, on_change: Callable[[], None]
@@ -78,7 +86,7 @@ class UploadPolicy:
         self._moved = trio.Event()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Until cancelled."""
+        """Check periodically until canceled."""
         task_status.started()
         while True:
             self._moved = trio.Event()
@@ -87,29 +95,29 @@ class UploadPolicy:
                 await self._moved.wait()
 
     def moved(self) -> None:
-        """The network changed: check now."""
+        """Check again immediately, because the network has changed."""
         self._moved.set()
 
     async def look(self) -> None:
-        """Check the battery and the connection."""
+        """Check the battery and the connection, and update the policy."""
         metered = await is_metered() if self._metered is None else self._metered
-        before = self._policy.gives
+        was_uploading = self._policy.gives
         self._policy.is_metered = bool(metered)
         self._policy.line_known.set()
         self._policy.reluctance = why_not_give(self._limit, battery(), metered=bool(metered))
-        if self._policy.gives != before:
+        if self._policy.gives != was_uploading:
             self._on_change()
 
 
 def upload_rate(limit: UploadLimit, kinds: frozenset[InterfaceKind]) -> float | None:
-    """Bytes a second, None for no cap. The user's setting overrides the default for the kind of network."""
+    """Return the upload limit in bytes per second, or None for no limit. The user's setting overrides the default."""
     if not limit.is_automatic:
         return limit.rate
     return WIFI_RATE if InterfaceKind.WIFI in kinds and InterfaceKind.WIRED not in kinds else None
 
 
 def why_not_give(limit: UploadLimit, charge: int | None, *, metered: bool) -> str | None:
-    """Why nothing may be uploaded now, None if it may. `charge`: see battery."""
+    """Return why uploads must be suspended, or None if they are allowed. `charge` comes from `battery_charge`."""
     if not limit.is_automatic:
         return None
     if metered:
@@ -120,7 +128,7 @@ def why_not_give(limit: UploadLimit, charge: int | None, *, metered: bool) -> st
 
 
 def battery(power: Path = POWER) -> int | None:
-    """Charge in per cent of the battery that the machine runs on; None on mains, or when unknown."""
+    """Return the charge in percent of the battery that the machine is running on, or None if on mains or unknown."""
     supplies = batteries(power)
     if supplies is None:
         is_plugged_in, charge = system_battery() or (True, None)
@@ -131,16 +139,19 @@ def battery(power: Path = POWER) -> int | None:
 
 
 class UploadRate:
-    """Caps all uploads together at `rate` bytes a second, None for no cap. `rate` may change at any time."""
+    """A rate limiter shared by all uploads.
 
-    BURST: Final = 1.0  # seconds' worth of bytes that may go out at once
+    `rate` is in bytes per second, or None for no limit. It may be changed at any time.
+    """
+
+    BURST: Final = 1.0  # seconds' worth of bytes that may be sent at once
 
     def __init__(self, rate: float | None) -> None:
         self.rate = rate
-        self._due = -math.inf  # when everything admitted so far is sent, at this rate
+        self._due = -math.inf  # when all bytes admitted so far will have been sent at `rate`
 
     async def take(self, count: int) -> None:
-        """Wait until `count` more bytes may go out."""
+        """Wait until `count` more bytes may be sent."""
         if self.rate is None:
             return
         now = trio.current_time()

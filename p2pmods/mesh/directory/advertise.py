@@ -1,4 +1,4 @@
-"""Advertises every proven file of the store and the module cache to the homes of its key."""
+"""Advertises each verified file in the store and in Go's module cache to the homes of its key."""
 
 from __future__ import annotations
 
@@ -27,16 +27,16 @@ if TYPE_CHECKING:
     from p2pmods.store.store import Store
     from p2pmods.store.types import StoredFile
 
-BATCH_TIME: Final = 0.05  # seconds to collect changes
+BATCH_TIME: Final = 0.05  # seconds for which changes are collected into one batch
 _UPSTREAM_KINDS: Final = (SourceKind.UPSTREAM, SourceKind.VCS)
-KEYS_PER_TURN: Final = 16  # keys handled between two checkpoints
-MOST_COMING: Final = 4096  # files expected in the store
+KEYS_PER_TURN: Final = 16  # keys handled between checkpoints
+MOST_COMING: Final = 4096  # files that homes downloaded for this node and that are not stored yet
 
 log = structlog.get_logger()
 
 
 class StoreAdvertiser:
-    """Keeps the `advertiser` machine in step with the store. `nudge` is called when it has something to send."""
+    """Keeps the `advertiser` state machine in sync with the store. `wake` is called when it has adverts to send."""
 
     def __init__(
         self,
@@ -57,19 +57,20 @@ class StoreAdvertiser:
         self._woken = trio.Event()
         self._is_all_due = True
         self._recent = time.time() - (limits or SeedLimits()).recent
-        # Called for files that lately came from an upstream or version control.
+        # Called for each file that recently came from an upstream or from version control.
         self.on_fetched: Callable[[FileKey], None] = lambda _key: None
         self._fetched_for_us: BoundedDict[FileKey, None] = BoundedDict(MOST_COMING)
 
     def offered(self) -> dict[FileKey, Holding]:
-        """The files that peers can get from this node."""
+        """Return the files that peers can download from this node."""
         return dict(self._offered)
 
     def __len__(self) -> int:
-        """The number of these files."""
+        """Return the number of files that peers can download from this node."""
         return len(self._offered)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Advertise all files, then follow the store's changes until canceled."""
         token = trio.lowlevel.current_trio_token()
 
         def changed(keys: Iterable[FileKey]) -> None:
@@ -88,16 +89,16 @@ class StoreAdvertiser:
                 await self._offer_changed()
         finally:
             self._store.watch(None)
-            self._is_all_due = True  # if it runs again: nobody tells what changes until then
+            self._is_all_due = True  # Changes go unreported until the next run, so that run must start over.
 
     def fetched_for_us(self, key: FileKey) -> None:
-        """A home fetched this file for this node and does not keep it: treat it as fetched here."""
+        """Treat a file as downloaded by this node, because the home that downloaded it for us does not store it."""
         self._fetched_for_us[key] = None
 
     def reconsider(self) -> None:
-        """The sharing policy changed: check every file again."""
+        """Check every file again, because the sharing policy has changed."""
         self._is_all_due = True
-        self._dirty.update(self._offered)  # from a dict, which reuses the keys' hashes
+        self._dirty.update(self._offered)  # Updating from a dict reuses the keys' hashes.
         self._woken.set()
 
     def _mark(self, keys: Iterable[FileKey]) -> None:
@@ -118,7 +119,8 @@ class StoreAdvertiser:
                         self._offer(stored)
                     if count % KEYS_PER_TURN == 0:
                         await trio.lowlevel.checkpoint()
-                gc.freeze()  # many long-lived objects: scanning them in each collection would stall the node
+                # These objects are many and long-lived. Scanning them in every collection would stall the node.
+                gc.freeze()
                 self._nudge()
                 if after is None:
                     break
@@ -140,9 +142,9 @@ class StoreAdvertiser:
             files = self._store.held(key) if self._policy.gives else []
         except StoreError:
             return
-        held = next(filter(self._policy.may_give, files), None)
-        if held is not None:
-            self._offer(held)
+        shareable = next(filter(self._policy.may_give, files), None)
+        if shareable is not None:
+            self._offer(shareable)
         elif self._offered.pop(key, None) is not None:
             self._advertiser.withdraw(key_of_file(self._swarm, key))
 

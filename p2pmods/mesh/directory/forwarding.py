@@ -1,4 +1,7 @@
-"""Questions of a leaf in a crowd reach a home through one of its own directors: no home could link to all who ask."""
+"""Forwards a leaf's directory requests through one of its own directors.
+
+In a large cluster, a home could not keep a link to every leaf that has a request for it.
+"""
 
 from __future__ import annotations
 
@@ -22,11 +25,15 @@ if TYPE_CHECKING:
     from p2pmods.protocol.directory.rendezvous import Rendezvous
     from p2pmods.protocol.transfer.limits import ReceivingLimits
 
+# refusal code for a request that could not be forwarded
 NOT_PASSED_ON: Final = FIRST_OWN_CODE
 
 
 class Through:
-    """Both sides. `on_silent` is called with a director of this leaf that gave no answer."""
+    """Both sides of forwarding: it routes this leaf's requests, and forwards those of other leaves as a director.
+
+    `on_unresponsive` is called with any of this leaf's directors that fails to respond.
+    """
 
     def __init__(
         self, links: Links, rendezvous: Rendezvous, on_silent: Callable[[str], None], limits: ReceivingLimits
@@ -39,10 +46,13 @@ class Through:
 
     @contextmanager
     def way(self, home: str, question: object, turn: int) -> Iterator[tuple[str, object]]:
-        """Whom the block is to ask, and what. A claim needs no envelope: any director passes it on to the best home,
-        which it knows sooner than a leaf does."""
-        is_near = self._links.is_linked(home) or home not in self._rendezvous.directors
-        via = home if is_near and not isinstance(question, Claim) else self._rendezvous.via(home, turn)
+        """Yield the node to which the block should send `request`, and the message to send.
+
+        A claim needs no envelope: any director forwards it to the best home, which a director learns sooner than a
+        leaf does.
+        """
+        is_direct = self._links.is_linked(home) or home not in self._rendezvous.directors
+        via = home if is_direct and not isinstance(question, Claim) else self._rendezvous.via(home, turn)
         try:
             yield via, question if via == home or isinstance(question, Claim) else AskHome(home, encode(question))
         except PeerError as error:
@@ -53,21 +63,21 @@ class Through:
     async def _pass_on(self, call: PeerRequest) -> None:
         home, directors = call.message.home, self._rendezvous.directors
         try:
-            question = decode(call.message.question)
+            request = decode(call.message.question)
         except MalformedData:
-            question = None
-        if not isinstance(question, Lookup | GetSmall) or not {home, self._links.node_id} <= directors:
+            request = None
+        if not isinstance(request, Lookup | GetSmall) or not {home, self._links.node_id} <= directors:
             await call.refuse(NOT_PASSED_ON, "cannot forward: not a directory request between directors")
             return
         try:
-            answer = await self._links.request(home, question, deadline=trio.current_time() + self._limits.small)
-            await _repeat(answer, call)
+            response = await self._links.request(home, request, deadline=trio.current_time() + self._limits.small)
+            await _repeat(response, call)
         except PeerError as error:
             await call.refuse(NOT_PASSED_ON, error.reason)
 
 
 async def _repeat(answer: PeerResponse, call: PeerRequest) -> None:
-    """Raises PeerError."""
+    """Copy a home's response to the leaf that asked. Raise PeerError if it is too long or is interrupted."""
     if answer.length == 0:
         await call.reply(answer.message)
         return

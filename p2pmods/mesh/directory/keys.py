@@ -1,4 +1,4 @@
-"""Names and keys of files in the directory."""
+"""Converts between files, their names in the directory, and the keys that those names hash to."""
 
 from __future__ import annotations
 
@@ -10,20 +10,21 @@ from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 if TYPE_CHECKING:
     from p2pmods.protocol.identity.swarm import Swarm
 
-_MOD_SUFFIX: Final = "/go.mod"  # as in the checksum database
+_MOD_SUFFIX: Final = "/go.mod"  # the same suffix as in the checksum database
 
 
 def name_of(key: FileKey) -> str:
-    """`path@version` for a zip, `path@version/go.mod` for the small files."""
+    """Return `path@version` for a zip, or `path@version/go.mod` for metadata."""
     return f"{key.module}" if key.kind is FileKind.ZIP else f"{key.module}{_MOD_SUFFIX}"
 
 
 def key_of_file(swarm: Swarm, key: FileKey) -> bytes:
+    """Return the key under which `swarm`'s directory indexes a file."""
     return swarm.key_of(name_of(key))
 
 
 def file_of_name(name: str) -> FileKey:
-    """The zip or `.mod` with this name. Raises InvalidPath, InvalidVersion."""
+    """Return the zip or `.mod` file with this name. Raise InvalidPath or InvalidVersion."""
     stem = name.removesuffix(_MOD_SUFFIX)
     path, at, version = stem.rpartition("@")
     if not at:
@@ -32,6 +33,6 @@ def file_of_name(name: str) -> FileKey:
 
 
 def key_of_name(swarm: Swarm, name: str) -> bytes:
-    """The key of a name that a peer sent. Raises InvalidPath, InvalidVersion."""
+    """Validate a name that a peer sent, and return its key. Raise InvalidPath or InvalidVersion."""
     file_of_name(name)
     return swarm.key_of(name)

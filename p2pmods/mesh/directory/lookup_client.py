@@ -1,4 +1,4 @@
-"""Gets small files from their homes, and looks up the providers of files."""
+"""Requests metadata (`.info` and `.mod` files) from homes, and looks up the providers of files."""
 
 from __future__ import annotations
 
@@ -43,19 +43,19 @@ if TYPE_CHECKING:
     from p2pmods.protocol.transfer.limits import ReceivingLimits
 
 
-MAX_FILES: Final = 8192  # the latest are kept
+MAX_FILES: Final = 8192  # files for which `LastSeen` remembers a provider
 
 
 @dataclass(frozen=True, slots=True)
 class Sighting:
-    """The directory named `node` as a provider at this Unix time."""
+    """A record that the directory listed `node` as a provider at the Unix time `at`."""
 
     node: str
     at: float
 
 
 class LastSeen:
-    """The last known provider by file, for errors when there is none any more. `clock` returns Unix time."""
+    """The last known provider of each file, for error messages when none is left. `clock` returns Unix time."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
@@ -71,15 +71,19 @@ class LastSeen:
         return self._last.get(file)
 
 
-NEAR: Final = 0.02  # seconds for a round trip to a node that is asked before the upstream
-FILES_PER_ROUND: Final = 512  # files looked up in one round: about 10 ms of work
-SLOW_HOME_FACTOR: Final = 4  # a home may take so many times as long as a concurrent request that succeeded
+NEAR: Final = 0.02  # seconds; a home is asked before the upstream only if its round trip is shorter
+FILES_PER_ROUND: Final = 512  # files looked up in one round; about 10 ms of work
+SLOW_HOME_FACTOR: Final = 4  # A home may take this many times as long as a concurrent request that succeeded.
+# module versions whose metadata responses are kept for a second request
 _REMEMBERED: Final = 256
 
 
 class LookupClient:
-    """`tree` returns the size of the checksum database's tree that this node has proven, and how many levels of tiles
-    it may lack for a record."""
+    """Queries the directory for metadata and providers.
+
+    `tree_state` returns the size of the checksum database's tree that this node has verified, and the number of tile
+    levels that it may lack to verify a record. A home uses both to attach a proof to its response.
+    """
 
     def __init__(
         self,
@@ -97,69 +101,69 @@ class LookupClient:
         self._context = claim_context
         self._tree = tree
         self._turns = itertools.count()
-        self._timeouts: dict[trio.CancelScope, float] = {}  # of metadata requests, with their start times
+        self._timeouts: dict[trio.CancelScope, float] = {}  # the start time of each metadata request in flight
         self._extra: BoundedDict[ModuleVersion, tuple[str, SmallFilesBody]] = BoundedDict(_REMEMBERED)
         self.small_by_peer = ByteCounts()
         self.last_seen = LastSeen(time.time)
-        # Called for a `.mod` that a home fetched for this node and does not keep.
+        # Called for each `.mod` file that a home downloaded for this node and does not store.
         self.on_fetched: Callable[[FileKey], None] = lambda _key: None
 
     @property
     def is_alone(self) -> bool:
-        """Whether there is nobody to ask. The only director of a swarm can still ask its leaves."""
+        """Whether there is no peer to ask. The only director of a swarm can still ask its leaves."""
         return not self.known and not self._links.linked()
 
     @property
     def known(self) -> frozenset[str]:
-        """The known directors except this node."""
+        """The known directors, excluding this node."""
         return frozenset(self._context.rendezvous.directors - {self._context.node})
 
     def record_home(self, module: ModuleVersion) -> str | None:
-        """Another node, linked and near, that all ask first for the database's record of `module`."""
-        struck = self._context.strikes.struck(now=trio.current_time())
-        for home in self._context.rendezvous.homes(self._mod_key(module), struck)[:1]:
+        """Return the home that nodes ask first for `module`'s checksum record, if it is a nearby linked peer."""
+        banned = self._context.strikes.struck(now=trio.current_time())
+        for home in self._context.rendezvous.homes(self._mod_key(module), banned)[:1]:
             if home in self._links.linked() and self._links.round_trip(home) < NEAR:
                 return home
         return None
 
-    # Small files
+    # Metadata
 
     async def small(self, key: FileKey, patience: float) -> tuple[str, SmallFilesBody] | None:
-        """The small files of a version from their home, and its node id; None if this node should fetch them itself.
+        """Return the ID of a version's home and the metadata that it sent, or None to use the upstream instead.
 
-        Uses first what an earlier answer for the same version included. `patience`: seconds for the home's first
-        response.
+        If an earlier response for the same version included the file, use that. `first_response_timeout` is how many
+        seconds the home has to start responding.
         """
-        if (extra := self._take_extra(key)) is not None:
-            return extra
-        struck = self._context.strikes.struck(now=trio.current_time())
-        homes = self._context.rendezvous.homes(self._mod_key(key.module), struck)
+        if (cached := self._take_extra(key)) is not None:
+            return cached
+        banned = self._context.strikes.struck(now=trio.current_time())
+        homes = self._context.rendezvous.homes(self._mod_key(key.module), banned)
         if not homes:
             return None
         if homes[0] == self._context.node:
             return await self.small_of_own_key(key)
         try:
-            small = await self._ask_small(homes[0], key, held_only=False, patience=patience)
+            metadata = await self._ask_small(homes[0], key, held_only=False, patience=patience)
         except PeerError:
             return None
-        return self._note(key, homes[0], small)
+        return self._note(key, homes[0], metadata)
 
     async def small_of_own_key(self, key: FileKey) -> tuple[str, SmallFilesBody] | None:
-        """The same when this node is their home: from one provider that it knows; None if that fails at once."""
+        """Get metadata whose home is this node from one known provider. Return None unless that works promptly."""
         holders = [
-            one.node
-            for one in self._directory.server.holders(self._mod_key(key.module))
-            if one.node != self._context.node
+            holder.node
+            for holder in self._directory.server.holders(self._mod_key(key.module))
+            if holder.node != self._context.node
         ]
         return await self.first_small(key, holders[:1], held_only=True, patience=ROUND_TRIP)
 
     async def small_from_anyone(self, key: FileKey) -> tuple[str, SmallFilesBody] | None:
-        """The same when the own upstream fails: from providers of the `.mod`, or from a home whose upstream works."""
-        holders = [one.node for one in await self.locate(FileKey(key.module, FileKind.MOD))]
+        """Get metadata after the upstream has failed: from providers of the `.mod`, or from a home's upstream."""
+        holders = [holder.node for holder in await self.locate(FileKey(key.module, FileKind.MOD))]
         found = await self.first_small(key, holders[: self._limits.holders], held_only=True)
         if found is None:
-            useless = self._context.strikes.struck(now=trio.current_time()) | {self._context.node}
-            homes = self._context.rendezvous.homes(self._mod_key(key.module), useless)
+            excluded = self._context.strikes.struck(now=trio.current_time()) | {self._context.node}
+            homes = self._context.rendezvous.homes(self._mod_key(key.module), excluded)
             with trio.move_on_after(self._limits.small_of_homes):
                 found = await self.first_small(key, homes, held_only=False)
         return found
@@ -167,19 +171,19 @@ class LookupClient:
     async def first_small(
         self, key: FileKey, nodes: Sequence[str], *, held_only: bool, patience: float | None = None
     ) -> tuple[str, SmallFilesBody] | None:
-        """From the first of these nodes that has them, or (unless `held_only`) fetches them for us."""
+        """Get metadata from the first of `nodes` that has it or, unless `held_only` is set, can download it."""
         patience = patience or self._limits.small_held
         for node in nodes:
             try:
-                small = await self._ask_small(node, key, held_only=held_only, patience=patience)
+                metadata = await self._ask_small(node, key, held_only=held_only, patience=patience)
             except PeerError:
                 continue
-            if small is not None:
-                return self._note(key, node, small)
+            if metadata is not None:
+                return self._note(key, node, metadata)
         return None
 
     async def _ask_small(self, node: str, key: FileKey, *, held_only: bool, patience: float) -> SmallFilesBody | None:
-        """Ask one node. Raises PeerError, and counts a strike unless the node just refused.
+        """Request metadata from one node. On failure, raise PeerError and ban the node, unless it merely refused.
 
         The timeout grows when other requests are slow too. The homes are then queueing on a busy uplink, and avoiding
         one would only send the same files over that uplink again.
@@ -188,10 +192,10 @@ class LookupClient:
         self._timeouts[timeout] = started
         try:
             with timeout:
-                small = await self._request_small(node, key, held_only=held_only, patience=patience)
-                if small is not None:
+                metadata = await self._request_small(node, key, held_only=held_only, patience=patience)
+                if metadata is not None:
                     self._extend_timeouts(SLOW_HOME_FACTOR * (trio.current_time() - started))
-                return small
+                return metadata
             raise PeerError(node, "timed out")
         except PeerRefused:
             raise
@@ -212,16 +216,16 @@ class LookupClient:
     ) -> SmallFilesBody | None:
         tree, levels = self._tree()
         module = key.module
-        question = GetSmall(module.path, module.version, KINDS.index(key.kind), held_only, tree, levels)
+        request = GetSmall(module.path, module.version, KINDS.index(key.kind), held_only, tree, levels)
         deadline = trio.current_time() + self._limits.small_at_most
-        with waiting(patience) as scope, self._directory.through.way(node, question, next(self._turns)) as way:
-            answer = await self._links.request(*way, deadline=deadline)
+        with waiting(patience) as scope, self._directory.through.way(node, request, next(self._turns)) as route:
+            response = await self._links.request(*route, deadline=deadline)
         if scope.cancelled_caught:
             return None
-        small = await self._read(answer)
-        if small is not None and small.files.mod is not None and answer.message.state == FETCHING:
+        metadata = await self._read(response)
+        if metadata is not None and metadata.files.mod is not None and response.message.state == FETCHING:
             self.on_fetched(FileKey(module, FileKind.MOD))
-        return small
+        return metadata
 
     async def _read(self, answer: PeerResponse) -> SmallFilesBody | None:
         head = answer.message
@@ -232,13 +236,13 @@ class LookupClient:
             await answer.discard()
             return None
         try:
-            small = unpack_small(await read_small(answer))
+            metadata = unpack_small(await read_small(answer))
         except MalformedData as error:
             raise PeerError(answer.node_id, str(error)) from error
-        for data in (small.files.info, small.files.mod):
+        for data in (metadata.files.info, metadata.files.mod):
             if data is not None:
                 self.small_by_peer.add(answer.node_id, len(data), files=1)
-        return small
+        return metadata
 
     def _note(self, key: FileKey, node: str, small: SmallFilesBody | None) -> tuple[str, SmallFilesBody] | None:
         if small is None:
@@ -254,17 +258,17 @@ class LookupClient:
         return found if (files.info if key.kind is FileKind.INFO else files.mod) is not None else None
 
     def forget_brought(self, module: ModuleVersion) -> None:
-        """Drop the files that came with an earlier answer: they were used, or wrong."""
+        """Drop the files that came with an earlier response, because they have been used or were wrong."""
         self._extra.pop(module, None)
 
     # Providers
 
     async def locate(self, file: FileKey) -> tuple[Holder, ...]:
-        """The providers of a zip or `.mod`, from its first home that answers."""
+        """Return the providers of a zip or `.mod` file, according to the first of its homes that responds."""
         return (await self.locate_all([file])).get(file, ())
 
     async def locate_all(self, files: Sequence[FileKey]) -> dict[FileKey, tuple[Holder, ...]]:
-        """The same for many files at once. Files without a known provider are left out."""
+        """Look up the providers of many files at once. Omit files that have no known provider."""
         found: dict[FileKey, tuple[Holder, ...]] = {}
         for start in range(0, len(files), FILES_PER_ROUND):
             keys = {key_of_file(self._swarm, file): file for file in files[start : start + FILES_PER_ROUND]}
@@ -277,34 +281,34 @@ class LookupClient:
 
     async def _look_up(self, names: dict[bytes, str]) -> dict[bytes, Location]:
         now = trio.current_time()
-        stretch = self._links.pace.stretch(now=now)
-        search = LookupRound(names, self._context.rendezvous, self._context.strikes, stretch, now=now)
+        timeout_factor = self._links.pace.stretch(now=now)
+        search = LookupRound(names, self._context.rendezvous, self._context.strikes, timeout_factor, now=now)
         async with open_tasks() as nursery:
 
             async def ask(one: Ask) -> None:
-                answer = await self._directory.ask(one)
+                response = await self._directory.ask(one)
                 now = trio.current_time()
-                if isinstance(answer, Found):
-                    begin(search.answered(one.ask, answer, now=now))
+                if isinstance(response, Found):
+                    start_requests(search.answered(one.ask, response, now=now))
                 else:
-                    begin(search.unanswered(one.ask, now=now))
+                    start_requests(search.unanswered(one.ask, now=now))
                 changed.unpark_all()
 
-            def begin(asks: list[Ask]) -> None:
-                for one in asks:
-                    nursery.start_soon(ask, one)
+            def start_requests(asks: list[Ask]) -> None:
+                for request in asks:
+                    nursery.start_soon(ask, request)
 
             changed = trio.lowlevel.ParkingLot()
-            begin(search.start())
+            start_requests(search.start())
             while not search.is_done:
                 with trio.move_on_after(seconds_until(search.next_timer())):
                     await changed.park()
-                begin(search.handle_timer(now=trio.current_time()))
+                start_requests(search.handle_timer(now=trio.current_time()))
             nursery.cancel_scope.cancel()
         return search.found
 
     async def likely(self, module: ModuleVersion) -> list[str]:
-        """Nodes that probably know a module version: its providers and the homes of its small files."""
+        """Return the nodes that probably know a module version: the providers and homes of its metadata."""
         holders = await self.locate(FileKey(module, FileKind.MOD)) if not self.is_alone else ()
         homes = self._context.rendezvous.homes(self._mod_key(module))
         return list(dict.fromkeys([*(holder.node for holder in holders), *homes]))

@@ -1,4 +1,4 @@
-"""Asks neighbours what the directory does not know: which versions they have, and what vouches for private ones."""
+"""Asks neighbors directly for what the directory does not index: version lists and manifests of private modules."""
 
 from __future__ import annotations
 
@@ -33,11 +33,14 @@ if TYPE_CHECKING:
     from p2pmods.mesh.transfer.sender import FilesForPeers
 
 
-LIST_TIME: Final = 2.0  # seconds for their answers
+LIST_TIME: Final = 2.0  # seconds that neighbors have to respond
 
 
 class NeighbourVersions:
-    """Version lists for when the own upstream does not answer. `deliverable(path)`: what this node can share."""
+    """Exchanges version lists with neighbors, for use when the upstream does not respond.
+
+    `shareable_versions(path)` returns the versions of a module that this node can upload.
+    """
 
     def __init__(
         self,
@@ -53,26 +56,27 @@ class NeighbourVersions:
         links.on(GetVersions, self._answer)
 
     async def ask(self, path: str) -> list[str]:
-        """The versions of the module that neighbours claim to have, as unchecked strings.
+        """Return the versions of a module that neighbors claim to have, as unvalidated strings.
 
-        First the highest of each, and so on: one who makes up many keeps out nothing that another has.
+        The lists are interleaved, starting with each neighbor's highest version, so that a peer that invents many
+        versions cannot crowd out those of another.
         """
         nodes = neighbours(self._links, self._directors())
         found: list[tuple[str, ...]] = []
 
         async def ask_one(node: str) -> None:
             try:
-                answer = await self._links.ask(node, GetVersions(path), LIST_TIME)
+                response = await self._links.ask(node, GetVersions(path), LIST_TIME)
             except PeerError:
                 return
-            if isinstance(answer, Versions):
-                found.append(answer.versions)
+            if isinstance(response, Versions):
+                found.append(response.versions)
 
         async with open_tasks() as nursery:
             for node in nodes:
                 nursery.start_soon(ask_one, node)
-        in_turn = chain.from_iterable(zip_longest(*map(reversed, found)))
-        return [version for version in dict.fromkeys(in_turn) if version is not None]
+        interleaved = chain.from_iterable(zip_longest(*map(reversed, found)))
+        return [version for version in dict.fromkeys(interleaved) if version is not None]
 
     async def _answer(self, call: PeerRequest) -> None:
         path = call.message.path
@@ -83,16 +87,16 @@ class NeighbourVersions:
             return
         versions: list[str] = []
         if self._policy.gives_over(call.here):
-            versions = await trio.to_thread.run_sync(self._deliverable, path)  # slow when there are many
+            versions = await trio.to_thread.run_sync(self._deliverable, path)  # slow if there are many versions
         await call.reply(Versions(tuple(in_order(versions)[-MAX_VERSIONS:])))
 
 
-VOUCH_TIME: Final = 10.0  # seconds for the first answer: a zip may have to be hashed before it
-MORE_VOUCHERS: Final = 0.25  # seconds for the others after that
+VOUCH_TIME: Final = 10.0  # seconds for the first response; a teammate may have to hash a zip before it responds
+MORE_VOUCHERS: Final = 0.25  # seconds for the remaining responses once enough manifests have arrived
 
 
 class MemberManifests:
-    """The manifests that members have. `peer_files` has this node's."""
+    """Exchanges the signed manifests of private modules with teammates. `peer_files` supplies this node's own."""
 
     def __init__(
         self,
@@ -111,19 +115,19 @@ class MemberManifests:
         links.on(ManifestsDiffer, self._warned)
 
     async def ask(self, module: ModuleVersion, take: Callable[[str, Vouched], bool]) -> None:
-        """Pass each unchecked answer to `take`, with the id of the node that gave it.
+        """Request a manifest from all neighbors, and pass each sender's ID and unverified response to `on_reply`.
 
-        `take` returns whether enough is known now: the others then have less time.
+        `on_reply` returns whether enough manifests have arrived, in which case the remaining neighbors get less time.
         """
-        question = GetManifest(module.path, module.version)
+        request = GetManifest(module.path, module.version)
 
         async def ask_one(node: str) -> None:
             try:
-                answer = await self._links.request(node, question, deadline=deadline)
-                await answer.discard()
-                if isinstance(answer.message, Vouched):
-                    left = MORE_VOUCHERS if take(node, answer.message) else LIST_TIME
-                    scope.deadline = min(scope.deadline, trio.current_time() + left)
+                response = await self._links.request(node, request, deadline=deadline)
+                await response.discard()
+                if isinstance(response.message, Vouched):
+                    remaining = MORE_VOUCHERS if take(node, response.message) else LIST_TIME
+                    scope.deadline = min(scope.deadline, trio.current_time() + remaining)
             except PeerRefused:
                 pass
             except PeerError:
@@ -136,12 +140,12 @@ class MemberManifests:
                 nursery.start_soon(ask_one, node)
 
     def _asked(self) -> list[str]:
-        absent = self._blame.absent()
+        unreachable = self._blame.absent()
         known = neighbours(self._links, self._directors())
-        return [node for node in known if node not in absent]
+        return [node for node in known if node not in unreachable]
 
     async def warn(self, module: ModuleVersion, first: bytes, second: bytes) -> None:
-        """Send the notes of two manifests that differ to all neighbours."""
+        """Send two conflicting signed manifests to all neighbors."""
         notice = ManifestsDiffer(module.path, module.version, first, second)
         async with open_tasks() as nursery:
             for node in neighbours(self._links, self._directors()):
@@ -166,6 +170,6 @@ class MemberManifests:
             module = notice.module
         except (InvalidPath, InvalidVersion):
             return
-        said = module, notice.first, notice.second
-        if self._policy.owns(module.path) and await self._peer_files.warned(call.peer, *said):
-            await self.warn(*said)
+        conflict = module, notice.first, notice.second
+        if self._policy.owns(module.path) and await self._peer_files.warned(call.peer, *conflict):
+            await self.warn(*conflict)

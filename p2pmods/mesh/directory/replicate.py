@@ -1,8 +1,8 @@
-"""Asks seeds to copy the files that this node fetched, so that they stay available when it is switched off.
+"""Asks seeds to copy the files that this node downloaded, so that they stay available when it is switched off.
 
-Each file is named once, to two seeds at most, chosen by rendezvous hashing. Files from more than a day before the
-start are not named, so that no inventory goes over the network. On the public swarm anybody can claim to be a seed,
-so only seeds in a private network are asked.
+Each file is offered once, to at most two seeds, which are chosen by rendezvous hashing. Files from more than a day
+before the node started are not offered, so that no inventory of the cache crosses the network. In the public swarm,
+anyone can claim to be a seed, so only seeds on a private network are used.
 """
 
 from __future__ import annotations
@@ -30,15 +30,19 @@ if TYPE_CHECKING:
     from p2pmods.mesh.sharing_policy import SharingPolicy
     from p2pmods.protocol.identity.swarm import Swarm
 
-SEEDS: Final = 2  # for each file
-EVERY: Final = 5.0  # seconds between two checks for new seeds
-BATCH_TIME: Final = 0.1  # seconds to collect files
-AGAIN: Final = 30.0  # seconds until the first retry of a seed that did not answer or was full
-ASK_TIME: Final = 5.0  # seconds for an answer
+SEEDS: Final = 2
+EVERY: Final = 5.0  # seconds between checks for new seeds
+BATCH_TIME: Final = 0.1  # seconds for which files are collected into one batch
+AGAIN: Final = 30.0  # seconds until the first retry of a seed that did not respond or was full
+ASK_TIME: Final = 5.0  # seconds
 
 
 class Replication:
-    """`rendezvous` has the known directors. `is_within(host)` says whether an address is in a private network."""
+    """A background task that offers newly downloaded files to seeds.
+
+    `rendezvous` has the known directors. `is_local_or_internal(host)` says whether an address is on a private
+    network.
+    """
 
     def __init__(
         self,
@@ -59,17 +63,18 @@ class Replication:
         self._policy = policy
         self._files: deque[FileKey] = deque()
         self._known: set[FileKey] = set()
-        self._count = 0  # of all files ever added
-        self._told: dict[str, int] = {}  # how many of these each seed has been offered
-        self._failures: dict[str, int] = {}  # consecutive failures by seed
+        self._count = 0  # the number of files ever added, including those dropped from `_files`
+        # for each seed, the position in that sequence up to which it has been offered files
+        self._told: dict[str, int] = {}
+        self._failures: dict[str, int] = {}  # consecutive failures of each seed
         self._failure_log = FailureLog("failed to offer new files to a seed; will retry")
         self._not_before: dict[str, float] = {}
-        self._private_seeds: set[str] = set()  # seeds whose links show that they are in a private network
-        self._being_served: set[str] = set()  # seeds with a running `_serve_seed`
+        self._private_seeds: set[str] = set()  # seeds whose links show that they are on a private network
+        self._being_served: set[str] = set()  # seeds with a running `_serve_seed` task
         self._woken = trio.Event()
 
     def fetched(self, key: FileKey) -> None:
-        """This node fetched a file and shares it."""
+        """Queue a file that this node has downloaded and shares."""
         if key in self._known or len(name_of(key)) > MAX_NAME:
             return
         if len(self._files) >= self._limits.named:
@@ -80,15 +85,17 @@ class Replication:
         self._woken.set()
 
     def seeds(self) -> list[str]:
-        """The known seeds that are directors, except this node."""
-        own = self._links.node_id
-        return sorted(node for node in self._own_record.seeds & self._rendezvous.directors if node != own)
+        """Return the known seeds that are directors, excluding this node."""
+        own_id = self._links.node_id
+        return sorted(node for node in self._own_record.seeds & self._rendezvous.directors if node != own_id)
 
     async def run(self) -> None:
         async with open_tasks() as nursery:
             while True:
                 self._woken = trio.Event()
-                self._told = {node: told for node, told in self._told.items() if node in self._own_record.seeds}
+                self._told = {
+                    node: position for node, position in self._told.items() if node in self._own_record.seeds
+                }
                 self._private_seeds &= self._own_record.seeds
                 self._failures = {node: n for node, n in self._failures.items() if node in self._own_record.seeds}
                 for node in self.seeds():
@@ -101,7 +108,7 @@ class Replication:
                 await trio.sleep(BATCH_TIME)
 
     async def _serve_seed(self, node: str) -> None:
-        """Offer a seed all new files. Each seed has its own task, so a slow one delays no other."""
+        """Offer all new files to a seed. Each seed has its own task, so that a slow one does not delay the others."""
         self._not_before.pop(node, None)
         try:
             if not self._policy.is_public or await self._was_private(node):
@@ -119,7 +126,10 @@ class Replication:
             self._being_served.discard(node)
 
     async def _was_private(self, node: str) -> bool:
-        """False if this was found out just now, which changes the ranking. Raises PeerError for a stranger's."""
+        """Return whether the seed was already known to be on a private network. Raise PeerError if it is not on one.
+
+        A newly confirmed seed changes the ranking, so it is served in the next round.
+        """
         await self._check_private(node)
         if node in self._private_seeds:
             return True
@@ -128,43 +138,46 @@ class Replication:
         return False
 
     def _ranked(self) -> list[str]:
-        """The seeds among which files are distributed; on the public swarm only those in private networks."""
+        """Return the seeds among which files are distributed.
+
+        In the public swarm, they must be on a private network.
+        """
         return [node for node in self.seeds() if not self._policy.is_public or node in self._private_seeds]
 
     async def _tell_some(self, node: str) -> None:
         seeds = self._ranked()
-        told = max(self._told.get(node, 0), self._count - len(self._files))
+        position = max(self._told.get(node, 0), self._count - len(self._files))
         names: list[str] = []
-        ends: list[int] = []  # the position in all files after each name
-        end = told
-        for key in list(self._files)[told - self._count + len(self._files) :]:
+        ends: list[int] = []  # the position in the sequence of all files that follows each name
+        end = position
+        for key in list(self._files)[position - self._count + len(self._files) :]:
             end += 1
             if node in homes(key_of_file(self._swarm, key), seeds, SEEDS):
                 names.append(name_of(key))
                 ends.append(end)
             if len(names) == MAX_ENTRUSTED:
                 break
-        taken = await self._ask(node, names) if names else 0
-        if taken == len(names):
+        accepted = await self._ask(node, names) if names else 0
+        if accepted == len(names):
             self._told[node] = end
             return
-        self._told[node] = ends[taken - 1] if taken else told
+        self._told[node] = ends[accepted - 1] if accepted else position
         raise PeerError(node, "the seed's copy queue is full")
 
     async def _ask(self, node: str, names: list[str]) -> int:
-        """How many of the names the seed accepted. Raises PeerError."""
+        """Offer files to a seed, and return how many it accepted. Raise PeerError on failure."""
         deadline = trio.current_time() + ASK_TIME
-        question = Entrust(tuple(names))
-        answer = await self._links.request(node, question, deadline=deadline, not_at=self._policy.tunnels)
-        await answer.discard()
-        if not isinstance(answer.message, Entrusted) or answer.message.taken > len(names):
+        request = Entrust(tuple(names))
+        response = await self._links.request(node, request, deadline=deadline, not_at=self._policy.tunnels)
+        await response.discard()
+        if not isinstance(response.message, Entrusted) or response.message.taken > len(names):
             raise PeerError(node, "unexpected response")
-        return answer.message.taken
+        return response.message.taken
 
     async def _check_private(self, node: str) -> None:
-        """Raises PeerError unless the link shows that the seed is at a private address."""
+        """Raise PeerError unless the link shows that the seed has a private address."""
         if self._links.host(node) is None:
-            await self._ask(node, [])  # makes a link without naming a file
+            await self._ask(node, [])  # Open a link without revealing any file name.
         if not self._is_within(self._links.host(node) or ""):
             self._private_seeds.discard(node)
             raise PeerError(node, "the seed is not on a private network")

@@ -1,4 +1,4 @@
-"""The directory: this node as a home of keys, and what it asks and tells the homes of others."""
+"""The directory's network I/O. `DirectoryServer` acts as a home, and `DirectoryClient` sends messages to homes."""
 
 from __future__ import annotations
 
@@ -54,11 +54,11 @@ if TYPE_CHECKING:
     from p2pmods.protocol.directory.rendezvous import Rendezvous
 
 
-REFUSED: Final = FIRST_OWN_CODE  # this home cannot answer the claim
+REFUSED: Final = FIRST_OWN_CODE  # refusal code for a claim or advert that this home cannot handle
 
 
 class _PendingReply:
-    """The answer to one request, once `done`. `reply` is None for a refusal."""
+    """The response to one claim, which is valid once `done` is set. `reply` is None if the claim was refused."""
 
     def __init__(self) -> None:
         self.reply: Any = None
@@ -67,7 +67,10 @@ class _PendingReply:
 
 
 class DirectoryServer:
-    """Answers lookups, claims and adverts. Asks other homes through the client that is passed to `run`."""
+    """This node's role as a home: it answers lookups, claims and adverts.
+
+    It contacts other homes through the client that is passed to `run`.
+    """
 
     def __init__(
         self,
@@ -91,15 +94,15 @@ class DirectoryServer:
         self._pending: dict[int, _PendingReply] = {}
         self._changed = trio.Event()
         self._client: DirectoryClient | None = None
-        for asked, answer in ((Claim, self._on_claim), (Intend, _agree), (Lookup, self._on_lookup)):
-            links.on(asked, answer)
+        for message_class, handler in ((Claim, self._on_claim), (Intend, _agree), (Lookup, self._on_lookup)):
+            links.on(message_class, handler)
         for advert in (Advert, AdvertFor, AdvertThrough):
             links.on(advert, self._on_advert)
-        for told in (Renew, Release):
-            links.on(told, self._on_notice)
+        for notice in (Renew, Release):
+            links.on(notice, self._on_notice)
 
     async def run(self, client: DirectoryClient, *, task_status: trio.TaskStatus[None]) -> None:
-        """Run the timers until cancelled; sends nothing after that."""
+        """Run the timers until canceled. The server sends nothing after that."""
         self._client = client
         task_status.started()
         try:
@@ -115,19 +118,19 @@ class DirectoryServer:
             self._client = None
 
     def nudge(self) -> None:
-        """The state changed: check the timers again."""
+        """Recheck the timers after a change of state."""
         self._changed.set()
 
     def wake(self) -> None:
-        """The machine slept."""
+        """Handle a resume from sleep."""
         self._carry_out(self._home.wake())
 
     def holders(self, key: bytes) -> tuple[Holder, ...]:
-        """Providers of this key, at most MAX_FOUND, in random order."""
+        """Return at most MAX_FOUND providers of this key, in random order."""
         return self._holdings.table.holders(key, MAX_FOUND, now=trio.current_time())
 
     async def answer_self(self, message: Any) -> Any:
-        """Answer a request of this node itself; None for a refusal."""
+        """Answer a request from this node itself. Return None for a refusal."""
         if isinstance(message, Lookup):
             return self._find(message)
         if isinstance(message, Advert):
@@ -137,7 +140,7 @@ class DirectoryServer:
     def take_notice(self, peer: str, message: Renew | Release) -> None:
         """Handle a fetcher's renewal or release of its lease."""
         now = trio.current_time()
-        with suppress(P2pmodsError):  # wrong record, or a lease of another node
+        with suppress(P2pmodsError):  # The record is invalid, or the lease belongs to another node.
             if isinstance(message, Renew):
                 self._carry_out(self._home.renew(peer, message, now=now))
             else:
@@ -145,7 +148,7 @@ class DirectoryServer:
             self.nudge()
 
     async def _decide(self, peer: str, claim: Claim) -> _PendingReply:
-        """Answer a claim of `peer`."""
+        """Pass a peer's claim to the `LeaseHome` machine, and wait for its decision."""
         pending = _PendingReply()
         if len(self._pending) >= self._limits.claims:
             pending.reason = "too many concurrent claims"
@@ -171,14 +174,16 @@ class DirectoryServer:
         await call.reply(self._filter_for(call, self._find(call.message)))
 
     def _filter_for(self, call: PeerRequest, answer: Any) -> Any:
-        """The answer, without this node as a provider if it shares nothing over this link."""
+        """Remove this node from the providers in `response` if it is not uploading over the requester's link."""
         if self._policy.gives_over(call.here):
             return answer
         if isinstance(answer, Providers):
             others = self._without_self(answer.holders)
             return Providers(others, answer.records) if others else Alone(0)
         if isinstance(answer, Found):
-            locations = [Location(self._without_self(one.holders), one.growing) for one in answer.locations]
+            locations = [
+                Location(self._without_self(location.holders), location.growing) for location in answer.locations
+            ]
             return Found(tuple(locations), answer.records)
         return answer
 
@@ -188,7 +193,7 @@ class DirectoryServer:
     def _find(self, lookup: Lookup) -> Found:
         now = trio.current_time()
         locations: list[Location] = []
-        named: list[Holder] = []
+        all_holders: list[Holder] = []
         for module in lookup.modules:
             try:
                 key = self._key_of(module)
@@ -199,30 +204,30 @@ class DirectoryServer:
             lease = self._home.lease_of(key)
             growing: BeingFetched | None = lease.growing if lease is not None and lease.expires > now else None
             locations.append(Location(holders, growing))
-            named += holders
-        return Found(tuple(locations), self._holdings.records(named, MAX_FOUND_RECORDS))
+            all_holders += holders
+        return Found(tuple(locations), self._holdings.records(all_holders, MAX_FOUND_RECORDS))
 
     async def _on_advert(self, call: PeerRequest) -> None:
-        is_of_leaf = isinstance(call.message, AdvertThrough)
-        if is_of_leaf and (self._client is None or not self._client.is_director):
+        is_from_leaf = isinstance(call.message, AdvertThrough)
+        if is_from_leaf and (self._client is None or not self._client.is_director):
             await call.refuse(REFUSED, "not a director")
             return
-        intake = self._leaves if is_of_leaf else self._holdings.intake
+        intake = self._leaves if is_from_leaf else self._holdings.intake
         try:
-            answer = intake.receive(call.peer, call.message, now=trio.current_time())
+            response = intake.receive(call.peer, call.message, now=trio.current_time())
         except MalformedData as error:
             await call.refuse(REFUSED, str(error))
             return
-        if is_of_leaf and self._client is not None:
+        if is_from_leaf and self._client is not None:
             self._client.nudge()
-        await call.reply(answer)
+        await call.reply(response)
 
     async def _on_notice(self, call: PeerRequest) -> None:
         self.take_notice(call.peer, call.message)
         await trio.lowlevel.checkpoint()
 
     def _carry_out(self, actions: Sequence[Ask | Tell | Reply | Refuse]) -> None:
-        """Carry out the actions of the LeaseHome machine."""
+        """Carry out the actions of the `LeaseHome` machine."""
         for action in actions:
             match action:
                 case Reply(number, message):
@@ -241,8 +246,8 @@ class DirectoryServer:
             pending.done.set()
 
     async def _ask_other_home(self, client: DirectoryClient, ask: Ask) -> None:
-        answer = await client.ask(ask)
-        self._carry_out(self._home.answered(ask.ask, answer, now=trio.current_time()))
+        response = await client.ask(ask)
+        self._carry_out(self._home.answered(ask.ask, response, now=trio.current_time()))
         self.nudge()
 
 
@@ -250,7 +255,10 @@ log = structlog.get_logger()
 
 
 class DirectoryClient:
-    """`server` answers when this node is itself the home. `on_stop(home, stop)` is called for every Stop."""
+    """Sends this node's directory requests, notices and adverts to homes.
+
+    `server` handles them when this node is itself the home. `on_stop(home, stop)` is called for every Stop notice.
+    """
 
     def __init__(
         self,
@@ -277,7 +285,7 @@ class DirectoryClient:
         links.on(Stop, self._on_stop_message)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Run the server and send adverts until cancelled."""
+        """Run the server and send adverts until canceled."""
         async with open_tasks() as tasks, trio.open_nursery() as nursery:
             self._nursery = tasks
             try:
@@ -293,7 +301,7 @@ class DirectoryClient:
                 self._nursery = None
 
     def nudge(self) -> None:
-        """The advertiser has something to send."""
+        """Check whether the advertiser has something to send."""
         self._changed.set()
 
     @property
@@ -301,7 +309,7 @@ class DirectoryClient:
         return self._node in self._rendezvous.directors
 
     async def ask(self, ask: Ask) -> Any:
-        """The answer, None when there is none in time."""
+        """Send a request and return the response, or None if it fails or times out."""
         with border("directory request", message=type(ask.message).__name__):
             return await self._ask(ask)
         return None
@@ -315,13 +323,14 @@ class DirectoryClient:
         try:
             if isinstance(ask.message, Advert):
                 return await self._links.ask(ask.node, ask.message, seconds, not_at=self._policy.tunnels)
-            with self.through.way(ask.node, ask.message, ask.ask) as way:
-                return await self._links.ask(*way, seconds)
+            with self.through.way(ask.node, ask.message, ask.ask) as route:
+                return await self._links.ask(*route, seconds)
         except PeerError as error:
             log.debug("directory request failed", message=type(ask.message).__name__, reason=str(error))
             return None
 
     async def tell(self, tell: Tell) -> None:
+        """Send a notice, or handle it locally if it is addressed to this node."""
         message = tell.message
         self.on_tell(message)
         if tell.node != self._node:
@@ -334,7 +343,7 @@ class DirectoryClient:
             self.server.take_notice(self._node, message)
 
     def tell_soon(self, actions: Iterable[object]) -> None:
-        """Send the notices among these actions, in the background."""
+        """Send the notices among `actions` in the background."""
         for action in actions:
             if isinstance(action, Tell) and self._nursery is not None:
                 self._nursery.start_soon(self.tell, action)
@@ -349,15 +358,15 @@ class DirectoryClient:
         await trio.lowlevel.checkpoint()
 
     async def _advertise(self, ask: Ask) -> None:
-        answer = await self.ask(ask)
+        response = await self.ask(ask)
         now = trio.current_time()
-        if isinstance(answer, Advertised):
-            self.advertiser.answered(ask.ask, answer, now=now)
+        if isinstance(response, Advertised):
+            self.advertiser.answered(ask.ask, response, now=now)
         else:
             self.advertiser.unanswered(ask.ask, now=now)
         self.nudge()
 
 
 async def _agree(call: PeerRequest) -> None:
-    """Answer a home of an older version, which asks the others before it grants a lease."""
+    """Answer a home that runs an older version, which consults the other homes before it grants a lease."""
     await call.reply(Intended(None, (), ()))

@@ -1,4 +1,14 @@
-"""Claims: for each zip that this node is trying to get, where the directory says to get it."""
+"""Drives claims. A claim asks the directory where to get one zip, and follows its answers until the zip arrives.
+
+If many nodes need the same zip, only one of them should download it from the upstream. Each node therefore sends a
+claim to the zip's home, which points it to peers that have the zip, points it to the peer that is downloading it, or
+grants it the lease to download it for everyone. The `Claimant` state machine makes these decisions, and this module
+gives it a clock and a network.
+
+The caller opens a claim with `OpenClaims.claim`, then repeats two steps: it gets a source from `next_source`, and
+downloads from it inside `trying`. If the source fails, or the machine finds a better one, the block ends early and
+the caller asks for the next source. Leaving the claim releases any lease.
+"""
 
 from __future__ import annotations
 
@@ -27,9 +37,10 @@ if TYPE_CHECKING:
 
 ZipSource = FetchFrom | Relay | GoUpstream
 
-LOOK: Final = 0.1  # seconds between two checks in `settled`
+LOOK: Final = 0.1  # seconds between checks in `wait_warmed_up`
 
-# How a claim ended: with the zip from a peer that holds it or is fetching it, from upstream, or without it.
+# The outcomes of a claim. The zip came from a peer that had it, from a peer that was downloading it, from the
+# upstream with a lease or without one, or not at all.
 HOLDER: Final = "holder"
 FETCHER: Final = "fetcher"
 FOR_ALL: Final = "upstream-for-all"
@@ -41,7 +52,10 @@ log = structlog.get_logger()
 
 
 class ClaimDriver:
-    """Drives one Claimant, while `run` runs in `nursery`. `outcome` is one of OUTCOMES."""
+    """Drives the `Claimant` machine for one zip, while `run` is running in `nursery`.
+
+    `outcome` is one of OUTCOMES.
+    """
 
     def __init__(self, module: str, machine: Claimant, directory: DirectoryClient, nursery: trio.Nursery) -> None:
         self.outcome = FAILED
@@ -49,21 +63,21 @@ class ClaimDriver:
         self._machine = machine
         self._directory = directory
         self._nursery = nursery
-        self._next: ZipSource | None = None  # the latest choice, until `next_source` returns it
-        self._scope = trio.CancelScope()  # of the download from the source that it returned last
+        self._next: ZipSource | None = None  # the machine's latest choice, until `next_source` returns it
+        self._scope = trio.CancelScope()  # cancels the download from the source that `next_source` returned last
         self._changes = trio.lowlevel.ParkingLot()
         self._is_obtained = False
         self._is_over = False
 
     async def run(self) -> None:
-        """Run the machine's timers until cancelled."""
+        """Run the machine's timers until canceled."""
         while True:
             self._carry_out(self._machine.handle_timer(now=trio.current_time()))
             with trio.move_on_after(seconds_until(self._machine.next_timer(now=trio.current_time()))):
                 await self._changes.park()
 
     async def next_source(self) -> ZipSource:
-        """Wait until the machine chooses where to get the zip, to be done in a `trying` block."""
+        """Wait until the machine chooses a source. Download from it inside a `trying` block."""
         while self._next is None:
             await self._changes.park()
         source, self._next, self._scope = self._next, None, trio.CancelScope()
@@ -72,35 +86,39 @@ class ClaimDriver:
 
     @contextmanager
     def trying(self, source: ZipSource) -> Iterator[None]:
-        """The block gets the zip from `source`, the latest choice. When it comes to its end, the zip is here.
+        """Run a block that downloads the zip from `source`, the latest choice. Completing the block means success.
 
-        It is cancelled when the machine chooses another source. Its PeerError ends here and makes the machine choose
-        again. Any other error is final: the upstream failed.
+        The block is canceled if the machine chooses another source. A PeerError is suppressed and makes the machine
+        choose again. Any other error means that the upstream failed, and propagates.
         """
         with self._scope:
             try:
                 yield
             except PeerError as error:
                 log.debug("zip source failed", module=self._module, reason=str(error))
-                if not self._scope.cancel_called:  # else the machine has chosen anew, and would blame that choice
+                # If the machine has already chosen another source, it would blame that one.
+                if not self._scope.cancel_called:
                     self._carry_out(self._machine.lost(now=trio.current_time()))
             else:
                 self.outcome, self._is_obtained = _outcome(source), True
 
     def received(self, count: int) -> None:
-        """`count` bytes came from a peer."""
+        """Record that `count` bytes have arrived from a peer."""
         self._machine.received(count, now=trio.current_time())
 
     def complete(self) -> None:
-        """The last byte came from a peer; the zip is being verified."""
+        """Record that the last byte has arrived from a peer, and that the zip is being verified."""
         self._machine.complete(now=trio.current_time())
 
     def progress(self, size: int, shown: int, limited: float) -> None:
-        """The upstream has sent `size` bytes in all; the homes are told the rest, see `HeldLease.progress`."""
+        """Record that the upstream has sent `size` bytes so far.
+
+        `visible_size` and `pause` are reported to the homes; see `OwnedLease.progress`.
+        """
         self._machine.progress(size, shown, limited, now=trio.current_time())
 
     def release_if_shut(self, held_lease: HeldLease, gate: Gate) -> None:
-        """Release the lease as soon as it is clear that peers will get nothing. The fetch goes on for this node."""
+        """Release the lease as soon as it is clear that peers may not read the zip. The download itself continues."""
         self._nursery.start_soon(self._release_if_shut, held_lease, gate)
 
     async def _release_if_shut(self, held_lease: HeldLease, gate: Gate) -> None:
@@ -108,12 +126,15 @@ class ClaimDriver:
             self._directory.tell_soon(held_lease.release(GIVEN_UP))
 
     def finished(self, holding: Holding | None) -> None:
-        """The zip is here. `holding` is the advert if others can get it from here, else None."""
+        """End the claim successfully. `holding` is the advert if peers can download the zip from here, or None."""
         self._is_over = True
         self._directory.tell_soon(self._machine.finished(holding))
 
     def leave(self, *, out_of_reach: bool = False) -> None:
-        """End the claim, as a failure if the zip is not here. `out_of_reach`: the upstream was unreachable."""
+        """End the claim, as a failure unless the zip has arrived.
+
+        `out_of_reach` means the upstream was unreachable.
+        """
         if not self._is_over:
             self._is_over = True
             machine = self._machine
@@ -122,7 +143,7 @@ class ClaimDriver:
             )
 
     async def node_leaves(self) -> None:
-        """The node stops: release the lease at the homes."""
+        """Release the lease at the homes, because the node is shutting down."""
         if not self._is_over:
             self._is_over = True
             async with trio.open_nursery() as nursery:
@@ -131,30 +152,30 @@ class ClaimDriver:
                         nursery.start_soon(self._directory.tell, action)
 
     def stopped(self, home: str, stop: Stop) -> None:
-        """A home says that another fetcher continues. Ignored if the zip is here already."""
+        """Handle a home's notice that another fetcher has taken over. Ignore it if the zip has already arrived."""
         if not self._is_obtained:
             self._carry_out(self._machine.stopped(home, stop, now=trio.current_time()))
 
     def wake(self) -> None:
-        """The machine slept."""
+        """Handle a resume from sleep."""
         self._carry_out(self._machine.wake(now=trio.current_time()))
 
     def moved(self) -> None:
-        """The network changed."""
+        """Handle a network change."""
         if not self._is_obtained:
             self._carry_out(self._machine.moved(now=trio.current_time()))
 
     def look(self) -> None:
-        """Check the machine's timers again: what it waits for may have happened."""
+        """Recheck the machine's timers, because the event that it is waiting for may have happened."""
         self._changes.unpark_all()
 
     async def _ask(self, ask: Ask) -> None:
-        answer = await self._directory.ask(ask)
+        response = await self._directory.ask(ask)
         now = trio.current_time()
-        if answer is None:
+        if response is None:
             self._carry_out(self._machine.unanswered(ask.ask, now=now))
         else:
-            self._carry_out(self._machine.answered(ask.ask, answer, now=now))
+            self._carry_out(self._machine.answered(ask.ask, response, now=now))
         self.look()
 
     def _carry_out(self, actions: Sequence[ClaimAction]) -> None:
@@ -172,9 +193,9 @@ class ClaimDriver:
 
 
 class OpenClaims:
-    """All claims of this node, and the events that concern them all.
+    """All open claims of this node. It passes on the events that affect them.
 
-    `ability` returns how well this node can fetch for others, `record` its signed record.
+    `capabilities` returns how well this node can download for others, and `record` returns its signed record.
     """
 
     def __init__(
@@ -191,22 +212,26 @@ class OpenClaims:
         self._ability = ability
         self._record = record
         self._claims: dict[bytes, ClaimDriver] = {}
-        self.outcomes = dict.fromkeys(OUTCOMES, 0)  # counts since the start
+        self.outcomes = dict.fromkeys(OUTCOMES, 0)  # claims that have ended since the start, by outcome
 
     async def settled(self) -> None:
-        """After a start or a change of network, wait until the node has had time to meet others."""
-        settled_at = self._context.cold_start.settled_at
-        while (left := settled_at() - trio.current_time()) > 0:  # noqa: ASYNC110 - who is met moves it
-            await trio.sleep(min(left, LOOK))
+        """Wait until the node has had time to discover peers after a start or a network change."""
+        warm_at = self._context.cold_start.settled_at
+        # each newly discovered peer moves the deadline
+        while (remaining := warm_at() - trio.current_time()) > 0:  # noqa: ASYNC110
+            await trio.sleep(min(remaining, LOOK))
 
     @asynccontextmanager
     async def claim(self, module: ModuleVersion, *, is_failing: bool = False) -> AsyncIterator[ClaimDriver]:
-        """A claim for the zip of `module` while the block runs. `is_failing`: the own upstream failed."""
+        """Keep a claim open for `module`'s zip during the block.
+
+        `is_failing` means this node's upstream has failed.
+        """
         key = self._swarm.object_key(module)
-        ability = self._ability()
+        capabilities = self._ability()
         if is_failing:
-            ability = Ability(NO_UPSTREAM, ability.flags, ability.success)
-        wanted = WantedZip(key, str(module), ability, self._record())
+            capabilities = Ability(NO_UPSTREAM, capabilities.flags, capabilities.success)
+        wanted = WantedZip(key, str(module), capabilities, self._record())
         machine = Claimant(wanted, self._context, now=trio.current_time())
         failure: Exception | None = None
         async with trio.open_nursery() as nursery:
@@ -215,7 +240,7 @@ class OpenClaims:
             nursery.start_soon(claim.run)
             try:
                 yield claim
-            except Exception as error:  # the nursery would wrap the block's exception in a group
+            except Exception as error:  # Otherwise, the nursery would wrap it in an exception group.
                 failure = error
             finally:
                 claim.leave(out_of_reach=isinstance(failure, Unreachable))
@@ -227,29 +252,29 @@ class OpenClaims:
             raise failure
 
     def stopped(self, home: str, stop: Stop) -> None:
-        """A home says that another node fetches what this node is fetching."""
+        """Handle a home's notice that another node is downloading a zip that this node is downloading too."""
         claim = self._claims.get(stop.key)
         if claim is not None:
             claim.stopped(home, stop)
 
     async def leave(self) -> None:
-        """The node stops: release its leases, so that others can fetch."""
+        """Release all leases at shutdown, so that other nodes can take over the downloads."""
         async with trio.open_nursery() as nursery:
             for claim in self._claims.values():
                 nursery.start_soon(claim.node_leaves)
 
     def wake(self) -> None:
-        """The machine slept."""
+        """Handle a resume from sleep."""
         for claim in list(self._claims.values()):
             claim.wake()
 
     def linked(self) -> None:
-        """There is a new link: claims that wait for one may go on."""
+        """Wake the claims that were waiting for a new link."""
         for claim in self._claims.values():
             claim.look()
 
     def moved(self, *, was_alone: bool) -> None:
-        """The network changed."""
+        """Handle a network change."""
         self._context.cold_start.moved(now=trio.current_time(), was_alone=was_alone)
         for claim in list(self._claims.values()):
             claim.moved()
@@ -261,8 +286,8 @@ def _outcome(source: ZipSource) -> str:
             return HOLDER
         case Relay():
             return FETCHER
-        case GoUpstream(held_lease):
-            return ALONE if held_lease is None else FOR_ALL
+        case GoUpstream(lease):
+            return ALONE if lease is None else FOR_ALL
 
 
 def _detail(source: ZipSource) -> str:
@@ -271,5 +296,5 @@ def _detail(source: ZipSource) -> str:
             return f"{len(holders)} providers"
         case Relay(growing):
             return f"fetcher {growing.fetcher[:8]}"
-        case GoUpstream(held_lease):
-            return "without a lease" if held_lease is None else f"lease granted by {held_lease.terms.home[:8]}"
+        case GoUpstream(lease):
+            return "without a lease" if lease is None else f"lease granted by {lease.terms.home[:8]}"

@@ -1,4 +1,6 @@
-"""Finds other nodes and this machine's own addresses. Open `discovery.py` first.
+"""Finds other nodes, and determines this machine's own addresses.
 
-`candidates.py` decides what to dial next. `mdns.py`, `dns_srv.py` and `known_peers.py` supply addresses.
+Open `discovery.py` first. It collects addresses from `mdns.py`, `dns_srv.py` and `known_peers.py`, and
+`candidates.py` decides which one to dial next. `interfaces.py` and `adapters.py` classify this machine's network
+interfaces, `network_watch.py` detects sleep and network changes, and `ports.py` binds the peer port.
 """

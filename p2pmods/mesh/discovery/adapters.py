@@ -10,11 +10,11 @@ import sys
 from dataclasses import dataclass
 from typing import Final
 
-# Of MIB_IF_ROW2 in netioapi.h: InterfaceIndex, PhysicalAddressLength, PhysicalAddress, Type,
-# InterfaceAndOperStatusFlags and OperStatus. The rows of a MIB_IF_TABLE2 follow their count.
+# These fields of MIB_IF_ROW2 in netioapi.h: InterfaceIndex, PhysicalAddressLength, PhysicalAddress, Type,
+# InterfaceAndOperStatusFlags and OperStatus. A MIB_IF_TABLE2 is a count followed by such rows.
 _ROW: Final = struct.Struct("<8x I 1044x I 32s 36x I 20x B3x I 192x")
 _COUNT: Final = struct.Struct("<I4x")
-_HARDWARE: Final = 0b101  # HardwareInterface, which drivers of VPNs claim too, and ConnectorPresent
+_HARDWARE: Final = 0b101  # HardwareInterface, which VPN drivers also set, and ConnectorPresent
 _DOWN: Final = (2, 5, 6, 7)  # IfOperStatusDown, Dormant, NotPresent, LowerLayerDown
 _GET_FUNCTIONAL_TYPE: Final = 0xC02069AD  # SIOCGIFFUNCTIONALTYPE in macOS's sys/sockio.h: _IOWR('i', 173, ifreq)
 _IFREQ: Final = struct.Struct("=16s I 12x")  # struct ifreq: ifr_name and ifr_functional_type
@@ -22,7 +22,10 @@ _IFREQ: Final = struct.Struct("=16s I 12x")  # struct ifreq: ifr_name and ifr_fu
 
 @dataclass(frozen=True, slots=True)
 class Adapter:
-    """`if_type` is IANA's ifType. One that is not up keeps an address, at which nobody reaches it."""
+    """A Windows network adapter.
+
+    `if_type` is IANA's ifType. An adapter that is down keeps its address, although it is unreachable there.
+    """
 
     if_type: int
     mac: bytes
@@ -31,7 +34,7 @@ class Adapter:
 
 
 def windows_adapters() -> dict[int, Adapter]:
-    """By index, also those without an address; none on other systems. Raises OSError."""
+    """Return all adapters by index, including those without an address, or {} on other systems. Raise OSError."""
     rows = b""
     if sys.platform == "win32":
         library, table = ctypes.windll.iphlpapi, ctypes.c_void_p()
@@ -55,7 +58,7 @@ def macos_functional_type(name: str) -> int | None:
 
     try:
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-            answer = fcntl.ioctl(probe, _GET_FUNCTIONAL_TYPE, _IFREQ.pack(os.fsencode(name), 0))
+            result = fcntl.ioctl(probe, _GET_FUNCTIONAL_TYPE, _IFREQ.pack(os.fsencode(name), 0))
     except OSError:
         return None
-    return int(_IFREQ.unpack(answer)[1])
+    return int(_IFREQ.unpack(result)[1])

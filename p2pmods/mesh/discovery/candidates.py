@@ -1,7 +1,7 @@
-"""Which address to dial next. Has no clock and no socket.
+"""Decides which address to dial next. This module uses no clock and no socket.
 
-Every address is an unchecked hint, and a wrong one costs a failed connection. So each source has its own quota, each
-host and node a few entries at most, and an address that keeps failing is dropped.
+Every address is an unverified hint, and a wrong one costs a failed connection. So each source has its own quota, each
+host and node has only a few entries, and an address that keeps failing is dropped.
 """
 
 from __future__ import annotations
@@ -21,20 +21,27 @@ if TYPE_CHECKING:
     from p2pmods.config.values import Address
     from p2pmods.protocol.wire.entropy import Entropy
 
+# concurrent dials
 MAX_DIALING: Final = 8
 HEAD_START: Final = 0.25  # seconds until a node's next address is tried in parallel (RFC 8305)
-FIRST_RETRY: Final = 1.0  # seconds; doubles
+FIRST_RETRY: Final = 1.0  # seconds; doubles after each failure
+# seconds
 LAST_RETRY: Final = 60.0
-SILENT_AFTER: Final = 3  # failed tries in a row
-MAX_TRIES: Final = 8  # until LAST_RETRY is reached; then it is dropped, unless it was configured
-LOOK_AGAIN: Final = 10.0  # seconds until an address is considered again that needs no dial now
-FRESH_FOR: Final = 60.0  # seconds; with enough links only who is still announced is dialled, and heard more often
-MAX_PER_HOST: Final = 32  # ports, so that hints cannot make a port scanner of us
+SILENT_AFTER: Final = 3  # consecutive failures after which an address counts as unresponsive
+# Failures after which an address is dropped, unless it was configured. The retry delay has reached its maximum by
+# then.
+MAX_TRIES: Final = 8
+LOOK_AGAIN: Final = 10.0  # seconds until an address that needs no dial now is considered again
+# Seconds for which an mDNS hint stays valid once the node has enough links. Nodes that are still running are
+# announced more often than that.
+FRESH_FOR: Final = 60.0
+MAX_PER_HOST: Final = 32  # ports on one host, so that hints cannot turn this node into a port scanner
+# addresses of one node
 MAX_PER_NODE: Final = 8
 
 
 class AddressSource(IntEnum):
-    """Where an address comes from, the most trusted first."""
+    """Where an address came from, in order of decreasing trust."""
 
     CONFIGURED = 0
     MDNS = 1
@@ -52,7 +59,7 @@ _ROOM: Final = {
 
 @dataclass(frozen=True, slots=True)
 class DialAttempt:
-    """Dial `address`. `expect` is the node that must answer there, None for any."""
+    """An address to dial. `expect` is the node that must respond there, or None for any node."""
 
     address: Address
     expect: str | None
@@ -60,7 +67,11 @@ class DialAttempt:
 
 @dataclass(slots=True)
 class _Entry:
-    """`node_id` is None until a node has answered. `due`: not to be dialled before. `order` breaks ties."""
+    """A candidate address and its dial history.
+
+    `node_id` is None until the node at the address is known. The address is not dialed before `due`. `order` breaks
+    ties in the ranking. `dialing_since` is None unless a dial is in flight.
+    """
 
     address: Address
     source: AddressSource
@@ -73,7 +84,7 @@ class _Entry:
     began: float | None = None
 
     def is_same_node_as(self, other: _Entry) -> bool:
-        """Whether both are known to lead to the same node."""
+        """Return whether both entries are known to lead to the same node."""
         return self.address == other.address or (self.node_id is not None and self.node_id == other.node_id)
 
     @property
@@ -83,10 +94,13 @@ class _Entry:
 
 
 class Candidates:
-    """The known addresses. `now` is any monotonic clock, in seconds."""
+    """The addresses that discovery may dial, with their priorities and retry times.
+
+    `node_id` is this node's ID. Nodes for which `is_member` is true are not dialed. `now` is in seconds on any
+    monotonic clock.
+    """
 
     def __init__(self, node_id: str, *, is_member: Callable[[str], bool], entropy: Entropy) -> None:
-        """`node_id` is our own. Nodes for which `is_member` is true are not dialled."""
         self._own_id = node_id
         self._is_member = is_member
         self._entropy = entropy
@@ -108,7 +122,7 @@ class Candidates:
 
     @property
     def silent(self) -> int:
-        """Count the nodes that announce themselves on this network but have never been reachable on it.
+        """The number of nodes that announce themselves on this network but have never been reachable on it.
 
         A node that was reachable, or that no longer announces itself, has stopped. That is not a network problem.
         """
@@ -128,30 +142,34 @@ class Candidates:
                 entry.heard = -math.inf
 
     def leads_to_member(self, address: Address) -> bool:
-        """Report whether the node that last answered at this configured address is connected."""
+        """Return whether the node that last answered at this configured address is connected."""
         entry = self._entries.get(DialAttempt(address, None))
         return entry is not None and entry.node_id is not None and self._is_member(entry.node_id)
 
     def add(self, address: Address, source: AddressSource, node_id: str | None, *, now: float) -> None:
-        """A hint that a node, `node_id` where that is known, listens at `address` (port 1 to 65535)."""
+        """Add a hint that a node listens at `address`, whose port is 1 to 65535.
+
+        `node_id` is None if it is unknown.
+        """
         if (
             node_id == self._own_id
             or address in self._own
             or (source is AddressSource.MDNS and self.looking.pause == math.inf)
         ):
             return
-        # One entry for each node at an address, so that a false hint does not replace a true one.
+        # Each node at an address has its own entry, so that a false hint cannot replace a true one.
         key = DialAttempt(address, None if source is AddressSource.CONFIGURED else node_id)
         if key in self._entries:
             self._entries[key].source, self._entries[key].heard = min(self._entries[key].source, source), now
         elif self._make_room(address.host, source, node_id):
             self._count += 1
-            # Remembered addresses come newest first; the others are shuffled, so that not all nodes dial the same.
+            # Remembered addresses arrive newest first. The others are shuffled, so that nodes do not all dial the
+            # same peer.
             order = float(self._count) if source is AddressSource.REMEMBERED else self._entropy.random()
             self._entries[key] = _Entry(address, source, node_id, self._is_near(address.host), order, now, now)
 
     def _make_room(self, host: str, source: AddressSource, node_id: str | None) -> bool:
-        """Whether there is room for one more. May drop a failing address of the same source."""
+        """Return whether the quotas allow another address, dropping a failing one of the same source if necessary."""
         if source is AddressSource.CONFIGURED:
             return self._held(source) < _ROOM[source]
         others = [entry for entry in self._entries.values() if entry.source is not AddressSource.CONFIGURED]
@@ -171,7 +189,10 @@ class Candidates:
         return sum(entry.source is source for entry in self._entries.values())
 
     def move(self, own: frozenset[Address], is_near: Callable[[str], bool], *, now: float) -> None:
-        """This machine changed networks or woke up: take its `own` addresses, and reset all failures."""
+        """Reset all failures after a network change or a resume from sleep.
+
+        `own` has this machine's new addresses.
+        """
         self._own = set(own)
         self._is_near = is_near
         self._moved_at = now
@@ -182,11 +203,11 @@ class Candidates:
             entry.due = min(entry.due, now)
 
     def next_attempt(self, *, now: float) -> DialAttempt | None:
-        """What to dial now, None when nothing is due. Report the result with `failed` or `succeeded`."""
+        """Return the address to dial now, or None if none is due. Report the result with `failed` or `succeeded`."""
         if now < self._last_start + EAGER or self.dialing >= MAX_DIALING:
             return None
         due = [(key, entry) for key, entry in self._waiting() if self._due(entry) <= now]
-        for key, entry in sorted(due, key=lambda one: one[1].rank):
+        for key, entry in sorted(due, key=lambda item: item[1].rank):
             if self.looking.pause > EAGER and entry.source is AddressSource.MDNS and now > entry.heard + FRESH_FOR:
                 del self._entries[key]
                 continue
@@ -204,17 +225,17 @@ class Candidates:
             return now + LOOK_AGAIN
         if entry.node_id is not None and self._is_member(entry.node_id):
             return now + LOOK_AGAIN
-        began = [e.began for e in self._entries.values() if e.began is not None and e.is_same_node_as(entry)]
-        return max(began, default=-math.inf) + HEAD_START
+        dialing_since = [e.began for e in self._entries.values() if e.began is not None and e.is_same_node_as(entry)]
+        return max(dialing_since, default=-math.inf) + HEAD_START
 
     def next_time(self) -> float:
-        """When to call `next_attempt` again; infinity if only a finished dial or a new hint can bring one."""
+        """Return when to call `next_attempt` again, or infinity if that takes a finished dial or a new hint."""
         if self.dialing >= MAX_DIALING:
             return math.inf
         return min((self._due(entry) for _, entry in self._waiting()), default=math.inf)
 
     def _waiting(self) -> list[tuple[DialAttempt, _Entry]]:
-        """Those that only wait for their time."""
+        """Return the entries that can be dialed as soon as they are due."""
         announced = sum(e.source is AddressSource.MDNS for e in self._entries.values() if e.began is not None)
         skipped = AddressSource.MDNS if announced >= self.looking.at_once else None
         return [(key, e) for key, e in self._entries.items() if e.began is None and e.source is not skipped]
@@ -224,7 +245,7 @@ class Candidates:
         return math.inf if pause == math.inf else max(entry.due, self._last_start + pause)
 
     def failed(self, attempt: DialAttempt, *, now: float) -> None:
-        """No node answered, or another one than expected."""
+        """Record that no node responded at the address, or that the wrong one did."""
         entry = self._entries.get(attempt)
         if entry is None:
             return
@@ -237,7 +258,7 @@ class Candidates:
         entry.due = now + pause * (0.75 + self._entropy.random() / 2)
 
     def succeeded(self, attempt: DialAttempt, node_id: str, *, now: float) -> None:
-        """`node_id` answered there."""
+        """Record that `node_id` responded at the address."""
         if node_id == self._own_id:
             self._own.add(attempt.address)
         entry = self._entries.get(attempt)

@@ -1,4 +1,4 @@
-"""Finds other nodes: collects addresses from all sources and dials them until they are members."""
+"""Finds other nodes by collecting addresses from all sources and dialing them."""
 
 from __future__ import annotations
 
@@ -28,25 +28,29 @@ if TYPE_CHECKING:
 
 DIAL_TIME: Final = 5.0  # seconds for a connection and its handshake
 RESOLVE_TIME: Final = 10.0  # seconds
-MAX_RESOLVED: Final = 4  # addresses of one host name that are tried in turn
-WARN_AFTER: Final = 2.0  # seconds from the start: machines that are switched on together need a moment
-SAVE_SOON: Final = 1.0  # seconds between the first two saves of known peers; doubles up to
+MAX_RESOLVED: Final = 4  # IP addresses of one host name that are tried in turn
+WARN_AFTER: Final = 2.0  # seconds after the start; machines that are switched on together need a moment
+SAVE_SOON: Final = 1.0  # seconds between the first two saves of known peers; doubles after each save
+# seconds
 SAVE_EVERY: Final = 30.0
 
 log = structlog.get_logger()
 
 
 class Dial(Protocol):
-    """Connect to an IP address (IPv6 may have a scope) and return the node that answers."""
+    """A callback that connects to an IP address. An IPv6 address may have a scope."""
 
     async def __call__(self, address: Address, expect: str | None) -> str:
-        """The node id at the other end. Raises OSError or P2pmodsError, also when it is not `expect`."""
+        """Return the ID of the node at `address`.
+
+        Raise OSError or P2pmodsError on failure or if it is not `expect`.
+        """
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class AddressSources:
-    """Sources of addresses besides other members; None for one that is disabled."""
+    """The sources of addresses other than fellow members. A disabled source is None."""
 
     peers: tuple[Address, ...] = ()
     remembered: KnownPeers | None = None
@@ -56,9 +60,11 @@ class AddressSources:
 
 @dataclass(frozen=True, slots=True)
 class DiscoveryStatistics:
-    """`candidates`: known addresses; `met`: members met since the start (128 at most); `failures`: failed dials.
+    """A snapshot of discovery.
 
-    `unreached`: configured addresses where no node answered at the last try, and why. `silent`: see Candidates.
+    `candidates` counts the known addresses, `met` the members seen since the start (at most 128), and `failures` the
+    failed dials. `unreachable` lists the configured addresses whose last dial failed, with the reason.
+    `unresponsive_count` is described in `Candidates`.
     """
 
     candidates: int
@@ -70,7 +76,10 @@ class DiscoveryStatistics:
 
 
 class Discovery:
-    """Dials candidates, and remembers the members that it met for the next start."""
+    """Dials candidate addresses, and saves the members that it meets for the next start.
+
+    `is_member` says whether a node needs no dial. `on_hint` is called with each node that mDNS announces.
+    """
 
     def __init__(
         self,
@@ -82,7 +91,6 @@ class Discovery:
         entropy: Entropy,
         on_hint: Callable[[str], None] = lambda _node: None,
     ) -> None:
-        """`is_member`: whether a node needs no dial. `on_hint` is called with each that multicast DNS names."""
         self._on_hint = on_hint
         self._node_id = node_id
         self._dial = dial
@@ -95,30 +103,34 @@ class Discovery:
         self._presence: Presence | None = None
         remembered = sources.remembered.read() if sources.remembered else ()
         self._remembered = {member.node_id: member for member in remembered}
-        self._met: BoundedDict[str, tuple[Endpoint, ...]] = BoundedDict(MAX_MEMBERS)  # the latest last
+        self._met: BoundedDict[str, tuple[Endpoint, ...]] = BoundedDict(MAX_MEMBERS)  # oldest first
         self._is_saved = True
         self._unsaved = trio.Event()
         self._failures = 0
-        self._unreached: dict[Address, str] = {}  # configured addresses, and why
+        self._unreached: dict[Address, str] = {}  # configured addresses whose last dial failed, with the reason
         self._resolved: dict[Address, tuple[str, ...]] = {}  # the IP addresses of each configured address
         self._warned: set[Address] = set()
         self._began = trio.current_time()
 
     def statistics(self) -> DiscoveryStatistics:
         candidates = self._candidates
-        unreached = tuple(item for item in self._unreached.items() if not self._is_connected(item[0]))
+        unreachable = tuple(item for item in self._unreached.items() if not self._is_connected(item[0]))
         return DiscoveryStatistics(
-            len(candidates), candidates.dialing, len(self._met), self._failures, unreached, candidates.silent
+            len(candidates), candidates.dialing, len(self._met), self._failures, unreachable, candidates.silent
         )
 
     def _is_connected(self, address: Address) -> bool:
-        """Report whether the node at a configured address is connected, whichever side dialled."""
-        places = {(host, address.port) for host in self._resolved.get(address, ())}
-        there = (node for node, ends in self._met.items() if any((end.host, end.port) in places for end in ends))
-        return self._candidates.leads_to_member(address) or any(map(self._is_member, there))
+        """Return whether the node at a configured address is connected, whichever side dialed."""
+        addresses = {(host, address.port) for host in self._resolved.get(address, ())}
+        nodes = (
+            node
+            for node, endpoints in self._met.items()
+            if any((endpoint.host, endpoint.port) in addresses for endpoint in endpoints)
+        )
+        return self._candidates.leads_to_member(address) or any(map(self._is_member, nodes))
 
     def move(self, presence: Presence) -> None:
-        """The node is at `presence` now. Retries every address; call it after a sleep too."""
+        """Adopt this node's new addresses, and retry every candidate. Call this after a resume from sleep too."""
         own = frozenset(Address(host, presence.port) for host in presence.announced)
         now = trio.current_time()
         self._candidates.move(own, presence.is_near, now=now)
@@ -136,7 +148,7 @@ class Discovery:
         self._wake.set()
 
     def _add_permanent(self, now: float) -> None:
-        """Add configured and remembered addresses again, which may have been dropped after failures."""
+        """Add the configured and remembered addresses again, because failures may have dropped them."""
         for address in self._sources.peers:
             self._candidates.add(address, AddressSource.CONFIGURED, None, now=now)
         for member in self._remembered.values():
@@ -145,7 +157,7 @@ class Discovery:
                 self._candidates.add(address, AddressSource.REMEMBERED, member.node_id, now=now)
 
     def met(self, node_id: str, endpoints: Iterable[Endpoint] = ()) -> None:
-        """`node_id` is alive, by a link or by membership. `endpoints` are from its own record."""
+        """Record that `node_id` is alive, as a link or the membership shows. `endpoints` come from its record."""
         if node_id == self._node_id:
             return
         self._candidates.note_reachable(node_id)
@@ -156,6 +168,7 @@ class Discovery:
             self._unsaved.set()
 
     async def run(self, presence: Presence) -> None:
+        """Discover and dial peers until canceled, then save the known peers."""
         self.move(presence)
         try:
             async with trio.open_nursery() as nursery:
@@ -177,7 +190,7 @@ class Discovery:
             self._wake.set()
 
     async def _ask_service(self, ask: Callable[[Presence], Awaitable[tuple[Address, ...]]]) -> None:
-        """Query DNS once on each network."""
+        """Query DNS once after each network change."""
         while True:
             await self._moved.wait()
             self._moved = trio.Event()
@@ -197,7 +210,7 @@ class Discovery:
                 await self._wake.wait()
 
     async def _try(self, attempt: DialAttempt) -> None:
-        with border("peer discovery", address=str(attempt.address)) as search:
+        with border("peer discovery", address=str(attempt.address)) as boundary:
             try:
                 node_id, address = await self._reach(attempt)
             except (OSError, P2pmodsError, trio.TooSlowError) as error:
@@ -211,12 +224,12 @@ class Discovery:
                 self._unreached.pop(attempt.address, None)
                 self._warned.discard(attempt.address)
                 self.met(node_id, _as_endpoints(address))
-        if search.fault is not None:
+        if boundary.fault is not None:
             self._candidates.failed(attempt, now=trio.current_time())
         self._wake.set()
 
     def _note_unreached(self, address: Address, reason: str) -> None:
-        """Warn once when no node answers at a configured address."""
+        """Log a failed dial, and warn once if the address was configured."""
         log.debug("dial failed", address=str(address), reason=reason)
         if address not in self._sources.peers:
             return
@@ -231,7 +244,7 @@ class Discovery:
             )
 
     async def _reach(self, attempt: DialAttempt) -> tuple[str, Address]:
-        """The node that answered, and its address. Raises what `dial` raises, or TooSlowError."""
+        """Dial a candidate, and return the node's ID and resolved address. Raise the dial's error or TooSlowError."""
         hosts = await self._resolve(attempt.address.host)
         if attempt.address in self._sources.peers:
             self._resolved[attempt.address] = hosts
@@ -253,7 +266,7 @@ class Discovery:
                 return await self._names.resolve(host)
 
     async def _save_regularly(self) -> None:
-        """Save the first peer at once, so that a node that is killed soon after finds it again."""
+        """Save new peers. The first is saved immediately, so that a node that is killed early can find it again."""
         pause = SAVE_SOON
         while True:
             await self._unsaved.wait()
@@ -262,10 +275,10 @@ class Discovery:
             pause = min(pause * 2, SAVE_EVERY)
 
     def _save(self) -> None:
-        """Peers met in this run first, the latest first; then those of earlier runs."""
+        """Save the peers met in this run, newest first, followed by those from earlier runs."""
         if self._is_saved or self._sources.remembered is None:
             return
-        met = [KnownPeer(node_id, ends) for node_id, ends in reversed(self._met.items()) if ends]
+        met = [KnownPeer(node_id, endpoints) for node_id, endpoints in reversed(self._met.items()) if endpoints]
         others = [member for node_id, member in self._remembered.items() if node_id not in self._met]
         keep(self._sources.remembered, [*met, *others])
         self._is_saved = True
@@ -273,7 +286,7 @@ class Discovery:
 
 
 def _is_refusal(error: Exception) -> bool:
-    """Report whether the host answered that nothing listens on the port, which proves that it is reachable."""
+    """Return whether the host answered that nothing listens on the port, which proves that it is reachable."""
     return isinstance(error.__cause__ or error, ConnectionRefusedError)
 
 
@@ -284,7 +297,7 @@ def _reason_of(error: Exception) -> str:
 
 
 def _as_endpoints(address: Address) -> tuple[Endpoint, ...]:
-    """The address as an endpoint for other nodes; none for one with a scope, which has no meaning elsewhere."""
+    """Convert the address to an endpoint for other nodes, unless it has a scope, which is only valid locally."""
     try:
         return (Endpoint(address.host, address.port),)
     except ValueError:

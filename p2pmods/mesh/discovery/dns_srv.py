@@ -1,7 +1,7 @@
-"""Nodes named by the network's DNS: SRV records of `_p2pmods._tcp` in the search domains.
+"""Discovers nodes through DNS SRV records for `_p2pmods._tcp` in the search domains.
 
-An administrator can publish a node that is always on, a seed, without configuring any machine. The addresses are
-hints like any other. This source is optional, and failures are silent.
+This lets an administrator publish an always-on node, such as a seed, without configuring any machine. The addresses
+are unverified hints like any others. This source is optional, so its failures are not reported to the user.
 """
 
 from __future__ import annotations
@@ -25,28 +25,28 @@ if TYPE_CHECKING:
     from p2pmods.mesh.discovery.interfaces import Presence
 
 SERVICE: Final = "_p2pmods._tcp"
-LIFETIME: Final = 3.0  # seconds for the query in one domain, with all retries
-RESOLVE_TIME: Final = 5.0  # seconds for the addresses of one name
-MAX_DOMAINS: Final = 3  # of the search list
+LIFETIME: Final = 3.0  # seconds for the query in one domain, including retries
+RESOLVE_TIME: Final = 5.0  # seconds to resolve one target's addresses
+MAX_DOMAINS: Final = 3  # search domains that are queried
 MAX_TARGETS: Final = 8
-MAX_ADDRESSES: Final = 4  # of one target
+MAX_ADDRESSES: Final = 4  # addresses used for each target
 
 log = structlog.get_logger()
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class Target:
-    """One SRV record. Sorts by priority, then weight: RFC 2782 without its random choice."""
+    """One SRV record. Records sort by priority and then by weight, as in RFC 2782 but without its random choice."""
 
     priority: int
-    lightness: int  # the negative weight
+    lightness: int  # negated, so that heavier records sort first
     host: str
     port: int
 
 
 def system_resolver() -> Resolver:
-    """The resolver of /etc/resolv.conf or the system's equivalent. Raises dns.exception.DNSException without one."""
-    from dns.resolver import Resolver  # takes 90 ms, so not at the start
+    """Return the system's DNS resolver. Raise dns.exception.DNSException if none is configured."""
+    from dns.resolver import Resolver  # imported lazily, because it takes 90 ms
 
     return Resolver()
 
@@ -54,9 +54,9 @@ def system_resolver() -> Resolver:
 async def named_nodes(
     here: Presence, resolver: Callable[[], Resolver] = system_resolver, lifetime: float = LIFETIME
 ) -> tuple[Address, ...]:
-    """Addresses to dial; none when there are no records or no answer."""
-    ask = partial(_targets, resolver, lifetime)
-    found = await trio.to_thread.run_sync(ask, abandon_on_cancel=True)
+    """Return the addresses that DNS lists, or nothing if there are no records or the query fails."""
+    query = partial(_targets, resolver, lifetime)
+    found = await trio.to_thread.run_sync(query, abandon_on_cancel=True)
     names = NameResolver()
     addresses: dict[Address, None] = {}
     for target in sorted(found)[:MAX_TARGETS]:
@@ -66,24 +66,24 @@ async def named_nodes(
                 hosts = await names.resolve(target.host)
         except (OSError, UnicodeError) as error:
             log.debug("failed to resolve DNS SRV target", host=target.host, reason=str(error))
-        believed = [host for host in hosts if _may_be_dialled(host, here)]
-        addresses.update(dict.fromkeys(Address(host, target.port) for host in believed[:MAX_ADDRESSES]))
+        allowed = [host for host in hosts if _may_be_dialled(host, here)]
+        addresses.update(dict.fromkeys(Address(host, target.port) for host in allowed[:MAX_ADDRESSES]))
     return tuple(addresses)
 
 
 def _targets(resolver: Callable[[], Resolver], lifetime: float) -> list[Target]:
-    """Blocks; runs in a thread."""
+    """Query the SRV records in all search domains. This blocks, so it runs in a thread."""
     from dns.name import from_text, root
 
     try:
-        asked = resolver()
-        domains = [domain for domain in asked.search or [asked.domain] if domain != root]
+        dns_resolver = resolver()
+        domains = [domain for domain in dns_resolver.search or [dns_resolver.domain] if domain != root]
         return [
             target
             for domain in domains[:MAX_DOMAINS]
-            for target in _answers(asked, from_text(SERVICE, origin=domain).to_text(), lifetime)
+            for target in _answers(dns_resolver, from_text(SERVICE, origin=domain).to_text(), lifetime)
         ]
-    except Exception as error:  # the library parses untrusted datagrams: no fault in it may reach the node
+    except Exception as error:  # The library parses untrusted datagrams, and no bug in it may stop the node.
         log.debug("DNS SRV lookup found no peers", reason=str(error))
         return []
 
@@ -93,15 +93,15 @@ def _answers(resolver: Resolver, name: str, lifetime: float) -> Iterable[Target]
 
     try:
         answer = resolver.resolve(name, "SRV", search=False, lifetime=lifetime)
-    except DNSException as error:  # there usually is none
+    except DNSException as error:  # Most networks have no such record.
         log.debug("DNS SRV lookup found no peers", name=name, reason=str(error))
         return []
-    records = [(one.priority, -one.weight, one.target.to_text(omit_final_dot=True), one.port) for one in answer]
+    records = [(srv.priority, -srv.weight, srv.target.to_text(omit_final_dot=True), srv.port) for srv in answer]
     return [Target(*record) for record in records if record[2] not in ("", "@", ".") and record[3]]
 
 
 def _may_be_dialled(host: str, here: Presence) -> bool:
-    """Whether the address can be another node's. Loopback is allowed only if this machine has nothing else."""
+    """Return whether the address can belong to another node. Allow loopback only if this machine has no network."""
     address = ipaddress.ip_address(host.partition("%")[0])
     if address.is_loopback:
         return here.is_loopback_only

@@ -1,4 +1,4 @@
-"""This machine's network interfaces, and the addresses at which this node can be reached."""
+"""Classifies this machine's network interfaces, and determines the addresses at which this node can be reached."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
 
-_MAX_FILE: Final = 4096  # bytes; a file of /sys is one page at most
+_MAX_FILE: Final = 4096  # bytes; a file in /sys is at most one page
 _LOOPBACK_FLAG: Final = 0x8  # IFF_* of linux/if.h
 _POINT_TO_POINT_FLAG: Final = 0x10
 _NO_ARP_FLAG: Final = 0x80
@@ -31,17 +31,17 @@ _INFINIBAND: Final = 32
 
 
 class InterfaceKind(StrEnum):
-    """What an interface connects to.
+    """The kind of network that an interface connects to.
 
-    Linux tells it in /sys/class/net, and Windows and macOS by the adapter's type. On other systems, and where /sys
-    shows another network namespace than ours, it is guessed from the name.
+    Linux reports it in /sys/class/net, and Windows and macOS through the adapter's type. It is guessed from the name
+    on other systems, and when /sys shows a different network namespace than this process's.
     """
 
     WIRED = "wired"
     WIFI = "wifi"
-    LAN = "lan"  # wired or Wi-Fi, not known which
+    LAN = "lan"  # wired or Wi-Fi, but not known which
     LOOPBACK = "loopback"
-    BRIDGE = "bridge"  # between containers or virtual machines, with no LAN behind it
+    BRIDGE = "bridge"  # connects containers or virtual machines, with no LAN behind it
     CONTAINER = "container"  # the host's end of a container's veth pair
     VPN = "vpn"
     MOBILE = "mobile"
@@ -49,7 +49,7 @@ class InterfaceKind(StrEnum):
 
     @property
     def is_ordinary(self) -> bool:
-        """Whether the mesh uses it by default. VPNs, bridges and containers are used only if the user says so."""
+        """Whether the mesh uses this kind by default. VPNs, bridges and containers are used only on request."""
         return self in (InterfaceKind.WIRED, InterfaceKind.WIFI, InterfaceKind.LAN)
 
 
@@ -68,9 +68,9 @@ _DEVTYPES: Final = {
     "team": InterfaceKind.WIRED,
 }
 
-# IF_TYPE_* of Windows' ipifcons.h, without Ethernet, which drivers of all kinds claim.
+# IF_TYPE_* from Windows' ipifcons.h. Ethernet is omitted, because drivers of all kinds claim that type.
 _IF_TYPES: Final = {
-    23: InterfaceKind.VPN,  # PPP: Windows' own VPNs, SonicWall
+    23: InterfaceKind.VPN,  # PPP: Windows' built-in VPNs, SonicWall
     24: InterfaceKind.LOOPBACK,
     53: InterfaceKind.VPN,  # PROP_VIRTUAL: Wintun, WireGuard, OpenVPN
     71: InterfaceKind.WIFI,
@@ -80,10 +80,10 @@ _IF_TYPES: Final = {
     244: InterfaceKind.MOBILE,
 }
 
-# IFRTYPE_FUNCTIONAL_WIRED and IFRTYPE_FUNCTIONAL_WIFI_INFRA of macOS, which names both kinds en0, en1 and so on.
+# IFRTYPE_FUNCTIONAL_WIRED and IFRTYPE_FUNCTIONAL_WIFI_INFRA on macOS, which names both kinds en0, en1 and so on.
 _FUNCTIONAL_TYPES: Final = {2: InterfaceKind.WIRED, 3: InterfaceKind.WIFI}
 
-# The first match counts. Unix has short names, Windows the driver's description.
+# The first matching pattern wins. Unix has short interface names; Windows has the driver's description.
 _NAMES: Final = (
     (r"lo[0-9]*|.*\bloopback\b.*", InterfaceKind.LOOPBACK),
     (r"(tun|tap|utun|wg|ppp|ipsec|gif|stf|zt|tailscale|nordlynx|proton)[0-9a-z]*", InterfaceKind.VPN),
@@ -104,51 +104,54 @@ _BY_NAME: Final = tuple((re.compile(pattern, re.IGNORECASE), kind) for pattern, 
 
 
 def kind_by_name(name: str) -> InterfaceKind:
-    """The kind by name or description; LAN when these say nothing."""
+    """Guess the kind from an interface's name or description. The default is LAN."""
     return next((kind for pattern, kind in _BY_NAME if pattern.fullmatch(name)), InterfaceKind.LAN)
 
 
 def kind_on_windows(description: str, adapter: Adapter, machine: Iterable[Adapter]) -> InterfaceKind:
-    """The kind of one of the adapters of a `machine`.
+    """Return the kind of a Windows adapter, given all adapters of the machine.
 
-    Software that calls itself Ethernet is the LAN if it has a card's MAC address, as an external switch of Hyper-V, a
-    bridge and a team do. Else it is a VPN, unless its description says what it is.
+    A software adapter that claims to be Ethernet leads to the LAN if it has the MAC address of a physical card, as a
+    Hyper-V external switch, a bridge and a NIC team do. Otherwise it is a VPN, unless its description says something
+    else.
     """
-    named = kind_by_name(description)
-    if not named.is_ordinary and named is not InterfaceKind.BRIDGE:
-        return named
+    guessed = kind_by_name(description)
+    if not guessed.is_ordinary and guessed is not InterfaceKind.BRIDGE:
+        return guessed
     if adapter.if_type in _IF_TYPES:
         return _IF_TYPES[adapter.if_type]
     cards = {card.mac: card for card in machine if card.is_hardware}
-    if not cards:  # a container or a virtual machine
+    if not cards:  # This is a container or a virtual machine.
         return InterfaceKind.LAN
-    if named is InterfaceKind.BRIDGE and (adapter.is_hardware or adapter.mac not in cards):
-        return named
+    if guessed is InterfaceKind.BRIDGE and (adapter.is_hardware or adapter.mac not in cards):
+        return guessed
     if adapter.mac not in cards:
         return InterfaceKind.VPN
-    return _IF_TYPES.get(cards[adapter.mac].if_type, named if named is InterfaceKind.WIFI else InterfaceKind.WIRED)
+    return _IF_TYPES.get(
+        cards[adapter.mac].if_type, guessed if guessed is InterfaceKind.WIFI else InterfaceKind.WIRED
+    )
 
 
 def kind_by_sysfs(root: Path, name: str, index: int) -> InterfaceKind | None:
-    """The kind by `root`/`name` (`root` is /sys/class/net); None if that is no interface with this index."""
-    place = root / name
-    if "/" in name or _number(place / "ifindex") != index:
+    """Return the kind according to `root` (/sys/class/net), or None if it has no such interface with this index."""
+    directory = root / name
+    if "/" in name or _number(directory / "ifindex") != index:
         return None
-    flags = _number(place / "flags") or 0
+    flags = _number(directory / "flags") or 0
     if flags & _LOOPBACK_FLAG:
         return InterfaceKind.LOOPBACK
-    if (place / "bridge").is_dir():
-        return InterfaceKind.WIRED if _has_hardware_port(root, place) else InterfaceKind.BRIDGE
-    if (place / "tun_flags").exists():
+    if (directory / "bridge").is_dir():
+        return InterfaceKind.WIRED if _has_hardware_port(root, directory) else InterfaceKind.BRIDGE
+    if (directory / "tun_flags").exists():
         return InterfaceKind.VPN
-    if (place / "phy80211").exists() or (place / "wireless").exists():
+    if (directory / "phy80211").exists() or (directory / "wireless").exists():
         return InterfaceKind.WIFI
-    kind = _DEVTYPES.get(_devtype(place))
-    return kind or _kind_of_plain(root, place, flags)
+    kind = _DEVTYPES.get(_devtype(directory))
+    return kind or _kind_of_plain(root, directory, flags)
 
 
 def _kind_of_plain(root: Path, place: Path, flags: int) -> InterfaceKind:
-    """The kind of an interface without a device type: hardware, a veth pair, a tunnel or a dummy."""
+    """Return the kind of an interface without a device type: hardware, a veth pair, a tunnel or a dummy."""
     if flags & _POINT_TO_POINT_FLAG:
         return InterfaceKind.VPN
     if flags & _NO_ARP_FLAG or _number(place / "type") not in (_ETHERNET, _INFINIBAND):
@@ -157,19 +160,19 @@ def _kind_of_plain(root: Path, place: Path, flags: int) -> InterfaceKind:
         return InterfaceKind.WIRED
     if _number(place / "iflink") == _number(place / "ifindex"):
         return InterfaceKind.WIRED
-    # One end of a veth pair. Beside hardware, or in a bridge, it leads to a container. In a network namespace
-    # without hardware it is the uplink.
+    # This is one end of a veth pair. It leads to a container if it is in a bridge or the machine has hardware
+    # interfaces. In a network namespace without hardware, it is the uplink.
     if (place / "master").exists() or _has_hardware(root):
         return InterfaceKind.CONTAINER
     return InterfaceKind.WIRED
 
 
 def _has_hardware(root: Path) -> bool:
-    return any((place / "device").exists() for place in root.iterdir())
+    return any((directory / "device").exists() for directory in root.iterdir())
 
 
 def _has_hardware_port(root: Path, bridge: Path) -> bool:
-    """Whether a bridge has a hardware port, as on a host whose virtual machines share its LAN."""
+    """Return whether a bridge has a hardware port, as on a host whose virtual machines share its LAN."""
     return any((root / port.name / "device").exists() for port in (bridge / "brif").glob("*"))
 
 
@@ -197,7 +200,7 @@ IPAddress = ipaddress.IPv4Address | ipaddress.IPv6Address
 IPNetwork = ipaddress.IPv4Network | ipaddress.IPv6Network
 IPInterface = ipaddress.IPv4Interface | ipaddress.IPv6Interface
 
-MAX_INTERFACES: Final = 256  # a container host may have thousands that the mesh does not use
+MAX_INTERFACES: Final = 256  # A container host may have thousands, which the mesh does not use.
 _SYSFS: Final = Path("/sys/class/net")
 POWER: Final = Path("/sys/class/power_supply")
 _ORDER: Final = (InterfaceKind.WIRED, InterfaceKind.LAN, InterfaceKind.WIFI)
@@ -205,7 +208,7 @@ _ORDER: Final = (InterfaceKind.WIRED, InterfaceKind.LAN, InterfaceKind.WIFI)
 
 @dataclass(frozen=True, slots=True)
 class Interface:
-    """A network interface: its addresses with their subnets, and whether the mesh uses it."""
+    """A network interface, with its addresses and subnets and whether the mesh uses it."""
 
     name: str
     index: int
@@ -216,11 +219,15 @@ class Interface:
 
 @dataclass(frozen=True, slots=True)
 class Presence:
-    """A node's own addresses: `endpoints` for its record; `announced` and `multicast` (IP addresses) for mDNS.
+    """This node's own addresses.
 
-    `multicast` has one address for each interface in use; `subnets` and `kinds` are those of these interfaces.
-    `tunnels` are this machine's VPN addresses, except one that the user chose. `interfaces` are all, used or not, and
-    are ignored in comparisons: those of containers come and go all day.
+    - `endpoints` go into its signed record.
+    - `announced` are the IP addresses that it announces over mDNS.
+    - `multicast` has one IP address for each interface in use, on which mDNS runs.
+    - `subnets` and `kinds` describe the interfaces in use.
+    - `vpn_addresses` are this machine's VPN addresses, except one that the user chose to listen on.
+    - `interfaces` lists all interfaces, used or not. Comparisons ignore it, because container interfaces come and go
+      constantly.
     """
 
     endpoints: tuple[Endpoint, ...]
@@ -242,7 +249,7 @@ class Presence:
         return all(ipaddress.ip_address(host).is_loopback for host in self.announced)
 
     def is_near(self, host: str) -> bool:
-        """Whether `host` is an IP address in one of `subnets`, or link-local."""
+        """Return whether `host` is an IP address that is in one of `subnets` or is link-local."""
         try:
             address = ipaddress.ip_address(host)
         except ValueError:
@@ -250,7 +257,7 @@ class Presence:
         return address.is_link_local or any(address in subnet for subnet in self.subnets)
 
     def is_same_at(self, host: str, before: Presence) -> bool:
-        """Whether the interface with address `host` (may have a scope) exists and is unchanged since `before`."""
+        """Return whether the interface with the address `host` (scope allowed) is unchanged since `before`."""
         interface = self._interface_of(host)
         return interface is not None and interface == before._interface_of(host)
 
@@ -259,7 +266,7 @@ class Presence:
         return next((i for i in self.interfaces if any(str(ip.ip) == bare for ip in i.addresses)), None)
 
     def is_within(self, host: str) -> bool:
-        """Whether `host` is near or in any private network, where no stranger on the internet can be."""
+        """Return whether `host` is on a local subnet or any private network, and so is not on the internet."""
         try:
             return self.is_near(host) or ipaddress.ip_address(host).is_private
         except ValueError:
@@ -267,22 +274,25 @@ class Presence:
 
 
 def read_interfaces(only: frozenset[str] | None = None, *, sysfs: Path = _SYSFS) -> tuple[Interface, ...]:
-    """The interfaces that have an address. `only`: names of those to use, of any kind. Raises OSError."""
-    found, of_windows = [], windows_adapters()
+    """Return the interfaces that have an address. Raise OSError on failure.
+
+    If `only` is given, the mesh uses exactly the interfaces with those names, whatever their kind.
+    """
+    found, windows = [], windows_adapters()
     for adapter in ifaddr.get_adapters():
         name, index = adapter.name, adapter.index or 0
         kind = kind_by_sysfs(sysfs, name, index) if sys.platform == "linux" else None
-        if index in of_windows:
-            if not of_windows[index].is_up:
+        if index in windows:
+            if not windows[index].is_up:
                 continue
-            kind = kind_on_windows(adapter.nice_name, of_windows[index], of_windows.values())
+            kind = kind_on_windows(adapter.nice_name, windows[index], windows.values())
         kind = kind or kind_by_name(adapter.nice_name)
         if kind is InterfaceKind.LAN:
             kind = _FUNCTIONAL_TYPES.get(macos_functional_type(name) or 0, kind)
         used = kind.is_ordinary if only is None else name in only or adapter.nice_name in only
         addresses = tuple(sorted(map(_ip_interface, adapter.ips), key=lambda ip: (ip.version, ip)))
         found.append(Interface(name, index, kind, addresses, used))
-    # Those in use first, so that MAX_INTERFACES never cuts them off.
+    # Put the interfaces in use first, so that MAX_INTERFACES never cuts them off.
     found.sort(key=lambda interface: (not interface.is_used, interface.index, interface.name))
     return tuple(found[:MAX_INTERFACES])
 
@@ -293,27 +303,31 @@ def _ip_interface(ip: ifaddr.IP) -> IPInterface:
 
 
 def presence(interfaces: Iterable[Interface], listen_host: str, port: int) -> Presence:
-    """The presence of a node that listens on `listen_host`: an IP address; "" for all, 0.0.0.0 or :: for one family.
+    """Return the addresses of a node that listens on `listen_host`.
 
-    It has loopback addresses only if the node listens on one, or if there are no others.
+    `listen_host` is an IP address, "" for all addresses, or 0.0.0.0 or :: for all addresses of one family. The result
+    has loopback addresses only if the node listens on one or there are no others.
     """
     interfaces = sorted(interfaces, key=lambda interface: _rank(interface.kind))
     listening = ipaddress.ip_address(listen_host) if listen_host else None
     if listening is None or listening.is_unspecified:
         used = [interface for interface in interfaces if interface.is_used]
         version = listening.version if listening else None
-        parts = _parts(used, version) or _parts([i for i in interfaces if i.kind is InterfaceKind.LOOPBACK], version)
-    else:  # the user chose it, so its kind does not matter
-        parts = [(i, [ip for ip in i.addresses if ip.ip == listening]) for i in interfaces]
-    addresses = [ip for _, ips in parts for ip in ips]
+        selected = _parts(used, version) or _parts(
+            [i for i in interfaces if i.kind is InterfaceKind.LOOPBACK], version
+        )
+    else:  # The user chose this address, so the interface's kind does not matter.
+        selected = [(i, [ip for ip in i.addresses if ip.ip == listening]) for i in interfaces]
+    addresses = [ip for _, ips in selected for ip in ips]
     hosts = [str(ip.ip) for ip in addresses if _can_be_dialled(ip.ip)][:MAX_ENDPOINTS]
     return Presence(
         endpoints=tuple(Endpoint(host, port) for host in hosts),
-        # Link-local addresses, if there are no others: mDNS tells from which link an answer came.
+        # Fall back to link-local addresses, which work in mDNS because the receiver knows which link the response
+        # came from.
         announced=tuple(hosts or [str(ip.ip) for ip in addresses][:MAX_ENDPOINTS]),
-        multicast=tuple(str(ips[0].ip) for _, ips in parts if ips),
+        multicast=tuple(str(ips[0].ip) for _, ips in selected if ips),
         subnets=tuple(dict.fromkeys(ip.network for ip in addresses)),
-        kinds=frozenset(interface.kind for interface, ips in parts if ips),
+        kinds=frozenset(interface.kind for interface, ips in selected if ips),
         port=port,
         tunnels=frozenset(str(ip.ip) for i in interfaces if i.kind is InterfaceKind.VPN for ip in i.addresses)
         - {str(listening)},
@@ -322,7 +336,7 @@ def presence(interfaces: Iterable[Interface], listen_host: str, port: int) -> Pr
 
 
 def current_presence(listen: Address | None, port: int) -> tuple[Presence, int]:
-    """The presence of a node that listens on `listen` (None for all) and `port`, and the flags of its record."""
+    """Return the current addresses and record flags of a node that listens on `listen` (None for all) and `port`."""
     interfaces = read_interfaces()
     host = listen.host if listen is not None else ""
     return presence(interfaces, host, port), record_flags(interfaces, mains=on_mains())
@@ -333,18 +347,18 @@ def _rank(kind: InterfaceKind) -> int:
 
 
 def _parts(interfaces: list[Interface], version: int | None) -> list[tuple[Interface, list[IPInterface]]]:
-    """The interfaces that have addresses of this IP version (None for any), with these addresses."""
-    parts = [(i, [ip for ip in i.addresses if version in (None, ip.version)]) for i in interfaces]
-    return [(interface, ips) for interface, ips in parts if ips]
+    """Pair each interface with its addresses of this IP version (None for any), omitting interfaces with none."""
+    selected = [(i, [ip for ip in i.addresses if version in (None, ip.version)]) for i in interfaces]
+    return [(interface, ips) for interface, ips in selected if ips]
 
 
 def _can_be_dialled(address: IPAddress) -> bool:
-    """Not for link-local IPv6, which needs a scope. Link-local IPv4 is used in networks without DHCP."""
+    """Exclude link-local IPv6, which needs a scope. Link-local IPv4 is allowed for networks without DHCP."""
     return not (address.is_unspecified or address.is_multicast or (address.version == 6 and address.is_link_local))
 
 
 def on_mains(power: Path = POWER) -> bool | None:
-    """Report whether this machine runs on mains power, or return None if that is unknown."""
+    """Return whether this machine runs on mains power, or return None if that is unknown."""
     found = batteries(power)
     if found is None:
         state = system_battery()
@@ -353,7 +367,7 @@ def on_mains(power: Path = POWER) -> bool | None:
 
 
 def system_battery() -> tuple[bool, int] | None:
-    """Return whether the battery is plugged in and its charge in per cent, or None if there is none or it is unknown.
+    """Return whether the battery is plugged in and its charge in percent, or None if it is absent or unknown.
 
     This is for macOS and Windows. On Linux, psutil would mistake the battery of a mouse for the machine's.
     """
@@ -367,18 +381,19 @@ def system_battery() -> tuple[bool, int] | None:
 
 
 def batteries(power: Path = POWER) -> list[Path] | None:
-    """The batteries in /sys, an empty list if there are none; None on other systems than Linux."""
+    """Return the machine's batteries in /sys, or None on systems other than Linux."""
     if sys.platform != "linux":
         return None
     try:
-        places = [place for place in power.iterdir() if read_word(place / "scope") != "Device"]  # "Device": a mouse's
+        # The scope "Device" marks the battery of a peripheral, such as a mouse.
+        supplies = [directory for directory in power.iterdir() if read_word(directory / "scope") != "Device"]
     except OSError:
         return []
-    return [place for place in places if read_word(place / "type") == "Battery"]
+    return [directory for directory in supplies if read_word(directory / "type") == "Battery"]
 
 
 def read_word(path: Path) -> str:
-    """The first 64 characters of a small file, stripped; empty when it cannot be read."""
+    """Return the first 64 characters of a small file, stripped, or "" if it cannot be read."""
     try:
         return path.read_text("ascii", "replace")[:64].strip()
     except OSError:
@@ -386,6 +401,6 @@ def read_word(path: Path) -> str:
 
 
 def record_flags(interfaces: Iterable[Interface], *, mains: bool | None) -> int:
-    """The flags WIRED and MAINS of a node record, set only where certain."""
+    """Return the WIRED and MAINS flags for a node record. Each is set only if it is certain."""
     wired = any(interface.is_used and interface.kind is InterfaceKind.WIRED for interface in interfaces)
     return (WIRED if wired else 0) | (MAINS if mains else 0)

@@ -1,4 +1,4 @@
-"""Remembers members and their addresses from run to run, in one file for each swarm."""
+"""Saves members and their addresses between runs, in one file per swarm."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def _check_id(_: object, __: object, node_id: str) -> None:
 
 @part
 class KnownPeer:
-    """A node of the swarm, and its last known addresses."""
+    """A node of the swarm and its last known addresses."""
 
     node_id: str = attrs.field(validator=_check_id)
     endpoints: tuple[Endpoint, ...] = attrs.field(validator=at_most(MAX_ENDPOINTS))
@@ -44,14 +44,18 @@ class KnownPeer:
 
 @part
 class _KnownPeersFile:
+    """The contents of the file."""
+
     members: tuple[KnownPeer, ...] = attrs.field(validator=at_most(MAX_MEMBERS))
 
 
 class KnownPeers:
-    """The file of one swarm, in the data directory. Addresses are never dialled for another swarm."""
+    """One swarm's file of known peers, in the data directory. Its addresses are never dialed for another swarm.
+
+    `tag` is the swarm's `discovery_tag`.
+    """
 
     def __init__(self, data: Path, tag: str) -> None:
-        """`tag` is the swarm's `discovery_tag`."""
         if not _TAG.fullmatch(tag):
             raise ValueError(f"invalid discovery tag {tag!r}")
         self._layout = Layout(data)
@@ -62,7 +66,7 @@ class KnownPeers:
         return self._layout.data / _DIRECTORY / self._tag
 
     def read(self) -> tuple[KnownPeer, ...]:
-        """Newest first; none when the file is missing or damaged."""
+        """Return the saved peers, newest first, or nothing if the file is missing or damaged."""
         try:
             with reading(self.path) as file:
                 return decode_part(_KnownPeersFile, file.read(MAX_MESSAGE + 1)).members
@@ -73,7 +77,7 @@ class KnownPeers:
             return ()
 
     def write(self, members: Iterable[KnownPeer]) -> None:
-        """Replace the file's members with the first MAX_MEMBERS of these. Raises StoreError."""
+        """Replace the saved peers with the first MAX_MEMBERS of `members`. Raise StoreError on failure."""
         data = encode_part(_KnownPeersFile(tuple(members)[:MAX_MEMBERS]))
         try:
             fs.make_directories(self._layout.data, self.path.parent)
@@ -83,7 +87,7 @@ class KnownPeers:
 
 
 def keep(remembered: KnownPeers, members: Iterable[KnownPeer]) -> None:
-    """Write them, or log why not: the node works without."""
+    """Save `members`. Only log a failure, because the node works without the file."""
     try:
         remembered.write(members)
     except StoreError as error:

@@ -1,7 +1,9 @@
-"""Finds nodes by multicast DNS, in a thread of its own. Hints come through a bounded channel.
+"""Announces this node and discovers others with multicast DNS (mDNS).
 
-This is optional: without multicast, or with port 5353 taken, the node logs it once and goes on. Addresses are hints
-until TLS confirms them.
+The zeroconf library runs in a thread of its own, and passes hints to trio through a bounded channel. The addresses
+are unverified until a TLS handshake confirms them.
+
+mDNS is optional. If multicast is unavailable or port 5353 is taken, the node logs that once and continues.
 """
 
 from __future__ import annotations
@@ -38,15 +40,15 @@ if TYPE_CHECKING:
 
 SERVICE: Final = "_p2pmods._tcp.local."
 VERSION: Final = b"1"
-MAX_TEXT: Final = 256  # bytes of a TXT record; ours has 23
-MAX_ADDRESSES: Final = 8  # in one answer
+MAX_TEXT: Final = 256  # bytes in a TXT record; ours has 23
+MAX_ADDRESSES: Final = 8  # addresses used from one response
 
 
 @dataclass(frozen=True, slots=True)
 class Hint:
-    """An unchecked claim that `node_id` is at `addresses`: IP addresses, with a scope if link-local.
+    """An unverified claim that `node_id` listens at `addresses`, which are IP addresses with a scope if link-local.
 
-    Without addresses, it claims that the node has withdrawn its announcement.
+    A hint without addresses claims that the node has withdrawn its announcement.
     """
 
     node_id: str
@@ -54,12 +56,12 @@ class Hint:
 
 
 def instance_name(node_id: str) -> str:
-    """The service instance name. It has the node id, and nothing about the machine or its user."""
+    """Return the service instance name. It contains the node ID, and nothing about the machine or its user."""
     return f"{node_id}.{SERVICE}"
 
 
 def node_id_of(name: str) -> str | None:
-    """The node id in a service instance name; None if it is not of this service."""
+    """Return the node ID in a service instance name, or None if the name does not belong to this service."""
     label, dot, rest = name.partition(".")
     if not dot or rest.lower() != SERVICE:
         return None
@@ -71,34 +73,35 @@ def node_id_of(name: str) -> str | None:
 
 
 def text_of(tag: str) -> dict[str, bytes]:
-    """The TXT record of a node of the swarm with this `discovery_tag`."""
+    """Return the TXT record of a node in the swarm with this `discovery_tag`."""
     return {"v": VERSION, "s": tag.encode("ascii")}
 
 
 def says_swarm(text: Mapping[bytes, bytes | None], tag: str) -> bool:
-    """Whether a TXT record is that of a node of this version in the swarm with this `discovery_tag`."""
+    """Return whether a TXT record has this protocol version and the swarm's `discovery_tag`."""
     return text.get(b"v") == VERSION and text.get(b"s") == tag.encode("ascii")
 
 
 def hint_of(node_id: str, hosts: Iterable[str], port: int, here: Presence) -> Hint | None:
-    """The addresses of an answer that may be dialled from `here`; None if there are none."""
+    """Return a hint with the addresses from a response that this machine may dial, or None if there are none."""
     if not 1 <= port <= 65535:
         return None
-    believed = [host for host in dict.fromkeys(hosts) if _is_believed(host, here)]
-    return Hint(node_id, tuple(Address(host, port) for host in believed[:MAX_ADDRESSES])) if believed else None
+    allowed = [host for host in dict.fromkeys(hosts) if _is_believed(host, here)]
+    return Hint(node_id, tuple(Address(host, port) for host in allowed[:MAX_ADDRESSES])) if allowed else None
 
 
 def _is_believed(host: str, here: Presence) -> bool:
-    """Whether the address is in this network or a private one.
+    """Return whether the address is on a local subnet or a private network.
 
-    Otherwise one forged answer could make every node of a LAN dial a host on the internet.
+    Without this check, one forged response could make every node on a LAN dial a host on the internet.
     """
     try:
         address = ipaddress.ip_address(host)
     except ValueError:
         return False
     if address.is_loopback:
-        return here.is_loopback_only  # another machine's answer would lead to whatever listens on ours
+        # Another machine's loopback address would lead to an arbitrary service on this one.
+        return here.is_loopback_only
     if address.is_unspecified or address.is_multicast:
         return False
     if address.version == 6 and address.is_link_local:
@@ -112,9 +115,10 @@ log = structlog.get_logger()
 
 
 class MdnsSession:
-    """One run of the zeroconf library, with an asyncio loop of its own: announces a node and looks for others.
+    """One run of the zeroconf library on its own asyncio loop, which announces this node and browses for others.
 
-    `run` blocks a thread until `stop`; the rest is thread-safe.
+    `run` blocks its thread until `stop` is called, and calls `listener` in that thread. The other methods are
+    thread-safe. The constructor may raise OSError.
     """
 
     def __init__(
@@ -127,7 +131,6 @@ class MdnsSession:
         *,
         announces: bool = True,
     ) -> None:
-        """Calls the listener in the thread of `run`. Raises OSError."""
         self._limits = limits
         self._node_id = node_id
         self._tag = tag
@@ -138,32 +141,32 @@ class MdnsSession:
         self._woken = asyncio.Event()
         self._stopped = self._has_moved = False
         self._announces = announces
-        # Windows' usual loop leaves a socket open that is closed while the goodbye is being sent.
+        # Windows' default loop leaks a socket that is closed while the goodbye is being sent.
         self._runner = asyncio.Runner(loop_factory=asyncio.SelectorEventLoop)
         self._loop = self._runner.get_loop()
         self._loop.set_exception_handler(_note)
 
     def run(self) -> str:
-        """Block until stopped. Returns why it failed, "" if it was stopped."""
+        """Block until the session ends. Return the reason if it failed, or "" if it was stopped."""
         with self._runner:
             try:
                 self._runner.run(self._main())
-            except Exception as error:  # also of the library: no fault in it may stop the node
+            except Exception as error:  # No bug in the library may stop the node.
                 return words(error)
         return ""
 
     def stop(self) -> None:
-        """Withdraw the announcement and let `run` return."""
+        """Withdraw the announcement and make `run` return."""
         self._stopped = True
         self._wake()
 
     def move(self, presence: Presence) -> None:
-        """The node has other addresses or neighbours: announce and browse again."""
+        """Announce and browse again, because the node has new addresses or new neighbors."""
         self._presence, self._has_moved = presence, True
         self._wake()
 
     def announce(self, announces: bool) -> None:
-        """Whether to answer those who look for nodes."""
+        """Set whether this node responds to nodes that are browsing."""
         self._announces = announces
         self._wake()
 
@@ -206,10 +209,10 @@ class MdnsSession:
         self._say_goodbye(zeroconf.zeroconf)
 
     async def _register(self, zeroconf: AsyncZeroconf, *, is_announced: bool) -> bool:
-        """Begin or end the announcement as is wanted; returns whether there is one."""
+        """Start or withdraw the announcement as requested, and return whether the node is now announced."""
         announces = self._announces
         if announces and not is_announced:
-            # Names are made of keys and so unique: skip the slow probe for name conflicts.
+            # The name is derived from a key and so is unique. Skip the slow probe for name conflicts.
             await zeroconf.async_register_service(self._info(), cooperating_responders=True, strict=False)
         elif is_announced and not announces:
             self._say_goodbye(zeroconf.zeroconf)
@@ -227,19 +230,19 @@ class MdnsSession:
             SERVICE,
             instance_name(self._node_id),
             port=self._presence.port,
-            server=instance_name(self._node_id),  # does not reveal the machine's host name
+            server=instance_name(self._node_id),  # This avoids revealing the machine's host name.
             parsed_addresses=list(self._presence.announced),
             properties=text_of(self._tag),
         )
 
     def _say_goodbye(self, zeroconf: Zeroconf) -> None:
-        """Send it once, not three times as the library does: who misses it only makes a failed dial."""
+        """Send the goodbye once, not three times as the library does. A node that misses it only wastes a dial."""
         goodbye = zeroconf.generate_unregister_all_services()
         if goodbye:
             zeroconf.async_send(goodbye)
 
     def _changed(self, zeroconf: Zeroconf, service_type: str, name: str, state_change: ServiceStateChange) -> None:
-        """zeroconf's callback, with zeroconf's argument names."""
+        """Handle a browser event. zeroconf passes the arguments by these names."""
         if state_change.name != "Removed":
             self._resolve(zeroconf, name)
         elif (node_id := node_id_of(name)) and node_id != self._node_id and self._rate.take(now=time.monotonic()):
@@ -271,9 +274,9 @@ class MdnsSession:
             self._listener.heard(hint)
 
     def _resolve_again(self, zeroconf: Zeroconf) -> None:
-        """Repeat some of the hints, at random: the rate limit may have dropped them, or dials failed."""
-        heard = [name for name in zeroconf.cache.names() if node_id_of(name)]
-        for name in random.sample(heard, min(len(heard), self._limits.second_looks)):
+        """Repeat a random sample of the cached hints, in case the rate limit dropped them or their dials failed."""
+        cached = [name for name in zeroconf.cache.names() if node_id_of(name)]
+        for name in random.sample(cached, min(len(cached), self._limits.second_looks)):
             self._resolve(zeroconf, name)
 
 
@@ -281,7 +284,7 @@ def _check_senders(zeroconf: Zeroconf, presence: Presence) -> None:
     if not zeroconf.engine.senders:
         raise OSError("no network interface supports multicast")
     ipv4 = [address for address in presence.multicast if ":" not in address]
-    if ipv4 and all(map(macos.is_kept_from, ipv4)):  # which zeroconf would only log
+    if ipv4 and all(map(macos.is_kept_from, ipv4)):  # zeroconf would only log this problem.
         raise OSError(macos.NO_ROUTE)
 
 
@@ -290,12 +293,16 @@ def _note(_loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
     log.debug("mdns", problem=str(context.get("exception") or context.get("message")))
 
 
-MAX_WAITING: Final = 64  # queued hints; more are dropped
+MAX_WAITING: Final = 64  # queued hints; further ones are dropped
 
 
 @dataclass(frozen=True, slots=True)
 class MdnsStatistics:
-    """`dropped`: hints lost to a full queue, at least; `problem`: why there is no multicast, "" if there is."""
+    """A snapshot of mDNS discovery.
+
+    `dropped` is a lower bound on the hints lost to a full queue. `problem` is why mDNS is not working, or "" if it
+    is.
+    """
 
     hints: int
     dropped: int
@@ -303,10 +310,9 @@ class MdnsStatistics:
 
 
 class Mdns:
-    """Announces this node and finds others of its swarm."""
+    """Announces this node and finds the other nodes of its swarm. `tag` is the swarm's `discovery_tag`."""
 
     def __init__(self, node_id: str, tag: str, limits: DiscoveryLimits | None = None) -> None:
-        """`tag` is the swarm's `discovery_tag`."""
         self._limits = limits or DiscoveryLimits()
         self._node_id = node_id
         self._tag = tag
@@ -316,12 +322,12 @@ class Mdns:
         self._session: MdnsSession | None = None
         self._hints = 0
         self._dropped = 0
-        self.on_goodbye: Callable[[str], None] = lambda _node: None  # A node has withdrawn its announcement.
+        self.on_goodbye: Callable[[str], None] = lambda _node: None  # Called when a node withdraws its announcement.
         self._problem = ""
         self._looking = Looking()
 
     def look(self, looking: Looking) -> None:
-        """A node that does not listen has no session at all."""
+        """Apply a new discovery effort. A node that does not listen runs no session at all."""
         before, self._looking = self._looking, looking
         if looking.listens and not before.listens:
             self._moved.set()
@@ -331,7 +337,10 @@ class Mdns:
             self._session.announce(looking.announces)
 
     def move(self, presence: Presence) -> None:
-        """The node is at `presence` now. Call it after a sleep too, when there may be new neighbours."""
+        """Adopt this node's new addresses.
+
+        Call this after a resume from sleep too, when there may be new neighbors.
+        """
         self._presence = presence
         if self._session is not None:
             self._session.move(presence)
@@ -341,7 +350,7 @@ class Mdns:
         return MdnsStatistics(self._hints, self._dropped, self._problem)
 
     async def run(self, presence: Presence) -> None:
-        """Run until cancelled; then withdraw the announcement."""
+        """Run until canceled, then withdraw the announcement."""
         self._presence = presence
         while True:
             self._moved = trio.Event()
@@ -355,7 +364,7 @@ class Mdns:
                 await self._moved.wait()
 
     async def _run_session(self, presence: Presence) -> str:
-        """Run one session. Returns why it failed, "" if it was ended."""
+        """Run one session. Return the reason if it failed, or "" if it was stopped."""
         if not self._looking.listens:
             return ""
         if not presence.multicast:
@@ -370,7 +379,7 @@ class Mdns:
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_stop_when_cancelled, session)
-                # Not abandoned when cancelled: the thread sends its goodbye and ends at once.
+                # The thread is not abandoned on cancellation, because it sends its goodbye and ends promptly.
                 problem = await trio.to_thread.run_sync(session.run, limiter=trio.CapacityLimiter(1))
                 nursery.cancel_scope.cancel()
         finally:
@@ -397,7 +406,7 @@ class Mdns:
 
 
 class ThreadBridge:
-    """Passes hints from a session's thread to trio. At most MAX_WAITING are queued, however busy trio is."""
+    """Passes hints from a session's thread to trio, queueing at most MAX_QUEUED_HINTS however busy trio is."""
 
     def __init__(
         self,
@@ -413,7 +422,7 @@ class ThreadBridge:
         self._hints: deque[Hint] = deque()
 
     def began(self) -> None:
-        """Multicast works, and this node is announced."""
+        """Report that multicast works and that this node is announced."""
         call_soon(self._token, self._began)
 
     def heard(self, hint: Hint) -> None:

@@ -1,4 +1,4 @@
-"""Detects that the machine slept, or that its network interfaces changed."""
+"""Detects that the machine has slept or that its network interfaces have changed."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ if TYPE_CHECKING:
     Clock = Callable[[], float]
 
 TICK: Final = 1.0  # seconds
-SLEPT: Final = 5.0  # seconds that the clocks may drift apart while awake, as when one is set
+SLEPT: Final = 5.0  # seconds; a smaller gap between the clocks is treated as drift or a clock adjustment
 
 log = structlog.get_logger()
 
 
 class SleepDetector:
-    """Compares a clock that runs during sleep with one that stops."""
+    """Detects sleep by comparing a clock that keeps running during sleep with one that stops."""
 
     def __init__(self, running: Clock, awake: Clock) -> None:
         self._running = running
@@ -33,10 +33,10 @@ class SleepDetector:
         self._difference = running() - awake()
 
     def slept(self) -> float:
-        """Seconds that the machine slept since the last call, 0.0 if it did not.
+        """Return the seconds that the machine has slept since the last call, or 0.0 if it has not.
 
-        A clock that is set back does not count. One set forward looks like a sleep, and the node rejoins needlessly,
-        which is harmless.
+        Setting the clock back has no effect. Setting it forward looks like a sleep and makes the node rejoin
+        needlessly, which is harmless.
         """
         difference = self._running() - self._awake()
         slept = difference - self._difference
@@ -45,7 +45,7 @@ class SleepDetector:
 
 
 def sleep_detector() -> SleepDetector:
-    """A detector with the best clocks of this system."""
+    """Return a detector that uses the best clocks on this system."""
     if sys.platform == "win32":
         return SleepDetector(time.time, _unbiased)
     boot_time: int | None = getattr(time, "CLOCK_BOOTTIME", None)
@@ -55,23 +55,23 @@ def sleep_detector() -> SleepDetector:
 
 
 def _unbiased() -> float:
-    """Seconds that Windows was awake. Python's monotonic clock also runs during sleep there."""
+    """Return the seconds that Windows has been awake. There, Python's monotonic clock keeps running during sleep."""
     import ctypes
 
-    ticks = ctypes.c_ulonglong()  # of 100 ns
+    ticks = ctypes.c_ulonglong()  # in units of 100 ns
     ctypes.windll.kernel32.QueryUnbiasedInterruptTime(ctypes.byref(ticks))  # type: ignore[attr-defined,unused-ignore]
     return ticks.value / 10_000_000
 
 
 def fingerprint() -> frozenset[tuple[str, object, int]]:
-    """A value that changes whenever this machine's interfaces or addresses do. Raises OSError."""
+    """Return a value that changes whenever this machine's interfaces or addresses do. Raise OSError on failure."""
     down = {index for index, adapter in windows_adapters().items() if not adapter.is_up}
     adapters = (adapter for adapter in ifaddr.get_adapters() if adapter.index not in down)
     return frozenset((adapter.name, ip.ip, ip.network_prefix) for adapter in adapters for ip in adapter.ips)
 
 
 class MachineWatch:
-    """Calls `on_wake` after a sleep, and `on_change` when interfaces or addresses changed.
+    """A background task that calls `on_wake` after a sleep, and `on_change` when interfaces or addresses change.
 
     If `on_change` raises OSError, it is called again a second later.
     """
@@ -93,7 +93,7 @@ class MachineWatch:
             self._seen = look()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Watch until cancelled."""
+        """Watch until canceled."""
         task_status.started()
         while True:
             await trio.sleep(TICK)
@@ -103,12 +103,12 @@ class MachineWatch:
                 self._on_wake()
             try:
                 self._check_interfaces()
-            except OSError as error:  # out of file descriptors, for example
+            except OSError as error:  # For example, the process is out of file descriptors.
                 log.debug("failed to list network interfaces", reason=str(error))
 
     def _check_interfaces(self) -> None:
-        now = self._look()
-        if now != self._seen:
+        current = self._look()
+        if current != self._seen:
             log.debug("network interfaces changed")
             self._on_change()
-            self._seen = now
+            self._seen = current

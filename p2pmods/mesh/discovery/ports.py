@@ -1,4 +1,4 @@
-"""The port for peers: the same number for links (TCP) and membership (UDP), kept from run to run."""
+"""Binds the peer port. Links (TCP) and membership (UDP) use the same number, which is kept between runs."""
 
 from __future__ import annotations
 
@@ -20,16 +20,16 @@ if TYPE_CHECKING:
 
 PORT_FILE: Final = "peer.port"  # in the data directory
 BACKLOG: Final = 1024
-TRIES: Final = 16  # free TCP ports tried until the same UDP port is free too
+TRIES: Final = 16  # free TCP ports tried in search of one whose UDP port is free too
 
 
 class CannotListenForPeers(UserError):
-    """The address is in use or not this machine's. The message says what to do."""
+    """The address is in use or does not belong to this machine. The message includes a hint."""
 
 
 @dataclass(frozen=True, slots=True)
 class Sockets:
-    """Bound, non-blocking sockets, the TCP ones listening, all on `port`. The caller closes them."""
+    """Non-blocking sockets bound to `port`, with the TCP ones listening. The caller closes them."""
 
     port: int
     tcp: tuple[socket.socket, ...]
@@ -41,11 +41,10 @@ class Sockets:
 
 
 def open_sockets(listen: Address | None, data: Path, ports: Sequence[int] = (PEER_PORT,)) -> Sockets:
-    """Open the sockets on the configured address, None for all interfaces.
+    """Open the peer sockets on the configured address, or on all interfaces if `listen` is None.
 
-    Without a configured port it takes the last run's, else (if `listen` is None) one of `ports`, else a free one.
-
-    Raises CannotListenForPeers.
+    Without a configured port, try the previous run's port, then `ports` (only if `listen` is None), and then any free
+    port. Raise CannotListenForPeers on failure.
     """
     if listen is not None and listen.port:
         return _open(listen.host, listen.port)
@@ -55,40 +54,41 @@ def open_sockets(listen: Address | None, data: Path, ports: Sequence[int] = (PEE
             return _open(host, saved)
     for port in ports if listen is None else ():
         with contextlib.suppress(CannotListenForPeers):
-            found = _open(host, port)
-            _save_port(data, found.port)
-            return found
+            sockets = _open(host, port)
+            _save_port(data, sockets.port)
+            return sockets
     for attempt in range(TRIES):
         try:
-            found = _open(host, 0)
+            sockets = _open(host, 0)
         except CannotListenForPeers:
             if attempt == TRIES - 1:
                 raise
         else:
-            _save_port(data, found.port)
-            return found
+            _save_port(data, sockets.port)
+            return sockets
     raise AssertionError
 
 
 def _open(host: str, port: int) -> Sockets:
-    """An empty host means IPv4 and IPv6, of which the second may fail."""
-    hosts = [host] if host else ["0.0.0.0", "::"]  # noqa: S104 - peers are other machines, and links are authenticated
+    """Bind TCP and UDP sockets. An empty host means both IPv4 and IPv6, and a failure of IPv6 is ignored."""
+    # peers are other machines, and links are authenticated
+    hosts = [host] if host else ["0.0.0.0", "::"]  # noqa: S104
     tcp: list[socket.socket] = []
     udp: list[socket.socket] = []
-    for one in hosts:
+    for bind_host in hosts:
         try:
             with contextlib.ExitStack() as stack:
-                stream = stack.enter_context(_bound(one, port, socket.SOCK_STREAM))
+                stream = stack.enter_context(_bound(bind_host, port, socket.SOCK_STREAM))
                 port = stream.getsockname()[1]
-                datagram = stack.enter_context(_bound(one, port, socket.SOCK_DGRAM))
+                datagram = stack.enter_context(_bound(bind_host, port, socket.SOCK_DGRAM))
                 stream.listen(BACKLOG)
                 stack.pop_all()
         except OSError as error:
             if tcp:
                 continue
-            place = f"{one}:{port}" if port else one
+            address = f"{bind_host}:{port}" if port else bind_host
             raise CannotListenForPeers(
-                f"cannot listen for peers on {place}: {error.strerror or error}"
+                f"cannot listen for peers on {address}: {error.strerror or error}"
                 "\nhint: choose another address with `--peer-listen`"
             ) from error
         tcp.append(stream)
@@ -114,7 +114,7 @@ def _bound(host: str, port: int, kind: socket.SocketKind) -> socket.socket:
 
 
 def _reuse(sock: socket.socket) -> None:
-    """Let a restarted node reuse its port at once. On Windows this option would let other programs take it."""
+    """Let a restarted node reuse its port immediately. On Windows, this option would let other programs take it."""
     if not hasattr(socket, "SO_EXCLUSIVEADDRUSE"):
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
 
@@ -128,5 +128,5 @@ def _is_literal(host: str) -> bool:
 
 
 def _save_port(data: Path, port: int) -> None:
-    with contextlib.suppress(OSError):  # then the next run may get another port
+    with contextlib.suppress(OSError):  # The next run may then get a different port.
         fs.write_whole(data / PORT_FILE, f"{port}\n".encode(), scratch=data / "tmp", is_synced=False)

@@ -1,4 +1,7 @@
-"""Authenticated connections between nodes, with requests by node id. Open `pool.py` first.
+"""Authenticated connections (links) between nodes, over which the other packages send requests by node ID.
 
-`connection.py` runs one connection; `request.py` and `response.py` are what services see.
+Open `pool.py` first. Its `Links` class is the package's interface, together with `request.py` and `response.py`.
+`connection.py` runs one link over a TLS socket from `sockets.py`, and `dispatch.py` routes that link's events.
+`dialer.py` opens new links, `table.py` decides which ones to keep, and `adaptive_timeout.py` scales timeouts with
+latency.
 """

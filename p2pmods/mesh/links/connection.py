@@ -1,4 +1,4 @@
-"""One connection to one peer: drives the multiplexing state machine (`Mux`) over a TLS socket."""
+"""`Link`, one connection to one peer. It drives the multiplexing state machine (`Mux`) over a TLS socket."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ if TYPE_CHECKING:
     from p2pmods.mesh.links.request import Handler
     from p2pmods.protocol.wire.outgoing import Budget
 
-_WRITE: Final = 64 << 10  # bytes handed to TLS at once; nothing can overtake them any more
-_WORTHWHILE: Final = 64 << 10  # bytes of flow-control window that wake a blocked sender
+_WRITE: Final = 64 << 10  # bytes passed to TLS at once; after that, no control frame can overtake them
+_WORTHWHILE: Final = 64 << 10  # bytes of flow-control window that are worth waking a blocked sender for
 
 
 class LinkOwner(Protocol):
-    """What a link needs from the pool that owns it."""
+    """The interface that a link needs from the pool that owns it."""
 
     @property
     def node_id(self) -> str: ...
@@ -37,16 +37,23 @@ class LinkOwner(Protocol):
     @property
     def pace(self) -> Pace: ...
     def admit(self, link: Link) -> None:
-        """The peer has proved its identity, `link.peer`. Raises PeerError to reject it."""
+        """Accept or reject a link whose peer has just been authenticated as `link.peer`.
+
+        Raise PeerError to reject.
+        """
 
     def opened(self, link: Link) -> None:
-        """The link is ready for requests."""
+        """Handle a link that has become ready for requests."""
 
     def handler_for(self, message_class: type) -> Handler | None: ...
 
 
 class Link:
-    """`host` is the peer's address, `peer` its node id, proved once `admit` was called."""
+    """A multiplexed TLS connection to one peer.
+
+    `host` is the peer's IP address. `peer` is its node ID, which is authenticated once the owner's `admit` has been
+    called.
+    """
 
     def __init__(
         self, owner: LinkOwner, socket: SecureSocket, host: str, *, is_dialler: bool, expect: str | None
@@ -59,8 +66,8 @@ class Link:
             is_dialler=is_dialler, budget=owner.budget, now=trio.current_time(), on_output=self._write_later
         )
         self.began = trio.current_time()
-        self.reason = ""  # why it ended
-        self.opened = trio.Event()  # or ended before that
+        self.reason = ""  # why the link ended; empty while it is open
+        self.opened = trio.Event()  # also set if the link ends before it opens
         self.ended = trio.Event()
         self._owner = owner
         self._traffic = Dispatcher(self, owner.handler_for, owner.limits.handlers)
@@ -72,22 +79,23 @@ class Link:
         self._timer = trio.CancelScope()
         self._nursery: trio.Nursery | None = None
         self._wake_writer = trio.Event()
-        self._slots = trio.lowlevel.ParkingLot()  # tasks that wait to make a request
-        self._blocked_senders: dict[int, trio.lowlevel.ParkingLot] = {}  # tasks that wait for window, by request
+        self._slots = trio.lowlevel.ParkingLot()  # tasks waiting for a free request slot
+        # tasks waiting for flow-control window, by request ID
+        self._blocked_senders: dict[int, trio.lowlevel.ParkingLot] = {}
 
     @property
     def traffic(self) -> tuple[int, int]:
-        """Counts of requests made, and of requests and notices handled."""
+        """The number of requests sent, and the number of requests and notices handled."""
         return self._traffic.asked, self._traffic.answered
 
     @property
     def here(self) -> str:
-        """The local address; empty once the socket is closed."""
+        """The local IP address, or "" once the socket is closed."""
         return self.socket.here
 
     @property
     def is_usable(self) -> bool:
-        """Whether requests can be made."""
+        """Whether the link accepts new requests."""
         return self._is_secure and not self.mux.is_going and not self.reason
 
     @property
@@ -97,7 +105,7 @@ class Link:
     # Lifetime
 
     async def run(self) -> None:
-        """Shake hands, then serve until the link ends. Raises nothing but cancellation."""
+        """Perform the handshake, then serve until the link ends. Only cancellation propagates."""
         try:
             with self._scope:
                 async with trio.open_nursery() as self._nursery:
@@ -112,12 +120,12 @@ class Link:
             self._close()
 
     def end(self, reason: str) -> None:
-        """Close the link now. Open requests fail with `reason`. May be called again."""
+        """Close the link immediately, failing open requests with `reason`. This is idempotent."""
         self.reason = self.reason or reason
         self._scope.cancel()
 
     def retire(self, reason: str) -> None:
-        """Make no new requests, and close the link when the open ones are done."""
+        """Stop sending new requests, and close the link once the open ones have finished."""
         self.mux.go_away(reason)
         self.flush()
         self._slots.unpark_all()
@@ -161,16 +169,16 @@ class Link:
     # Requests to the peer
 
     async def request(self, message: bytes, *, deadline: float) -> PeerResponse:
-        """Returns once the head of the answer has arrived. Raises PeerError, RetryOnNewLink."""
+        """Send a request and return when the response head has arrived. Raise PeerError or RetryOnNewLink."""
         if not self.mux.is_free:
             await self._wait_free(deadline)
         if not self.is_usable:
             raise RetryOnNewLink
         request = self.mux.request(message, now=trio.current_time(), deadline=deadline)
-        answer = self._traffic.expect(request)
+        response = self._traffic.expect(request)
         self.flush()
-        await answer.wait_head()
-        return answer
+        await response.wait_head()
+        return response
 
     async def _wait_free(self, deadline: float) -> None:
         with trio.move_on_at(deadline):
@@ -180,6 +188,7 @@ class Link:
         raise PeerError(self.peer, "too many requests in progress")
 
     def consumed(self, request: int, amount: int) -> None:
+        """Return flow-control credit for `amount` bytes of a response body that the caller has read."""
         self.mux.consumed(request, amount)
         self._traffic.tidy(request)
         if self.mux.has_output:
@@ -191,7 +200,7 @@ class Link:
         self.flush()
 
     def notify(self, message: bytes) -> None:
-        """Send a notice; dropped when the link is not usable."""
+        """Send a notice, or drop it if the link is not usable."""
         if self.is_usable:
             self.mux.notify(message)
             self.flush()
@@ -199,13 +208,13 @@ class Link:
     # Requests from the peer
 
     async def wait_room(self, request: int) -> None:
-        """Wait until more of the body may be sent."""
+        """Wait until flow control allows more of the response body to be sent."""
         await self._blocked_senders.setdefault(request, trio.lowlevel.ParkingLot()).park()
 
     # Bytes and timers
 
     def flush(self) -> None:
-        """Send as much as the kernel takes; `_write` sends the rest later."""
+        """Send as much output as the kernel accepts. `_write` sends the rest later."""
         if not self._is_secure or self._is_blocked or self.reason:
             return
         try:
@@ -230,7 +239,10 @@ class Link:
             self._finish()
 
     def _finish(self) -> None:
-        """All is sent: shut down our side and wait. Closing now could discard data that the peer has not read."""
+        """Shut down the sending side and wait for the peer to close.
+
+        Closing now could discard data it has not read.
+        """
         if not self._is_finishing:
             self._is_finishing = True
             self.socket.end()
@@ -252,7 +264,7 @@ class Link:
             self.flush()
 
     async def _read(self) -> bool:
-        """Read once. False when the connection has ended."""
+        """Read from the socket once. Return False if the connection has ended."""
         try:
             data = await self.socket.receive()
         except OSError as error:

@@ -1,4 +1,4 @@
-"""Makes a link to a node id: races its addresses, and shares one dial among all who want the same node."""
+"""Opens a link to a node ID by racing its addresses. Concurrent callers for the same node share one dial."""
 
 from __future__ import annotations
 
@@ -25,20 +25,25 @@ log = structlog.get_logger()
 Open = Callable[["Endpoint", "str | None"], "Awaitable[Link]"]
 
 
-HEAD_START: Final = 0.3  # seconds to dial a node's addresses before a director is asked to make it dial us
-STEPS: Final = 4  # answers in a dial, each of which adds to that: to a datagram, of TCP, of TLS, the preface
+HEAD_START: Final = 0.3  # seconds of dialing a node's addresses before a director is asked for an introduction
+STEPS: Final = 4  # round trips in a dial (datagram, TCP, TLS, preface), each of which extends the head start
 
 
 @dataclass(slots=True)
 class _Dial:
+    """The state of a dial that several callers may be waiting for."""
+
     done: trio.Event = field(default_factory=trio.Event)
     link: Link | None = None
     error: PeerError | None = None
 
 
 class Dialler:
-    """`addresses` returns a node's known addresses, `open_link` dials one, and `introduce` makes a node dial us. The
-    last two raise PeerError."""
+    """Opens links to nodes, either by dialing them or by asking them to dial back.
+
+    `addresses` returns a node's known addresses, `open_link` dials one address, and `introduce` asks a node to dial
+    this one. The last two raise PeerError.
+    """
 
     def __init__(
         self,
@@ -56,11 +61,14 @@ class Dialler:
         self._under_way: dict[str, _Dial] = {}
 
     async def reach(self, node_id: str, deadline: float, nursery: trio.Nursery) -> Link:
-        """A new link to the node. Raises PeerError; PeerNotReached if neither node can dial the other."""
+        """Return a new link to the node.
+
+        Raise PeerNotReached if neither node can dial the other, and PeerError for other failures.
+        """
         dial = self._under_way.get(node_id)
         if dial is None:
             dial = self._under_way[node_id] = _Dial()
-            # Not in the first caller's task: others may wait for this link after that caller is cancelled.
+            # The dial runs in its own task, because others may still be waiting after the first caller is canceled.
             nursery.start_soon(self._dial, node_id, dial)
         with trio.move_on_at(deadline):
             await dial.done.wait()
@@ -69,7 +77,10 @@ class Dialler:
         raise dial.error or PeerError(node_id, "connection timed out")
 
     def arrived(self, node_id: str, link: Link) -> None:
-        """The node dialled us: wake those who wait for it. Our own dial goes on; LinkTable drops one of two links."""
+        """Wake the callers waiting for a node that has just dialed this one.
+
+        The outgoing dial continues. If it succeeds too, LinkTable drops one of the two links.
+        """
         dial = self._under_way.pop(node_id, None)
         if dial is not None:
             dial.link = link
@@ -86,29 +97,30 @@ class Dialler:
             dial.done.set()
 
     async def _both_ways(self, node_id: str, dial: _Dial) -> None:
-        over = trio.Event()
+        direct_done = trio.Event()
 
-        async def dial_it() -> None:
+        async def dial_directly() -> None:
             try:
                 dial.link = dial.link or await self._race(node_id)
             except PeerError as error:
                 dial.error = PeerError(node_id, error.reason)
             else:
                 dial.done.set()
-            over.set()
+            direct_done.set()
 
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(dial_it)
+            nursery.start_soon(dial_directly)
             with waiting(HEAD_START + STEPS * self._pace.usual(now=trio.current_time())):
-                await over.wait()
+                await direct_done.wait()
             if not dial.done.is_set():
                 try:
                     await self._introduce(node_id)
-                except PeerNotReached as error:  # waiting for a silent address is pointless now
+                # There is no point in waiting any longer for an unresponsive address.
+                except PeerNotReached as error:
                     dial.error = error
                     nursery.cancel_scope.cancel()
                 except PeerError:
-                    pass  # report why the dial failed, not why the introduction did
+                    pass  # Report why the dial failed, not why the introduction did.
 
     async def _race(self, node_id: str) -> Link:
         endpoints = self._addresses(node_id)

@@ -1,4 +1,4 @@
-"""Routes the events of one link: answers to waiting requests, and the peer's requests to handlers."""
+"""Routes the events of one link: responses to the requests waiting for them, and the peer's requests to handlers."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ log = structlog.get_logger()
 
 
 async def handle(call: PeerRequest, handler: Handler) -> None:
-    """Run `handler`, and refuse the request if it does not answer. Raises nothing but cancellation from outside."""
+    """Run `handler`, and refuse the request if the handler does not respond. Only outside cancellation propagates."""
     with call.scope:
         with border("peer message handler", partial(_report, call)):
             await handler(call)
@@ -51,7 +51,7 @@ def _report(call: PeerRequest, error: BaseException) -> None:
 
 
 class Dispatcher:
-    """Routes the events of one `Mux`. Runs at most `handlers` handlers at once."""
+    """Routes the events of one `Mux`, running at most `max_handlers` handlers at once."""
 
     def __init__(self, link: RequestLink, handler_for: Callable[[type], Handler | None], handlers: int) -> None:
         self.asked = self.answered = 0
@@ -59,28 +59,31 @@ class Dispatcher:
         self._handler_for = handler_for
         self._handlers = handlers
         self._answers: dict[int, PeerResponse] = {}
-        self._calls: dict[PeerRequest, int | None] = {}  # with their request ids, None for notices
+        self._calls: dict[PeerRequest, int | None] = {}  # running handlers, with their request IDs (None for notices)
 
     def expect(self, request: int) -> PeerResponse:
-        """Register a request that was just sent."""
+        """Register a request that was just sent, and return its future response."""
         self.asked += 1
-        answer = self._answers[request] = PeerResponse(self._link, request)
-        return answer
+        response = self._answers[request] = PeerResponse(self._link, request)
+        return response
 
     def forget(self, request: int) -> None:
-        """Drop a request whose answer is not wanted any more."""
+        """Drop a request whose response is no longer wanted."""
         self._answers.pop(request, None)
 
     def tidy(self, request: int) -> None:
-        """Some of the body was read: drop the request once all is."""
+        """Drop a request if its response body has been read completely."""
         if request in self._answers and self._answers[request].is_used_up:
             del self._answers[request]
 
     def take(self, event: Event, nursery: trio.Nursery | None) -> None:
-        """Handle one event. Handlers run in `nursery`; None after the link has ended, when none may start."""
+        """Handle one event.
+
+        Handlers run in `nursery`, which is None after the link has ended, so that none starts.
+        """
         if isinstance(event, DataArrived):
-            if (answer := self._answers.get(event.id)) is not None:
-                answer.arrived(event.data)
+            if (response := self._answers.get(event.id)) is not None:
+                response.arrived(event.data)
         elif isinstance(event, AnswerArrived | BodyEnded | RequestFailed):
             self._tell_answer(event)
         elif isinstance(event, RequestArrived) and nursery is not None:
@@ -91,17 +94,17 @@ class Dispatcher:
             self._cancel_call(event.id)
 
     def _tell_answer(self, event: AnswerArrived | BodyEnded | RequestFailed) -> None:
-        answer = self._answers.get(event.id)
-        if answer is None:
+        response = self._answers.get(event.id)
+        if response is None:
             return
         if isinstance(event, AnswerArrived):
-            answer.begun(event)
+            response.begun(event)
         elif isinstance(event, RequestFailed):
-            answer.failed(event)
+            response.failed(event)
         else:
-            answer.completed()
-        # A complete body that is not read yet may still run into its deadline.
-        if answer.is_used_up or isinstance(event, RequestFailed):
+            response.completed()
+        # A complete but unread body stays registered, because it can still reach its deadline.
+        if response.is_used_up or isinstance(event, RequestFailed):
             del self._answers[event.id]
 
     def _start_call(self, request: int | None, data: bytes, nursery: trio.Nursery) -> None:
@@ -132,6 +135,6 @@ class Dispatcher:
             del self._calls[call]
 
     def _cancel_call(self, request: int) -> None:
-        for call, number in self._calls.items():
-            if number == request:
+        for call, request_id in self._calls.items():
+            if request_id == request:
                 call.scope.cancel()

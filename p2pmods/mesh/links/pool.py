@@ -1,4 +1,4 @@
-"""All links of a node in one swarm: sends requests by node id, and dials and accepts connections for them."""
+"""`Links`, the connection pool of one mesh. It sends requests by node ID, and dials and accepts links as needed."""
 
 from __future__ import annotations
 
@@ -41,21 +41,24 @@ if TYPE_CHECKING:
 
 log = structlog.get_logger()
 
+# nodes that `Links.outdated` remembers
 MAX_OUTDATED: Final = 1000
-_MAX_RETRIES: Final = 4  # attempts at one request whose links close before it is handled
+_MAX_RETRIES: Final = 4  # attempts at a request whose link closes before the peer handles it
 
 
 @dataclass(slots=True)
 class _Pending:
-    outcome: object  # a message, or a PeerError
+    """The outcome of a request that `Links.ask` runs in the background."""
+
+    outcome: object  # the response message, or a PeerError
     done: trio.Event = field(default_factory=trio.Event)
 
 
 class Links:
-    """The links of the node with this `key` in `swarm`. It closes its `listeners`.
+    """All links of the node with this `key` in `swarm`.
 
-    `addresses` returns the known addresses of a node id, the best first. The key is written to a temporary file in
-    `directory`; raises OSError when that fails.
+    The pool takes ownership of `listeners` and closes them. `addresses` returns the known addresses of a node ID,
+    best first. The key is written to a temporary file in `directory`; the constructor raises OSError if that fails.
     """
 
     def __init__(
@@ -81,7 +84,7 @@ class Links:
         self.table = LinkTable[Link](self.node_id, self.limits)
         self._admission = Admission(self.limits, self.table)
         self.pace = Pace()
-        # Asks a director to make an unreachable node dial us. Raises PeerError.
+        # Asks a director to make an unreachable node dial this one. Raises PeerError.
         self.introduce: Callable[[str], Awaitable[None]] = self._no_introductions
         self._dialler = Dialler(
             lambda node_id: self.addresses(node_id),
@@ -90,20 +93,21 @@ class Links:
             self.limits.dial,
             self.pace,
         )
-        # Whether an address that another node named may be dialled.
+        # Decides whether an address that another node supplied may be dialed.
         self.may_dial: Callable[[Endpoint], Awaitable[bool]] = self._allow_any
-        self.outdated: BoundedDict[str, None] = BoundedDict(MAX_OUTDATED)  # nodes that did not know a question
-        self._only: frozenset[str] | None = None  # see `keep_only`
+        self.outdated: BoundedDict[str, None] = BoundedDict(MAX_OUTDATED)  # nodes that refused a message as unknown
+        # the only nodes that may have links, or None for all; see `keep_only`
+        self._only: frozenset[str] | None = None
         self._nursery: trio.Nursery | None = None
         self._context = contextvars.copy_context()
-        self.on_linked: Callable[[str], None] = lambda _node_id: (
-            None
-        )  # called for every new link, whichever side dialled
-        self.on_unlinked: Callable[[str], None] = lambda _node_id: None  # its last link has ended
+        # Called for every new link, whichever side dialed.
+        self.on_linked: Callable[[str], None] = lambda _node_id: None
+        # Called when the last link to a node has ended.
+        self.on_unlinked: Callable[[str], None] = lambda _node_id: None
         self._dialled = self._accepted = self._turned_away = self._failed = 0
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Run until cancelled. Started once connections are accepted and requests can be made."""
+        """Run until canceled. The task counts as started once it accepts connections and can send requests."""
         try:
             async with trio.open_nursery() as self._nursery:
                 for listener in self._listeners:
@@ -112,15 +116,15 @@ class Links:
                 try:
                     await self._tidy_regularly()
                 finally:
-                    self._nursery = None  # no new links while the old ones end
+                    self._nursery = None  # Open no new links while the existing ones are closing.
         finally:
             for listener in self._listeners:
                 listener.close()
 
-    # For services
+    # Interface for the other packages
 
     def on(self, message_class: type, handler: Handler) -> None:
-        """Handle requests and notices of this class with `handler`, each in a task of its own."""
+        """Register `handler` for requests and notices of this class. Each message is handled in its own task."""
         if message_class in self._handlers:
             raise ValueError(f"{message_class.__name__} already has a handler")
         self._handlers[message_class] = handler
@@ -128,10 +132,12 @@ class Links:
     async def request(
         self, node_id: str, message: object, *, deadline: float, not_at: frozenset[str] = frozenset()
     ) -> PeerResponse:
-        """Send a request, over a new link if there is none. Returns once the head of the answer has arrived.
+        """Send a request, opening a link if necessary, and return when the response head has arrived.
 
-        `deadline`, in trio's time, covers the whole answer with its body. Links whose local address is in
-        `not_at` are not used. Raises PeerError; PeerRefused when the node refuses.
+        `deadline` is on trio's clock and covers the whole response, including its body. The request is not sent over
+        a link whose local address is in `not_over`.
+
+        Raise PeerRefused if the node refuses the request, and PeerError for other failures.
         """
         data = encode(message)
         for _ in range(_MAX_RETRIES):
@@ -151,20 +157,24 @@ class Links:
     async def ask(
         self, node_id: str, message: object, seconds: float, *, not_at: frozenset[str] = frozenset()
     ) -> Any:
-        """The answer to a request that is answered at once, and without a body. Else as `request`.
+        """Send a request that the peer answers immediately and without a body, and return the response message.
 
-        `seconds` grow while answers are late, and while this node is held up; then it raises PeerSilent.
+        The timeout is `seconds`, extended while peers are slow and while this node's own event loop lags. Raise
+        PeerTimeout when it expires. Otherwise, this behaves like `request`.
         """
-        asked, pending = trio.current_time(), _Pending(PeerSilent(node_id, "timed out"))
+        sent_at, pending = trio.current_time(), _Pending(PeerSilent(node_id, "timed out"))
 
         async def request() -> None:
-            """Goes on when nobody waits any more: only a late answer tells a slow network from a dead node."""
+            """Send the request, and keep waiting after the caller has given up.
+
+            Only a late response can distinguish a slow network from a dead node.
+            """
             try:
                 with border("peer request", expected=PeerError, peer=node_id):
-                    answer = await self.request(node_id, message, deadline=asked + seconds + LATE, not_at=not_at)
-                    self.pace.answered(asked=asked, now=trio.current_time())
-                    answer.give_up()
-                    pending.outcome = answer.message
+                    response = await self.request(node_id, message, deadline=sent_at + seconds + LATE, not_at=not_at)
+                    self.pace.answered(asked=sent_at, now=trio.current_time())
+                    response.give_up()
+                    pending.outcome = response.message
             except PeerError as error:
                 pending.outcome = error
             finally:
@@ -173,16 +183,16 @@ class Links:
         self._running().start_soon(request)
         while not pending.done.is_set():
             now = trio.current_time()
-            if (left := asked + seconds * self.pace.stretch(now=now) - now) <= 0:
+            if (remaining := sent_at + seconds * self.pace.stretch(now=now) - now) <= 0:
                 break
-            with waiting(left):
+            with waiting(remaining):
                 await pending.done.wait()
         if isinstance(pending.outcome, PeerError):
             raise pending.outcome
         return pending.outcome
 
     async def notify(self, node_id: str, message: object) -> None:
-        """Send a notice, which has no answer. It is dropped when the node cannot be reached."""
+        """Send a notice, which has no response. Drop it if the node is unreachable."""
         data = encode(message)
         try:
             link = self.table.find(node_id) or await self._reach(node_id, trio.current_time() + self.limits.dial)
@@ -192,48 +202,48 @@ class Links:
         await trio.lowlevel.checkpoint()
 
     def notify_nowait(self, node_id: str, message: object) -> None:
-        """Send a notice over the present link to this node; it is dropped without one."""
+        """Send a notice over the existing link to this node. Drop it if there is no link."""
         link = self.table.find(node_id)
         if link is not None:
             link.notify(encode(message))
 
     async def dial(self, endpoint: Endpoint | Address, *, expect: str | None = None, deadline: float) -> str:
-        """Make a link to the node at `endpoint` and return its id. Raises PeerError.
+        """Open a link to the node at `endpoint` and return its ID. Raise PeerError on failure.
 
-        An Address must be an IP address; IPv6 may have a scope. Only for addresses that come from this user, this
-        machine or the node itself; use `dial_named` for all others.
+        An Address must be an IP address, and IPv6 may have a scope. Use this only for addresses that come from the
+        user, this machine or the dialed node itself. Use `dial_untrusted` for all others.
         """
         with trio.move_on_at(deadline):
             return (await self._open(endpoint, expect)).peer
         raise PeerError(expect or str(endpoint), "connection timed out")
 
     async def dial_named(self, endpoint: Endpoint, *, expect: str | None = None, deadline: float) -> str:
-        """Like `dial`, for an address that another node named, as in a record: checks first that a node is there."""
+        """Like `dial`, but for an address that a peer supplied: first check that a node is listening there."""
         with trio.move_on_at(deadline):
             return (await self._open_named(endpoint, expect)).peer
         raise PeerError(expect or str(endpoint), "connection timed out")
 
     def linked(self) -> frozenset[str]:
-        """The nodes with a usable link."""
+        """Return the nodes that have a usable link."""
         return self.table.linked()
 
     def is_linked(self, node_id: str) -> bool:
         return self.table.find(node_id) is not None
 
     def host(self, node_id: str) -> str | None:
-        """The remote address of the link to this node, None without a link."""
+        """Return the remote IP address of the link to this node, or None if there is no link."""
         link = self.table.find(node_id)
         return None if link is None else link.host.removeprefix("::ffff:")
 
     def here(self, node_id: str) -> str:
-        """The local address of the link to this node, empty without a link."""
+        """Return the local IP address of the link to this node, or "" if there is no link."""
         link = self.table.find(node_id)
         return "" if link is None else link.here
 
     def reset(self, reason: str, *, stays: Callable[[str], bool] = lambda _here: False) -> None:
-        """Close all links, except where `stays(local address)` is true.
+        """Close every link unless `keep(its local address)` is true.
 
-        For after a sleep or a change of network, when links may be dead without notice.
+        Call this after a sleep or a network change, when links may have died without notice.
         """
         log.info("closing peer connections", reason=reason)
         for link in self.table:
@@ -241,14 +251,14 @@ class Links:
                 link.end(reason)
 
     def keep_only(self, nodes: frozenset[str], reason: str) -> None:
-        """From now on have links to these nodes at most, and close all others."""
+        """Allow links only to `nodes` from now on, and close all others."""
         self._only = nodes if self._only is None else self._only & nodes
         for link in self.table:
             if link.peer not in nodes:
                 link.end(reason)
 
     async def finish(self, reason: str) -> None:
-        """Make no new link, take no new request, and return when all that are under way are answered."""
+        """Stop opening links and accepting requests, and return when the requests in flight have finished."""
         self._only = frozenset()
         links = list(self.table)
         for link in links:
@@ -270,11 +280,11 @@ class Links:
         )
 
     def round_trip(self, node_id: str) -> float:
-        """The last measured round trip to this node in seconds, 0 if unknown."""
+        """Return the last measured round-trip time to this node in seconds, or 0 if it is unknown."""
         link = self.table.find(node_id)
         return 0.0 if link is None else link.mux.round_trip or 0.0
 
-    # For links (LinkOwner)
+    # Interface for links (LinkOwner)
 
     def admit(self, link: Link) -> None:
         if self._only is not None and link.peer not in self._only:
@@ -312,7 +322,7 @@ class Links:
         return await self._open(endpoint, expect)
 
     async def _open(self, endpoint: Endpoint | Address, expect: str | None) -> Link:
-        """A link to the node at `endpoint`, which must be `expect` unless that is None. Raises PeerError."""
+        """Open a link to the node at `endpoint`, which must be `expect` unless that is None. Raise PeerError."""
         nursery = self._running()
         if not self.table.has_room():
             raise PeerError(expect or str(endpoint), "this node has reached its connection limit")
@@ -324,7 +334,8 @@ class Links:
         secure = SecureSocket(sock, self._contexts.client, server_side=False, buffer=self._buffer)
         link = Link(self, secure, endpoint.host, is_dialler=True, expect=expect)
         self.table.add(link)
-        # Not with the context of the request that dials, which what the peer asks would inherit: its haste, say.
+        # Start the link in the pool's own context. Otherwise, the peer's requests would inherit the context variables
+        # of the request that dialed, such as fail-fast.
         self._context.run(nursery.start_soon, self._run_link, link)
         try:
             await link.opened.wait()
@@ -377,7 +388,7 @@ class Links:
             self.tidy()
 
     def tidy(self) -> None:
-        """See `LinkTable.tidy`."""
+        """Close idle links, and apply the current ping interval to the rest."""
         self.table.tidy(now=trio.current_time())
         for link in self.table:
             link.mux.ping_after(self.table.silence)

@@ -1,4 +1,4 @@
-"""A peer's request, as its handler gets it."""
+"""`PeerRequest`, an incoming request as its handler sees it."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class RequestLink(Protocol):
-    """What requests and answers need from their link."""
+    """The interface that requests and responses need from their link."""
 
     @property
     def peer(self) -> str: ...
@@ -31,10 +31,11 @@ class RequestLink(Protocol):
 
 
 class PeerRequest:
-    """Answer it once: with `reply`, with `reply_stream`, `send` and `end`, or with `refuse`.
+    """A request or notice from a peer.
 
-    The handler is cancelled when the peer cancels the request or the link ends. `request` is None for a notice:
-    answers to it are dropped.
+    Respond exactly once: with `reply`, with `refuse`, or with `reply_stream` followed by `send` and `end`. The
+    handler is canceled if the peer cancels the request or the link ends. For a notice, `request` is None and any
+    response is dropped.
     """
 
     def __init__(self, link: RequestLink, request: int | None, message: Any) -> None:
@@ -42,54 +43,60 @@ class PeerRequest:
         self.scope = trio.CancelScope()
         self.is_answered = request is None
         self._link = link
-        self._request = 0 if request is None else request  # 0 is no request's id
+        self._request = 0 if request is None else request  # No request has the ID 0.
 
     @property
     def peer(self) -> str:
-        """The peer's node id."""
+        """The peer's node ID."""
         return self._link.peer
 
     @property
     def host(self) -> str:
-        """The peer's address, as seen on the link."""
+        """The peer's IP address, as seen on the link."""
         return self._link.host.removeprefix("::ffff:")
 
     @property
     def here(self) -> str:
-        """The link's local address; empty once the link is closed."""
+        """The link's local IP address, or "" once the link is closed."""
         return self._link.here
 
     async def reply(self, message: object) -> None:
-        """Send a whole answer. Raises ValueError when it is too long."""
+        """Send a complete response. Raise ValueError if it is too long."""
         self._link.mux.answer(self._request, encode(message), now=trio.current_time())
         await self._done()
 
     async def reply_stream(self, message: object, length: int | None = None) -> None:
-        """Send the head of an answer. A body of `length` bytes follows, None when the length is unknown."""
+        """Send a response head that announces a body of `length` bytes, or of unknown length if it is None."""
         self._link.mux.answer_stream(self._request, encode(message), length, now=trio.current_time())
         self._link.flush()
         await trio.lowlevel.checkpoint()
 
     async def send(self, data: bytes) -> None:
-        """Send more of the body, as fast as the peer reads it. Raises ValueError beyond the announced length."""
-        left = memoryview(data)
-        while left:
-            room = self._link.mux.room(self._request)
-            if room:
-                self._link.mux.send(self._request, left[:room])
-                left = left[room:]
+        """Send part of the body, as fast as the peer reads it.
+
+        Raise ValueError if it exceeds the announced length.
+        """
+        remaining = memoryview(data)
+        while remaining:
+            window = self._link.mux.room(self._request)
+            if window:
+                self._link.mux.send(self._request, remaining[:window])
+                remaining = remaining[window:]
                 self._link.flush()
             else:
                 await self._link.wait_room(self._request)
         await trio.lowlevel.checkpoint()
 
     async def end(self) -> None:
-        """End the body. Raises ValueError when it is shorter than announced."""
+        """End the body. Raise ValueError if it is shorter than announced."""
         self._link.mux.end(self._request)
         await self._done()
 
     async def refuse(self, code: int, text: str) -> None:
-        """Refuse, or break off the answer. `code` is a `wire.events.Code` or, from 64 on, defined by the message."""
+        """Refuse the request, or abort a response that has begun.
+
+        `code` is a `wire.events.Code`. Values of 64 and above are defined by the request's message type.
+        """
         self._link.mux.refuse(self._request, code, text)
         await self._done()
 

@@ -1,4 +1,4 @@
-"""A peer's answer: a message as its head, then a body that is read as it arrives."""
+"""`PeerResponse`, a peer's response: a message as its head, followed by a body that is read as it arrives."""
 
 from __future__ import annotations
 
@@ -18,15 +18,17 @@ if TYPE_CHECKING:
 
 
 class RetryOnNewLink(Exception):
-    """The peer did not handle the request: repeat it over another link. Never leaves this package."""
+    """The peer did not handle the request, so it can be retried on another link. Never escapes this package."""
 
 
 class PeerResponse:
-    """`message` is the head; `length` is the body's length in bytes, None when unknown, 0 without a body.
+    """A response from a peer.
 
-    Iterate over it to read the body, in chunks of 512 KiB at most. That raises PeerError when the body breaks off,
-    PeerRefused when the peer ends it so. Call `discard` to stop early. The request's deadline also applies while
-    nobody reads.
+    `message` is the head. `length` is the length of the body in bytes: 0 if there is none, or None if it is unknown.
+
+    Iterate over the response to read the body in chunks of at most 512 KiB. Iteration raises PeerRefused if the peer
+    aborts the body, and PeerError if it is interrupted in another way. Call `discard` to stop early. The request's
+    deadline keeps running while nobody is reading.
     """
 
     def __init__(self, link: RequestLink, request: int) -> None:
@@ -65,7 +67,7 @@ class PeerResponse:
         return data
 
     async def discard(self) -> None:
-        """Cancel the rest of the body. May be called at any time."""
+        """Cancel the rest of the body. This may be called at any time."""
         self.give_up()
         await trio.lowlevel.checkpoint()
 
@@ -74,7 +76,7 @@ class PeerResponse:
         return self._is_complete and not self._pieces
 
     async def wait_head(self) -> None:
-        """Wait for `message`. Raises PeerError, RetryOnNewLink."""
+        """Wait until `message` has arrived. Raise PeerError or RetryOnNewLink."""
         try:
             while self._head is None and self._error is None:
                 await self._arrival.park()
@@ -90,7 +92,7 @@ class PeerResponse:
             self.give_up()
             raise PeerError(self.node_id, str(error)) from error
 
-    # For the dispatcher
+    # Interface for the dispatcher
 
     def begun(self, head: AnswerArrived) -> None:
         self._head = head
@@ -107,7 +109,7 @@ class PeerResponse:
         self._arrival.unpark_all()
 
     def failed(self, failure: RequestFailed) -> None:
-        """What has arrived can still be read, unless the reader was too slow."""
+        """Record a failure. Data that has already arrived stays readable, unless the reader was too slow."""
         self._error = _error_of(self.node_id, failure)
         if self._head is not None and isinstance(self._error, RetryOnNewLink):
             self._error = PeerError(self.node_id, "connection closed in the middle of the response")
@@ -116,7 +118,7 @@ class PeerResponse:
         self._arrival.unpark_all()
 
     def give_up(self) -> None:
-        """As `discard`, without a checkpoint."""
+        """Like `discard`, but without a checkpoint."""
         self._pieces.clear()
         self._error = self._error or PeerError(self.node_id, "response discarded")
         self._link.cancel(self._request)

@@ -1,6 +1,7 @@
-"""Non-blocking sockets with mutual TLS between members of a swarm: TLS 1.3 only, and the swarm's own CA only.
+"""Non-blocking sockets with mutual TLS between the members of a swarm.
 
-Their send queues are short, so that control frames need not wait for bulk data.
+Only TLS 1.3 and the swarm's own CA are accepted. Send queues are kept short, so that control frames do not wait
+behind bulk data.
 """
 
 from __future__ import annotations
@@ -35,21 +36,22 @@ _SUFFIX: Final = ".pem"
 
 @dataclass(frozen=True, slots=True)
 class Contexts:
-    """TLS contexts for accepted and for dialled connections."""
+    """The TLS contexts for accepted (`server`) and dialed (`client`) connections."""
 
     server: ssl.SSLContext
     client: ssl.SSLContext
 
 
 def contexts(swarm: Swarm, key: Ed25519PrivateKey, directory: Path) -> Contexts:
-    """The TLS contexts of the node with this `key` in `swarm`.
+    """Create the TLS contexts of the node with this `key` in `swarm`.
 
-    OpenSSL reads keys from files only, so the key is in `directory` while this runs, with mode 0600. Raises OSError.
+    OpenSSL reads keys only from files, so the key is briefly written to `directory` with mode 0600. Raise OSError if
+    that fails.
     """
     certificate = mint(swarm, key)
-    for left_over in directory.glob(f"{_PREFIX}*{_SUFFIX}"):  # by a process that was killed in here
+    for left_over in directory.glob(f"{_PREFIX}*{_SUFFIX}"):  # left by a process that was killed in this function
         left_over.unlink(missing_ok=True)
-    descriptor, name = tempfile.mkstemp(_SUFFIX, _PREFIX, directory)  # 0600
+    descriptor, name = tempfile.mkstemp(_SUFFIX, _PREFIX, directory)  # mode 0600
     try:
         with os.fdopen(descriptor, "wb") as file:
             file.write(certificate.chain_pem + certificate.key_pem)
@@ -58,15 +60,15 @@ def contexts(swarm: Swarm, key: Ed25519PrivateKey, directory: Path) -> Contexts:
     finally:
         with contextlib.suppress(FileNotFoundError):
             Path(name).unlink()
-    server.num_tickets = 0  # no session resumption: every link proves both keys
+    server.num_tickets = 0  # Disable session resumption, so that every link authenticates both keys.
     return Contexts(server, client)
 
 
 def _context(protocol: ssl._SSLMethod, certificate: Certificate, file: str) -> ssl.SSLContext:
-    context = ssl.SSLContext(protocol)  # has no trusted CAs yet, unlike create_default_context
+    context = ssl.SSLContext(protocol)  # Unlike create_default_context, this trusts no CA.
     refuse_cuts(context)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname = False  # peers are identified by the certificate's key, not by name
+    context.check_hostname = False  # Peers are identified by the certificate's key, not by a name.
     context.verify_mode = ssl.CERT_REQUIRED
     context.load_verify_locations(cadata=certificate.ca_pem.decode("ascii"))
     context.load_cert_chain(file)
@@ -75,7 +77,7 @@ def _context(protocol: ssl._SSLMethod, certificate: Certificate, file: str) -> s
 
 
 def peer_of(tls: ssl.SSLObject, address: str) -> str:
-    """The peer's node id after the handshake. `address` is for errors. Raises PeerError when it is no peer."""
+    """Return the peer's node ID after the handshake. Raise PeerError, naming `address`, if it is not a valid peer."""
     if tls.selected_alpn_protocol() != ALPN:
         raise PeerError(address, "it is in this swarm but uses an incompatible protocol")
     try:
@@ -85,7 +87,7 @@ def peer_of(tls: ssl.SSLObject, address: str) -> str:
 
 
 def reason_of(error: OSError) -> str:
-    """Why a connection failed, in words for the user."""
+    """Return a description of a connection error for the user."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"TLS certificate verification failed: the peer is not in this swarm ({error.verify_message})"
     if isinstance(error, ConnectionRefusedError):
@@ -100,13 +102,14 @@ def reason_of(error: OSError) -> str:
 
 
 READ_SIZE: Final = 256 << 10
-_UNSENT: Final = 64 << 10  # bytes that the kernel queues beyond those in flight
-# For Windows, which has no such option: the whole send buffer, and so the most that a link sends in a round trip.
+_UNSENT: Final = 64 << 10  # bytes that the kernel may queue beyond those in flight
+# The size in bytes of the whole send buffer on Windows, which lacks TCP_NOTSENT_LOWAT. It is also the most that a
+# link can send per round trip.
 _SEND_BUFFER: Final = 128 << 10
 
 
 async def connect(endpoint: Endpoint | Address) -> socket.socket:
-    """A connected TCP socket. Raises OSError."""
+    """Return a TCP socket connected to `endpoint`. Raise OSError on failure."""
     family = socket.AF_INET6 if ":" in endpoint.host else socket.AF_INET
     with trio.socket.socket(family, socket.SOCK_STREAM) as connecting:
         await connecting.connect((endpoint.host, endpoint.port))
@@ -118,7 +121,7 @@ async def connect(endpoint: Endpoint | Address) -> socket.socket:
 
 
 def keep_queue_short(sock: socket.socket) -> None:
-    """Let the kernel queue 64 KiB, not megabytes, ahead of a control frame."""
+    """Limit the data that the kernel queues ahead of a control frame to 64 KiB instead of megabytes."""
     with contextlib.suppress(OSError):
         if hasattr(socket, "TCP_NOTSENT_LOWAT"):
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, _UNSENT)
@@ -127,10 +130,13 @@ def keep_queue_short(sock: socket.socket) -> None:
 
 
 class SecureSocket:
-    """TLS over a socket. `buffer` is a scratch buffer for reads that all sockets of a thread may share."""
+    """A TLS connection over a non-blocking socket.
+
+    `buffer` is scratch space for reads, which all sockets in a thread may share.
+    """
 
     def __init__(self, sock: socket.socket, context: ssl.SSLContext, *, server_side: bool, buffer: bytearray) -> None:
-        self.sent = self.received = 0  # bytes on the network
+        self.sent = self.received = 0  # bytes on the wire
         self._sock = sock
         self._tls = TlsMachine(context, server_side=server_side)
         self._buffer = buffer
@@ -143,7 +149,7 @@ class SecureSocket:
 
     @property
     def here(self) -> str:
-        """The local address; empty once the socket is closed."""
+        """The local IP address, or "" once the socket is closed."""
         try:
             return str(self._sock.getsockname()[0]).removeprefix("::ffff:")
         except OSError:
@@ -154,30 +160,30 @@ class SecureSocket:
         return bool(self._unsent) or self._tls.has_output
 
     async def handshake(self) -> None:
-        """Do the TLS handshake. Raises OSError, which includes ssl.SSLError."""
+        """Perform the TLS handshake. Raise OSError, which includes ssl.SSLError, on failure."""
         while not self._tls.handshake():
             await self._send_waiting()
             await self._receive_some()
         await self._send_waiting()
 
     async def receive(self) -> bytes:
-        """Plaintext that has arrived, at most 256 KiB; empty at the end, clean or not. Raises OSError."""
-        text = memoryview(self._buffer)
+        """Return up to 256 KiB of plaintext, or b"" at the end of the stream, clean or not. Raise OSError."""
+        plaintext = memoryview(self._buffer)
         while True:
             try:
-                count = self._tls.decrypt_into(text)
+                count = self._tls.decrypt_into(plaintext)
             except ssl.SSLEOFError:
                 return b""
             if count or self._tls.has_ended:
-                return bytes(text[:count])
+                return bytes(plaintext[:count])
             await self._receive_some()
 
     def encrypt(self, text: bytes) -> None:
-        """Queue plaintext for `send`. Raises ssl.SSLError."""
+        """Encrypt `plaintext` and queue it for `send`. Raise ssl.SSLError on failure."""
         self._tls.write(text)
 
     def send(self) -> bool:
-        """Send as much as the kernel takes; False when some is left. Raises OSError."""
+        """Send as much as the kernel accepts, and return whether everything was sent. Raise OSError on failure."""
         while self._unsent or self._tls.has_output:
             if not self._unsent:
                 self._unsent = memoryview(self._tls.to_send())
@@ -198,7 +204,7 @@ class SecureSocket:
             self._sock.shutdown(socket.SHUT_WR)
 
     def close(self) -> None:
-        """Close the socket. May be called again."""
+        """Close the socket. This is idempotent."""
         if self._sock.fileno() >= 0:
             trio.lowlevel.notify_closing(self._sock)
             self._sock.close()

@@ -1,4 +1,4 @@
-"""Statistics of a node's links."""
+"""Statistics about a node's links."""
 
 from __future__ import annotations
 
@@ -11,20 +11,23 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PeerStatistics:
-    """One link. Counts are since it was opened; `round_trip` is in seconds, None until measured."""
+    """A snapshot of one link.
+
+    Counts start when it opens. `round_trip` is in seconds, or None until it is measured.
+    """
 
     node_id: str
     host: str
-    is_dialler: bool  # this node dialled
+    is_dialler: bool  # whether this node dialed
     round_trip: float | None
-    sent: int  # bytes on the network
+    sent: int  # bytes on the wire
     received: int
-    asked: int  # requests to the peer
-    answered: int  # requests and notices from the peer
+    asked: int  # requests sent to the peer
+    answered: int  # requests and notices received from the peer
 
     @classmethod
     def of(cls, link: Link) -> PeerStatistics:
-        asked, answered = link.traffic
+        requests_sent, requests_handled = link.traffic
         return cls(
             node_id=link.peer,
             host=link.host,
@@ -32,20 +35,23 @@ class PeerStatistics:
             round_trip=link.mux.round_trip,
             sent=link.socket.sent,
             received=link.socket.received,
-            asked=asked,
-            answered=answered,
+            asked=requests_sent,
+            answered=requests_handled,
         )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LinksStatistics:
-    """All links. `links`, `half_open`, `held` and `peers` are current values, the others counts since the start."""
+    """A snapshot of the link pool.
+
+    `links`, `half_open`, `reserved_bytes` and `peers` are current values. The other fields count since the start.
+    """
 
     links: int
-    half_open: int  # accepted, but not yet authenticated
+    half_open: int  # accepted, but not authenticated yet
     dialled: int
     accepted: int
-    turned_away: int  # no room
-    failed: int  # ended before they were ready
-    held: int  # bytes of the node's memory budget that bodies hold or were promised
+    turned_away: int  # inbound connections closed because of a connection limit
+    failed: int  # links that ended before they were ready
+    held: int  # the part of the memory budget that response bodies use or have been promised
     peers: tuple[PeerStatistics, ...]

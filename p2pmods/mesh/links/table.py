@@ -1,4 +1,4 @@
-"""The table of links: which are kept, and who may make another one. Has no clock and no socket."""
+"""Decides which links to keep and which new connections to accept. This module uses no clock and no socket."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class InTable(Protocol):
-    """What the table needs of a link."""
+    """The interface that the table needs from a link."""
 
     peer: str
     is_dialler: bool
@@ -27,7 +27,7 @@ class InTable(Protocol):
     def is_usable(self) -> bool: ...
     @property
     def idle_since(self) -> float:
-        """When its last request ended; math.inf while one is under way."""
+        """When the link's last request ended, or math.inf while one is in flight."""
 
     def end(self, reason: str) -> None: ...
     def retire(self, reason: str) -> None: ...
@@ -37,11 +37,11 @@ L = TypeVar("L", bound=InTable)
 
 
 class LinkTable(Generic[L]):
-    """Links by peer. When two nodes dial each other at once, both ends choose the same link to keep."""
+    """A node's links, indexed by peer. When two nodes dial each other at once, both choose the same link to keep."""
 
     def __init__(self, node_id: str, limits: LinkLimits) -> None:
-        self.pinned: frozenset[str] = frozenset()  # the peers whose links stay when they are idle
-        self.silence = IDLE  # seconds after which a link is pinged
+        self.pinned: frozenset[str] = frozenset()  # peers whose links stay open when idle
+        self.silence = IDLE  # seconds of silence after which a link is pinged
         self._idle_after = limits.idle
         self._limits = limits
         self._node_id = node_id
@@ -56,10 +56,11 @@ class LinkTable(Generic[L]):
 
     @property
     def peers(self) -> int:
-        """How many nodes have a link."""
+        """The number of nodes that have a link."""
         return len(self._current)
 
     def find(self, peer: str) -> L | None:
+        """Return the usable link to `peer`, or None."""
         link = self._current.get(peer)
         if link is None or link.is_usable:
             return link
@@ -74,19 +75,23 @@ class LinkTable(Generic[L]):
         return frozenset(peer for peer, link in self._current.items() if link.is_usable)
 
     def add(self, link: L) -> None:
-        """Add a connection whose peer is not known yet."""
+        """Add a connection whose peer is not authenticated yet."""
         self._all[link] = None
 
     def admit(self, link: L) -> L | None:
-        """The peer of `link` is authenticated. Returns the duplicate link that this side must close, if any."""
-        rival = self.find(link.peer)
-        if rival is None or rival is link:
+        """Index a link whose peer has been authenticated.
+
+        Return the duplicate link that this side must close, if any.
+        """
+        existing = self.find(link.peer)
+        if existing is None or existing is link:
             self._current[link.peer] = link
             return None
-        survivor = self._survivor(rival, link)
-        loser = rival if survivor is link else link
+        survivor = self._survivor(existing, link)
+        loser = existing if survivor is link else link
         self._current[link.peer] = survivor
-        # If one side dialled both, that side alone closes one: the other may have seen them in another order.
+        # If one side dialed both links, only that side closes one, because the other may have seen them in a
+        # different order.
         return loser if loser.is_dialler or survivor.is_dialler else None
 
     def remove(self, link: L) -> None:
@@ -95,21 +100,24 @@ class LinkTable(Generic[L]):
             self.find(link.peer)
 
     def be_frugal(self, *, is_crowded: bool, is_leaf: bool) -> None:
-        """In a crowd idle links are pinged seldom, and a leaf soon ends them."""
+        """Adapt the timeouts to the cluster size.
+
+        In a large cluster, pings are rare and a leaf closes idle links soon.
+        """
         self._idle_after = self._limits.idle_of_leaf if is_crowded and is_leaf else self._limits.idle
         self.silence = self._limits.silence_in_crowd if is_crowded else IDLE
 
     def tidy(self, seconds: float | None = None, *, now: float) -> None:
-        """Close links that were idle for so long; by default for as long as they may be."""
+        """Close the links that have been idle for `seconds`, which defaults to the current idle timeout."""
         for link in self._idle(now - (self._idle_after if seconds is None else seconds)):
             link.retire("idle")
 
     def has_room(self) -> bool:
-        """For one more link, if need be by `make_room`."""
+        """Return whether another link fits, evicting an idle one if necessary."""
         return len(self._all) < self._limits.links or self.make_room()
 
     def make_room(self) -> bool:
-        """Close the link that has been idle longest; False when none is idle."""
+        """Close the link that has been idle longest. Return False if none is idle."""
         oldest = min(self._idle(sys.float_info.max), key=lambda link: link.idle_since, default=None)
         if oldest is not None:
             oldest.end("idle connection closed at the connection limit")
@@ -122,7 +130,7 @@ class LinkTable(Generic[L]):
 
     def _survivor(self, older: L, newer: L) -> L:
         if older.is_dialler is newer.is_dialler or newer.began - older.began > self._limits.same_moment:
-            return newer  # a node dials again only if it has lost the older link, or will
+            return newer  # A node dials again only if it has lost the older link or is about to.
         return min(older, newer, key=self._dialler_of)
 
     def _dialler_of(self, link: L) -> str:
@@ -130,21 +138,21 @@ class LinkTable(Generic[L]):
 
 
 class Admission:
-    """Limits accepted links."""
+    """Enforces the limits on inbound connections, in total and per address block."""
 
     def __init__(self, limits: LinkLimits, table: LinkTable[Link]) -> None:
         self._limits = limits
         self._table = table
-        self._half_open: dict[Link, str] = {}  # with their address blocks; the oldest first
-        self._links_by_block = Counter[str]()  # half-open ones included
-        self._half_open_by_block = Counter[str]()  # those of them that are half-open
+        self._half_open: dict[Link, str] = {}  # the address block of each half-open link, oldest first
+        self._links_by_block = Counter[str]()  # includes half-open links
+        self._half_open_by_block = Counter[str]()
 
     @property
     def half_open(self) -> int:
         return len(self._half_open)
 
     def has_room(self, host: str) -> bool:
-        """Whether to accept another connection from `host`."""
+        """Return whether to accept another connection from `host`."""
         block = block_of(host)
         if self._links_by_block[block] >= self._limits.links_per_address:
             return False
@@ -153,7 +161,7 @@ class Admission:
         return self._table.has_room()
 
     def enter(self, link: Link) -> None:
-        """Count an accepted connection. When too many are half-open, the oldest of these is closed."""
+        """Count an accepted connection. If too many are half-open, close the oldest of those."""
         block = block_of(link.host)
         self._links_by_block[block] += 1
         self._half_open_by_block[block] += 1
@@ -164,13 +172,13 @@ class Admission:
             oldest.end("too many incomplete handshakes")
 
     def opened(self, link: Link) -> None:
-        """The link is no longer half-open: the peer has proved its identity, or the link has ended."""
+        """Record that a link is no longer half-open, because its peer was authenticated or it has ended."""
         block = self._half_open.pop(link, None)
         if block is not None:
             _decrement(self._half_open_by_block, block)
 
     def left(self, link: Link) -> None:
-        """An accepted link has ended."""
+        """Record that an accepted link has ended."""
         self.opened(link)
         _decrement(self._links_by_block, block_of(link.host))
 
@@ -182,7 +190,7 @@ def _decrement(counter: Counter[str], block: str) -> None:
 
 
 def block_of(host: str) -> str:
-    """The address block that one party is assumed to own: one IPv4 address, or an IPv6 /64."""
+    """Return the address block that one party is assumed to control: an IPv4 address or an IPv6 /64."""
     address = ipaddress.ip_address(host.partition("%")[0])
     if isinstance(address, ipaddress.IPv6Address):
         if address.ipv4_mapped is not None:

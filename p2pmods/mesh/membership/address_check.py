@@ -1,8 +1,9 @@
-"""Checks addresses named by other nodes before dialling them: a node of the swarm must answer a datagram there.
+"""Checks an address that another node supplied before it is dialed.
 
-A record is signed by the node that it describes, but anybody can make a key and sign a stranger's address. With this
-check the stranger gets short datagrams at most, no connections. Where no datagrams get through, a few addresses are
-dialled unchecked.
+A record is signed by the node that it describes, but anyone can create a key and sign a third party's address. So a
+node of the swarm must first answer a datagram at that address, and a third party receives at most a few short
+datagrams and no connections. On networks that block all datagrams, a rate-limited number of addresses is dialed
+unchecked.
 """
 
 from __future__ import annotations
@@ -23,48 +24,47 @@ if TYPE_CHECKING:
     from p2pmods.mesh.membership.swim_driver import SwimDriver
     from p2pmods.protocol.identity.records import Endpoint
 
-PINGS: Final = (0.1, 0.2, 0.4)  # seconds to wait for the answer to each
-SILENT_FOR: Final = 3.0  # seconds until an address that did not answer is probed again
-MAX_KNOWN: Final = 2048  # addresses, in each of the two tables
-SILENT_RATE: Final = 0.1  # unchecked dials a second where no datagram is ever answered, and
-SILENT_BURST: Final = 32.0  # at once: a room full of nodes
+PINGS: Final = (0.1, 0.2, 0.4)  # seconds to wait for the reply to each successive ping
+SILENT_FOR: Final = 3.0  # seconds until an unresponsive address is probed again
+MAX_KNOWN: Final = 2048  # addresses in each of the two tables
+SILENT_RATE: Final = 0.1  # unchecked dials per second, on a network where no datagram is ever answered
+SILENT_BURST: Final = 32.0  # unchecked dials at once; enough for a LAN full of nodes
 
 
 class AddressCheck:
-    """`presence` returns this node's current addresses."""
+    """Decides whether an untrusted address may be dialed. `local_addresses` returns this node's current addresses."""
 
     def __init__(self, members: SwimDriver, presence: Callable[[], Presence]) -> None:
         self._members = members
         self._presence = presence
-        self._reached: OrderedDict[Endpoint, float] = OrderedDict()  # times of the last link, and
-        self._silent: OrderedDict[Endpoint, float] = (
-            OrderedDict()
-        )  # of the last probe without an answer; the latest last
+        self._reached: OrderedDict[Endpoint, float] = OrderedDict()  # when each address last had a link, oldest first
+        # when each address last failed a probe, oldest first
+        self._silent: OrderedDict[Endpoint, float] = OrderedDict()
         self._unanswered_dials = TokenBucket(SILENT_RATE, SILENT_BURST)
 
     def linked(self, host: str, endpoints: Iterable[Endpoint]) -> tuple[Endpoint, ...]:
-        """There is a link to a node at `host` whose record has `endpoints`. Returns those that the link confirms."""
-        own = tuple(endpoint for endpoint in endpoints if endpoint.host == host)
-        for endpoint in own:
+        """Record a link to a node at `host` whose record lists `endpoints`. Return the endpoints that it confirms."""
+        confirmed = tuple(endpoint for endpoint in endpoints if endpoint.host == host)
+        for endpoint in confirmed:
             _note(self._reached, endpoint)
             self._silent.pop(endpoint, None)
-        return own
+        return confirmed
 
     def forget(self) -> None:
-        """The network changed: forget all results."""
+        """Forget all results, because the network has changed."""
         self._reached.clear()
         self._silent.clear()
         self._members.machine.forget_addresses()
 
     async def may_dial(self, endpoint: Endpoint) -> bool:
-        """Whether a node is known to be there, or answers within a second."""
+        """Return whether a node is known to listen at `endpoint`, or answers a ping there within a second."""
         if endpoint in self._reached:
             return True
         if not self._can_be_neighbour(endpoint.host):
             return False
         if trio.current_time() >= self._silent.get(endpoint, -math.inf) + SILENT_FOR:
-            for patience in PINGS:
-                if await self._members.answers_at(endpoint, patience):
+            for timeout in PINGS:
+                if await self._members.answers_at(endpoint, timeout):
                     return True
             _note(self._silent, endpoint)
         if self._members.machine.is_answered or ipaddress.ip_address(endpoint.host).is_loopback:
@@ -72,7 +72,7 @@ class AddressCheck:
         return self._unanswered_dials.take(now=trio.current_time())
 
     def _can_be_neighbour(self, host: str) -> bool:
-        """Loopback and link-local addresses are valid only if this machine is in the same subnet."""
+        """Return False for a loopback or link-local address, unless this machine is in the same subnet."""
         address = ipaddress.ip_address(host)
         if not (address.is_loopback or address.is_link_local):
             return True

@@ -1,7 +1,10 @@
-"""Introductions: a director asks a node that cannot be dialled to dial the node that wants it.
+"""Introductions, which connect to a node that cannot be dialed by asking it to dial back.
 
-A node that others cannot dial keeps links to directors, chosen by its id (see protocol/roles), and these forward the
-request. A node can be made to dial only the requester itself.
+A node behind a firewall or NAT keeps links to a few directors, which are chosen by its ID (see `protocol/roles`). A
+requester computes the same directors and sends one of them Introduce. That director forwards DialFor over its
+existing link, and the node dials the requester.
+
+A node can only be made to dial the requester itself, at addresses in the requester's signed record.
 """
 
 from __future__ import annotations
@@ -30,18 +33,18 @@ if TYPE_CHECKING:
     from p2pmods.protocol.identity.records import NodeRecord
 
 
-REFUSED: Final = FIRST_OWN_CODE  # not allowed, or too many requests
-DIAL_TIME: Final = 2.0  # seconds that a node dials on request
-PASS_ON_TIME: Final = 2.5  # seconds that a director waits for that
+REFUSED: Final = FIRST_OWN_CODE  # refusal code for a request that is not allowed or is rate limited
+DIAL_TIME: Final = 2.0  # seconds that a node spends dialing back
+PASS_ON_TIME: Final = 2.5  # seconds that a director waits for the dial-back
 ASK_TIME: Final = 3.0  # seconds that the requester waits for the director
-MOST_TRIED: Final = 6  # directors that are asked, of which three keep a link to the node if it reaches them
-MOST_DIALLED: Final = 4  # addresses
+MOST_TRIED: Final = 6  # directors asked; the target keeps links to three of them if it can reach them
+MOST_DIALLED: Final = 4  # addresses dialed for one node
 
 
 def dialable(record: NodeRecord, host: str) -> tuple[Endpoint, ...]:
-    """The endpoints of `record` that others may dial, when its node is seen at `host`.
+    """Return the endpoints in `record` that others may be asked to dial, given that its node is seen at `host`.
 
-    These are private addresses and `host` itself. Loopback is allowed only for a node that is seen there.
+    These are private addresses and `host` itself. A loopback address is allowed only if the node is seen there.
     """
     allowed = []
     for endpoint in record.endpoints:
@@ -52,15 +55,18 @@ def dialable(record: NodeRecord, host: str) -> tuple[Endpoint, ...]:
 
 
 class IntroductionLimits(PeerLimits):
-    """Rate limits on introductions."""
+    """The rate limits on introductions, per peer and in total."""
 
     def __init__(self, limits: MemberLimits) -> None:
-        of_peer = limits.dials_per_second_of_peer, limits.dials_burst_of_peer
-        super().__init__(of_peer, (limits.dials_per_second, limits.dials_burst))
+        per_peer = limits.dials_per_second_of_peer, limits.dials_burst_of_peer
+        super().__init__(per_peer, (limits.dials_per_second, limits.dials_burst))
 
 
 class Introductions:
-    """Requests introductions, forwards them as a director, and dials on request. `record` is this node's record."""
+    """All three sides of an introduction: it requests them, forwards them as a director, and dials back.
+
+    `record` returns this node's signed record.
+    """
 
     def __init__(
         self,
@@ -81,12 +87,15 @@ class Introductions:
         links.on(DialFor, self._dial_for)
 
     def directors_near(self, node: str) -> tuple[str, ...]:
-        """The directors that probably have a link to `node`, the likeliest first."""
+        """Return the directors that probably have a link to `node`, most likely first."""
         return homes(node.encode(), self._directors() - {self._links.node_id, node}, MOST_TRIED)
 
     async def ask(self, node: str) -> None:
-        """Make `node` dial this one. Raises PeerError when that fails, PeerNotReached when it tried and failed."""
-        if any(strikes.has(node, now=trio.current_time()) for strikes in (self._blame.apart, self._blame.unknown)):
+        """Ask `node` to dial this one.
+
+        Raise PeerNotReached if it tried and could not connect, and PeerError for other failures.
+        """
+        if any(ban_list.has(node, now=trio.current_time()) for ban_list in (self._blame.apart, self._blame.unknown)):
             raise PeerError(node, "unreachable on a recent attempt")
         for director in self.directors_near(node):
             outcome = await self._ask(director, node)
@@ -99,17 +108,17 @@ class Introductions:
         raise PeerError(node, "unreachable, and no peer can broker a connection")
 
     async def _ask(self, director: str, node: str) -> int:
-        """Ask one director. NOT_HERE also when it cannot be asked."""
+        """Ask one director for an introduction. Return the outcome, or NOT_CONNECTED if the request fails."""
         deadline = trio.current_time() + ASK_TIME
         try:
-            # Dial its addresses, not its id: that could start another introduction.
+            # Dial the director's addresses rather than its ID, which could start another introduction.
             if director not in self._links.linked():
                 await self._dial(director, self._links.addresses(director), deadline)
-            answer = await self._links.request(director, Introduce(node, self._record()), deadline=deadline)
+            response = await self._links.request(director, Introduce(node, self._record()), deadline=deadline)
         except PeerError:
             return NOT_HERE
-        await answer.discard()
-        return answer.message.outcome if isinstance(answer.message, Introduced) else NOT_HERE
+        await response.discard()
+        return response.message.outcome if isinstance(response.message, Introduced) else NOT_HERE
 
     async def _dial(self, node: str, endpoints: tuple[Endpoint, ...] | list[Endpoint], deadline: float) -> None:
         if not endpoints:
@@ -118,15 +127,15 @@ class Introductions:
             Attempt(partial(self._links.dial_named, endpoint, expect=node, deadline=deadline), ROUND_TRIP)
             for endpoint in endpoints[:MOST_DIALLED]
         ]
-        await race(attempts, losing=PeerError)  # LinkTable drops duplicate links
+        await race(attempts, losing=PeerError)  # LinkTable drops duplicate links.
 
-    # For other nodes
+    # Handlers for peers' requests
 
     async def _introduce(self, call: PeerRequest) -> None:
-        """As a director: forward the request, over an existing link only."""
-        asked: Introduce = call.message
+        """Forward an introduction as a director, using only an existing link."""
+        request: Introduce = call.message
         try:
-            record = open_record(asked.record).record
+            record = open_record(request.record).record
         except MalformedData as error:
             await call.refuse(REFUSED, str(error))
             return
@@ -135,31 +144,31 @@ class Introductions:
             await call.refuse(REFUSED, "node record does not belong to the requester")
         elif not self._limits.admits(call.peer, now=trio.current_time()):
             await call.refuse(REFUSED, "rate limited")
-        elif asked.node == call.peer or asked.node not in self._links.linked():
+        elif request.node == call.peer or request.node not in self._links.linked():
             await call.reply(Introduced(NOT_HERE))
         elif not endpoints:
             await call.reply(Introduced(UNREACHED))
         else:
-            await call.reply(Introduced(await self._pass_on(asked, endpoints)))
+            await call.reply(Introduced(await self._pass_on(request, endpoints)))
 
     async def _pass_on(self, asked: Introduce, endpoints: tuple[Endpoint, ...]) -> int:
         deadline = trio.current_time() + PASS_ON_TIME
         try:
-            answer = await self._links.request(asked.node, DialFor(asked.record, endpoints), deadline=deadline)
+            response = await self._links.request(asked.node, DialFor(asked.record, endpoints), deadline=deadline)
         except PeerError:
             return NOT_HERE
-        await answer.discard()
-        return answer.message.outcome if isinstance(answer.message, Introduced) else NOT_HERE
+        await response.discard()
+        return response.message.outcome if isinstance(response.message, Introduced) else NOT_HERE
 
     async def _dial_for(self, call: PeerRequest) -> None:
-        """A director asks this node to dial another."""
-        asked: DialFor = call.message
+        """Dial back to another node at a director's request."""
+        request: DialFor = call.message
         try:
-            record = open_record(asked.record).record
+            record = open_record(request.record).record
         except MalformedData as error:
             await call.refuse(REFUSED, str(error))
             return
-        allowed = [endpoint for endpoint in asked.endpoints if self._may_dial(endpoint, record, call.host)]
+        allowed = [endpoint for endpoint in request.endpoints if self._may_dial(endpoint, record, call.host)]
         if call.peer not in self._directors() or not allowed:
             await call.refuse(REFUSED, "dial-back request is not from a director, or has no allowed address")
         elif not self._limits.admits(call.peer, now=trio.current_time()):
@@ -173,6 +182,6 @@ class Introductions:
                 await call.reply(Introduced(LINKED))
 
     def _may_dial(self, endpoint: Endpoint, record: NodeRecord, host: str) -> bool:
-        """Only endpoints in the node's record; loopback only if the director is on this machine too."""
+        """Allow only endpoints in the node's record, and loopback only if the director is on this machine too."""
         is_local = ipaddress.ip_address(endpoint.host).is_loopback
         return endpoint in record.endpoints and (not is_local or ipaddress.ip_address(host).is_loopback)

@@ -1,6 +1,7 @@
-"""What machines are called. A node tells its name only to members of a swarm of its own and to its own network.
+"""Exchanges machine names and p2pmods versions with peers.
 
-A name is what a machine says of itself over its own link, and proves nothing. No node passes on another one's.
+A node sends its name only to teammates and to peers on its own network. A name is what a machine claims about itself
+over its own link, so it proves nothing. Nodes never forward each other's names.
 """
 
 from __future__ import annotations
@@ -24,19 +25,19 @@ if TYPE_CHECKING:
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.links.request import PeerRequest
 
-MAX_NODES: Final = 1024  # whose names are kept
-LOOK: Final = 2.0  # seconds between two looks at this machine's host name
-BETWEEN_SAVES: Final = 0.25  # seconds in which the names of a room that arrives together gather
-ARRIVING: Final = 60.0  # seconds after the start in which no link is made only for a name
+MAX_NODES: Final = 1024  # nodes whose names are remembered
+LOOK: Final = 2.0  # seconds between checks of this machine's host name
+BETWEEN_SAVES: Final = 0.25  # seconds; batches the names of nodes that arrive together into one write
+ARRIVING: Final = 60.0  # seconds after the start during which no link is opened just to learn a name
 
 log = structlog.get_logger()
 
 
 class MachineNames:
-    """The names of this machine and its peers, which all meshes of a node share."""
+    """The names of this machine and its peers. All meshes of a node share one instance."""
 
     def __init__(self, data: Path, name: str | None) -> None:
-        """`name` is the setting: None for the host name, "" for none."""
+        """Load the saved names from `data`. `name` is the setting: None for the host name, or "" for no name."""
         self._data = data
         self._setting = name
         self.unsaved = trio.Event()
@@ -46,18 +47,18 @@ class MachineNames:
 
     @property
     def own(self) -> str:
-        """This machine's name, "" without one."""
+        """This machine's name, or "" if it has none."""
         return name_of_host(socket.gethostname()) if self._setting is None else self._setting
 
     def learn(self, node: str, told: Identify) -> None:
-        """`node` told this of itself. A name that it told in another swarm stays where it tells none."""
+        """Record a node's version and name. If it withholds its name, keep the one that it sent in another swarm."""
         self._versions[node] = told.version
         if told.name is not None and told.name != self._names.get(node, ""):
             self._names[node] = told.name
             self.unsaved.set()
 
     async def save(self) -> None:
-        """Keep what is new for commands, and for the next start."""
+        """Write new names to disk, for commands and for the next start."""
         if self.unsaved.is_set():
             self.unsaved = trio.Event()
             named = {node: name for node, name in self._names.items() if name}
@@ -67,21 +68,24 @@ class MachineNames:
                 log.debug("failed to save machine names", reason=str(error))
 
     def knows(self, node: str) -> bool:
-        """Whether it has told its name at any time, or lately that it has none."""
+        """Return whether `node` has ever sent a name, or has identified itself without one during this run."""
         return node in self._names or node in self._versions
 
     def version(self, node: str) -> str | None:
-        """The version of p2pmods there, None if not told."""
+        """Return the node's p2pmods version, or None if it has not sent it."""
         return self._versions.get(node)
 
     def shown(self, nodes: Iterable[str]) -> dict[str, str]:
-        """See `told_apart`."""
+        """Return the names to show for `nodes`, with duplicates made distinct."""
         return told_apart(self._names, nodes, self.own)
 
 
 class Identification:
-    """Tells each peer of one mesh this node's version, and exchanges names with colleagues and the own network: where
-    `is_close(local address, peer's address)`. Those of `members` that never had a link get one for that, in turn."""
+    """Sends this node's version to each peer of one mesh, and exchanges names with the peers that may see them.
+
+    `may_see_name(local address, peer's address)` selects those peers. `members` returns the nodes to identify; any of
+    them that never had a link is dialed for that purpose, one at a time.
+    """
 
     def __init__(
         self,
@@ -97,12 +101,12 @@ class Identification:
         links.on(Identify, self._learn)
 
     def tell(self, node: str) -> None:
-        """Tell `node`, over the present link to it."""
-        is_close = self._is_close(self._links.here(node), self._links.host(node) or "")
-        self._links.notify_nowait(node, Identify(__version__, self._names.own if is_close else None))
+        """Identify this node to `node` over the existing link."""
+        may_see_name = self._is_close(self._links.here(node), self._links.host(node) or "")
+        self._links.notify_nowait(node, Identify(__version__, self._names.own if may_see_name else None))
 
     async def meet_the_rest(self, after: float = ARRIVING, every: float = LOOK) -> None:
-        """Until cancelled. Each is tried once."""
+        """Dial each unidentified member once to learn its name. Run until canceled."""
         tried: set[str] = set()
         await trio.sleep(after)
         while True:
@@ -110,16 +114,17 @@ class Identification:
             tried &= unknown
             if node := min(unknown - tried, default=None):
                 tried.add(node)
-                await self._links.notify(node, Identify(__version__, None))  # a new link is told the name too
+                # The new link also triggers `identify_to`, which sends the name.
+                await self._links.notify(node, Identify(__version__, None))
             await trio.sleep(every if node else after)
 
     async def run(self, every: float = LOOK) -> None:
-        """Tell all again when this machine's name changes, and save what they told, until cancelled."""
+        """Save peers' names, and identify this node again whenever its name changes. Run until canceled."""
         name = None
         try:
             while True:
-                before, name = name, self._names.own
-                if name != before:
+                previous, name = name, self._names.own
+                if name != previous:
                     self._names.learn(self._links.node_id, Identify(__version__, name))
                     for node in self._links.linked():
                         self.tell(node)
@@ -132,7 +137,8 @@ class Identification:
                 await self._names.save()
 
     async def _learn(self, call: PeerRequest) -> None:
-        told: Identify = call.message
-        is_close = self._is_close(call.here, call.host)  # or else a stranger could call itself as a colleague
-        self._names.learn(call.peer, told if is_close else Identify(told.version, None))
+        identity: Identify = call.message
+        # Otherwise, a remote peer could impersonate a nearby machine.
+        may_see_name = self._is_close(call.here, call.host)
+        self._names.learn(call.peer, identity if may_see_name else Identify(identity.version, None))
         await trio.lowlevel.checkpoint()

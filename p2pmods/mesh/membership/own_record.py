@@ -1,4 +1,4 @@
-"""This node's own signed record, and those of others: their addresses, and who is a seed."""
+"""Looks up signed node records: this node's own, and those that give peers' addresses and identify seeds."""
 
 from __future__ import annotations
 
@@ -15,12 +15,15 @@ MAX_SEEDS: Final = 64
 
 
 class OwnRecord:
-    """`roles` signs it, and knows those of the directors."""
+    """This node's signed record and the known records of other nodes.
+
+    `roles` signs this node's record and has those of the directors. `book` stores the rest.
+    """
 
     def __init__(self, roles: Roles, book: AddressBook) -> None:
         self._roles = roles
         self._book = book
-        self._seeds: BoundedDict[str, None] = BoundedDict(MAX_SEEDS)  # the latest last
+        self._seeds: BoundedDict[str, None] = BoundedDict(MAX_SEEDS)  # oldest first
 
     @property
     def record(self) -> SignedRecord:
@@ -32,11 +35,11 @@ class OwnRecord:
 
     @property
     def seeds(self) -> frozenset[str]:
-        """Nodes whose records say that they are seeds, the latest MAX_SEEDS."""
+        """The nodes whose records say that they are seeds, limited to the latest MAX_SEEDS."""
         return frozenset(self._seeds)
 
     def know(self, record: SignedRecord) -> None:
-        """Store a node's record, unless a newer one is known."""
+        """Store a node's record, unless a newer one is already known."""
         if self._book.hear(record):
             if record.record.flags & SEED:
                 self._seeds[record.record.node_id] = None
@@ -44,7 +47,7 @@ class OwnRecord:
                 self._seeds.pop(record.record.node_id, None)
 
     def addresses(self, node: str) -> list[Endpoint]:
-        """The known addresses of a node."""
+        """Return the known addresses of a node."""
         if (director := self._roles.directors.get(node)) is not None:
             return list(director.record.endpoints)
         raw = self._book.record_of(node)

@@ -1,4 +1,4 @@
-"""Drives the machine of this node's role over the links, and dials others back."""
+"""Drives the state machine that decides whether this node is a director or a leaf (`protocol/roles`)."""
 
 from __future__ import annotations
 
@@ -24,7 +24,10 @@ if TYPE_CHECKING:
 
 
 class RoleDriver:
-    """After a call of `machine`, call `settle`. That calls `on_change`, whether or not anything has changed."""
+    """Runs the `Roles` machine's timers and requests over the links, and answers peers' role requests.
+
+    Call `wake` after any call to `machine`.
+    """
 
     def __init__(self, machine: Roles, links: Links, on_change: Callable[[], None]) -> None:
         self.machine = machine
@@ -32,15 +35,16 @@ class RoleDriver:
         self._on_change = on_change
         self._changed = trio.Event()
         links.on(DialBack, self._dial_back)
-        for question in (ListDirectors, WhoDirects):
-            links.on(question, self._list_directors)
+        for message_class in (ListDirectors, WhoDirects):
+            links.on(message_class, self._list_directors)
 
     def settle(self) -> None:
+        """Recheck the machine's timers and requests, and call `on_change` whether or not anything has changed."""
         self._changed.set()
         self._on_change()
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Run until canceled."""
         async with open_tasks() as tasks:
             while True:
                 if self.machine.next_timer() <= trio.current_time():
@@ -60,7 +64,7 @@ class RoleDriver:
                     message = await self._links.ask(ask.node, ask.message, ask.timeout)
                 except PeerError as error:
                     is_understood = not (isinstance(error, PeerRefused) and error.code == Code.UNKNOWN)
-        finally:  # or the machine would wait for ever
+        finally:  # Always report an outcome, or the machine would wait forever.
             if is_understood:
                 self.machine.answered(ask.ask, message, now=trio.current_time())
             else:
@@ -68,7 +72,10 @@ class RoleDriver:
         self.settle()
 
     async def _dial_back(self, call: PeerRequest) -> None:
-        """Dial only the address that the request came from, so that nobody can send this node elsewhere."""
+        """Dial a peer that is testing whether it is reachable.
+
+        Dial only the address that the request came from, so that nobody can direct this node to another host.
+        """
         try:
             endpoint = Endpoint(call.host, call.message.port)
             await self._links.dial(endpoint, expect=call.peer, deadline=trio.current_time() + ASK_TIME / 2)
@@ -79,9 +86,9 @@ class RoleDriver:
 
     async def _list_directors(self, call: PeerRequest) -> None:
         try:
-            answer = self.machine.answer(call.peer, call.message, now=trio.current_time())
+            response = self.machine.answer(call.peer, call.message, now=trio.current_time())
         except MalformedData as error:
             await call.refuse(FIRST_OWN_CODE, str(error))
             return
         self.settle()
-        await call.reply(answer)
+        await call.reply(response)

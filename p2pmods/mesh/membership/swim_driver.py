@@ -1,4 +1,4 @@
-"""Runs the SWIM membership machine: over UDP, and over links where datagrams do not get through."""
+"""Drives the SWIM membership state machine over UDP, falling back to links where datagrams do not get through."""
 
 from __future__ import annotations
 
@@ -35,15 +35,18 @@ if TYPE_CHECKING:
     from p2pmods.protocol.identity.records import Endpoint
     from p2pmods.protocol.membership.machine import Membership
 
-LINK_TIME: Final = 1.0  # seconds for a request over a link, no less than a probe's own deadline
-BATCH: Final = 32  # datagrams before other tasks run: some 10 ms
+LINK_TIME: Final = 1.0  # seconds for a request over a link; at least as long as a probe's own deadline
+BATCH: Final = 32  # datagrams handled before other tasks run; about 10 ms of work
 NOT_A_DIRECTOR: Final = FIRST_OWN_CODE
 
 log = structlog.get_logger()
 
 
 class SwimDriver:
-    """`on_events` gets the machine's events: members that join, change, leave or die."""
+    """Runs the `Membership` machine's timers, datagrams and link requests.
+
+    `on_events` receives the machine's events about members that join, change, leave or die.
+    """
 
     def __init__(
         self,
@@ -59,8 +62,8 @@ class SwimDriver:
             sock.setblocking(False)
         self._on_events = on_events
         self._changed = trio.Event()
-        self._timer = math.inf  # what `_serve_timers` waits for
-        self._heard = trio.lowlevel.ParkingLot()  # tasks that wait for the next datagram
+        self._timer = math.inf  # the deadline that `_serve_timers` is waiting for
+        self._heard = trio.lowlevel.ParkingLot()  # tasks waiting for the next datagram
         self._nursery: Tasks | None = None
         links.on(Ping, self._asked)
         links.on(TableDigests, self._asked)
@@ -68,11 +71,11 @@ class SwimDriver:
 
     @property
     def machine(self) -> Membership:
-        """The membership machine. After changing it, call `settle`."""
+        """The membership machine. Call `wake` after changing it."""
         return self._machine
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Run until cancelled; then tell the others that this node leaves."""
+        """Run until canceled, then announce that this node is leaving."""
         try:
             async with open_tasks() as self._nursery, trio.open_nursery() as receiving:
                 for sock in self._sockets:
@@ -98,7 +101,7 @@ class SwimDriver:
             await self._changed.wait()
 
     async def answers_at(self, endpoint: Endpoint, patience: float) -> bool:
-        """Whether a node of the swarm is known to be there, or answers one datagram within `patience` seconds."""
+        """Return whether a node of the swarm is known to be at `endpoint`, or answers a ping in `timeout` seconds."""
         address = (endpoint.host, endpoint.port)
         if self._machine.has_answered(address, now=trio.current_time()):
             return True
@@ -111,12 +114,12 @@ class SwimDriver:
         return False
 
     def wake(self) -> None:
-        """The machine slept."""
+        """Handle a resume from sleep."""
         self._machine.wake(now=trio.current_time())
         self.settle()
 
     def settle(self) -> None:
-        """Carry out the machine's actions after a change, and check its timers again."""
+        """Carry out the machine's pending actions, and recheck its timers."""
         self._carry_out()
         if self._machine.next_timer() < self._timer:
             self._changed.set()
@@ -132,7 +135,7 @@ class SwimDriver:
         self._send()
 
     async def _receive(self, sock: socket.socket) -> None:
-        """All that wait are read at once: a busy node that read one in each round of its tasks would seem dead."""
+        """Read datagrams in batches. A busy node that read only one per scheduler round would appear dead."""
         while True:
             await trio.lowlevel.wait_readable(sock)
             for _ in range(BATCH):
@@ -140,7 +143,7 @@ class SwimDriver:
                     data, sender = sock.recvfrom(MAX_DATAGRAM + 1)
                 except BlockingIOError:
                     break
-                except OSError as error:  # on some systems the ICMP error of an earlier datagram
+                except OSError as error:  # Some systems report an earlier datagram's ICMP error here.
                     log.debug("failed to read datagram", reason=str(error))
                     continue
                 with border("datagram handler", sender=sender[0]):
@@ -154,7 +157,7 @@ class SwimDriver:
             family = socket.AF_INET6 if ":" in datagram.to[0] else socket.AF_INET
             for sock in self._sockets:
                 if sock.family == family:
-                    with contextlib.suppress(OSError):  # no route, or no room: the same as a lost datagram
+                    with contextlib.suppress(OSError):  # Treat a missing route or a full buffer as a lost datagram.
                         sock.sendto(datagram.data, datagram.to)
 
     async def _act(self, action: Action) -> None:
@@ -162,9 +165,9 @@ class SwimDriver:
             case ProbeByLink(node, ping):
                 await self._probe(node, ping)
             case AskByLink(node, message):
-                answer = await self._request(node, message)
-                if isinstance(answer, BucketContents):
-                    self._machine.link_answered(node, answer, now=trio.current_time())
+                response = await self._request(node, message)
+                if isinstance(response, BucketContents):
+                    self._machine.link_answered(node, response, now=trio.current_time())
                 else:
                     self._machine.link_failed(node, now=trio.current_time())
             case TellByLink(node, message):
@@ -174,9 +177,9 @@ class SwimDriver:
         self.settle()
 
     async def _probe(self, node: str, ping: Ping) -> None:
-        answer = await self._request(node, ping)
-        if isinstance(answer, Ack):
-            self._machine.link_probe_succeeded(node, answer, now=trio.current_time())
+        response = await self._request(node, ping)
+        if isinstance(response, Ack):
+            self._machine.link_probe_succeeded(node, response, now=trio.current_time())
         else:
             self._machine.link_probe_failed(node, now=trio.current_time())
 
@@ -194,11 +197,11 @@ class SwimDriver:
         self._machine.met(node, now=trio.current_time())
 
     async def _asked(self, call: PeerRequest) -> None:
-        answer = self._machine.receive_request(call.peer, call.message, now=trio.current_time())
-        if answer is None:
+        response = self._machine.receive_request(call.peer, call.message, now=trio.current_time())
+        if response is None:
             await call.refuse(NOT_A_DIRECTOR, "not a director")
         else:
-            await call.reply(answer)
+            await call.reply(response)
         self.settle()
 
     async def _told(self, call: PeerRequest) -> None:

@@ -1,6 +1,6 @@
-"""Gets a file by the hash that a go.sum names, from any neighbour that has exactly these bytes.
+"""Downloads a file by its go.sum hash from any neighbor that has exactly that content.
 
-Neighbours look in their store and module cache when they are asked, so nothing needs to be advertised before.
+Neighbors search their store and Go's module cache on request, so the file does not have to be advertised first.
 """
 
 from __future__ import annotations
@@ -36,7 +36,10 @@ if TYPE_CHECKING:
 
 
 class HashClient:
-    """`directors` returns the known directors; `by_peer` counts what arrives."""
+    """Requests files from neighbors by `h1:` hash.
+
+    `directors` returns the known directors. Downloaded bytes are counted in `by_peer`.
+    """
 
     def __init__(
         self,
@@ -60,46 +63,50 @@ class HashClient:
     async def fetch(
         self, key: FileKey, digest: bytes, sink: ByteSink, *, but: Collection[str] = (), through_others: bool = True
     ) -> str:
-        """Write the file whose `h1:` hash has this digest into `sink`; returns the sender.
+        """Write the file whose `h1:` hash has this digest to `sink`, and return the ID of the node that sent it.
 
-        Nobody of `but` is asked. `through_others`: in a swarm of the user's own, directors may get it from nodes that
-        this one does not reach. Raises PeerError when nobody delivers it, StoreError.
+        The nodes in `exclude` are not asked. If `allow_relay` is set and this is a team, directors may get the file
+        from nodes that this one cannot reach.
+
+        Raise PeerError if no peer delivers the file, and StoreError if it cannot be written.
         """
-        named = key.module.path, key.module.version, KINDS.index(key.kind), digest
-        answer = await self._ask_all(self._candidates(but), GetByHash(*named))
-        if answer is None and through_others and not self._policy.is_public:
+        fields = key.module.path, key.module.version, KINDS.index(key.kind), digest
+        response = await self._ask_all(self._candidates(but), GetByHash(*fields))
+        if response is None and through_others and not self._policy.is_public:
             linked = self._links.linked().intersection(self._directors())
             relays = [node for node in self._candidates(but) if node in linked]
-            answer = await self._ask_all(relays[: self._limits.relays], FindFor(*named))
-        if answer is None:
+            response = await self._ask_all(relays[: self._limits.relays], FindFor(*fields))
+        if response is None:
             raise PeerError("", "no peer has a file with the hash in go.sum")
-        if not isinstance(answer.message, FileHead):
-            await answer.discard()
-            raise PeerError(answer.node_id, "unexpected response to a request by hash")
-        with unclaimed(self._rate, answer.node_id) as received:
-            await read_file(answer, sink, self._by_peer, str(key.module), received, self._limits)
-        self._last_giver = answer.node_id
-        return answer.node_id
+        if not isinstance(response.message, FileHead):
+            await response.discard()
+            raise PeerError(response.node_id, "unexpected response to a request by hash")
+        with unclaimed(self._rate, response.node_id) as received:
+            await read_file(response, sink, self._by_peer, str(key.module), received, self._limits)
+        self._last_giver = response.node_id
+        return response.node_id
 
     async def locate(self, wanted: Sequence[GetByHash]) -> dict[FileKey, list[str]]:
-        """The neighbours that say they could give each of these files. Nothing is proven by that."""
+        """Return the neighbors that claim to have each of these files. The claims are not verified."""
         found: dict[FileKey, list[str]] = {}
 
         async def ask(node: str) -> None:
             for start in range(0, len(wanted), MAX_NAMED):
                 files = tuple(wanted[start : start + MAX_NAMED])
                 try:
-                    answer = await self._links.request(node, WhichByHash(files), deadline=deadline)
-                    await answer.discard()
-                    held = (
-                        bitfield.unpack(answer.message.pieces, len(files)) if isinstance(answer.message, Have) else 0
+                    response = await self._links.request(node, WhichByHash(files), deadline=deadline)
+                    await response.discard()
+                    available = (
+                        bitfield.unpack(response.message.pieces, len(files))
+                        if isinstance(response.message, Have)
+                        else 0
                     )
-                except (PeerRefused, MalformedData):  # or of an earlier version, which does not know the question
+                except (PeerRefused, MalformedData):  # An older version refuses because it does not know the request.
                     return
                 except PeerError:
                     self._blame.unreached.strike(node, now=trio.current_time())
                     return
-                for number in bitfield.pieces_of(held):
+                for number in bitfield.pieces_of(available):
                     found.setdefault(files[number].key, []).append(node)
 
         deadline = trio.current_time() + self._limits.listing
@@ -109,12 +116,12 @@ class HashClient:
         return found
 
     def _candidates(self, but: Iterable[str]) -> list[str]:
-        mute = self._blame.mute.blamed(now=trio.current_time())
-        nodes = set(neighbours(self._links, self._directors())).difference(but, self._blame.absent(), mute)
+        unresponsive = self._blame.mute.blamed(now=trio.current_time())
+        nodes = set(neighbours(self._links, self._directors())).difference(but, self._blame.absent(), unresponsive)
         return sorted(nodes, key=lambda node: node != self._last_giver)
 
     async def _ask_all(self, nodes: list[str], question: GetByHash) -> PeerResponse | None:
-        """The first answer of a node that has the file. The last giver has a head start."""
+        """Return the first response from a node that has the file. The most recent provider gets a head start."""
         attempts = (
             Attempt(partial(self._ask, node, question), ROUND_TRIP * (node == self._last_giver)) for node in nodes
         )

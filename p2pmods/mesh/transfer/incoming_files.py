@@ -1,7 +1,7 @@
-"""Files that this node is receiving, which peers can read while they arrive.
+"""Lets peers read a file while this node is still downloading it.
 
-A file's gate decides what may be read, and when. The bytes are not verified yet: the reader must verify the complete
-file before using it.
+Each file has a `StreamingGate` that decides whether and when peers may read it. The bytes are not verified yet, so a
+reader must verify the complete file before using it.
 """
 
 from __future__ import annotations
@@ -25,15 +25,15 @@ if TYPE_CHECKING:
     from p2pmods.mesh.transfer.streaming_gate import Gate
 
 WINDOW: Final = 256 << 10  # bytes read at once
-START_TIME: Final = 1.5  # seconds that a fetcher has from the grant of its lease to the start of its fetch
+START_TIME: Final = 1.5  # seconds that a fetcher has between the grant of its lease and the start of its download
 
 
 class FetchStopped(Exception):
-    """The file will not be completed here; the text says why."""
+    """This node will not complete the file. The message gives the reason."""
 
 
 class Backing(Protocol):
-    """Stores the bytes: in memory at first, in a file once there are many."""
+    """Storage for an incoming file. It starts in memory and moves to a file when it grows."""
 
     @property
     def size(self) -> int: ...
@@ -42,14 +42,15 @@ class Backing(Protocol):
     def read_memory(self, offset: int, length: int) -> bytes: ...
     def read(self, offset: int, length: int, /) -> bytes: ...
     def open(self) -> int | None:
-        """A new descriptor of the file, None while there is none."""
+        """Return a new descriptor for the file, or None while the bytes are in memory."""
 
 
 class IncomingFile(TransferListener):
-    """A sink for one file that is being received. Readers follow it while `gate` is open, and wait while it is not.
+    """A sink for one download, which peers can read as it grows. Readers wait while `gate` is not open.
 
-    End it with `finish` when it is complete, or with `stop`. `on_progress` gets the number of bytes here, how many of
-    them peers may know of, and for how many seconds these need not expect any more: see `HeldLease.progress`.
+    End it with `finish` when it is complete, or with `stop`. `on_progress` is called with the number of bytes
+    received, the number that peers may know about, and the seconds for which peers should expect no further progress
+    (see `OwnedLease.progress`).
     """
 
     def __init__(
@@ -62,12 +63,13 @@ class IncomingFile(TransferListener):
         self._backing = backing
         self._on_progress = on_progress
         self._changed = trio.lowlevel.ParkingLot()
-        self._whole: fs.SharedDescriptor | None = None  # the complete file, which is moved while peers still read
+        # Keeps the complete file open, because it is moved into the store while peers are still reading.
+        self._whole: fs.SharedDescriptor | None = None
         self._stopped: str | None = None
         self._expected: int | None = None
-        self._generation = 0  # counts restarts that discarded bytes
+        self._generation = 0  # the number of restarts that discarded bytes
         self._is_complete = False
-        self._is_pausing = False  # the source asks for a pause
+        self._is_pausing = False  # whether the source has asked this node to slow down
         gate.watch(self._gate_changed)
 
     def _gate_changed(self) -> None:
@@ -75,25 +77,28 @@ class IncomingFile(TransferListener):
         self._changed.unpark_all()
 
     def _report(self) -> None:
-        limited = math.inf if self._is_pausing or self._is_complete else ADVANCING if self.gate.opens_later else 0.0
-        self._on_progress(self.size, self.shown, limited)
+        pause = math.inf if self._is_pausing or self._is_complete else ADVANCING if self.gate.opens_later else 0.0
+        self._on_progress(self.size, self.shown, pause)
 
     @property
     def size(self) -> int:
-        """Bytes received."""
+        """The number of bytes received."""
         return self._backing.size
 
     @property
     def shown(self) -> int:
-        """How many of these bytes peers may know of."""
+        """The number of received bytes that peers may know about."""
         return self.size if self.gate.is_open else 0
 
     def open(self) -> int | None:
-        """A new descriptor of the file; None while all is in memory. Raises StoreError."""
+        """Return a new descriptor for the file, or None while the bytes are in memory. Raise StoreError."""
         return self._backing.open() if self._whole is None else self._whole.again()
 
     def reading(self) -> Callable[[int, int], bytes]:
-        """A function that reads at an offset. It raises FetchStopped after a restart, StoreError, OSError."""
+        """Return a `read(offset, length)` function.
+
+        That function raises FetchStopped after a restart, and StoreError or OSError if reading fails.
+        """
         generation = self._generation
 
         def read(offset: int, length: int) -> bytes:
@@ -120,7 +125,7 @@ class IncomingFile(TransferListener):
         self._report()
 
     async def is_large(self) -> bool:
-        """Whether the file is large enough to be sent in pieces. Waits until that is known. Raises FetchStopped."""
+        """Wait until it is known whether the file is large enough to be sent in pieces. Raise FetchStopped."""
         await trio.lowlevel.checkpoint()
         while not (self.gate.is_open and (self._expected is not None or self.size or self._is_complete)):
             self.gate.want()
@@ -129,7 +134,7 @@ class IncomingFile(TransferListener):
         return (self._expected or 0) >= LARGE
 
     def restart(self) -> None:
-        """Start again from another source. Readers that have already read bytes cannot continue."""
+        """Start again from another source. Readers that have already read some bytes cannot continue."""
         if self._backing.size:
             self._generation += 1
         self._is_complete, self._whole, self._expected = False, None, None
@@ -137,7 +142,7 @@ class IncomingFile(TransferListener):
         self.gate.begin()
 
     def finish(self) -> None:
-        """The file is complete. Raises StoreError."""
+        """Mark the file as complete. Raise StoreError if it cannot be opened."""
         if (descriptor := self._backing.open()) is not None:
             self._whole = fs.SharedDescriptor(descriptor)
         self._is_complete = True
@@ -145,25 +150,28 @@ class IncomingFile(TransferListener):
         self._changed.unpark_all()
 
     def stop(self, reason: str) -> None:
-        """The file will not be completed. Does nothing after `finish`."""
+        """Abandon the file and fail its readers with `reason`. This does nothing after `finish`."""
         if not self._is_complete:
             self._stopped = reason
             self._changed.unpark_all()
 
     def _check(self, generation: int | None = None) -> None:
-        """Raises FetchStopped when peers get nothing more, or when it was restarted since `generation`."""
+        """Raise FetchStopped if peers may read no more, or if the download has restarted since `generation`."""
         if (reason := self._stopped or self.gate.refusal) is not None:
             raise FetchStopped(reason)
         if generation not in (None, self._generation):
             raise FetchStopped("download restarted from another source")
 
     def reader(self, offset: int) -> IncomingFileReader:
-        """A reader from `offset` on."""
+        """Return a reader that starts at `offset`."""
         return IncomingFileReader(self, self._backing, offset, self._generation)
 
     async def wait_beyond(self, offset: int, generation: int) -> int:
-        """Wait until peers may read beyond `offset`, or to the end. Returns the size. Raises FetchStopped."""
-        await trio.lowlevel.checkpoint()  # before the check, whose result must still hold for the caller
+        """Wait until peers may read past `offset` or the file is complete, and return the size.
+
+        Raise FetchStopped.
+        """
+        await trio.lowlevel.checkpoint()  # Yield before the check, so that its result still holds on return.
         while True:
             self.gate.want()
             self._check(generation)
@@ -173,7 +181,7 @@ class IncomingFile(TransferListener):
 
 
 class IncomingFileReader:
-    """Iterates over the bytes from `offset` to the end of the file as they arrive. Use it in a `with` block."""
+    """An async iterator over a file's bytes from `offset` to the end, as they arrive. Use it in a `with` block."""
 
     def __init__(self, incoming: IncomingFile, backing: Backing, offset: int, generation: int) -> None:
         self._incoming = incoming
@@ -193,18 +201,18 @@ class IncomingFileReader:
         return self
 
     async def __anext__(self) -> bytes:
-        """Raises FetchStopped, StoreError."""
+        """Return the next chunk. Raise FetchStopped or StoreError."""
         size = await self._incoming.wait_beyond(self._offset, self._generation)
         if size <= self._offset:
             raise StopAsyncIteration
-        piece = self._read(min(WINDOW, size - self._offset))
-        if not piece:
+        chunk = self._read(min(WINDOW, size - self._offset))
+        if not chunk:
             raise FetchStopped("file was truncated")
-        self._offset += len(piece)
-        return piece
+        self._offset += len(chunk)
+        return chunk
 
     def _read(self, length: int) -> bytes:
-        """Has its own descriptor, as the file's may be closed once the file is stored."""
+        """Read through this reader's own descriptor, because the file's may be closed once the file is stored."""
         if self._descriptor is None:
             self._descriptor = self._incoming.open()
         if self._descriptor is None:
@@ -213,7 +221,7 @@ class IncomingFileReader:
 
 
 class IncomingFiles:
-    """The incoming files of this node, by file and by the token of the lease for fetching it."""
+    """The files that this node is downloading, indexed by file and lease token."""
 
     def __init__(self) -> None:
         self._files: dict[tuple[FileKey, bytes], IncomingFile] = {}
@@ -223,16 +231,19 @@ class IncomingFiles:
         return len(self._files)
 
     def close(self) -> None:
-        """The node stops: end all files, so that readers turn to another source."""
+        """Stop all files at shutdown, so that their readers switch to another source."""
         for incoming in self._files.values():
             incoming.stop("the node is shutting down")
 
     def get(self, key: FileKey, token: bytes) -> IncomingFile | None:
-        """The file, if it is being received now."""
+        """Return the file if it is being downloaded now."""
         return self._files.get((key, token))
 
     async def find(self, key: FileKey, token: bytes) -> IncomingFile | None:
-        """The file, waited for up to START_TIME: a peer may hear of a lease before its fetcher does."""
+        """Wait up to START_TIMEOUT for the file and return it.
+
+        A peer may learn of a lease before the fetcher does.
+        """
         with trio.move_on_after(START_TIME):
             while (key, token) not in self._files:
                 await self._added.park()
@@ -240,12 +251,13 @@ class IncomingFiles:
 
     @contextmanager
     def share(self, key: FileKey, token: bytes, incoming: IncomingFile) -> Iterator[IncomingFile]:
-        """Let peers read the file while the block runs. Stops it if it is not finished then."""
+        """Let peers read the file during the block. Stop it afterward unless it is finished."""
         self._files[key, token] = incoming
         self._added.unpark_all()
         try:
             yield incoming
         finally:
-            if self._files.get((key, token)) is incoming:  # a later fetch under the same lease may have replaced it
+            # A later download under the same lease may have replaced it.
+            if self._files.get((key, token)) is incoming:
                 del self._files[key, token]
             incoming.stop("download failed")

@@ -1,4 +1,4 @@
-"""A partly received zip: pieces in any order, from any peer."""
+"""A buffer for a partly downloaded zip, whose pieces can arrive in any order and from any peer."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class PieceStorage(Protocol):
-    """Stores the bytes; `content` returns all of them. Reading and writing raise StoreError."""
+    """Random-access storage for the bytes. `content` returns all of them. Reads and writes raise StoreError."""
 
     @property
     def size(self) -> int: ...
@@ -30,21 +30,21 @@ class PieceStorage(Protocol):
 
 
 class PieceBuffer:
-    """Also a sink for peers that send the whole zip in order. Pieces are kept by hash, so those received for one list
-    also count for another list that has the same piece.
+    """The pieces of a zip that have arrived so far. It is also a sink for a peer that sends the whole zip in order.
 
-    `gate` decides what peers may get of it; each source has a new one.
+    Pieces are tracked by hash, so a piece received for one piece list also counts for another list with the same
+    piece. `gate` decides what peers may read from the buffer, and is replaced for each source.
     """
 
     def __init__(self, storage: PieceStorage, gate: Gate) -> None:
         self.storage = storage
         self.gate = gate
-        self._hashes: dict[int, bytes] = {}  # of the pieces here
-        self._in_order = 0  # bytes that were written in order
+        self._hashes: dict[int, bytes] = {}  # the SHA-256 of each piece that has arrived
+        self._in_order = 0  # the number of bytes written in order
 
     @property
     def size(self) -> int:
-        """Bytes received in order."""
+        """The number of bytes received in order."""
         return self._in_order
 
     @property
@@ -56,24 +56,24 @@ class PieceBuffer:
         self._in_order += len(data)
 
     def restart(self) -> None:
-        """Forget everything."""
+        """Discard everything that has arrived."""
         self.storage.restart()
         self._hashes.clear()
         self._in_order = 0
 
     def cut_into_pieces(self) -> None:
-        """Turn the bytes received in order into pieces."""
+        """Convert the bytes received in order into pieces."""
         for piece in range(self._in_order // PIECE):
             self._hashes[piece] = hashlib.sha256(self.storage.read(piece * PIECE, PIECE)).digest()
 
     def write_piece(self, piece: int, data: bytes, digest: bytes) -> None:
-        """Piece number `piece`, whose SHA-256 is `digest`."""
-        self._hashes.pop(piece, None)  # while it is being written
+        """Write piece number `piece`, whose SHA-256 is `digest`."""
+        self._hashes.pop(piece, None)  # The old content is invalid even if the write fails.
         self.storage.write_at(piece * PIECE, data)
         self._hashes[piece] = digest
 
     def find(self, hashes: Sequence[bytes], start: int, end: int) -> int:
-        """Which of the pieces `start` to `end` of a list are here, as a bit set."""
+        """Return a bit set of the pieces from `start` to `end` that are present with the given hashes."""
         bits = 0
         for piece in range(start, end):
             if self._hashes.get(piece) == hashes[piece]:
@@ -81,9 +81,9 @@ class PieceBuffer:
         return bits
 
     def discard(self) -> None:
-        """Delete everything."""
+        """Delete the storage."""
         self.storage.discard()
 
     def finish(self, length: int) -> None:
-        """All pieces are here: cut off what is left of a longer object."""
+        """Truncate the complete zip to `length`, which removes what is left of a longer object."""
         self.storage.cut(length)

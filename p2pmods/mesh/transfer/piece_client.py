@@ -1,4 +1,4 @@
-"""Downloads an object in pieces from several peers, and shares the pieces that it has with others."""
+"""Downloads an object in pieces from several peers, while sharing the pieces that have arrived."""
 
 from __future__ import annotations
 
@@ -50,19 +50,20 @@ async def get_pieces(
     put: Callable[[int, bytes], None],
     limits: ReceivingLimits,
 ) -> None:
-    """Request pieces, and call `put(piece, data)` for each, in order. `length` is the object's, if known.
+    """Request a range of pieces, and call `put(piece, data)` for each one in order.
 
-    Raises PeerError unless exactly these pieces come, and what `put` raises.
+    `length` is the object's length, if it is known. Raise PeerError unless exactly the requested pieces arrive.
+    Exceptions from `put` propagate.
     """
     wanted = GetPieces(name, request.first, request.count)
-    answer = await links.request(request.node, wanted, deadline=trio.current_time() + limits.request)
+    response = await links.request(request.node, wanted, deadline=trio.current_time() + limits.request)
     try:
-        if not isinstance(answer.message, Pieces):
+        if not isinstance(response.message, Pieces):
             raise PeerError(request.node, "unexpected response to a piece request")
-        await _split(answer, request, length, put)
+        await _split(response, request, length, put)
     finally:
         with trio.CancelScope(shield=True):
-            await answer.discard()  # harmless when nothing is left
+            await response.discard()  # This is harmless if the body was read completely.
 
 
 async def _split(
@@ -96,27 +97,30 @@ async def follow(
     *,
     on_begun: Callable[[], None] = lambda: None,
 ) -> None:
-    """Call `on_news` for all news of `node` until it ends. Raises PeerError, MalformedData, what `on_news` raises."""
+    """Subscribe to a node's piece announcements, and call `on_news` for each one until the node ends the stream.
+
+    Raise PeerError or MalformedData. Exceptions from `on_news` propagate.
+    """
     deadline = trio.current_time() + limits.request
-    answer = await retry_while_busy(node, lambda: links.request(node, wanted, deadline=deadline), limits)
+    response = await retry_while_busy(node, lambda: links.request(node, wanted, deadline=deadline), limits)
     try:
-        if not isinstance(answer.message, Followed):
+        if not isinstance(response.message, Followed):
             raise MalformedData("response", "unexpected message type")
         on_begun()
         reader = NewsReader()
-        async for data in answer:
+        async for data in response:
             for news in reader.feed(data):
                 on_news(news)
-                await trio.lowlevel.checkpoint()  # one read may bring very many updates
+                await trio.lowlevel.checkpoint()  # One read can contain very many announcements.
     finally:
         with trio.CancelScope(shield=True):
-            await answer.discard()  # harmless when nothing is left
+            await response.discard()  # This is harmless if the body was read completely.
 
 
 async def retry_while_busy(
     node: str, ask: Callable[[], Awaitable[PeerResponse]], limits: ReceivingLimits
 ) -> PeerResponse:
-    """Call `ask`, again while the node is BUSY. Raises PeerError, also when it stays so."""
+    """Call `ask`, and retry while the node refuses with BUSY. Raise PeerError if it fails or the node stays busy."""
     for _ in range(limits.busy_tries):
         try:
             return await ask()
@@ -128,7 +132,7 @@ async def retry_while_busy(
 
 
 class PieceClient:
-    """Downloads objects in pieces. `strike` is called for peers that send wrong data."""
+    """Downloads objects in pieces. `ban` is called for each peer that sends bad data."""
 
     def __init__(
         self,
@@ -156,17 +160,19 @@ class PieceClient:
         *,
         signer: bytes | None = None,
     ) -> list[str]:
-        """Download the object into `buffer`, which keeps its pieces for another try after a PeerError or StoreError.
+        """Download the object into `buffer`.
 
-        The piece list must be signed with the public key `signer`, None for any. `received(count)` is called for
-        correct bytes only. Returns the id of the node responsible for the list, then the senders, the largest share
-        last.
+        The piece list must be signed with the public key `signer`, or with any key if that is None. `received(count)`
+        is called only for bytes that match the list.
+
+        Return the ID of the node that is responsible for the list, followed by the senders, with the largest
+        contributor last. After a PeerError or StoreError, `buffer` keeps its pieces for another attempt.
         """
         return await _PieceTransfer(self, name, buffer, received, signer).gather(sources)
 
 
 class _PieceTransfer:
-    """Drives the Gathering of one object."""
+    """Drives the `PieceDownloadSession` state machine for one object."""
 
     def __init__(
         self,
@@ -187,7 +193,7 @@ class _PieceTransfer:
         self._download = self._machine.download
         self._source = PieceSource(self._machine.offer, buffer.storage.read, buffer.gate, on_follower=self._add)
         self._neighbours: dict[str, trio.CancelScope] = {}
-        self._scopes: dict[int, trio.CancelScope] = {}  # of the requests under way
+        self._scopes: dict[int, trio.CancelScope] = {}  # the cancel scope of each request in flight
         self._changed = trio.lowlevel.ParkingLot()
         self._failure: Exception | None = None
 
@@ -215,7 +221,7 @@ class _PieceTransfer:
         return [responsible, *reversed(senders)]
 
     def _finish(self) -> None:
-        """All pieces are here: go on sharing them, wherever the file is moved."""
+        """Keep sharing the complete object, even after its file is moved."""
         assert self._list.length is not None
         self._buffer.finish(self._list.length)
         self._source.is_needed = False
@@ -223,14 +229,14 @@ class _PieceTransfer:
         self._source.changed()
 
     async def _request_pieces(self, tasks: Tasks) -> None:
-        """Raises PeerError."""
+        """Follow peers and request pieces until the download completes or fails. Raise PeerError."""
         while self._failure is None and not self._download.is_complete:
             now = trio.current_time()
             for node in self._machine.to_follow():
                 self._neighbours[node] = trio.CancelScope()
                 tasks.start_soon(self._run_neighbour, node)
             for request in self._machine.requests(now=now):
-                self._scopes[id(request)] = trio.CancelScope()  # it may be cancelled before it starts
+                self._scopes[id(request)] = trio.CancelScope()  # The request may be canceled before its task starts.
                 tasks.start_soon(self._get, request)
             with trio.move_on_at(self._machine.next_timer(now=now)):
                 await self._changed.park()
@@ -239,7 +245,7 @@ class _PieceTransfer:
         self._source.changed()
         self._changed.unpark_all()
 
-    # Neighbours
+    # Followed peers
 
     def _add(self, node: str) -> None:
         self._machine.add(node)
@@ -252,10 +258,10 @@ class _PieceTransfer:
 
     async def _run_neighbour(self, node: str) -> None:
         wanted = Follow(self._name, len(self._list.hashes), self._node.own_record.record.raw)
-        on_news, on_begun = partial(self._receive_news, node), partial(self._download.joined, node)
+        on_news, on_started = partial(self._receive_news, node), partial(self._download.joined, node)
         try:
             with self._neighbours[node]:
-                await follow(self._node.links, node, wanted, on_news, self._limits, on_begun=on_begun)
+                await follow(self._node.links, node, wanted, on_news, self._limits, on_begun=on_started)
         except MalformedData as error:
             log.info("invalid piece announcement from peer", peer=node, reason=str(error))
             self._node.strike(node)
@@ -298,7 +304,7 @@ class _PieceTransfer:
 
     def _receive_piece(self, node: str, piece: int, data: bytes) -> None:
         try:
-            useless = self._machine.arrived(node, piece, data, now=trio.current_time())
+            redundant = self._machine.arrived(node, piece, data, now=trio.current_time())
         except MalformedData as error:
             log.warning(
                 "checksum mismatch in a piece from a peer; peer banned",
@@ -309,7 +315,7 @@ class _PieceTransfer:
             self._node.strike(node)
             raise PeerError(node, "sent a piece with a checksum mismatch") from error
         self._node.by_peer.add(node, len(data), module=f"{self._name.path}@{self._name.version}")
-        for request in useless:
+        for request in redundant:
             self._scopes[id(request)].cancel()
         self._publish()
 

@@ -1,4 +1,4 @@
-"""Sends pieces to peers, and tells its followers which pieces there are."""
+"""Uploads pieces to peers, and announces the available pieces to the peers that follow an object."""
 
 from __future__ import annotations
 
@@ -43,7 +43,10 @@ log = structlog.get_logger()
 
 
 class PieceServer:
-    """Handles Follow and GetPieces, with the policy, rate limit and statistics of `sender`."""
+    """Handles Follow and GetPieces requests, using `sender`'s policy, rate limiter and statistics.
+
+    `ban` is called for each peer that sends malformed data.
+    """
 
     def __init__(
         self,
@@ -55,7 +58,6 @@ class PieceServer:
         limits: GivingLimits | None = None,
         receiving: ReceivingLimits | None = None,
     ) -> None:
-        """`strike` is called for peers that send malformed data."""
         self._limits = limits or GivingLimits()
         self._receiving = receiving or ReceivingLimits()
         self._links = links
@@ -66,22 +68,23 @@ class PieceServer:
         self._slots = UploadSlots[trio.Event](self._limits)
 
     def serve(self) -> None:
-        """Register the handlers."""
+        """Register the request handlers."""
         self._links.on(Follow, self.follow)
         self._links.on(GetPieces, self.pieces)
 
     async def follow(self, call: PeerRequest) -> None:
-        asked: Follow = call.message
+        """Answer a Follow request with a stream of piece announcements."""
+        request: Follow = call.message
         try:
-            key = asked.name.key
-            if open_record(asked.record).record.node_id != call.peer:
+            key = request.name.key
+            if open_record(request.record).record.node_id != call.peer:
                 raise MalformedData("node record", "belongs to a different node")
         except P2pmodsError as error:
             await call.refuse(NOT_HELD, str(error))
             return
         if await self._sender.refuse_if_not_giving(call):
             return
-        source = await self._piece_lists.source_of(asked.name, key)
+        source = await self._piece_lists.source_of(request.name, key)
         if source is None:
             await call.refuse(NOT_HELD, "not available")
             return
@@ -105,15 +108,15 @@ class PieceServer:
                 nursery.cancel_scope.cancel()
         finally:
             source.last_used = trio.current_time()
-            given = offer.unfollow(call.peer, now=source.last_used)
+            sent = offer.unfollow(call.peer, now=source.last_used)
             source.changed()
             source.stop_if_deleted()
-            if given:
+            if sent:
                 self._sender.by_peer.add(call.peer, 0, files=1)
-                self._sender.on_given(call.peer, key, given, 1)
+                self._sender.on_given(call.peer, key, sent, 1)
 
     async def _send_updates(self, call: PeerRequest, source: PieceSource) -> None:
-        """Send all news until the source stops."""
+        """Send piece announcements until the source stops."""
         try:
             await call.reply_stream(Followed())
             while True:
@@ -126,7 +129,7 @@ class PieceServer:
             await call.refuse(STOPPED, str(error))
 
     async def pieces(self, call: PeerRequest) -> None:
-        """Answer a GetPieces."""
+        """Answer a GetPieces request."""
         wanted: GetPieces = call.message
         source = self._piece_lists.piece_sources.find(wanted.name)
         if source is None or not source.has_shown(call.peer, wanted):
@@ -148,16 +151,16 @@ class PieceServer:
 
     @asynccontextmanager
     async def _slot(self, peer: str) -> AsyncIterator[None]:
-        """Wait for a slot, and hold it while the block runs."""
-        own = trio.Event()
+        """Wait for an upload slot, and hold it during the block."""
+        granted = trio.Event()
         try:
-            for turn in self._slots.enter(peer, own):
-                turn.set()
-            await own.wait()
+            for waiter in self._slots.enter(peer, granted):
+                waiter.set()
+            await granted.wait()
             yield
         finally:
-            for turn in self._slots.leave(own):
-                turn.set()
+            for waiter in self._slots.leave(granted):
+                waiter.set()
 
     async def _send(self, call: PeerRequest, source: PieceSource, wanted: GetPieces) -> None:
         await call.reply_stream(Pieces())
@@ -172,15 +175,15 @@ class PieceServer:
         await call.end()
 
     async def _follow_back(self, source: PieceSource, node: str) -> None:
-        """Learn which pieces a follower has. One that does not tell still gets its share."""
+        """Learn which pieces a follower has. A follower that does not announce any still gets its share."""
 
-        def hear(news: PieceNews) -> None:
+        def on_news(news: PieceNews) -> None:
             source.offer.holds(node, news, now=trio.current_time())
             source.changed()
 
         wanted = Follow(source.name, len(source.pieces.hashes), self._own_record.record.raw)
         try:
-            await follow(self._links, node, wanted, hear, self._receiving)
+            await follow(self._links, node, wanted, on_news, self._receiving)
         except MalformedData as error:
             log.info("invalid piece announcement from peer", peer=node, reason=str(error))
             self._strike(node)

@@ -1,4 +1,4 @@
-"""Objects that this node sends in pieces: stored files, incoming files, and its own piece downloads."""
+"""The objects that this node uploads in pieces: stored files, incoming files and its own piece downloads."""
 
 from __future__ import annotations
 
@@ -38,14 +38,14 @@ LINGER: Final = 30.0  # seconds without followers after which a source may be dr
 
 
 class PieceSourceStopped(Exception):
-    """This node sends nothing more of the object; the text says why."""
+    """This node will upload no more of the object. The message gives the reason."""
 
 
 class PieceSource:
-    """The bytes behind an `offer`, and the tasks that wait for its news. Nothing is sent while `gate` is not open.
+    """The bytes behind a piece `offer`, and the tasks waiting to announce its changes.
 
-    `read_at(offset, length)` reads the bytes until `hold` is called. Raises OSError, StoreError, PieceSourceStopped.
-    `on_follower` is called for each new follower.
+    Nothing is sent unless `gate` is open. `read_at(offset, length)` reads the bytes until `use_descriptor` is called;
+    it may raise OSError, StoreError or PieceSourceStopped. `on_follower` is called for each new follower.
     """
 
     def __init__(
@@ -59,7 +59,7 @@ class PieceSource:
         self.offer = offer
         self.pieces = offer.pieces
         self.last_used = trio.current_time()
-        self.is_needed = True  # the object is still arriving
+        self.is_needed = True  # whether the object is still arriving
         self.on_follower = on_follower
         self._read_at: Callable[[int, int], bytes] | None = read_at
         self._gate = gate
@@ -81,44 +81,44 @@ class PieceSource:
         return self._stopped or self._gate.refusal
 
     def grew(self) -> None:
-        """The list has grown, and all its pieces are here."""
+        """Announce that the piece list has grown, and that all of its pieces are available."""
         self.offer.grew(now=trio.current_time())
         self.changed()
 
     def news(self, node: str) -> list[PieceNews]:
-        """For this follower. Raises PieceSourceStopped."""
+        """Return the pending announcements for a follower. Raise PieceSourceStopped."""
         self.check()
         return self.offer.news(node, is_open=self._gate.is_open, now=trio.current_time())
 
     def changed(self) -> None:
-        """Wake the followers' tasks: there may be news."""
+        """Wake the followers' tasks, because there may be something to announce."""
         self._news.unpark_all()
 
     def stop(self, reason: str) -> None:
-        """Stop sending, and tell the followers. May be called again."""
+        """Stop uploading, and notify the followers. This is idempotent."""
         self._stopped = self._stopped or reason
         self._read_at = None  # It may keep a file open.
         self.close()
         self.changed()
 
     async def wait(self) -> None:
-        """Wait for news. Raises PieceSourceStopped."""
+        """Wait until there may be something to announce. Raise PieceSourceStopped."""
         self.check()
         with trio.move_on_at(self.offer.next_timer()):
             await self._news.park()
         self.check()
 
     def check(self) -> None:
-        """Raises PieceSourceStopped."""
+        """Raise PieceSourceStopped if the source has stopped or its gate is permanently closed."""
         if (reason := self._reason) is not None:
             raise PieceSourceStopped(reason)
 
     def has_shown(self, node: str, wanted: GetPieces) -> bool:
-        """Whether `node` follows and may know of all these pieces."""
+        """Return whether `node` is a follower to which all of the requested pieces have been announced."""
         return self._gate.is_open and self.offer.has_shown(node, wanted, now=trio.current_time())
 
     def read(self, piece: int) -> bytes:
-        """One piece that is here. Raises OSError, StoreError, PieceSourceStopped."""
+        """Read one available piece. Raise OSError, StoreError or PieceSourceStopped."""
         self.check()
         if not self._gate.is_open:
             raise PieceSourceStopped("not available yet")
@@ -128,7 +128,10 @@ class PieceSource:
         return self._read_at(piece * PIECE, PIECE)
 
     def hold(self, descriptor: int | None) -> None:
-        """The file is complete: read it from `descriptor`, wherever it is moved. Takes over the descriptor."""
+        """Read the complete file from `descriptor` from now on, even if it is moved.
+
+        Take ownership of `descriptor`.
+        """
         self.close()
         self._descriptor = descriptor
         if self._stopped is not None:
@@ -136,7 +139,7 @@ class PieceSource:
         self.stop_if_deleted()
 
     def stop_if_deleted(self) -> None:
-        """Stop if the file was not kept and no peer is reading it, because an open file still takes up space."""
+        """Stop if the file was deleted and no peer is reading it, because an open file still takes up disk space."""
         if self._descriptor is not None and not self.offer.is_followed and not os.fstat(self._descriptor).st_nlink:
             self.stop("file is not cached")
 
@@ -147,7 +150,7 @@ class PieceSource:
 
 
 class PieceSources:
-    """All sources of this node, by object name."""
+    """All piece sources of this node, indexed by object name."""
 
     def __init__(self) -> None:
         self._sources: OrderedDict[ObjectName, PieceSource] = OrderedDict()
@@ -157,19 +160,19 @@ class PieceSources:
         return None if source is None or source.is_stopped else source
 
     def add(self, source: PieceSource) -> None:
-        """Add a source. Replaces one of the same name, and may drop idle ones when there are many."""
+        """Add a source, replacing any with the same name. This may drop idle sources."""
         self.remove(source.name, "download restarted")
         self._sources[source.name] = source
         self.sweep()
 
     def remove(self, name: ObjectName, reason: str) -> None:
-        """Stop and drop a source, if there is one."""
+        """Stop and drop the source with this name, if there is one."""
         source = self._sources.pop(name, None)
         if source is not None:
             source.stop(reason)
 
     def sweep(self) -> None:
-        """Drop stopped sources, and unused ones after LINGER, or at once when there are more than MAX_SOURCES."""
+        """Drop stopped sources, and unused ones after IDLE_TIMEOUT or whenever there are more than MAX_SOURCES."""
         idle = trio.current_time() - LINGER
         for name, source in list(self._sources.items()):
             source.stop_if_deleted()
@@ -178,17 +181,20 @@ class PieceSources:
                 self.remove(name, "no longer offered")
 
     def close(self) -> None:
-        """The node stops."""
+        """Stop all sources at shutdown."""
         for name in list(self._sources):
             self.remove(name, "the node is shutting down")
 
 
-AHEAD: Final = 64  # pieces of a stored file hashed in one batch
-SWEEP: Final = 20.0  # seconds between two searches for unused sources
+AHEAD: Final = 64  # pieces of a stored file that are hashed in one batch
+SWEEP: Final = 20.0  # seconds between checks for unused sources
 
 
 class PieceLists:
-    """Makes a PieceSource for each object that peers ask for, incoming or stored. `signing_key` signs its list."""
+    """Creates a PieceSource for each incoming or stored object that peers request, and computes its piece list.
+
+    `signing_key` signs the lists.
+    """
 
     def __init__(
         self,
@@ -205,7 +211,7 @@ class PieceLists:
         self._nursery: Tasks
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Run until cancelled: extend the lists, and drop unused sources."""
+        """Run the hashing tasks and drop unused sources until canceled."""
         try:
             async with open_tasks() as self._nursery:
                 task_status.started()
@@ -216,7 +222,7 @@ class PieceLists:
             self.piece_sources.close()
 
     async def source_of(self, name: ObjectName, key: FileKey) -> PieceSource | None:
-        """The existing source of an object, or a new one; None if the object is not here."""
+        """Return the object's source, creating it if necessary, or None if this node does not have the object."""
         source = self.piece_sources.find(name)
         if source is not None:
             return source
@@ -230,11 +236,11 @@ class PieceLists:
         file = await open_verified(self._peer_files, key, name.sha256)
         if file is None:
             return None
-        begun = self.piece_sources.find(name)
-        if begun is None:
+        existing = self.piece_sources.find(name)
+        if existing is None:
             return self._add_held(name, file)
         file.close()
-        return begun
+        return existing
 
     def _new_offer(self, name: ObjectName, distribution: PieceDistribution | None = None) -> PieceOffer:
         return PieceOffer(PieceList(name, public_bytes(self._signing_key)), self._signing_key, distribution)
@@ -246,7 +252,7 @@ class PieceLists:
         return source
 
     async def _hash_incoming(self, source: PieceSource, incoming: IncomingFile) -> None:
-        """Extend the list as an incoming file grows."""
+        """Extend the piece list as an incoming file grows."""
         rest = b""
         size = 0
         try:
@@ -258,7 +264,7 @@ class PieceLists:
                         source.pieces.append(hashlib.sha256(rest[:PIECE]).digest())
                         rest = rest[PIECE:]
                     source.grew()
-            source.hold(incoming.open())  # before the file is moved into the store
+            source.hold(incoming.open())  # Open the file before it is moved into the store.
         except (FetchStopped, StoreError) as error:
             source.stop(str(error))
             return
@@ -279,16 +285,16 @@ class PieceLists:
         return source
 
     async def _hash_held(self, source: PieceSource, file: OpenFile) -> None:
-        """Make the list of a stored file, and keep the file open until the source stops."""
+        """Compute the piece list of a stored file, and keep the file open until the source stops."""
 
-        def hash_on(offset: int) -> list[bytes]:
+        def hash_batch(offset: int) -> list[bytes]:
             starts = range(offset, min(file.size, offset + AHEAD * PIECE), PIECE)
             return [hashlib.sha256(file.read(at, min(PIECE, file.size - at))).digest() for at in starts]
 
         with file:
             try:
                 for offset in range(0, file.size, AHEAD * PIECE):
-                    for digest in await trio.to_thread.run_sync(hash_on, offset):
+                    for digest in await trio.to_thread.run_sync(hash_batch, offset):
                         source.pieces.append(digest)
                     source.grew()
                 source.pieces.finish(file.size)
@@ -301,8 +307,8 @@ class PieceLists:
 
 
 async def _make_list(source: PieceSource, work: Callable[[PieceSource, T], Awaitable[None]], content: T) -> None:
-    """Run `work`, and stop the source if that fails: who follows it would wait for ever."""
-    with border("piece hashing") as run:
+    """Run `work`, and stop the source if it fails. Otherwise, its followers would wait forever."""
+    with border("piece hashing") as boundary:
         await work(source, content)
-    if run.fault is not None:
+    if boundary.fault is not None:
         source.stop("failed to read the file")

@@ -1,4 +1,4 @@
-"""Downloads zips from providers, or from the fetcher that is still receiving them; large zips in pieces."""
+"""Downloads zips from providers, or from a fetcher that is still downloading them. Large zips come in pieces."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 
 class ByteSink(Protocol):
-    """Receives a file's bytes in order."""
+    """A destination that receives a file's bytes in order."""
 
     @property
     def size(self) -> int: ...
@@ -38,7 +38,11 @@ class ByteSink(Protocol):
 
 
 class ZipReceiver:
-    """The callbacks `received(count)` tell a claim of the bytes as they arrive; None where there is no claim."""
+    """Downloads zips from peers, choosing between whole files, pieces and relays.
+
+    The methods take a callback, `received(count)`, that reports arriving bytes to the zip's claim. It is None for a
+    download without a claim.
+    """
 
     def __init__(self, links: Links, piece_client: PieceClient, relay: ZipRelay, rate: ReceiveRate) -> None:
         self._limits = piece_client.limits
@@ -51,9 +55,10 @@ class ZipReceiver:
     async def from_holders(
         self, key: FileKey, holders: Iterable[Holder], buffer: PieceBuffer, received: Callable[[int], None] | None
     ) -> list[str]:
-        """Download the object that most of the providers hold. Raises PeerError when it is incomplete, StoreError.
+        """Download the object that most of the providers have.
 
-        Returns the ids of the senders, first the one to blame if the zip is wrong.
+        Return the IDs of the senders. The first one is to blame if the zip turns out to be wrong. Raise PeerError if
+        the download is incomplete, and StoreError if it cannot be written.
         """
         chosen = most_held(holders)
         if chosen and chosen[0].size >= LARGE and not self._need_relay(chosen):
@@ -62,23 +67,27 @@ class ZipReceiver:
                 with self._judged(received, "") as count:
                     return await self._piece_client.gather(name, [holder.node for holder in chosen], buffer, count)
             except PeerError:
-                if not self._need_relay(chosen):  # only the attempt shows that they are unreachable
+                if not self._need_relay(chosen):  # Only a failed attempt reveals that they are unreachable.
                     raise
         return await self._from_each_holder(key, chosen[: self._limits.holders], buffer, received)
 
     def _judged(
         self, received: Callable[[int], None] | None, node: str, *, is_growing: bool = False
     ) -> AbstractContextManager[Callable[[int], None]]:
+        """Return a context that yields the progress callback.
+
+        Without a claim, it enforces the slow-peer rule itself.
+        """
         return unclaimed(self._rate, node, is_growing=is_growing) if received is None else nullcontext(received)
 
     def _need_relay(self, holders: list[Holder]) -> bool:
-        """Whether none of them can be reached, so that only a director can get the whole file."""
+        """Return whether all of the providers are unreachable, so that a director must relay the whole file."""
         return all(self._relay.is_needed(holder.node) for holder in holders)
 
     async def _from_each_holder(
         self, key: FileKey, holders: list[Holder], buffer: PieceBuffer, received: Callable[[int], None] | None
     ) -> list[str]:
-        """Download from one provider after the other, each continuing where the last broke off."""
+        """Download from each provider in turn, resuming where the previous one stopped."""
         failure = PeerError("", "no peer has it")
         senders: list[str] = []
         buffer.restart()
@@ -98,9 +107,9 @@ class ZipReceiver:
     async def from_fetcher(
         self, key: FileKey, fetch: BeingFetched, buffer: PieceBuffer, received: Callable[[int], None]
     ) -> list[str]:
-        """Download a file while its fetcher receives it. Raises PeerError, StoreError.
+        """Download a file while its fetcher is still receiving it. Raise PeerError or StoreError.
 
-        A large file continues in pieces, which all who download it share with each other.
+        A large file continues in pieces, which all of the nodes downloading it share with each other.
         """
         needs_relay = self._relay.is_needed(fetch.fetcher)
         if needs_relay or (fetch.received < LARGE and not buffer.has_pieces):
@@ -114,7 +123,7 @@ class ZipReceiver:
     async def _whole_from_fetcher(
         self, key: FileKey, fetch: BeingFetched, buffer: PieceBuffer, received: Callable[[int], None]
     ) -> str | None:
-        """Download the whole file from its fetcher. Returns the sender, None if the file is large."""
+        """Download the whole file from its fetcher. Return the sender's ID, or None if the file is large."""
         buffer.restart()
         path, version, kind = key.module.path, key.module.version, KINDS.index(key.kind)
         wanted = GetFile(path, version, kind, 0, token=fetch.token, in_pieces=True)
@@ -129,7 +138,7 @@ class ZipReceiver:
         return sender
 
     async def whole(self, key: FileKey, source: Holder | BeingFetched, sink: ByteSink) -> str:
-        """Download a file from this provider or fetcher only, in order. Returns its id. Raises PeerError."""
+        """Download a file in order from exactly this provider or fetcher, and return its ID. Raise PeerError."""
         path, version, kind = key.module.path, key.module.version, KINDS.index(key.kind)
         if isinstance(source, Holder):
             node, wanted = source.node, GetFile(path, version, kind, 0, source.sha256)
@@ -148,20 +157,23 @@ class ZipReceiver:
         most: float = math.inf,
         is_direct: bool = False,
     ) -> str | None:
-        """Request a file. Returns the sender, None if it stopped after `most` bytes to continue in pieces."""
-        answer = await self._ask(asked, wanted, is_direct=is_direct)
-        head, node = answer.message, answer.node_id
+        """Download a file.
+
+        Return the sender's ID, or None after stopping at `stop_after` bytes to switch to pieces.
+        """
+        response = await self._ask(asked, wanted, is_direct=is_direct)
+        head, node = response.message, response.node_id
         if not isinstance(head, FileHead) or not _is_wanted(head, wanted, may_grow=node != asked):
-            await answer.discard()
+            await response.discard()
             raise PeerError(node, "sent a different file than requested")
         module = f"{wanted.path}@{wanted.version}"
         most = most if node == asked else math.inf
         with self._judged(received, node, is_growing=wanted.token is not None) as count:
-            is_whole = await read_file(answer, sink, self.by_peer, module, count, self._limits, most)
+            is_whole = await read_file(response, sink, self.by_peer, module, count, self._limits, most)
         return node if is_whole else None
 
     async def _ask(self, node: str, wanted: GetFile, *, is_direct: bool) -> PeerResponse:
-        """Send the request, again while the node is busy; through a relay if the node cannot be reached."""
+        """Send the request, retrying while the node is busy. Use a relay if the node is unreachable."""
         deadline = trio.current_time() + self._limits.request
         use_relay = not is_direct and self._relay.is_needed(node)
 
@@ -188,16 +200,20 @@ async def read_file(
     limits: ReceivingLimits,
     most: float = math.inf,
 ) -> bool:
-    """Write the body after a FileHead into `sink`; False if it stopped after `most` bytes. Raises PeerError."""
+    """Write the body that follows a FileHead to `sink`.
+
+    Return False if it stopped early after `stop_after` bytes. Raise PeerError if the body is interrupted or has the
+    wrong length.
+    """
     node, length = answer.node_id, answer.message.length
-    cap = limits.size if length is None else length
-    async for piece in answer:
-        if sink.size + len(piece) > cap:
+    max_size = limits.size if length is None else length
+    async for chunk in answer:
+        if sink.size + len(chunk) > max_size:
             await answer.discard()
-            raise PeerError(node, f"response exceeds {cap} bytes")
-        sink.write(piece)
-        by_peer.add(node, len(piece), module=module)
-        received(len(piece))
+            raise PeerError(node, f"response exceeds {max_size} bytes")
+        sink.write(chunk)
+        by_peer.add(node, len(chunk), module=module)
+        received(len(chunk))
         if sink.size >= most:
             await answer.discard()
             return False
@@ -208,12 +224,12 @@ async def read_file(
 
 
 def _is_wanted(head: FileHead, wanted: GetFile, *, may_grow: bool) -> bool:
-    """Whether this is the requested object. One that is still arriving has no hash yet; it is checked later."""
+    """Return whether `head` describes the requested object. A growing file has no hash yet, and is checked later."""
     return wanted.sha256 in (None, head.sha256) or (may_grow and head.sha256 is None)
 
 
 def most_held(holders: Iterable[Holder]) -> list[Holder]:
-    """The providers of the most common object. Bytes of different objects must never be mixed."""
+    """Return the providers of the most common object. Bytes of different objects must never be mixed."""
     by_object: dict[tuple[bytes, int], list[Holder]] = {}
     for holder in holders:
         by_object.setdefault((holder.sha256, holder.size), []).append(holder)
@@ -221,10 +237,10 @@ def most_held(holders: Iterable[Holder]) -> list[Holder]:
 
 
 async def read_small(answer: PeerResponse) -> bytes:
-    """The body of an answer to GetSmall. Raises PeerError."""
+    """Read the body of a metadata response. Raise PeerError if it is too long or is interrupted."""
     data = b""
-    async for piece in answer:
-        data += piece
+    async for chunk in answer:
+        data += chunk
         if len(data) > MAX_SMALL_BODY:
             await answer.discard()
             raise PeerError(answer.node_id, f"metadata response exceeds {MAX_SMALL_BODY} bytes")

@@ -1,8 +1,8 @@
-"""Relays files between two nodes that cannot reach each other, through a director that has a link to both.
+"""Relays files between two nodes that cannot connect to each other, through a director that has a link to both.
 
-The director downloads the zip as if for itself, and keeps it once it is verified and proven. The requester reads it
-while it arrives, and verifies the complete file like any other from a peer. What a go.sum names by its hash is sent
-once it is here and verified.
+The director downloads the zip as if for itself, and stores it once it is verified. The requester reads the zip while
+it arrives, and verifies the complete file like any other from a peer. A file that is requested by its go.sum hash is
+sent only after the director has downloaded and verified it.
 """
 
 from __future__ import annotations
@@ -41,25 +41,26 @@ log = structlog.get_logger()
 
 @dataclass(slots=True)
 class RelayJob:
-    """A download for other nodes, which can read the zip under `token` while it arrives, once it has `begun`."""
+    """A download on behalf of other nodes. Once `started` is set, they can read the growing zip using `token`."""
 
     token: bytes
     begun: trio.Event = field(default_factory=trio.Event)
 
 
 class Bring(Protocol):
-    """Downloads a zip from one peer into the store, verified as always, and shares it meanwhile as `job` says.
+    """A callback that downloads a zip from one peer, verifies it and stores it, while sharing it under `job.token`.
 
-    Raises P2pmodsError.
+    It raises P2pmodsError on failure.
     """
 
     async def __call__(self, key: FileKey, source: Holder | BeingFetched, job: RelayJob) -> None: ...
 
 
 class ZipRelay:
-    """Requests relays, and relays for others. `bring` and `find` must be set before this node can relay.
+    """Both sides of relaying: it asks directors to relay files, and relays files for other nodes.
 
-    `find` gets and keeps the file with a certain `h1:` hash, if a neighbour has it.
+    This node can relay only after `download` and `download_by_hash` have been set. `download_by_hash` downloads and
+    stores the file with a given `h1:` hash, if a neighbor has it.
     """
 
     def __init__(
@@ -74,9 +75,8 @@ class ZipRelay:
         self._limits = limits or GivingLimits()
         self.bring: Bring | None = None
         self.find: Callable[[FileKey, str], Awaitable[None]] | None = None
-        self._finding = [
-            trio.Lock() for _ in range(self._limits.relayed)
-        ]  # each hash has one: what many want is got once
+        # Each hash maps to one lock, so that a file that many peers request is downloaded once.
+        self._finding = [trio.Lock() for _ in range(self._limits.relayed)]
         self._links = links
         self._introductions = introductions
         self._policy = policy
@@ -98,47 +98,50 @@ class ZipRelay:
                 self._nursery = None
 
     def is_needed(self, node: str) -> bool:
-        """Whether this node and `node` lately failed to reach each other."""
+        """Return whether this node and `node` recently failed to connect to each other."""
         return node in self._introductions.unreachable()
 
     async def ask(self, node: str, wanted: GetFile, *, deadline: float) -> PeerResponse:
-        """Request the file of `node` through a director. Raises PeerError; PeerRefused (BUSY) if a retry may help."""
-        question = FetchFor(node, wanted.path, wanted.version, wanted.offset, wanted.sha256, wanted.token)
+        """Request a file from `node` through a director.
+
+        Raise PeerRefused with the code BUSY if a retry may help, and PeerError for other failures.
+        """
+        request = FetchFor(node, wanted.path, wanted.version, wanted.offset, wanted.sha256, wanted.token)
         failure = PeerError(node, "unreachable, and no peer can relay the file")
         for director in self._introductions.directors_near(node):
             try:
-                return await self._links.request(director, question, deadline=deadline)
+                return await self._links.request(director, request, deadline=deadline)
             except PeerError as error:
                 if isinstance(error, PeerRefused) and error.code == BUSY:
                     failure = error
         raise failure
 
-    # For other nodes
+    # Handlers for peers' requests
 
     async def _asked(self, call: PeerRequest) -> None:
-        asked: FetchFor = call.message
+        request: FetchFor = call.message
         try:
-            key = GetFile(asked.path, asked.version, ZIP, 0).key
+            key = GetFile(request.path, request.version, ZIP, 0).key
         except P2pmodsError as error:
             await call.refuse(NOT_HELD, str(error))
             return
         if self.bring is None or not self._policy.may_look_up(key.module.path):
             await call.refuse(NOT_HELD, "not available")
-        elif self._is_held(key, asked.sha256):
-            await self._send(call, asked, None)
-        elif asked.node == call.peer or asked.node not in self._links.linked():
+        elif self._is_held(key, request.sha256):
+            await self._send(call, request, None)
+        elif request.node == call.peer or request.node not in self._links.linked():
             await call.refuse(NOT_HELD, "not connected to that node")
         else:
-            await self._start_and_send(call, key, asked)
+            await self._start_and_send(call, key, request)
 
     async def _asked_by_hash(self, call: PeerRequest) -> None:
-        """Neighbours are asked by GetByHash, which nobody passes on."""
-        asked: FindFor = call.message
+        """Relay a file by hash. The director asks its neighbors with GetByHash, which is never forwarded again."""
+        request: FindFor = call.message
         with suppress(P2pmodsError), trio.move_on_after(self._limits.relaying):
-            key, h1 = asked.key, h1_text(asked.h1)
+            key, h1 = request.key, h1_text(request.h1)
             may_ask = self._policy.may_ask(key.module.path) and not self._policy.is_public
             if self.find is not None and may_ask and self._policy.gives_over(call.here):
-                async with self._finding[asked.h1[0] % self._limits.relayed]:
+                async with self._finding[request.h1[0] % self._limits.relayed]:
                     if not await trio.to_thread.run_sync(self._peer_files.has_by_hash, key, h1):
                         await self.find(key, h1)
         await self._sender.by_hash(call)
@@ -159,13 +162,13 @@ class ZipRelay:
         await self._send(call, asked, job.token)
 
     async def _send(self, call: PeerRequest, asked: FetchFor, token: bytes | None) -> None:
-        """Answer as if this were a GetFile for a file here."""
+        """Respond as if the request were a GetFile for a local file."""
         sha256 = asked.sha256 if token is None else None
         call.message = GetFile(asked.path, asked.version, ZIP, asked.offset, sha256, token)
         await self._sender.file(call)
 
     def _find_or_start(self, key: FileKey, asked: FetchFor, peer: str) -> RelayJob | None:
-        """The running job for the same zip, or a new one; None when there are too many."""
+        """Return the running job for the same zip, or start a new one. Return None if this node cannot take more."""
         name = (key, asked.sha256 or asked.token or b"")
         job = self._under_way.get(name)
         if job is not None:
@@ -191,7 +194,7 @@ class ZipRelay:
         finally:
             del self._under_way[name]
             self._of_peer[peer] -= 1
-            self._of_peer += Counter()  # drop counters that are zero
+            self._of_peer += Counter()  # Drop the counts that are zero.
             job.begun.set()
 
     async def _fetch(self, key: FileKey, asked: FetchFor, job: RelayJob) -> None:

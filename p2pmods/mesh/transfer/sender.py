@@ -1,4 +1,4 @@
-"""Sends files to peers: proven files, files that it is still receiving, and small files as their home."""
+"""Uploads files to peers: verified files, files that are still being downloaded, and metadata as a module's home."""
 
 from __future__ import annotations
 
@@ -53,12 +53,11 @@ log = structlog.get_logger()
 
 
 class OpenFile:
-    """A file to send, open or in memory. Close it after use."""
+    """A file to upload, either open on disk or in memory. `sha256` is in hex. Close it after use."""
 
     __slots__ = ("_body", "_descriptor", "sha256", "size")
 
     def __init__(self, size: int, sha256: str, descriptor: int | None, body: bytes = b"") -> None:
-        """`sha256` is hex."""
         self.size = size
         self.sha256 = sha256
         self._descriptor = descriptor
@@ -71,59 +70,61 @@ class OpenFile:
         self.close()
 
     def close(self) -> None:
-        """Call it once only."""
+        """Close the file. Call this only once."""
         if self._descriptor is not None:
             os.close(self._descriptor)
 
     def detach(self) -> int | bytes:
-        """The descriptor, which is the caller's from now on, or the bytes of a file in memory."""
+        """Return the descriptor, which the caller now owns, or the bytes of an in-memory file."""
         return self._body if self._descriptor is None else self._descriptor
 
     def read(self, offset: int, length: int) -> bytes:
-        """Exactly `length` bytes. Raises OSError."""
+        """Read exactly `length` bytes. Raise OSError on failure."""
         if self._descriptor is None:
             return self._body[offset : offset + length]
-        piece = fs.pread(self._descriptor, offset, length)
-        if len(piece) != length:
+        data = fs.pread(self._descriptor, offset, length)
+        if len(data) != length:
             raise OSError("file was truncated")
-        return piece
+        return data
 
 
 class FilesForPeers(Protocol):
-    """The files that this node shares: all proven, and none with a private path."""
+    """The files that this node shares. All of them are verified, and none has a private path."""
 
     def open_file(self, key: FileKey, sha256: str | None) -> OpenFile | None:
-        """A complete file with this hash (hex), None for any. The caller closes it."""
+        """Open a complete file with this SHA-256 (in hex), or with any hash if it is None. The caller closes it."""
 
     async def open_by_hash(self, key: FileKey, h1: str) -> OpenFile | None:
-        """A `.mod` or zip with this hash, looked for wherever this node may have it. The caller closes it."""
+        """Open the `.mod` or zip with this `h1:` hash, wherever this node has it. The caller closes it."""
 
     async def vouch(self, module: ModuleVersion) -> Vouched | None:
-        """A signed manifest of a private module version; None when this node has none and cannot sign one."""
+        """Return a signed manifest of a private module version, or None if this node has none and cannot sign one."""
 
     async def warned(self, peer: str, module: ModuleVersion, first: bytes, second: bytes) -> bool:
-        """A notice of `peer`: two signed manifests differ. Whether to pass it on."""
+        """Handle `peer`'s report that two signed manifests conflict. Return whether to forward the report."""
 
     def has_by_hash(self, key: FileKey, h1: str) -> bool:
-        """Whether `open_by_hash` would probably find it. Blocks a little."""
+        """Return whether `open_by_hash` would probably find the file. This blocks briefly."""
 
     async def look_again(self, module: ModuleVersion) -> bool:
-        """Verify files again that changed (were copied or restored) since; False if there are none."""
+        """Verify again the module's files that have changed, for example by a restore. Return False if none has."""
 
     def versions(self, path: str) -> list[str]:
-        """The versions of a module whose `.mod` and zip can be shared."""
+        """Return the versions of a module whose `.mod` and zip can both be shared."""
 
     def held_small(self, question: GetSmall) -> SmallFilesBody | None:
-        """The stored small files of the requested version; None if the requested kind is missing or not shared."""
+        """Return the version's cached metadata, or None if the requested file is missing or is not shared."""
 
     async def fetch_small(self, question: GetSmall) -> SmallFilesBody | None:
-        """The same, fetched from upstream proxies if needed: without this user's credentials, never from version
-        control. None if that fails."""
+        """Return the version's metadata, downloading it from upstream proxies if necessary, or None on failure.
+
+        The download never uses this user's credentials or version control.
+        """
 
 
 @dataclass(frozen=True, slots=True)
 class SentStatistics:
-    """Files and bytes sent since the start, and the number of uploads `now`."""
+    """The files and bytes uploaded since the start, and the number of uploads in flight."""
 
     files: int
     bytes: int
@@ -131,10 +132,10 @@ class SentStatistics:
 
 
 class FileSender:
-    """Handles GetFile, GetByHash, WhichByHash and GetSmall.
+    """Handles peers' requests for whole files, files by hash, and metadata.
 
-    `on_given(peer, key, size, files)` is called before each part of a file is sent, as who breaks off keeps what
-    came, and with `files` 1 when the file is complete.
+    `on_uploaded(peer, key, size, files)` is called before each chunk is sent, because a peer that disconnects keeps
+    the bytes that it has received. It is called with `files` set to 1 when the file is complete.
     """
 
     def __init__(
@@ -153,13 +154,13 @@ class FileSender:
         self.rate_cap = rate_cap
         self.on_given = on_given
         self.by_peer = ByteCounts()
-        self._uploads: Counter[str] = Counter()  # uploads under way, by peer
-        self._vain_fetch = 0.0  # seconds that the upstream last took to say that it has no such small file
-        self._busy = 0  # running `busy` blocks
+        self._uploads: Counter[str] = Counter()  # the number of uploads in flight to each peer
+        self._vain_fetch = 0.0  # seconds that the upstream last took to fail a metadata request
+        self._busy = 0  # the number of active `busy` blocks
         self._idle = trio.lowlevel.ParkingLot()
 
     def serve(self, links: Links) -> None:
-        """Register the handlers."""
+        """Register the request handlers."""
         links.on(GetFile, self.file)
         links.on(GetByHash, self.by_hash)
         links.on(WhichByHash, self.which_by_hash)
@@ -171,7 +172,7 @@ class FileSender:
 
     @contextmanager
     def busy(self) -> Iterator[None]:
-        """Counts as an upload for `wait_idle` while the block runs."""
+        """Count the block as an upload for `wait_idle`."""
         self._busy += 1
         try:
             yield
@@ -181,30 +182,33 @@ class FileSender:
                 self._idle.unpark_all()
 
     async def wait_idle(self) -> None:
+        """Wait until no upload is in flight."""
         while self._busy:
             await self._idle.park()
 
     async def refuse_if_not_giving(self, call: PeerRequest) -> bool:
-        """Refuse the request if nothing is shared now, or not over this link. Returns whether it did."""
+        """Refuse the request if the node is not uploading over this link. Return whether it was refused."""
         if not self.policy.gives:
             await call.refuse(BUSY, "uploads are paused")
         elif not self.policy.gives_over(call.here):
-            await call.refuse(NOT_HELD, "uploads over a VPN are disabled")  # not BUSY, as a retry would not help
+            # The code is not BUSY, because a retry would not help.
+            await call.refuse(NOT_HELD, "uploads over a VPN are disabled")
         else:
             return False
         return True
 
     async def file(self, call: PeerRequest) -> None:
-        """Answer a GetFile."""
+        """Answer a GetFile request."""
         if call.message.token is None:
             await self._upload(call, self._send_held)
         elif await self._wait_ready(call):
             await self._upload(call, self._send_leased)
 
     async def _wait_ready(self, call: PeerRequest) -> bool:
-        """Wait until a file that is fetched under a lease may be given. False when the request was refused.
+        """Wait until a file being downloaded under a lease may be sent. Return False if the request was refused.
 
-        That is no upload yet: many may wait for a zip that is given only when it is whole.
+        The wait does not count as an upload, because many peers may be waiting for a zip that is sent only when it is
+        complete.
         """
         wanted: GetFile = call.message
         assert wanted.token is not None
@@ -222,25 +226,25 @@ class FileSender:
         return False
 
     async def by_hash(self, call: PeerRequest) -> None:
-        """Answer a GetByHash."""
+        """Answer a GetByHash request."""
         await self._upload(call, self._send_by_hash)
 
     async def which_by_hash(self, call: PeerRequest) -> None:
-        """Answer a WhichByHash, in a swarm of the user's own."""
+        """Answer a WhichByHash request, which is allowed only in a team."""
         if self.policy.is_public or not self.policy.gives_over(call.here):
             await call.refuse(NOT_HELD, "not available")
         else:
             await call.reply(await trio.to_thread.run_sync(self._which, call.message.files))
 
     def _which(self, files: Sequence[GetByHash]) -> Have:
-        held = 0
+        available = 0
         for number, file in enumerate(files):
-            with suppress(P2pmodsError):  # an invalid name
-                held |= self.peer_files.has_by_hash(file.key, h1_text(file.h1)) << number
-        return Have(bitfield.pack(held, len(files)))
+            with suppress(P2pmodsError):  # The file name is invalid.
+                available |= self.peer_files.has_by_hash(file.key, h1_text(file.h1)) << number
+        return Have(bitfield.pack(available, len(files)))
 
     async def _upload(self, call: PeerRequest, send: Callable[[PeerRequest, FileKey], Awaitable[None]]) -> None:
-        """The same as `upload`, for a request that names a file."""
+        """Like `upload`, but first parse the file name in the request."""
         try:
             key: FileKey = call.message.key
         except P2pmodsError as error:
@@ -249,7 +253,7 @@ class FileSender:
         await self.upload(call, partial(send, call, key))
 
     async def upload(self, call: PeerRequest, send: Callable[[], Awaitable[None]]) -> None:
-        """Let `send` answer, unless this node gives nothing now, or enough already."""
+        """Call `send` to respond, unless the node is not uploading or has reached its limit of concurrent uploads."""
         if await self.refuse_if_not_giving(call):
             return
         if self._uploads.total() >= self._limits.files or self._uploads[call.peer] >= self._limits.files_of_peer:
@@ -261,7 +265,7 @@ class FileSender:
                 await send()
         finally:
             self._uploads[call.peer] -= 1
-            self._uploads += Counter()  # drop counters that are zero
+            self._uploads += Counter()  # Drop the counts that are zero.
 
     async def _send_held(self, call: PeerRequest, key: FileKey) -> None:
         wanted: GetFile = call.message
@@ -286,7 +290,7 @@ class FileSender:
         self.on_given(call.peer, key, 0, 1)
 
     async def _send_leased(self, call: PeerRequest, key: FileKey) -> None:
-        """Send a file as it arrives, or once the lease is over the one that is held."""
+        """Send a file as it arrives, or send the cached file if the download has already ended."""
         wanted: GetFile = call.message
         assert wanted.token is not None
         incoming = self.incoming_files.get(key, wanted.token)
@@ -296,8 +300,8 @@ class FileSender:
         try:
             with incoming.reader(wanted.offset) as reader:
                 await call.reply_stream(FileHead(None, None))
-                async for piece in reader:
-                    await self._send(call, key, piece)
+                async for chunk in reader:
+                    await self._send(call, key, chunk)
                 await call.end()
         except (FetchStopped, StoreError) as error:
             await call.refuse(STOPPED, str(error))
@@ -312,39 +316,40 @@ class FileSender:
         self.by_peer.add(call.peer, len(piece), module=f"{call.message.path}@{call.message.version}")
 
     async def small(self, call: PeerRequest) -> None:
-        """Answer a GetSmall: with the files, with FETCHING while they are fetched, or with YOURSELF.
+        """Answer a metadata request from the cache or the upstream, or tell the peer to use its own upstream.
 
-        A private path is answered as one that the upstream does not know, and after as long a time.
+        A private path gets the same response as a module that the upstream does not know, after the same delay, so
+        that the peer cannot tell them apart.
         """
-        question: GetSmall = call.message
+        request: GetSmall = call.message
         try:
-            path = question.key.module.path
+            path = request.key.module.path
         except P2pmodsError as error:
             await call.refuse(NOT_HELD, str(error))
             return
-        gives = self.policy.gives_over(call.here)
-        may = gives and self.policy.may_look_up(path)
-        small = self.peer_files.held_small(question) if may else None
-        if may and small is None and await self.peer_files.look_again(question.key.module):
-            small = self.peer_files.held_small(question)
-        if small is not None:
-            await self._send_small(call, SmallHead(READY), small)
-        elif question.held_only or not gives:
+        is_uploading = self.policy.gives_over(call.here)
+        may_share = is_uploading and self.policy.may_look_up(path)
+        metadata = self.peer_files.held_small(request) if may_share else None
+        if may_share and metadata is None and await self.peer_files.look_again(request.key.module):
+            metadata = self.peer_files.held_small(request)
+        if metadata is not None:
+            await self._send_small(call, SmallHead(READY), metadata)
+        elif request.held_only or not is_uploading:
             await call.reply(SmallHead(YOURSELF))
         else:
             await call.reply_stream(SmallHead(FETCHING))
-            began = trio.current_time()
+            started_at = trio.current_time()
             with trio.move_on_after(self._limits.fetching):
-                if may:
-                    small = await self.peer_files.fetch_small(question)
+                if may_share:
+                    metadata = await self.peer_files.fetch_small(request)
                 else:
                     await trio.sleep(self._vain_fetch)
-            if may and small is None:
-                self._vain_fetch = trio.current_time() - began
-            if small is None:
+            if may_share and metadata is None:
+                self._vain_fetch = trio.current_time() - started_at
+            if metadata is None:
                 await call.refuse(NOT_HELD, "the peer's upstream request failed")
             else:
-                await self._send_small(call, None, small)
+                await self._send_small(call, None, metadata)
 
     async def _send_small(self, call: PeerRequest, head: SmallHead | None, small: SmallFilesBody) -> None:
         body = pack_small(small)
@@ -363,19 +368,19 @@ class FileSender:
 async def find_incoming(
     incoming_files: IncomingFiles, peer_files: FilesForPeers, key: FileKey, token: bytes
 ) -> IncomingFile | None:
-    """The file that is fetched here under this lease; None when it is held already, or not here.
+    """Return the file being downloaded under this lease, or None if it is already cached or is not here.
 
-    A fetcher may be done before a peer that was sent to it asks.
+    A fetcher may finish before a peer that was directed to it sends its request.
     """
-    held = None if incoming_files.get(key, token) is not None else peer_files.open_file(key, None)
-    if held is None:
+    cached = None if incoming_files.get(key, token) is not None else peer_files.open_file(key, None)
+    if cached is None:
         return await incoming_files.find(key, token)
-    held.close()
+    cached.close()
     return None
 
 
 async def open_verified(peer_files: FilesForPeers, key: FileKey, sha256: bytes | None) -> OpenFile | None:
-    """Open a complete file, after verifying it again if it has changed."""
+    """Open a complete file, verifying it again first if it has changed."""
     wanted = sha256.hex() if sha256 is not None else None
     file = peer_files.open_file(key, wanted)
     if file is None and await peer_files.look_again(key.module):

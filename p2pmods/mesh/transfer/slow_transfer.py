@@ -1,4 +1,4 @@
-"""Ends a transfer without a claim when it is too slow, by the rule of `protocol/directory/slow_peer.py`."""
+"""Aborts a slow download that has no claim, using the rule in `protocol/directory/slow_peer.py`."""
 
 from __future__ import annotations
 
@@ -18,18 +18,20 @@ if TYPE_CHECKING:
 
 @contextmanager
 def unclaimed(rate: ReceiveRate, node: str, *, is_growing: bool = False) -> Iterator[Callable[[int], None]]:
-    """The block receives from `node`, and reports each count of bytes. Raises PeerError when they come too slowly.
+    """Watch a download from `node`, and raise PeerError if it is too slow.
 
-    `is_growing`: the node still fetches the file, so any byte will do. Who waits for it has a claim, and judges.
+    The block must call the yielded function with each count of bytes received. If `is_growing` is set, the node is
+    still downloading the file itself, so any progress is enough. The requester that waits for this file has a claim,
+    which judges the speed.
     """
-    patience = Patience(rate, has_claim=False, now=trio.current_time())
+    detector = Patience(rate, has_claim=False, now=trio.current_time())
 
     def received(count: int) -> None:
         now = trio.current_time()
-        patience.received(count, now=now)
-        scope.deadline = now + rate.limits.still if is_growing else patience.due(now=now)
+        detector.received(count, now=now)
+        scope.deadline = now + rate.limits.still if is_growing else detector.due(now=now)
 
-    with trio.move_on_at(patience.due(now=trio.current_time())) as scope:
+    with trio.move_on_at(detector.due(now=trio.current_time())) as scope:
         yield received
     if scope.cancelled_caught:
         raise PeerError(node, "download too slow")
