@@ -68,7 +68,6 @@ class DiscoveryStatistics:
     """
 
     candidates: int
-    dialing: int
     met: int
     failures: int
     unreached: tuple[tuple[Address, str], ...]
@@ -115,9 +114,7 @@ class Discovery:
     def statistics(self) -> DiscoveryStatistics:
         candidates = self._candidates
         unreachable = tuple(item for item in self._unreached.items() if not self._is_connected(item[0]))
-        return DiscoveryStatistics(
-            len(candidates), candidates.dialing, len(self._met), self._failures, unreachable, candidates.silent
-        )
+        return DiscoveryStatistics(len(candidates), len(self._met), self._failures, unreachable, candidates.silent)
 
     def _is_connected(self, address: Address) -> bool:
         """Return whether the node at a configured address is connected, whichever side dialed."""

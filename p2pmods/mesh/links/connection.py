@@ -84,9 +84,9 @@ class Link:
         self._blocked_senders: dict[int, trio.lowlevel.ParkingLot] = {}
 
     @property
-    def traffic(self) -> tuple[int, int]:
-        """The number of requests sent, and the number of requests and notices handled."""
-        return self._traffic.asked, self._traffic.answered
+    def requests_handled(self) -> int:
+        """The number of the peer's requests and notices that were passed to a handler."""
+        return self._traffic.answered
 
     @property
     def here(self) -> str:

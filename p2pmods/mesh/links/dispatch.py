@@ -54,7 +54,7 @@ class Dispatcher:
     """Routes the events of one `Mux`, running at most `max_handlers` handlers at once."""
 
     def __init__(self, link: RequestLink, handler_for: Callable[[type], Handler | None], handlers: int) -> None:
-        self.asked = self.answered = 0
+        self.answered = 0
         self._link = link
         self._handler_for = handler_for
         self._handlers = handlers
@@ -63,7 +63,6 @@ class Dispatcher:
 
     def expect(self, request: int) -> PeerResponse:
         """Register a request that was just sent, and return its future response."""
-        self.asked += 1
         response = self._answers[request] = PeerResponse(self._link, request)
         return response
 

@@ -136,7 +136,7 @@ class SecureSocket:
     """
 
     def __init__(self, sock: socket.socket, context: ssl.SSLContext, *, server_side: bool, buffer: bytearray) -> None:
-        self.sent = self.received = 0  # bytes on the wire
+        self.received = 0  # bytes on the wire
         self._sock = sock
         self._tls = TlsMachine(context, server_side=server_side)
         self._buffer = buffer
@@ -191,7 +191,6 @@ class SecureSocket:
                 sent = self._sock.send(self._unsent)
             except BlockingIOError:
                 return False
-            self.sent += sent
             self._unsent = self._unsent[sent:]
         return True
 

@@ -20,23 +20,18 @@ class PeerStatistics:
     host: str
     is_dialler: bool  # whether this node dialed
     round_trip: float | None
-    sent: int  # bytes on the wire
-    received: int
-    asked: int  # requests sent to the peer
+    received: int  # bytes on the wire
     answered: int  # requests and notices received from the peer
 
     @classmethod
     def of(cls, link: Link) -> PeerStatistics:
-        requests_sent, requests_handled = link.traffic
         return cls(
             node_id=link.peer,
             host=link.host,
             is_dialler=link.is_dialler,
             round_trip=link.mux.round_trip,
-            sent=link.socket.sent,
             received=link.socket.received,
-            asked=requests_sent,
-            answered=requests_handled,
+            answered=link.requests_handled,
         )
 
 
