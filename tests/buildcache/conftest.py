@@ -1,3 +1,5 @@
+"""Fixtures for the shared build cache tests."""
+
 from __future__ import annotations
 
 import pytest
@@ -22,13 +24,13 @@ async def office(world, monkeypatch):
 
     monkeypatch.setattr(BuildScanner, "scan", counted_scan)
     monkeypatch.setattr(BuildCache, "follow", recorded_follow)
-    async with open_room(world) as room:
-        yield Office(room, activity=activity)
+    async with open_room(world) as cluster:
+        yield Office(cluster, activity=activity)
 
 
 @pytest.fixture
 async def ann(office):
-    """She has compiled the project."""
+    """A machine that has compiled the project and offers its packages."""
     machine = await office.machine("ann")
     await machine.compile_for_all()
     return machine

@@ -1,4 +1,6 @@
-"""Machines with a node, a real go and caches of their own, which build one small library."""
+"""A team of test machines that build one small library, each with a node, the real `go` command and its own
+caches.
+"""
 
 from __future__ import annotations
 
@@ -20,6 +22,7 @@ from p2pmods.config.build_cache import switch_on
 from p2pmods.gocmd.env import find_go_itself
 from p2pmods.gomod.h1 import hash_go_mod
 from p2pmods.gomod.module import ModuleVersion
+from tests.polling import wait_until
 from tests.world import Client, Room, wait_met, zip_h1
 
 if TYPE_CHECKING:
@@ -30,7 +33,7 @@ if TYPE_CHECKING:
 
 GO = find_go_itself(os.environ)
 LOW, HIGH = (ModuleVersion(f"example.org/{name}", "v1.0.0") for name in ("low", "high"))
-SHARED = {"unicode/utf8", LOW.path, HIGH.path}  # nothing of these needs the runtime, which takes long to compile
+SHARED = {"unicode/utf8", LOW.path, HIGH.path}  # None of these imports the runtime, which takes long to compile.
 SOURCES = {
     LOW: 'package low\nimport "unicode/utf8"\nfunc Text() string { _ = utf8.UTFMax; return "honest low" }\n',
     HIGH: f'package high\nimport "{LOW.path}"\nfunc Text() string {{ return "honest high" + low.Text() }}\n',
@@ -39,14 +42,13 @@ OWN = f'package app\nimport "{HIGH.path}"\nfunc Text() string {{ return "own sec
 
 
 async def until(condition: Any) -> None:
-    with trio.fail_after(60):
-        while not await condition():  # noqa: ASYNC110 - other processes bring no event
-            await trio.sleep(0.02)
+    """Wait for a condition that depends on `go` commands, which can be slow."""
+    await wait_until(condition, timeout=60, interval=0.02)
 
 
 @dataclass
 class NodeActivity:
-    """What the nodes of a test have done so far. The `office` fixture fills it in."""
+    """What the nodes of a test have done so far. The `team` fixture fills it in."""
 
     scans: int = 0
     followed: set[GoCache] = field(default_factory=set)
@@ -54,6 +56,8 @@ class NodeActivity:
 
 @dataclass
 class Machine:
+    """One machine: a node, a copy of the project, and the environment for its `go` commands."""
+
     client: Client
     home: Path
     env: dict[str, str]
@@ -77,14 +81,14 @@ class Machine:
         return CompiledIndex(self.client.node.config.data)
 
     async def go(self, *arguments: str, **env: str) -> str:
-        done = await trio.run_process(
+        result = await trio.run_process(
             [GO, *arguments], cwd=self.project, env=self.env | env, capture_stderr=True, check=False
         )
-        assert done.returncode == 0, done.stderr.decode()
-        return done.stderr.decode()
+        assert result.returncode == 0, result.stderr.decode()
+        return result.stderr.decode()
 
     async def build(self, *flags: str, **env: str) -> set[str]:
-        """The packages that go had to compile. The node does not see this command."""
+        """Build the project and return the packages that had to be compiled. The node does not see this command."""
         await self.go("list", "-deps", "-f", "{{print}}", *flags, "./...", **env)
         return set((await self.go("build", "-v", *flags, "./...", GOPROXY="off", **env)).split()) - {
             "example.org/app"
@@ -92,56 +96,56 @@ class Machine:
 
     def hold_downloads(self) -> trio.Event:
         """Make `go` wait for its modules until the returned event is set."""
-        go_on, fetcher = trio.Event(), self.client.node.fetcher
+        release, fetcher = trio.Event(), self.client.node.fetcher
         get = fetcher.get
 
-        async def late(*arguments: Any, **more: Any) -> Any:
-            await go_on.wait()
+        async def delayed_get(*arguments: Any, **more: Any) -> Any:
+            await release.wait()
             return await get(*arguments, **more)
 
-        fetcher.get = late
-        return go_on
+        fetcher.get = delayed_get
+        return release
 
     async def build_seen(self, condition: Any, *, is_killed: bool = False) -> set[str]:
         """Run a build that waits for its modules until `condition` holds. Return the packages that it compiled."""
         await self.go("list", "errors")  # This creates the cache.
-        said, go_on = [], self.hold_downloads()
+        outputs, release = [], self.hold_downloads()
 
         async def run() -> None:
-            said.append(await self.go("build", "-v", "./..."))
+            outputs.append(await self.go("build", "-v", "./..."))
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(run)
             await until(condition)
             if is_killed:
                 nursery.cancel_scope.cancel()
-            go_on.set()
-        return set("".join(said).splitlines()) & SHARED
+            release.set()
+        return set("".join(outputs).splitlines()) & SHARED
 
     async def is_following(self) -> bool:
-        """Report whether a node has begun to follow a build of this machine."""
+        """Return whether a node has begun to follow a build of this machine."""
         await trio.lowlevel.checkpoint()
         return self.cache in self.activity.followed
 
     async def has_scanned(self, times: int) -> bool:
-        """Report whether the nodes have searched for builds that often since the first call."""
+        """Return whether the nodes have searched for builds `times` times since the first call."""
         await trio.lowlevel.checkpoint()
         self.first_scan = self.activity.scans if self.first_scan is None else self.first_scan
         return self.activity.scans >= self.first_scan + times
 
     async def bring(self, **env: str) -> Any:
-        """As `p2pmods get --build`."""
+        """Do what `p2pmods get --build` does."""
         await self.go("list", "-deps", "-f", "{{print}}", "./...", **env)
-        asked = {"go": str(GO), "directory": str(self.project), "environ": self.env | env}
-        return await self.client.control("POST", "compiled", asked)
+        request = {"go": str(GO), "directory": str(self.project), "environ": self.env | env}
+        return await self.client.control("POST", "compiled", request)
 
     async def compile_for_all(self, **env: str) -> None:
         await self.build(**env)
         await self.bring(**env)
 
     async def by(self, package: str) -> list[list[str]]:
-        """Who compiled it, as `why` says."""
-        return [one["by"] for one in (await self.client.control("GET", f"held?text={package}")).get("compiled", [])]
+        """Return the signers of `package`, as `p2pmods why` lists them."""
+        return [row["by"] for row in (await self.client.control("GET", f"held?text={package}")).get("compiled", [])]
 
     async def has_all(self, packages: set[str]) -> bool:
         return all([await self.by(package) for package in packages])
@@ -176,10 +180,12 @@ def forged(content: bytes, *, with_true_id: bool = True) -> bytes:
 
 @dataclass
 class Office:
+    """Publishes the library, and starts machines that are each other's teammates."""
+
     room: Room
     machines: list[Machine] = field(default_factory=list)
     sums: str = ""
-    unrecorded: Collection[ModuleVersion] = ()  # missing from the checksum database
+    unrecorded: Collection[ModuleVersion] = ()  # Modules that are missing from the checksum database.
     activity: NodeActivity = field(default_factory=NodeActivity)
 
     def __post_init__(self) -> None:
@@ -190,7 +196,7 @@ class Office:
             self.sums += f"{module.path} v1.0.0/go.mod {hash_go_mod(mod)}\n"
 
     async def machine(self, name: str, /, *, is_on: bool = True, **settings: Any) -> Machine:
-        client = await self.room.start(name, *(one.client for one in self.machines), **settings)
+        client = await self.room.start(name, *(machine.client for machine in self.machines), **settings)
         home = self.room.world.directory / f"home of {name}"
         (home / "project").mkdir(parents=True)
         requires = "".join(f"require {module.path} v1.0.0\n" for module in SOURCES)
@@ -206,5 +212,5 @@ class Office:
         if is_on:
             switch_on(client.node.config.data, trimpath=False)
         self.machines.append(Machine(client, home, env, self.activity))
-        await wait_met(*(one.client for one in self.machines))
+        await wait_met(*(machine.client for machine in self.machines))
         return self.machines[-1]

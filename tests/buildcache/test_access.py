@@ -15,21 +15,25 @@ pytestmark = pytest.mark.go
 
 
 async def request(machine, server, message):
-    """Return the body of the answer, or nothing if the request is refused."""
+    """Return the body of the response, or b"" if the request is refused."""
     try:
-        answer = await machine.client.node.mesh.links.request(server.id, message, deadline=trio.current_time() + 30)
+        response = await machine.client.node.mesh.links.request(server.id, message, deadline=trio.current_time() + 30)
     except PeerRefused:
         return b""
-    return b"".join([part async for part in answer])
+    return b"".join([part async for part in response])
 
 
 async def obtainable(machine, server, *tags):
     """Return the packages that `server` lists for a request with these extra tags. It must serve no others."""
     packages = [server.compiled(name) for name in SHARED]
-    modules = b"".join([*(tag_of(one.module) for one in packages), *tags])
-    words = split_words(await request(machine, server, WhatCompiled(packages[0].variant, modules)))
-    served = {one.package for one in packages if await request(machine, server, GetCompiled(one.action, one.output))}
-    assert {word.compiled.package for word in words} == served
+    modules = b"".join([*(tag_of(compiled.module) for compiled in packages), *tags])
+    attestations = split_words(await request(machine, server, WhatCompiled(packages[0].variant, modules)))
+    served = {
+        compiled.package
+        for compiled in packages
+        if await request(machine, server, GetCompiled(compiled.action, compiled.output))
+    }
+    assert {attestation.compiled.package for attestation in attestations} == served
     return served
 
 
@@ -38,14 +42,14 @@ def withdraw(machine, module):
 
 
 async def test_an_unverified_module_and_its_importers_go_only_to_a_teammate_who_knows_its_hash(world):
-    async with open_room(world) as room:
-        office = Office(room, unrecorded={LOW})
-        ann, bob = await office.machine("ann"), await office.machine("bob")
+    async with open_room(world) as cluster:
+        team = Office(cluster, unrecorded={LOW})
+        ann, bob = await team.machine("ann"), await team.machine("bob")
         await ann.compile_for_all()
         h1 = {module: zip_h1(module, world.zips[module]) for module in (LOW, HIGH)}
         high = source_tag(bob.id, str(HIGH), h1[HIGH])
-        wrong_hash, of_another_node = source_tag(bob.id, str(LOW), h1[HIGH]), source_tag(ann.id, str(LOW), h1[LOW])
-        assert await obtainable(bob, ann, high, wrong_hash, of_another_node) == {"unicode/utf8"}
+        wrong_hash, other_nodes_tag = source_tag(bob.id, str(LOW), h1[HIGH]), source_tag(ann.id, str(LOW), h1[LOW])
+        assert await obtainable(bob, ann, high, wrong_hash, other_nodes_tag) == {"unicode/utf8"}
         assert await obtainable(bob, ann, high, source_tag(bob.id, str(LOW), h1[LOW])) == SHARED
 
 

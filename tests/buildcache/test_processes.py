@@ -15,7 +15,7 @@ import pytest
 from p2pmods.api.build_processes import BuildScanner, caches_in_use
 from p2pmods.api.client_process import editor_of, find_heir, is_alive
 from p2pmods.system.files import remote_kind
-from tests.cli.world import wait_for
+from tests.polling import wait_until_sync
 
 pytestmark = pytest.mark.posix("fork and exec")
 
@@ -29,7 +29,7 @@ def fake_go(root):
     return Path(shutil.copy(shutil.which("sh"), root / "bin" / "go"))
 
 
-def test_a_build_is_reported_once_and_its_fork_never(tmp_path):
+def test_build_is_reported_once_and_its_fork_is_not(tmp_path):
     go, scanner = fake_go(tmp_path), BuildScanner({})
     (tmp_path / "build").write_text("(echo forked; read line; :); exec cat")
     with subprocess.Popen([go, "build"], cwd=tmp_path, env={"PATH": os.defpath}, **PIPES) as started:
@@ -43,7 +43,7 @@ def test_a_build_is_reported_once_and_its_fork_never(tmp_path):
         assert not build.is_ordinary()  # It has no compiler.
         assert new_builds() == []
         started.stdin.write(b"\n")
-        wait_for(lambda: not build.is_compiling())
+        wait_until_sync(lambda: not build.is_compiling())
         assert started.poll() is None
 
 

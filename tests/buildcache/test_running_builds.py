@@ -1,4 +1,4 @@
-"""The node notices every kind of build, and never gets in its way."""
+"""The node detects every kind of build, and never interferes with it."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ from tests.buildcache.team import GO, HIGH, SHARED, until
         ("mod tidy", None),
     ],
 )
-def test_which_commands_compile_and_what(line, targets):
+def test_compiling_commands_and_their_targets_are_recognized(line, targets):
     command = GoCommand(Path(), shlex.split(line), {"GOENV": "off"})
     assert (command.targets if compiles(command) else None) == targets
 
@@ -64,9 +64,9 @@ async def test_a_new_work_directory_is_reported_once(tmp_path, open_it):
 @pytest.mark.go
 @pytest.mark.posix("exec")
 @pytest.mark.limits(compiled=CompiledLimits(look_off=0.05, scan_interval=0.05))
-async def test_a_shell_that_becomes_go_is_seen(office):
+async def test_shell_that_execs_go_is_detected(office):
     ann = await office.machine("ann")
-    go_on = ann.hold_downloads()
+    release = ann.hold_downloads()
     async with trio.open_nursery() as nursery:
         script = ["sh", "-c", 'read line; exec "$0" build example.org/app', GO]
         run = partial(trio.run_process, script, cwd=ann.project, env=ann.env, stdin=PIPE)
@@ -74,7 +74,7 @@ async def test_a_shell_that_becomes_go_is_seen(office):
         await until(partial(ann.has_scanned, 3))
         await shell.stdin.send_all(b"\n")
         await until(ann.is_following)
-        go_on.set()
+        release.set()
     await until(partial(ann.has_all, SHARED))
 
 
@@ -86,8 +86,8 @@ async def test_eviction_leaves_the_archives_until_the_running_build_has_ended(of
 
     async def evict_under_the_build():
         if await bob.is_following():
-            tidied = await trio.to_thread.run_sync(bob.index.tidy, 0, caches_in_use)
-            return tidied.busy == {bob.cache} and bob.holds(b"honest high")
+            result = await trio.to_thread.run_sync(bob.index.tidy, 0, caches_in_use)
+            return result.busy == {bob.cache} and bob.holds(b"honest high")
         return False
 
     async def is_deleted():
@@ -111,7 +111,7 @@ async def test_listing_a_build_neither_writes_to_its_cache_nor_recreates_it(tmp_
         if not path.read_bytes().startswith(b"!<arch>"):
             path.unlink()  # `go` would write its index again.
     before = set(build.cache.directory.rglob("*"))
-    assert [one.name for one in (await build.listing()).packages] == ["unicode/utf8"]
+    assert [package.name for package in (await build.listing()).packages] == ["unicode/utf8"]
     assert set(build.cache.directory.rglob("*")) == before
     shutil.rmtree(build.cache.directory)
     with pytest.raises(UserError):

@@ -1,4 +1,4 @@
-"""What one member compiled, another need not; and what never leaves a machine."""
+"""Teammates reuse each other's compiled packages, and a project's own code never leaves its machine."""
 
 from __future__ import annotations
 
@@ -29,18 +29,18 @@ from tests.buildcache.team import GO, HIGH, LOW, SHARED, SOURCES, until
 pytestmark = pytest.mark.go
 
 
-async def test_go_compiles_only_its_own_package_after_a_colleague(office, ann):
+async def test_go_compiles_only_the_projects_package_after_a_teammate_has_built(office, ann):
     bob = await office.machine("bob")
     assert (await bob.bring())["taken"] == 3
     assert await bob.build() == set()
     assert await bob.by(HIGH.path) == [[ann.id]]
     assert await ann.by(HIGH.path) == [[]]
-    assert [one["package"] for one in (await bob.client.why(HIGH))["compiled"]] == [HIGH.path]
+    assert [row["package"] for row in (await bob.client.why(HIGH))["compiled"]] == [HIGH.path]
     counts = (await bob.client.status())["build_cache"]
     assert (counts["own"]["packages"], counts["taken"]["packages"]) == (0, 3)
 
 
-async def test_plain_go_gives_and_takes_without_a_command_of_p2pmods(office):
+async def test_packages_are_shared_between_plain_go_commands(office):
     ann, bob = await office.machine("ann"), await office.machine("bob")
     assert await ann.build_seen(ann.is_following) == SHARED
     await until(partial(ann.by, HIGH.path))
@@ -48,13 +48,13 @@ async def test_plain_go_gives_and_takes_without_a_command_of_p2pmods(office):
     assert (await ann.client.status())["build_cache"]["taken"]["packages"] == 0
 
 
-async def test_a_go_that_is_killed_leaves_a_cache_that_builds(office, ann):
+async def test_killed_build_leaves_a_usable_cache(office, ann):
     bob = await office.machine("bob")
     await bob.build_seen(partial(bob.by, "unicode/utf8"), is_killed=True)
     assert "unicode/utf8" not in await bob.build()
 
 
-async def test_nobody_gives_or_takes_who_has_not_said_yes(office, ann):
+async def test_nothing_is_shared_unless_enabled(office, ann):
     bob = await office.machine("bob", is_on=False)
     with pytest.raises(AssertionError, match="build-cache on"):
         await bob.bring()
@@ -63,16 +63,18 @@ async def test_nobody_gives_or_takes_who_has_not_said_yes(office, ann):
     assert (await cid.bring())["taken"] == 0
 
 
-async def test_strangers_are_neither_asked_nor_answered(office, ann):
+async def test_public_swarm_is_neither_asked_nor_answered(office, ann):
     bob = await office.machine("bob")
     mesh = bob.client.node.mesh
     mesh.policy.is_public = True
     assert (await bob.bring())["taken"] == 0
-    [serve] = [one for one in bob.client.node.swarms._parts.services if one.__qualname__ == "BuildCache.serve"]
+    [serve] = [
+        service for service in bob.client.node.swarms._parts.services if service.__qualname__ == "BuildCache.serve"
+    ]
     serve(mesh)  # In a team, registering the handlers a second time would raise.
 
 
-async def test_what_was_taken_is_neither_signed_nor_given_on(office, ann):
+async def test_downloaded_packages_are_neither_signed_nor_forwarded(office, ann):
     bob = await office.machine("bob")
     await bob.bring()
     await bob.compile_for_all()
@@ -81,7 +83,7 @@ async def test_what_was_taken_is_neither_signed_nor_given_on(office, ann):
     assert (await cid.bring())["taken"] == 0
 
 
-async def test_what_was_taken_counts_as_own_once_go_has_compiled_it(office, ann):
+async def test_downloaded_package_counts_as_local_once_recompiled(office, ann):
     bob = await office.machine("bob")
     await bob.bring()
     await bob.go("clean", "-cache")
@@ -90,7 +92,7 @@ async def test_what_was_taken_counts_as_own_once_go_has_compiled_it(office, ann)
     assert await bob.alarms() == []
 
 
-async def test_without_trimpath_the_standard_library_alone_is_shared(office):
+async def test_only_the_standard_library_is_shared_without_trimpath(office):
     ann, bob = await office.machine("ann"), await office.machine("bob")
     await ann.compile_for_all(GOFLAGS="-modcacherw")
     assert (await bob.bring(GOFLAGS="-modcacherw"))["taken"] == 1
@@ -98,12 +100,12 @@ async def test_without_trimpath_the_standard_library_alone_is_shared(office):
 
 
 @pytest.mark.parametrize("other", [{"GOARCH": "386"}, {"GOFLAGS": "-trimpath -modcacherw -gcflags=all=-N"}])
-async def test_nothing_comes_for_another_system_or_other_flags(office, ann, other):
+async def test_nothing_is_downloaded_for_another_platform_or_other_flags(office, ann, other):
     bob = await office.machine("bob")
     assert (await bob.bring(**other))["taken"] == 0
 
 
-async def test_what_two_variants_have_in_common_is_offered_for_both(office):
+async def test_packages_common_to_two_variants_are_offered_for_both(office):
     ann, bob = await office.machine("ann"), await office.machine("bob")
     for cgo in "10":
         await ann.compile_for_all(CGO_ENABLED=cgo)
@@ -113,13 +115,11 @@ async def test_what_two_variants_have_in_common_is_offered_for_both(office):
 
 
 @pytest.mark.parametrize("what", ["go clean", "off"])
-async def test_the_build_passes_and_nothing_stays_when_the_user_clears_up_in_the_midst(
-    office, ann, monkeypatch, what
-):
-    bob, package, done = await office.machine("bob"), Member.package, trio.Lock()
+async def test_cleaning_or_disabling_during_a_download_leaves_nothing_behind(office, ann, monkeypatch, what):
+    bob, package, lock = await office.machine("bob"), Member.package, trio.Lock()
 
-    async def after_that(member, compiled):
-        async with done:
+    async def download_after_cleanup(member, compiled):
+        async with lock:
             if what == "off":
                 switch_off(bob.client.node.config.data)
                 bob.index.tidy(0, caches_in_use)
@@ -127,7 +127,7 @@ async def test_the_build_passes_and_nothing_stays_when_the_user_clears_up_in_the
                 await bob.go("clean", "-cache")
         return await package(member, compiled)
 
-    monkeypatch.setattr(Member, "package", after_that)
+    monkeypatch.setattr(Member, "package", download_after_cleanup)
     await bob.bring()
     assert await bob.build() == SHARED
 
@@ -139,8 +139,8 @@ def replace_by_directory(machine, module):
 
 
 @pytest.mark.parametrize("way", ["replace", "workspace", "vendor"])
-async def test_the_projects_own_code_stays_whatever_its_path_says(office, way):
-    """Nor does a module leave that imports it: the compiler has inlined it there."""
+async def test_projects_own_code_is_not_shared_under_a_modules_path(office, way):
+    """A module that imports the project's code is not shared either, because the compiler has inlined that code."""
     ann, bob = await office.machine("ann"), await office.machine("bob")
     if way == "vendor":
         await ann.go("mod", "vendor")
@@ -159,8 +159,8 @@ async def test_the_projects_own_code_stays_whatever_its_path_says(office, way):
     assert not bob.holds(b"own secret")
 
 
-async def test_all_that_leaves_a_machine_is_of_the_standard_library_and_untouched_modules(office, monkeypatch):
-    """By what goes into TLS. Low is the module, and `high` the project's own by a replace."""
+async def test_only_the_standard_library_and_unmodified_modules_are_sent(office, monkeypatch):
+    """Inspect the plaintext that goes into TLS. `low` is a published module, and `high` is replaced by local code."""
     sent, encrypt = defaultdict(bytes), SecureSocket.encrypt
 
     def tapped(socket, text):
@@ -178,36 +178,36 @@ async def test_all_that_leaves_a_machine_is_of_the_standard_library_and_untouche
         for frame in FrameDecoder().receive(stream):
             if frame.kind is FrameKind.DATA:
                 bodies[socket, frame.id] += frame.payload
-    named, archives = set(), []
+    attested, archives = set(), []
     for body in bodies.values():
         with suppress(MalformedData):
-            named |= {word.compiled.package for word in split_words(body)}
+            attested |= {attestation.compiled.package for attestation in split_words(body)}
         with suppress(zlib.error):
             archives.append(zlib.decompress(body, -zlib.MAX_WBITS))
-    assert named == {"unicode/utf8", LOW.path}
-    assert sorted(archives) == sorted(ann.cache.read(ann.compiled(name)) for name in named)
+    assert attested == {"unicode/utf8", LOW.path}
+    assert sorted(archives) == sorted(ann.cache.read(ann.compiled(name)) for name in attested)
     for text in (b"own secret", b"example.org/app", os.fsencode(ann.home.name)):
         assert not any(text in data for data in (*sent.values(), *archives))
     assert any(b"honest low" in archive for archive in archives)
 
 
-async def test_a_member_who_knows_the_action_of_the_projects_package_does_not_get_it(office, ann):
+async def test_teammate_who_knows_the_action_id_cannot_get_the_projects_package(office, ann):
     bob = await office.machine("bob")
     entries = [ann.cache.entry(bytes.fromhex(path.name[:-2])) for path in ann.cache.directory.glob("*/*-a")]
-    given = 0
+    served = 0
     for entry in filter(None, entries):
         try:
-            question = GetCompiled(entry.action, entry.output)
-            answer = await bob.client.node.mesh.links.request(ann.id, question, deadline=trio.current_time() + 30)
+            request = GetCompiled(entry.action, entry.output)
+            response = await bob.client.node.mesh.links.request(ann.id, request, deadline=trio.current_time() + 30)
         except PeerRefused:
             continue
-        await answer.discard()
-        given += 1
-    assert given == len(SHARED) < len(entries)
+        await response.discard()
+        served += 1
+    assert served == len(SHARED) < len(entries)
 
 
 @pytest.mark.parametrize("where", ["node", "shell"])
-async def test_a_private_module_stays_with_all_that_import_it(office, where):
+async def test_private_module_and_its_importers_are_not_shared(office, where):
     ann = await office.machine("ann")
     await ann.compile_for_all()
     if where == "node":
@@ -221,7 +221,7 @@ async def test_a_private_module_stays_with_all_that_import_it(office, where):
     assert await bob.build() == {LOW.path, HIGH.path}
 
 
-async def test_a_build_of_another_proxy_is_left_alone(office, ann):
+async def test_build_that_uses_another_proxy_is_ignored(office, ann):
     other = await office.machine("other", is_on=False)
     bob = await office.machine("bob")
     other.env["GOCACHE"] = bob.env["GOCACHE"]
@@ -229,7 +229,7 @@ async def test_a_build_of_another_proxy_is_left_alone(office, ann):
     assert not await bob.is_following()
 
 
-def test_cgo_packages_and_programs_stay_out_and_what_imports_cgo_does_not(tmp_path, monkeypatch):
+def test_cgo_packages_and_executables_are_excluded_but_cgo_importers_are_not(tmp_path, monkeypatch):
     packages = {
         "net": {"CgoFiles": ["cgo.go"], "Imports": ["C"]},
         "net/http": {"Imports": ["net"]},
@@ -243,17 +243,17 @@ def test_cgo_packages_and_programs_stay_out_and_what_imports_cgo_does_not(tmp_pa
     monkeypatch.setattr(gocache.GoCache, "read", lambda *_: b"!")
     build = Build(tmp_path, tmp_path, (), (), {}, CompiledLimits(), tmp_path, variant=bytes(16))
     checker, listing = SourceChecker(build, build.cache), build._read(text, dict.fromkeys(packages, ""))
-    verdicts = {one.name: checker.check(one) for one in listing.packages}
+    verdicts = {package.name: checker.check(package) for package in listing.packages}
     assert verdicts == {"net": Verdict.MACHINE_SPECIFIC, "net/http": Verdict.PORTABLE}
 
 
-async def test_what_go_has_trimmed_is_not_offered(office, ann):
+async def test_packages_removed_from_the_cache_are_not_offered(office, ann):
     await ann.go("clean", "-cache")
     bob = await office.machine("bob")
     assert (await bob.bring())["taken"] == 0
 
 
-async def test_a_second_giver_stands_in_for_one_whose_file_is_damaged(office, ann):
+async def test_second_provider_is_used_when_the_first_has_a_damaged_archive(office, ann):
     cid = await office.machine("cid")
     await cid.compile_for_all()
     for package in SHARED:
@@ -265,10 +265,11 @@ async def test_a_second_giver_stands_in_for_one_whose_file_is_damaged(office, an
     assert await bob.build() == set()
 
 
-async def test_beyond_the_bound_the_oldest_that_was_taken_goes(office, ann):
+async def test_oldest_downloads_are_evicted_beyond_the_size_limit(office, ann):
     bob = await office.machine("bob")
     await bob.bring()
-    bob.index.note_taken(bob.cache, [bob.index.named(module.path)[0].words for module in (LOW, HIGH)])  # the newest
+    # Make these the newest downloads.
+    bob.index.note_taken(bob.cache, [bob.index.named(module.path)[0].words for module in (LOW, HIGH)])
     assert bob.index.tidy(bob.compiled(LOW.path).size + bob.compiled(HIGH.path).size, caches_in_use).evicted == 1
     assert await bob.build() == {"unicode/utf8"}
     assert bob.index.tidy(0, caches_in_use).evicted == 2
@@ -276,19 +277,19 @@ async def test_beyond_the_bound_the_oldest_that_was_taken_goes(office, ann):
 
 
 @pytest.mark.limits(compiled=CompiledLimits(taken=1))
-async def test_one_build_takes_no_more_than_the_bound(office, ann):
+async def test_one_build_downloads_no_more_than_the_size_limit(office, ann):
     assert (await (await office.machine("bob")).bring())["taken"] == 0
 
 
 @pytest.mark.limits(compiled=CompiledLimits(free=1 << 60))
-async def test_a_full_disk_gets_nothing(office, ann):
+async def test_nothing_is_downloaded_to_a_full_disk(office, ann):
     bob = await office.machine("bob")
     assert (await bob.bring())["taken"] == 0
     assert await bob.build() == SHARED
 
 
 @pytest.mark.parametrize("trouble", ["off", "program", "layout", "network"])
-async def test_nothing_is_written_into_a_cache_that_is_not_as_known(office, ann, trouble, monkeypatch):
+async def test_nothing_is_written_to_an_unsupported_cache(office, ann, trouble, monkeypatch):
     bob = await office.machine("bob")
     await bob.go("list", "-deps", "./...")
     env = {"off": {"GOCACHE": "off"}, "program": {"GOCACHEPROG": "cache-program"}}.get(trouble, {})
@@ -297,16 +298,16 @@ async def test_nothing_is_written_into_a_cache_that_is_not_as_known(office, ann,
             path.write_bytes(b"v2" + path.read_bytes()[2:])
     if trouble == "network":
         monkeypatch.setattr(gocache, "remote_kind", lambda _directory: "nfs4")
-    asked = {"go": str(GO), "directory": str(bob.project), "environ": bob.env | env}
+    request = {"go": str(GO), "directory": str(bob.project), "environ": bob.env | env}
     if trouble == "layout":
-        assert (await bob.client.control("POST", "compiled", asked))["taken"] == 0
+        assert (await bob.client.control("POST", "compiled", request))["taken"] == 0
     else:
         with pytest.raises(AssertionError, match=r"no build cache directory|network file system"):
-            await bob.client.control("POST", "compiled", asked)
+            await bob.client.control("POST", "compiled", request)
     assert not bob.holds(b"honest high")
 
 
-async def test_a_damaged_index_is_made_anew(office, ann):
+async def test_damaged_index_is_rebuilt(office, ann):
     (ann.client.node.config.data / "compiled.sqlite").write_bytes(b"no database" * 1000)
     assert "build_cache" not in await ann.client.status()
     await ann.bring()

@@ -1,4 +1,4 @@
-"""A member lies about a package, or sends what it should not."""
+"""A malicious teammate attests to a forged package, or sends invalid responses."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ async def eve(office):
     return machine
 
 
-async def test_the_first_machine_that_compiles_it_raises_the_alarm_on_all(office, eve):
+async def test_first_machine_to_compile_a_forged_package_raises_the_alarm_everywhere(office, eve):
     bob = await office.machine("bob")
     await bob.bring()
     assert bob.holds(b"forged high")
@@ -38,16 +38,16 @@ async def test_the_first_machine_that_compiles_it_raises_the_alarm_on_all(office
         await until(machine.alarms)
         [alarm] = await machine.alarms()
         assert alarm["what"] == f"two teammates compiled {HIGH.path} differently"
-        assert {one["by"] for one in alarm["facts"]["results"]} == {eve.id, cid.id}
-        kept = machine.client.node.config.data / "evidence" / alarm["evidence"]
-        assert sorted(b"forged high" in path.read_bytes() for path in kept.glob("*.a")) == [False, True]
-        assert decode((kept / "words").read_bytes()).is_true()
+        assert {result["by"] for result in alarm["facts"]["results"]} == {eve.id, cid.id}
+        evidence = machine.client.node.config.data / "evidence" / alarm["evidence"]
+        assert sorted(b"forged high" in path.read_bytes() for path in evidence.glob("*.a")) == [False, True]
+        assert decode((evidence / "words").read_bytes()).is_true()
     assert not bob.holds(b"forged high")
     assert (await bob.bring())["taken"] == 0
     assert await bob.build() == SHARED
 
 
-async def test_members_are_trusted_again_once_the_alarm_is_cleared(office, eve):
+async def test_teammates_are_trusted_again_once_the_alarm_is_cleared(office, eve):
     ann = await office.machine("ann")
     await ann.build()
     bob = await office.machine("bob")
@@ -59,7 +59,7 @@ async def test_members_are_trusted_again_once_the_alarm_is_cleared(office, eve):
     assert (await bob.bring())["taken"] == 3
 
 
-async def test_who_hears_both_takes_nothing_of_either(office, eve):
+async def test_nothing_is_downloaded_from_two_teammates_that_conflict(office, eve):
     ann = await office.machine("ann")
     await ann.compile_for_all()
     bob = await office.machine("bob")
@@ -67,7 +67,7 @@ async def test_who_hears_both_takes_nothing_of_either(office, eve):
     await until(bob.alarms)
 
 
-async def test_need_2_takes_only_what_two_compiled_alike(office, ann):
+async def test_need_2_downloads_only_packages_with_two_matching_attestations(office, ann):
     eve = await office.machine("eve")
     (eve.project / "app.go").write_text(f'package app\nimport _ "{LOW.path}"\n')
     await eve.compile_for_all()
@@ -80,14 +80,14 @@ async def test_need_2_takes_only_what_two_compiled_alike(office, ann):
     assert len(await bob.alarms()) == 1
 
 
-async def test_only_signers_count(office, eve):
+async def test_only_configured_signers_are_trusted(office, eve):
     ann = await office.machine("ann")
     bob = await office.machine("bob", signers=[ann.id])
     assert (await bob.bring())["taken"] == 0
 
 
 @pytest.mark.limits(compiled=CompiledLimits(quiet=0.5))
-async def test_a_quiet_machine_finds_the_lie_by_itself_though_the_liar_has_gone(office, eve):
+async def test_spot_check_detects_a_forgery_after_its_signer_has_left(office, eve):
     bob = await office.machine("bob")
     await bob.bring()
     await office.room.stop(eve.client)
@@ -97,8 +97,8 @@ async def test_a_quiet_machine_finds_the_lie_by_itself_though_the_liar_has_gone(
     assert await bob.by(HIGH.path) == []
 
 
-async def test_a_forgery_under_the_honest_build_id_is_refused(office, ann):
-    """Else what is compiled on top of it would have honest actions, and an honest machine's signature."""
+async def test_forged_archive_with_the_genuine_build_id_is_rejected(office, ann):
+    """Otherwise packages compiled on top of it would get genuine action IDs and an honest machine's signature."""
     await ann.forge(LOW.path, with_true_id=False)
     bob = await office.machine("bob")
     await bob.bring()
@@ -106,23 +106,23 @@ async def test_a_forgery_under_the_honest_build_id_is_refused(office, ann):
 
 
 def restate(monkeypatch, machine, change):
-    """The machine signs `change(all that it compiled)`, and gives whatever it has for those hashes."""
-    words, rows = Giving._words, [machine.compiled(package) for package in (LOW.path, HIGH.path)]
+    """Make `machine` attest to `change(low, high)`, and serve whatever archives it has for those hashes."""
+    original, rows = Giving._words, [machine.compiled(package) for package in (LOW.path, HIGH.path)]
 
-    def other_words(self, mesh, call):
-        assert words(self, mesh, call)
+    def patched_attestations(self, mesh, call):
+        assert original(self, mesh, call)
         return join_words(word_of(machine.client.node.key.private, change(*rows)))
 
     def package(_self, _mesh, call):
         content = machine.cache.read(next(row for row in rows if row.output == call.message.output))
         return zlib.compress(content, wbits=-15)
 
-    monkeypatch.setattr(Giving, "_words", other_words)
+    monkeypatch.setattr(Giving, "_words", patched_attestations)
     monkeypatch.setattr(Giving, "_package", package)
 
 
 async def take_from_patched(office, name="bob"):
-    """Ann's node starts anew, as handlers are bound at its start."""
+    """Restart Ann's node so that it binds the patched handlers, then let a new machine download from it."""
     ann = office.machines[0]
     await office.room.stop(ann.client)
     ann.client = await office.room.start("ann")
@@ -141,14 +141,14 @@ async def take_from_patched(office, name="bob"):
         pytest.param(lambda low, _: [attrs.evolve(low, variant=bytes(16))], 0, id="of another go"),
     ],
 )
-async def test_words_that_do_not_fit(office, ann, monkeypatch, change, taken):
+async def test_attestations_that_do_not_match_are_ignored(office, ann, monkeypatch, change, taken):
     restate(monkeypatch, ann, change)
     assert (await take_from_patched(office))[1] == taken
 
 
 @pytest.mark.parametrize("body", [b"\xff" * 100, zlib.compress(bytes(1 << 20), wbits=-15), bytes(20 << 20)], ids=len)
 @pytest.mark.parametrize("answer", ["_words", "_package"])
-async def test_bodies_that_are_none_or_too_long(office, ann, monkeypatch, answer, body):
+async def test_malformed_and_oversize_bodies_are_rejected(office, ann, monkeypatch, answer, body):
     monkeypatch.setattr(Giving, answer, lambda *_: body)
     bob, taken = await take_from_patched(office)
     assert taken == 0
@@ -156,39 +156,41 @@ async def test_bodies_that_are_none_or_too_long(office, ann, monkeypatch, answer
 
 
 @pytest.mark.parametrize("wrong", ["signature", "signer"])
-async def test_nothing_is_taken_that_could_not_be_held_against_its_giver(office, ann, monkeypatch, wrong):
-    words = Giving._words
+async def test_attestation_without_the_providers_valid_signature_is_ignored(office, ann, monkeypatch, wrong):
+    original = Giving._words
 
     def unsigned(*asked):
-        said = split_words(words(*asked))
+        attestations = split_words(original(*asked))
         if wrong == "signer":
-            return join_words(word_of(Ed25519PrivateKey.generate(), [word.compiled for word in said]))
-        return join_words(attrs.evolve(word, signature=bytes(64)) for word in said)
+            return join_words(
+                word_of(Ed25519PrivateKey.generate(), [attestation.compiled for attestation in attestations])
+            )
+        return join_words(attrs.evolve(attestation, signature=bytes(64)) for attestation in attestations)
 
     monkeypatch.setattr(Giving, "_words", unsigned)
     assert (await take_from_patched(office))[1] == 0
 
 
 @pytest.mark.limits(compiled=CompiledLimits(notices=(0.001, 2), evidence=0.1))
-async def test_a_member_raises_few_alarms_and_none_by_what_is_not_true(office, ann):
+async def test_conflict_reports_are_rate_limited_and_invalid_ones_are_ignored(office, ann):
     bob = await office.machine("bob")
     honest = ann.compiled(HIGH.path)
     other = attrs.evolve(honest, output=hashlib.sha256(b"other").digest())
 
-    def word(compiled):
+    def attest(compiled):
         return word_of(Ed25519PrivateKey.generate(), [compiled])[0]
 
-    untrue = [
-        WordsDiffer(word(honest), word(honest)),
-        WordsDiffer(word(honest), word(attrs.evolve(other, action=bytes(32)))),
-        WordsDiffer(word(honest), attrs.evolve(word(other), node=ann.id)),
+    invalid = [
+        WordsDiffer(attest(honest), attest(honest)),
+        WordsDiffer(attest(honest), attest(attrs.evolve(other, action=bytes(32)))),
+        WordsDiffer(attest(honest), attrs.evolve(attest(other), node=ann.id)),
     ]
-    for notice in [*untrue, *(WordsDiffer(word(honest), word(other)) for _ in range(10))]:
-        await ann.client.node.mesh.links.notify(bob.id, notice)
-        if notice is untrue[-1]:
+    for report in [*invalid, *(WordsDiffer(attest(honest), attest(other)) for _ in range(10))]:
+        await ann.client.node.mesh.links.notify(bob.id, report)
+        if report is invalid[-1]:
             await bob.bring()
             assert await bob.alarms() == []
     await until(bob.alarms)
     await trio.lowlevel.checkpoint()
-    await bob.bring()  # which waits its turn behind them
+    await bob.bring()  # This queues behind the conflict reports.
     assert len(await bob.alarms()) == 2

@@ -1,4 +1,4 @@
-"""A node keeps its store within a limit, says so, and serves what it let go again as a miss."""
+"""A node keeps its store within the disk limit, logs evictions, and downloads evicted zips again on demand."""
 
 from __future__ import annotations
 
@@ -23,6 +23,7 @@ from p2pmods.store.limits import StoreLimits
 from p2pmods.store.store import Store
 from p2pmods.upstream.goproxy_list import UpstreamStatistics
 from tests.mesh.samples import captured_log
+from tests.polling import wait_until
 from tests.store.samples import put_all
 from tests.world import limits_of, noise, open_room, wait_met, wait_offered
 
@@ -42,7 +43,7 @@ def zip_of(module: ModuleVersion) -> FileKey:
 
 
 class Scene:
-    """A store with one zip of each of MODULES, in the order in which they were asked for; all are out of use."""
+    """A store with one zip for each of MODULES, last requested in that order. None is in use."""
 
     def __init__(self, store: Store, upkeep: UpkeepLimits | None = None) -> None:
         self.now = 1_700_000_000.0
@@ -59,7 +60,7 @@ class Scene:
             locate=self.locate,
             wait_calm=self.wait_calm,
             clock=lambda: self.now,
-            limits=upkeep,
+            limits=upkeep or UpkeepLimits(),
         )
 
     async def locate(self, keys: Iterable[FileKey]) -> set[FileKey]:
@@ -83,11 +84,11 @@ class Scene:
 
     @property
     def zips(self) -> list[int]:
-        """Which zips are still there, by their numbers."""
+        """The indexes of the zips that are still stored."""
         return [number for number, module in enumerate(MODULES) if self.store.held(zip_of(module))]
 
     def let_go(self, zips: int) -> None:
-        """Make the limit so that just that many zips have to go."""
+        """Set the limit so that exactly this many zips must be evicted."""
         size = self.store.held(zip_of(MODULES[0]))[0].size
         self.limit = int((self.held - (zips - 0.2) * size) / 0.6)
         assert self.held > 0.8 * self.limit, "too few to pass high water"
@@ -95,16 +96,18 @@ class Scene:
 
 @pytest.fixture
 def scene(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Scene]:
-    scenes: list[Scene] = []
+    created: list[Scene] = []
     limits = limits_of(request)
-    store = Store.open(tmp_path / "data", clock=lambda: scenes[0].now if scenes else 0.0, limits=limits.get("store"))
-    scenes.append(Scene(store, limits.get("upkeep")))
-    scenes[0].fill()
-    yield scenes[0]
+    store = Store.open(
+        tmp_path / "data", clock=lambda: created[0].now if created else 0.0, limits=limits.get("store")
+    )
+    created.append(Scene(store, limits.get("upkeep")))
+    created[0].fill()
+    yield created[0]
     store.close()
 
 
-async def test_a_store_below_high_water_or_without_a_limit_keeps_everything(scene: Scene) -> None:
+async def test_nothing_is_evicted_below_high_water_or_without_a_limit(scene: Scene) -> None:
     for limit in (None, int(scene.held / 0.8) + 2):
         scene.limit = limit
         await scene.disk_limiter.check()
@@ -113,27 +116,32 @@ async def test_a_store_below_high_water_or_without_a_limit_keeps_everything(scen
     assert scene.calmed == 0
 
 
-async def test_above_high_water_what_was_asked_for_longest_ago_goes_and_one_line_says_so(
+async def test_least_recently_used_zips_are_evicted_and_logged_once(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     lines = captured_log(monkeypatch, disk_limiter)
     scene.store.get_nowait(zip_of(MODULES[0]))
     scene.now += IN_USE
     scene.let_go(3)
-    held = scene.held
+    used_bytes = scene.held
     await scene.disk_limiter.check()
     assert scene.zips == [0, 4]
     assert scene.held <= 0.6 * (scene.limit or 0)
     [line] = lines
-    assert (line["files"], line["bytes"], line["held"], line["limit"]) == (3, held - scene.held, held, scene.limit)
+    assert (line["files"], line["bytes"], line["held"], line["limit"]) == (
+        3,
+        used_bytes - scene.held,
+        used_bytes,
+        scene.limit,
+    )
     assert "disk_limit" in line["event"]
-    assert scene.asked == [], "nobody is asked while the upstream is there"
+    assert scene.asked == [], "the directory is not queried while the upstream is online"
     lines.clear()
     await scene.disk_limiter.check()
     assert (scene.zips, lines) == ([0, 4], [])
 
 
-async def test_while_the_upstream_is_away_what_nobody_else_has_goes_last(scene: Scene) -> None:
+async def test_zips_that_no_peer_has_are_evicted_last_while_offline(scene: Scene) -> None:
     scene.is_cut_off = True
     scene.elsewhere = {zip_of(MODULES[3]), zip_of(MODULES[4])}
     scene.let_go(3)
@@ -142,7 +150,7 @@ async def test_while_the_upstream_is_away_what_nobody_else_has_goes_last(scene: 
 
 
 @pytest.mark.limits(upkeep=UpkeepLimits(located=2))
-async def test_the_directory_is_asked_in_batches_and_no_more_than_is_needed(scene: Scene) -> None:
+async def test_directory_is_queried_in_batches_until_enough_is_found(scene: Scene) -> None:
     scene.is_cut_off = True
     scene.elsewhere = {zip_of(module) for module in MODULES}
     scene.let_go(3)
@@ -151,11 +159,11 @@ async def test_the_directory_is_asked_in_batches_and_no_more_than_is_needed(scen
     assert scene.zips == [3, 4]
 
 
-async def test_the_directory_is_not_asked_when_the_module_cache_has_enough(
+async def test_directory_is_not_queried_when_the_module_cache_has_enough(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     page, _ = scene.store.zips_page(None)
-    cached = [replace(one, is_cached=one.key.module in MODULES[2:4]) for one in page]
+    cached = [replace(entry, is_cached=entry.key.module in MODULES[2:4]) for entry in page]
     monkeypatch.setattr(scene.store, "zips_page", lambda _after: (cached, None))
     evicted: list[FileKey] = []
 
@@ -171,14 +179,12 @@ async def test_the_directory_is_not_asked_when_the_module_cache_has_enough(
 
 
 @pytest.mark.limits(upkeep=UpkeepLimits(locating=0.0))
-async def test_a_directory_that_does_not_answer_is_not_waited_for(
-    scene: Scene, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_eviction_proceeds_when_the_directory_times_out(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
 
-    async def silence(_keys: object) -> None:
+    async def never_respond(_keys: object) -> None:
         await trio.sleep_forever()
 
-    monkeypatch.setattr(scene.disk_limiter, "_locate", silence)
+    monkeypatch.setattr(scene.disk_limiter, "_locate", never_respond)
     scene.is_cut_off = True
     scene.let_go(2)
     with trio.fail_after(10):
@@ -186,7 +192,7 @@ async def test_a_directory_that_does_not_answer_is_not_waited_for(
     assert scene.zips == [2, 3, 4]
 
 
-async def test_what_is_in_use_stays_and_the_store_is_known_to_be_over(
+async def test_zips_in_use_are_kept_and_the_limiter_reports_being_stuck(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     lines = captured_log(monkeypatch, disk_limiter)
@@ -203,8 +209,8 @@ async def test_what_is_in_use_stays_and_the_store_is_known_to_be_over(
 
 
 @pytest.mark.limits(upkeep=UpkeepLimits(evicted=1))
-async def test_what_is_asked_for_while_others_go_stays(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A build that begins between the choice and the removal."""
+async def test_zip_requested_during_eviction_is_kept(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A build requests a zip after it was chosen for eviction but before it is removed."""
 
     async def build() -> None:
         await trio.lowlevel.checkpoint()
@@ -218,7 +224,7 @@ async def test_what_is_asked_for_while_others_go_stays(scene: Scene, monkeypatch
 
 
 @pytest.mark.limits(upkeep=UpkeepLimits(evicted=1))
-async def test_a_build_in_a_hurry_goes_first(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_eviction_waits_for_a_burst_to_end(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     is_over = trio.Event()
     monkeypatch.setattr(scene.disk_limiter, "_wait_calm", is_over.wait)
     scene.is_cut_off = True
@@ -231,7 +237,7 @@ async def test_a_build_in_a_hurry_goes_first(scene: Scene, monkeypatch: pytest.M
     assert scene.zips == [2, 3, 4]
 
 
-async def test_one_that_cannot_be_removed_does_not_keep_the_others(
+async def test_failure_to_evict_one_zip_does_not_stop_the_others(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     evict = scene.store.evict
@@ -249,7 +255,7 @@ async def test_one_that_cannot_be_removed_does_not_keep_the_others(
     assert [line.get("files") for line in lines] == [None, 1]
 
 
-async def test_a_failing_index_is_retried_with_a_back_off(
+async def test_failing_index_is_retried_with_backoff(
     scene: Scene, monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
 ) -> None:
     calls = 0
@@ -262,7 +268,7 @@ async def test_a_failing_index_is_retried_with_a_back_off(
     monkeypatch.setattr(scene.disk_limiter, "check", check)
     with trio.move_on_after(UpkeepLimits().first_look + 10 * UpkeepLimits().look):
         await scene.disk_limiter.run()
-    assert calls == 4  # after 0, 1, 3 and 7 intervals
+    assert calls == 4  # After 0, 1, 3 and 7 intervals.
 
 
 @pytest.mark.parametrize(
@@ -278,15 +284,15 @@ async def test_a_failing_index_is_retried_with_a_back_off(
         ("off", False, 0.0, True),
     ],
 )
-def test_an_upstream_that_was_not_heard_of_within_the_hour_may_be_away(
+def test_upstream_counts_as_offline_without_a_response_in_the_last_hour(
     state: str, is_captive: bool, last: float | None, expected: bool
 ) -> None:
-    """`last`: seconds since its last success."""
+    """`last` is the number of seconds since the upstream's last success."""
     success = None if last is None else 10_000.0 - last
     assert is_cut_off(UpstreamStatistics(state, is_captive, (), success, ()), now=10_000.0) is expected
 
 
-def test_copies_are_refused_when_they_do_not_fit_or_when_nothing_may_go(scene: Scene) -> None:
+def test_copies_are_refused_when_they_do_not_fit_or_nothing_can_be_evicted(scene: Scene) -> None:
     scene.limit = scene.held + 100
     assert scene.disk_limiter.why_full() is None
     assert scene.disk_limiter.why_full(99) is None
@@ -294,12 +300,12 @@ def test_copies_are_refused_when_they_do_not_fit_or_when_nothing_may_go(scene: S
     scene.disk_limiter.is_stuck = True
     assert scene.disk_limiter.why_full() is not None
     scene.limit = scene.held * 2
-    assert scene.disk_limiter.why_full() is None, "something went since"
+    assert scene.disk_limiter.why_full() is None, "the store is below high water again"
     scene.limit = None
     assert scene.disk_limiter.why_full(10**18) is None
 
 
-def test_what_left_since_it_was_listed_is_not_called_damaged(scene: Scene) -> None:
+def test_zip_evicted_after_being_listed_is_not_reported_as_damaged(scene: Scene) -> None:
     listed = list(scene.store.pages())
     scene.store.flush()
     gone = scene.store.zips_page(None)[0][0]
@@ -317,69 +323,72 @@ def test_verify_reads_a_bounded_part_at_a_time(scene: Scene) -> None:
     assert sum(count for count, _ in store_commands.verify_files(scene.store, MODULES[:1])) == len(FileKind)
 
 
-def test_a_share_is_of_the_disk_that_the_store_lies_on(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    asked: list[object] = []
+def test_percentage_limit_applies_to_the_stores_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    paths: list[object] = []
 
     def usage(path: object) -> SimpleNamespace:
-        asked.append(path)
+        paths.append(path)
         return SimpleNamespace(total=5000)
 
     monkeypatch.setattr(shutil, "disk_usage", usage)
     assert limit_on(DiskLimit(None, 0.1), tmp_path) == 500
     assert limit_on(DiskLimit(400, 0.1), tmp_path) == 400
-    assert asked == [tmp_path, tmp_path]
+    assert paths == [tmp_path, tmp_path]
 
 
-def test_of_a_disk_that_cannot_be_asked_nothing_is_removed(tmp_path: Path) -> None:
+def test_percentage_limit_is_ignored_when_the_disk_size_is_unknown(tmp_path: Path) -> None:
     assert limit_on(DiskLimit(10**9, 0.1), tmp_path / "gone") is None
     assert limit_on(DiskLimit(10**9, None), tmp_path / "gone") == 10**9
 
 
-# With a whole node
+# Tests with a complete node.
 
 
 async def fetch_all(client: Client) -> int:
-    """All files of MODULES; how much the store holds then."""
+    """Fetch all files of MODULES, and return the size of the store."""
     for module in MODULES:
         for kind in FileKind:
-            answer = await client.get(FileKey(module, kind))
-            assert answer.status_code == 200, answer.text
-    held: int = (await client.status())["held"]["bytes"]
-    return held
+            response = await client.get(FileKey(module, kind))
+            assert response.status_code == 200, response.text
+    used_bytes: int = (await client.status())["held"]["bytes"]
+    return used_bytes
 
 
 @pytest.mark.limits(upkeep=UpkeepLimits(first_look=0.0, look=0.05, look_stuck=0.05))
-async def test_a_node_over_its_limit_lets_zips_go_and_fetches_them_again(world: World) -> None:
+async def test_node_over_its_limit_evicts_zips_and_fetches_them_again(world: World) -> None:
     for number, module in enumerate(MODULES):
         world.publish(module, noise(200_000 + 2 * number))
     async with world.node(disk_limit="off") as client:
-        held = await fetch_all(client)
+        used_bytes = await fetch_all(client)
         assert ((await client.status())["held"]["limit"], (await client.status())["held"]["over"]) == (None, False)
-    limit = DiskLimit(held, None)  # smaller than a user may set it
+    limit = DiskLimit(used_bytes, None)  # Smaller than a user may set it.
     async with world.node(disk_limit=limit) as client:
         status = (await client.status())["held"]
-        assert (status["bytes"], status["limit"], status["over"]) == (held, held, True)
+        assert (status["bytes"], status["limit"], status["over"]) == (used_bytes, used_bytes, True)
     usual, world.limits = world.limits, replace(world.limits, store=StoreLimits(in_use=0.0))
     async with world.node(disk_limit=limit) as client:
-        with trio.fail_after(20):
-            while (status := (await client.status())["held"])["bytes"] > 0.6 * held:  # noqa: ASYNC110
-                await trio.sleep(0.02)  # HTTP brings no event
+
+        async def has_shrunk() -> bool:
+            return (await client.status())["held"]["bytes"] <= 0.6 * used_bytes
+
+        await wait_until(has_shrunk)
+        status = (await client.status())["held"]
         assert not status["over"]
         assert (status["modules"], status["files"]) == (5, 12)
-    asked, world.limits = world.asked(".zip"), usual
+    zip_requests, world.limits = world.asked(".zip"), usual
     async with world.node(disk_limit=limit) as client:
         for module in MODULES:
-            answer = await client.get(FileKey(module, FileKind.MOD))
-            assert answer.headers["P2pmods-Source"] == "store"
-        # What is held comes first, for a check that is under way may still let it go once the rest is back.
+            response = await client.get(FileKey(module, FileKind.MOD))
+            assert response.headers["P2pmods-Source"] == "store"
+        # Request the stored zips first, because a running check may evict them once the others are back.
         for module, source in zip(reversed(MODULES), ["store"] * 2 + ["upstream"] * 3, strict=True):
-            answer = await client.get(zip_of(module))
-            assert (answer.content, answer.headers["P2pmods-Source"]) == (world.zips[module], source)
-        assert world.asked(".zip") == asked + 3
+            response = await client.get(zip_of(module))
+            assert (response.content, response.headers["P2pmods-Source"]) == (world.zips[module], source)
+        assert world.asked(".zip") == zip_requests + 3
 
 
 @pytest.mark.limits(upkeep=UpkeepLimits(first_look=0.0, look=0.05, look_stuck=0.05))
-async def test_a_node_that_is_cut_off_lets_go_first_what_a_neighbour_has_and_names_nothing_private(
+async def test_offline_node_first_evicts_zips_that_a_peer_has_and_leaks_no_private_path(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     alone, shared, private = (
@@ -388,9 +397,9 @@ async def test_a_node_that_is_cut_off_lets_go_first_what_a_neighbour_has_and_nam
     )
     limits: list[int] = []
     monkeypatch.setattr(storage, "limit_on", lambda _limit, _data: limits[0] if limits else None)
-    async with open_room(world) as room:
-        bob = await room.start("bob")
-        ann = await room.start("ann", bob, private="private.example", no_proxy="")
+    async with open_room(world) as cluster:
+        bob = await cluster.start("bob")
+        ann = await cluster.start("ann", bob, private="private.example", no_proxy="")
         await wait_met(ann, bob)
         for module in (private, alone, shared):
             for kind in FileKind:
@@ -399,31 +408,33 @@ async def test_a_node_that_is_cut_off_lets_go_first_what_a_neighbour_has_and_nam
         for kind in FileKind:
             assert (await bob.get(FileKey(shared, kind))).status_code == 200
         await wait_offered(ann, shared)
-        await room.stop(ann)
+        await cluster.stop(ann)
         world.limits = replace(world.limits, store=StoreLimits(in_use=0.0))
-        ann = await room.start("ann", bob, private="private.example", no_proxy="", offline=True)
+        ann = await cluster.start("ann", bob, private="private.example", no_proxy="", offline=True)
         await wait_met(ann, bob)
         await wait_offered(ann, shared)
         peers = ann.node.mesh.peers  # type: ignore[union-attr]
-        asked: list[FileKey] = []
+        queried: list[FileKey] = []
         locate_all = peers.locate_all
 
         async def located(files: list[FileKey]) -> object:
-            asked.extend(files)
+            queried.extend(files)
             return await locate_all(files)
 
         monkeypatch.setattr(peers, "locate_all", located)
         limits.append(int((await ann.status())["held"]["bytes"] / 0.85))
-        with trio.fail_after(20):
-            while (await ann.status())["held"]["over"]:  # noqa: ASYNC110 - HTTP brings no event
-                await trio.sleep(0.02)
-        held = [module for module in (private, alone, shared) if ann.node.store.held(zip_of(module))]
-        assert held == [private, alone]
-        assert zip_of(alone) in asked
-        assert not any(key.module.path == private.path for key in asked)
+
+        async def is_within_limit() -> bool:
+            return not (await ann.status())["held"]["over"]
+
+        await wait_until(is_within_limit)
+        remaining = [module for module in (private, alone, shared) if ann.node.store.held(zip_of(module))]
+        assert remaining == [private, alone]
+        assert zip_of(alone) in queried
+        assert not any(key.module.path == private.path for key in queried)
 
 
-async def test_a_zip_that_leaves_at_the_moment_of_an_answer_is_fetched_again(
+async def test_zip_evicted_just_before_it_is_served_is_fetched_again(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     module = world.publish(MODULES[0])
@@ -433,37 +444,38 @@ async def test_a_zip_that_leaves_at_the_moment_of_an_answer_is_fetched_again(
         store = client.node.store
         open_file = store.open_file
 
-        def leave(stored: object) -> int:
+        def evict_then_fail(stored: object) -> int:
             monkeypatch.setattr(store, "open_file", open_file)
             page, _ = store.zips_page(None)
             store._requested.clear()
             store.evict(page[0], "at the worst moment")
             raise StoreChanged("gone")
 
-        monkeypatch.setattr(store, "open_file", leave)
-        answer = await client.get(zip_of(module))
-        assert (answer.status_code, answer.content) == (200, world.zips[module])
-        assert answer.headers["P2pmods-Source"] == "upstream"
+        monkeypatch.setattr(store, "open_file", evict_then_fail)
+        response = await client.get(zip_of(module))
+        assert (response.status_code, response.content) == (200, world.zips[module])
+        assert response.headers["P2pmods-Source"] == "upstream"
 
 
-# Zips that other nodes alone wanted.
+# Zips that were fetched only for peers.
 
 
-async def test_they_make_no_zip_leave_that_builds_use(scene: Scene) -> None:
+async def test_peer_only_zips_do_not_displace_zips_that_builds_use(scene: Scene) -> None:
     last = zip_of(MODULES[4])
-    scene.limit = int((scene.held - scene.store.held(last)[0].size / 2) / 0.8)  # too much, but for that one
+    # Over the limit only if that zip counts.
+    scene.limit = int((scene.held - scene.store.held(last)[0].size / 2) / 0.8)
     scene.store.flush()
     scene.disk_limiter.note_for_peers(last)
     await scene.disk_limiter.check()
     assert scene.zips == [0, 1, 2, 3, 4]
     scene.now += 1
-    scene.store.get_nowait(last)  # now a build here wants it too, and it counts as any other
+    scene.store.get_nowait(last)  # Now a local build uses it, so it counts like any other.
     await scene.disk_limiter.check()
     assert scene.zips != [0, 1, 2, 3, 4]
     assert 4 in scene.zips
 
 
-async def test_they_leave_with_the_node_unless_a_build_asked_for_them(scene: Scene) -> None:
+async def test_peer_only_zips_are_evicted_on_shutdown_unless_a_build_requested_them(scene: Scene) -> None:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(scene.disk_limiter.run)
         scene.store.flush()

@@ -1,4 +1,4 @@
-"""What a node takes from its shelf for peers: proven files, those still on their way to the disk too; no other."""
+"""Peers get verified files, including those that are not committed yet, and no others."""
 
 from __future__ import annotations
 
@@ -33,22 +33,22 @@ PROOF = SumdbProof("sum.example.org", 0, 1)
 
 @dataclass
 class Case:
-    """A shelf before a disk, files on their way to it, and a checksum database that may have a proof."""
+    """A PeerFiles on top of a fake store, fake uncommitted files and a fake checksum database."""
 
     directory: Path
     held: list[StoredFile] = field(default_factory=list)
     coming: dict[FileKey, Served] = field(default_factory=dict)
     proof: Any = None
-    start: Any = None  # how the checksums look up a record
-    fetch: Any = None  # what `get_for_peer` does
+    start: Any = None  # Replaces the checksum database client's `start`.
+    fetch: Any = None  # Replaces the fetcher's `get_for_peer`.
 
     @property
     def peer_files(self) -> PeerFiles:
         store: Any = SimpleNamespace(
-            held=lambda key: [one for one in self.held if one.key == key],
+            held=lambda key: [file for file in self.held if file.key == key],
             open_file=lambda stored: os.open(stored.path, os.O_RDONLY),
         )
-        checksums: Any = SimpleNamespace(
+        sumdb: Any = SimpleNamespace(
             limits=ForPeersLimits(),
             name="sum.example.org",
             held_proof=lambda _module: self.proof,
@@ -57,8 +57,8 @@ class Case:
         )
         fetcher: Any = SimpleNamespace(get_uncommitted=self.coming.get, get_for_peer=self.fetch)
         policy = SharingPolicy("sum.example.org", lambda path: path.startswith("corp.example/"), is_public=True)
-        vouching = SimpleNamespace(vouch=None, warned=None)  # of private modules, which no test here is about
-        return PeerFiles(store, checksums, policy, None, fetcher, vouching)  # type: ignore[arg-type]
+        manifest_signer = SimpleNamespace(vouch=None, warned=None)  # Only private modules use it.
+        return PeerFiles(store, sumdb, policy, None, fetcher, manifest_signer)  # type: ignore[arg-type]
 
     def hold(self, kind: FileKind, data: bytes, *, proven: bool, module: ModuleVersion = WIDGET) -> None:
         path = self.directory / f"{len(self.held)}"
@@ -73,7 +73,7 @@ class Case:
         self.coming[key] = Served(key, SourceKind.UPSTREAM, len(data), SHA, "h1:right", proven, True, data, None)
 
     def open(self, kind: FileKind = FileKind.ZIP, sha256: str | None = None, module: ModuleVersion = WIDGET) -> Any:
-        """The bytes that a peer would get."""
+        """Return the bytes that a peer would get."""
         file = self.peer_files.open_file(FileKey(module, kind), sha256)
         if file is None:
             return None
@@ -94,18 +94,18 @@ def proof(zip_h1: str = "h1:right", mod_h1: str = "h1:right") -> Any:
     return SimpleNamespace(zip_h1=zip_h1, mod_h1=mod_h1)
 
 
-def test_a_proven_file_is_there_under_its_hash_and_without_one(case: Case) -> None:
+def test_verified_file_is_served_with_or_without_its_hash(case: Case) -> None:
     case.hold(FileKind.ZIP, b"zip", proven=True)
     assert case.open() == case.open(sha256=SHA) == b"zip"
     assert case.open(sha256=OTHER_SHA) is None
 
 
-def test_an_unproven_file_is_not(case: Case) -> None:
+def test_unverified_file_is_not_served(case: Case) -> None:
     case.hold(FileKind.ZIP, b"zip", proven=False)
     assert case.open() is None
 
 
-def test_a_file_on_its_way_to_the_disk_is_there_once_it_is_proven(case: Case) -> None:
+def test_uncommitted_file_is_served_once_it_is_verified(case: Case) -> None:
     case.expect(FileKind.ZIP, b"zip", proven=False)
     assert case.open() is None
     case.proof = proof(zip_h1="h1:another")
@@ -118,13 +118,13 @@ def test_a_file_on_its_way_to_the_disk_is_there_once_it_is_proven(case: Case) ->
     assert case.open() == b"zip"
 
 
-def test_of_a_private_path_nothing_is_there_wherever_it_is(case: Case) -> None:
+def test_private_module_is_never_served(case: Case) -> None:
     case.hold(FileKind.ZIP, b"zip", proven=True, module=SECRET)
     case.expect(FileKind.ZIP, b"zip", proven=True, module=SECRET)
     assert case.open(module=SECRET) is None
 
 
-def test_a_file_that_cannot_be_read_is_passed_over(case: Case) -> None:
+def test_unreadable_copy_is_skipped(case: Case) -> None:
     case.hold(FileKind.ZIP, b"zip", proven=True)
     case.hold(FileKind.ZIP, b"zip too", proven=True)
     peer_files = case.peer_files
@@ -141,7 +141,7 @@ def test_a_file_that_cannot_be_read_is_passed_over(case: Case) -> None:
         assert file.read(0, file.size) == b"zip too"
 
 
-def test_of_an_info_only_version_and_time_are_given_beside_a_mod_that_is_proven(case: Case) -> None:
+def test_info_is_reduced_to_version_and_time_and_needs_a_verified_mod(case: Case) -> None:
     case.hold(FileKind.INFO, INFO_BODY, proven=False)
     assert case.small(INFO) is None
     case.hold(FileKind.MOD, b"module m\n", proven=True)
@@ -149,58 +149,58 @@ def test_of_an_info_only_version_and_time_are_given_beside_a_mod_that_is_proven(
     assert case.small(INFO) == case.small(MOD) == SmallFiles(info, b"module m\n")
 
 
-def test_an_info_is_given_beside_a_record_too(case: Case) -> None:
+def test_info_is_also_served_if_the_record_is_cached(case: Case) -> None:
     case.expect(FileKind.INFO, INFO_BODY, proven=False)
     case.proof = proof()
     assert case.small(INFO) == SmallFiles(b'{"Version":"v1.0.0","Time":"2024-01-02T03:04:05Z"}', None)
     assert case.small(MOD) is None
 
 
-def test_an_info_that_is_none_is_left_out(case: Case) -> None:
+def test_malformed_info_is_omitted(case: Case) -> None:
     case.hold(FileKind.INFO, b"<!DOCTYPE html>", proven=False)
     case.hold(FileKind.MOD, b"module m\n", proven=True)
     assert case.small(MOD) == SmallFiles(None, b"module m\n")
 
 
-def test_what_is_too_large_for_an_answer_is_left_out(case: Case) -> None:
+def test_mod_too_large_for_a_metadata_reply_is_omitted(case: Case) -> None:
     case.hold(FileKind.MOD, b"module m\n" + bytes(MAX_SMALL), proven=True)
     assert case.small(MOD) is None
-    assert len(case.open(FileKind.MOD)) > MAX_SMALL  # by itself it can be had
+    assert len(case.open(FileKind.MOD)) > MAX_SMALL  # It can still be downloaded as a file.
 
 
-async def test_the_proof_is_looked_for_while_the_file_is_fetched(tmp_path: Path) -> None:
-    case, begun = Case(tmp_path), trio.Event()
+async def test_proof_is_looked_up_in_parallel_with_the_fetch(tmp_path: Path) -> None:
+    case, lookup_started = Case(tmp_path), trio.Event()
 
-    class Looking:
+    class Lookup:
         async def wait(self) -> None:
             await trio.lowlevel.checkpoint()
 
-    def start(_module: ModuleVersion) -> Looking:
-        begun.set()
-        return Looking()
+    def start(_module: ModuleVersion) -> Lookup:
+        lookup_started.set()
+        return Lookup()
 
     async def fetch(key: FileKey) -> None:
-        await begun.wait()
+        await lookup_started.wait()
         case.proof = SimpleNamespace(mod_h1="h1:right")
         case.expect(key.kind, b"module example.com/widget\n", proven=True)
 
     case.start, case.fetch = start, fetch
     with trio.fail_after(5):
-        small = await case.peer_files.fetch_small(GetSmall(WIDGET.path, WIDGET.version, MOD, False, 0, 0))
-    assert small is not None
-    assert small.files.mod == b"module example.com/widget\n"
+        metadata = await case.peer_files.fetch_small(GetSmall(WIDGET.path, WIDGET.version, MOD, False, 0, 0))
+    assert metadata is not None
+    assert metadata.files.mod == b"module example.com/widget\n"
 
 
 @pytest.mark.parametrize("is_recorded", [True, False])
-async def test_what_changed_is_verified_anew_where_nobody_need_be_asked(case: Case, *, is_recorded: bool) -> None:
-    """The record may be gone with a part of the data directory; a peer's question is no reason to look it up."""
+async def test_changed_file_is_verified_again_only_if_its_record_is_cached(case: Case, *, is_recorded: bool) -> None:
+    """The record may have been lost with part of the data directory. A peer's request must not cause a lookup."""
     case.hold(FileKind.MOD, b"module m\n", proven=True)
     case.proof = proof() if is_recorded else None
-    peer_files, asked = case.peer_files, []
+    peer_files, requests = case.peer_files, []
 
     async def get(key: FileKey, *, only_held: bool) -> None:
         await trio.lowlevel.checkpoint()
-        asked.append((key.kind, only_held))
+        requests.append((key.kind, only_held))
 
     def changed(_stored: StoredFile) -> int:
         raise StoreError("it changed")
@@ -208,4 +208,4 @@ async def test_what_changed_is_verified_anew_where_nobody_need_be_asked(case: Ca
     peer_files._store.open_file = changed  # type: ignore[method-assign]
     peer_files._fetcher.get = get  # type: ignore[assignment,method-assign]
     assert await peer_files.look_again(WIDGET) is is_recorded
-    assert asked == [(FileKind.MOD, True)] * is_recorded
+    assert requests == [(FileKind.MOD, True)] * is_recorded
