@@ -1,15 +1,15 @@
-"""The `p2pmods` command, also as `python -m p2pmods`."""
+"""The entry point of the `p2pmods` command and of `python -m p2pmods`."""
 
 import sys
 from typing import NoReturn
 
 
 def main() -> NoReturn:
-    """Run it and exit. Ctrl-C has no stack trace to show, not even while the command is still being loaded."""
+    """Run the command and exit. Ctrl-C never prints a traceback, even while modules are still being imported."""
     try:
         from p2pmods.cli.main import main as run
     except KeyboardInterrupt:
-        sys.exit(130)  # as p2pmods.cli.signals.interrupted, which may not be loaded yet
+        sys.exit(130)  # The same status as in `p2pmods.cli.signals`, which may not be imported yet.
     run()
 
 

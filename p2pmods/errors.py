@@ -1,7 +1,7 @@
-"""Every error that crosses a package border, each with the fields that its reader needs.
+"""The exceptions that cross package boundaries, each with the fields that its handlers need.
 
-An error's `str()` is `what failed: cause`. A UserError may add a line that starts with `hint: `. External text (an
-upstream's response, a name in a zip) goes through `printable` before it gets into a message.
+An error's message has the form `what failed: cause`. A UserError may add a line that starts with `hint: `. External
+text, such as an upstream's response or a name in a zip, must go through `printable` before it is put in a message.
 """
 
 from __future__ import annotations
@@ -23,18 +23,24 @@ SUMDB_OFF: Final = "the checksum database is off, so modules from peers cannot b
 
 
 def printable(text: str | bytes, limit: int = 200) -> str:
-    """`text` with control characters escaped, without the secrets of URLs, and at most `limit` characters: safe for a
-    terminal or a log."""
+    """Make `text` safe for a terminal or log.
+
+    This escapes control characters, redacts secrets in URLs, and truncates the result to `limit` characters.
+    """
     if isinstance(text, bytes):
         text = text.decode("utf-8", "backslashreplace")
-    cut = without_secrets(text[: limit + _LONGEST_URL])[: limit + 1]
-    escaped = (c if c.isprintable() else c.encode("unicode_escape").decode("ascii") for c in cut)
-    out = cut if cut.isprintable() else "".join(escaped)
+    truncated = without_secrets(text[: limit + _LONGEST_URL])[: limit + 1]
+    escaped = (c if c.isprintable() else c.encode("unicode_escape").decode("ascii") for c in truncated)
+    out = truncated if truncated.isprintable() else "".join(escaped)
     return out if len(out) <= limit else out[: limit - 1] + "…"
 
 
 def words(error: BaseException) -> str:
-    """What an exception says, for a person. Many of Python's say nothing, and the name of a class is no reason."""
+    """Return a description of `error` for the user.
+
+    Many of Python's exceptions have an empty message, and a class name would explain nothing, so those get a generic
+    description.
+    """
     text = (error.strerror if isinstance(error, OSError) else None) or str(error)
     if not text or text.startswith(type(error).__name__):
         text = "timed out" if isinstance(error, TimeoutError) else "unknown error"
@@ -42,7 +48,7 @@ def words(error: BaseException) -> str:
 
 
 def leaves(error: BaseException) -> Iterator[BaseException]:
-    """All exceptions in a group and its nested groups; for any other exception, itself."""
+    """Yield all exceptions in an exception group and its nested groups, or just `error` if it is not a group."""
     if isinstance(error, BaseExceptionGroup):
         for inner in error.exceptions:
             yield from leaves(inner)
@@ -51,7 +57,7 @@ def leaves(error: BaseException) -> Iterator[BaseException]:
 
 
 class P2pmodsError(Exception):
-    """The base of all errors of this package."""
+    """The base class of all p2pmods errors."""
 
 
 class UserError(P2pmodsError):
@@ -61,13 +67,13 @@ class UserError(P2pmodsError):
 
 
 class UsageError(UserError):
-    """A wrong flag, setting or argument: exit status 2."""
+    """An invalid flag, setting or argument. The exit status is 2."""
 
     exit_code = 2
 
 
 class InvalidPath(P2pmodsError):
-    """A module path, import path or file path that Go would refuse."""
+    """A module path, import path or file path that Go would reject."""
 
     def __init__(self, path: str, reason: str) -> None:
         super().__init__(f"malformed path {printable(path)!r}: {reason}")
@@ -76,7 +82,7 @@ class InvalidPath(P2pmodsError):
 
 
 class InvalidVersion(P2pmodsError):
-    """A version that is not canonical, or does not fit its module path. `path` is "" where none was given."""
+    """A version that is not canonical or does not match its module path. `path` is "" if none was given."""
 
     def __init__(self, path: str, version: str, reason: str) -> None:
         name = f"{printable(path)}@{printable(version)}" if path else printable(version)
@@ -87,7 +93,7 @@ class InvalidVersion(P2pmodsError):
 
 
 class MalformedData(P2pmodsError):
-    """Bytes that are not the `what` (go.sum, info, note, tile, …) they should be."""
+    """Data that is not valid for its format. `what` names the format, such as go.sum, info, note or tile."""
 
     def __init__(self, what: str, reason: str) -> None:
         super().__init__(f"malformed {what}: {reason}")
@@ -96,7 +102,7 @@ class MalformedData(P2pmodsError):
 
 
 class ZipRefused(P2pmodsError):
-    """A module zip outside the strict profile that we and Go read alike."""
+    """A module zip outside the strict subset of the format that p2pmods and Go are sure to read identically."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(f"invalid module zip: {reason}")
@@ -104,11 +110,11 @@ class ZipRefused(P2pmodsError):
 
 
 class ZipTooLarge(ZipRefused):
-    """A module zip beyond a limit, of Go's or of ours: asking for it again changes nothing."""
+    """A module zip that exceeds a limit of Go or of p2pmods. Retrying will not help."""
 
 
 class HashMismatch(P2pmodsError):
-    """Bytes whose hash is not the one that `authority` states for them."""
+    """Data whose hash differs from the one that `authority` has for it."""
 
     def __init__(self, name: str, want: str, got: str, authority: str) -> None:
         super().__init__(f"{name}: checksum mismatch: got {got}, but {authority} has {want}")
@@ -119,9 +125,10 @@ class HashMismatch(P2pmodsError):
 
 
 class SourceError(P2pmodsError):
-    """A source did not deliver. `source` names it without credentials, `reason` says why in a few words.
+    """A source failed to provide a file.
 
-    `advice` tells the user what to do, in the imperative. It is printed on a `hint:` line.
+    `source` names it, without credentials, and `reason` briefly says why. `advice` tells the user what to do, in the
+    imperative, and is printed on a `hint:` line.
     """
 
     def __init__(self, source: str, reason: str, *, advice: str = "") -> None:
@@ -132,23 +139,26 @@ class SourceError(P2pmodsError):
 
 
 class NotFound(SourceError):
-    """The source says that it does not exist (404, 410): the only answer after which go passes a `,`."""
+    """The source says that the file does not exist (404 or 410).
+
+    This is the only response after which the `go` command moves past a comma in GOPROXY.
+    """
 
 
 class Refused(SourceError):
-    """The source will not give it (401, 403, 451), or our own policy refuses the bytes."""
+    """The source denies access (401, 403 or 451), or the node's own policy rejects the file."""
 
 
 class Unavailable(SourceError):
-    """The source cannot answer now: offline, a timeout, 429, 5xx, a broken or nonsensical answer."""
+    """The source cannot respond now: it is offline, timed out, returned 429 or 5xx, or sent an invalid response."""
 
 
 class SumdbError(P2pmodsError):
-    """The checksum database did not prove something: absent, malformed or unverifiable answers. Not an attack."""
+    """A checksum database response was missing, malformed or unverifiable. This does not indicate an attack."""
 
 
 class SumdbSecurityError(SumdbError):
-    """Two signed tree heads that cannot both be true: a fork or a rollback. The database is frozen."""
+    """Two signed tree heads are inconsistent, which means a fork or rollback. The database is then frozen."""
 
     def __init__(self, database: str, ours: bytes, theirs: bytes, reason: str) -> None:
         super().__init__(f"{database}: SECURITY ERROR: {reason}")
@@ -159,19 +169,19 @@ class SumdbSecurityError(SumdbError):
 
 
 class StoreError(P2pmodsError):
-    """The store cannot be used or a write failed (disk full, locked, damaged); says the cure."""
+    """The store is unusable or a write failed, for example because the disk is full or the index is locked."""
 
 
 class StoreInUse(StoreError):
-    """Another process has the data directory: a node that runs, starts or stops."""
+    """Another process has locked the data directory: a node that is running, starting or stopping."""
 
 
 class StoreChanged(StoreError):
-    """A file in the store is no longer the one that was verified: ask the store for it again."""
+    """A stored file has changed since it was verified. The caller should get it from the store again."""
 
 
 class Poisoned(P2pmodsError):
-    """Two authorities contradict each other about `module`: nothing of it is served until a person decides."""
+    """Two authoritative hashes for `module` conflict, so none of its files are served until the user intervenes."""
 
     def __init__(self, module: str, reason: str) -> None:
         super().__init__(f"{module} is quarantined: {reason}")
@@ -193,7 +203,7 @@ class Withdrawn(Poisoned):
 
 
 class Tombstoned(P2pmodsError):
-    """The user removed `module` at Unix time `at` and did not ask for it since."""
+    """The user removed `module` at the Unix time `at` and has not explicitly requested it since."""
 
     def __init__(self, module: str, at: float) -> None:
         day = datetime.fromtimestamp(at, UTC).date().isoformat()
@@ -204,7 +214,7 @@ class Tombstoned(P2pmodsError):
 
 
 class WireError(P2pmodsError):
-    """The other side of a link broke the protocol or fell silent; `reason` says how. The link ends."""
+    """The other end of a link violated the protocol or timed out, as `reason` describes. The link is closed."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
@@ -212,7 +222,7 @@ class WireError(P2pmodsError):
 
 
 class PeerError(P2pmodsError):
-    """A peer did not do what it was asked: drop it, ask another. `node_id` is the peer, or the address dialled."""
+    """A request to a peer failed, so the caller should try another. `node_id` is the peer or the dialed address."""
 
     def __init__(self, node_id: str, reason: str) -> None:
         super().__init__(f"peer {printable(node_id, 60)}: {reason}")
@@ -221,15 +231,15 @@ class PeerError(P2pmodsError):
 
 
 class PeerNotReached(PeerError):
-    """Neither of two nodes reaches the other: a third one found that out."""
+    """A third node has found that neither this node nor the peer can connect to the other."""
 
 
 class PeerSilent(PeerError):
-    """An answer did not come, which is no lie."""
+    """A peer did not respond in time. This is no sign that it is malicious."""
 
 
 class PeerRefused(PeerError):
-    """A peer is there and says no. `code` is a `wire.events.Code`, or from 64 on what the message defines."""
+    """A peer responded with a refusal. `code` is a `wire.events.Code`, or from 64 up, specific to the message."""
 
     def __init__(self, node_id: str, code: int, text: str) -> None:
         super().__init__(node_id, f"{text or 'refused'} ({code})")

@@ -1,4 +1,4 @@
-"""The commands that messages tell people to type. Each is for the node that the message speaks of."""
+"""Format the commands that messages suggest, so that they act on the same node as the current command."""
 
 from __future__ import annotations
 
@@ -11,30 +11,29 @@ _BEFORE_AND_AFTER: Final[ContextVar[tuple[str, str]]] = ContextVar("before_and_a
 
 
 def hint(command: str) -> str:
-    """`p2pmods COMMAND`, to be pasted into a shell: with what selects this node, where that needs saying."""
+    """Return `p2pmods COMMAND`, ready to paste into a shell, with the option that selects this node if needed."""
     before, after = _BEFORE_AND_AFTER.get()
-    own, dashes, others = command.partition(" -- ")
-    return f"{before}p2pmods {own}{after}{dashes}{others}"
+    arguments, dashes, passthrough = command.partition(" -- ")
+    return f"{before}p2pmods {arguments}{after}{dashes}{passthrough}"
 
 
 def select(before: str, after: str) -> None:
-    """From now on hints have `before` before them, and `after` behind their flags: in this task and all that it
-    starts."""
+    """Put `before` in front of every hint and `after` behind its flags, in this task and the tasks it starts."""
     _BEFORE_AND_AFTER.set((before, after))
 
 
 def selected() -> tuple[str, str]:
-    """What `select` was told."""
+    """Return the prefix and suffix last passed to `set_node_selector`."""
     return _BEFORE_AND_AFTER.get()
 
 
 def command_line(*words: str) -> str:
-    """A command as people type it."""
+    """Join `words` into a command line, quoting them for the user's shell."""
     return " ".join(map(quoted, words))
 
 
 def quoted(text: str) -> str:
-    """One word of a command line."""
+    """Quote one word of a command line for the user's shell."""
     if os.name != "nt":
         return shlex.quote(text)
-    return f'"{text}"' if set(text) & set(" &()[]{}^=;!'+,`~") else text  # for cmd and PowerShell alike
+    return f'"{text}"' if set(text) & set(" &()[]{}^=;!'+,`~") else text  # This works in both cmd and PowerShell.

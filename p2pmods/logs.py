@@ -1,4 +1,4 @@
-"""Logging: lines for a person on a terminal, JSON elsewhere, always on stderr, every string safe to print."""
+"""Configure logging to stderr: readable lines on a terminal and JSON otherwise, with all values sanitized."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ if TYPE_CHECKING:
     from collections.abc import MutableMapping
 
 CLEAR_LINE: Final = "\r\x1b[2K"
-MAX_VALUE: Final = 1000  # characters of one value; a hostile answer must not fill the disk
+MAX_VALUE: Final = 1000  # characters per value, so that a hostile response cannot fill the disk
 
 
 class UnfailingStream:
-    """Writes to `stream` what it takes: a full disk, a pipe or a terminal that is gone is no reason to end a node."""
+    """A stream wrapper that ignores write errors, so that a full disk or a closed pipe does not stop the node."""
 
     def __init__(self, stream: TextIO) -> None:
         self._stream = stream
@@ -30,22 +30,22 @@ class UnfailingStream:
             self._stream.write(text)
 
     def flush(self) -> None:
-        with suppress(OSError, ValueError):  # the latter once it is closed
+        with suppress(OSError, ValueError):  # A closed stream raises ValueError.
             self._stream.flush()
 
 
 def may_rewrite_lines() -> bool:
-    """Whether stderr is a terminal that obeys escape sequences."""
+    """Return whether stderr is a terminal that supports escape sequences."""
     return sys.stderr.isatty() and os.environ.get("TERM") != "dumb"
 
 
 def configure_logs(*, verbose: bool = False) -> None:
-    """Send this process's events to stderr."""
+    """Send this process's log events to stderr."""
     human = sys.stderr.isatty()
     renderers: list[Any] = [structlog.processors.JSONRenderer()]
     if human:
-        colours = may_rewrite_lines() and not os.environ.get("NO_COLOR")
-        renderers = [structlog.dev.ConsoleRenderer(colors=colours)]
+        colors = may_rewrite_lines() and not os.environ.get("NO_COLOR")
+        renderers = [structlog.dev.ConsoleRenderer(colors=colors)]
     if may_rewrite_lines():
         renderers.append(_on_a_line_of_its_own)
     structlog.configure(
@@ -64,18 +64,18 @@ def configure_logs(*, verbose: bool = False) -> None:
 
 
 def _in_one_line(_logger: object, _name: str, event: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
-    """On a terminal a fault is told by its reason and place; see `log_fault`."""
+    """Drop the traceback. On a terminal, the reason and location of an internal error are enough."""
     event.pop("exc_info", None)
     return event
 
 
 def _on_a_line_of_its_own(_logger: object, _name: str, line: str) -> str:
-    """In the place of the line that `up` keeps current."""
+    """Clear the status line of `p2pmods up` before writing a log line in its place."""
     return f"{CLEAR_LINE}{line}"
 
 
 def escape_values(_logger: object, _name: str, event: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
-    """A structlog processor: no control character and no endless text from outside gets into the log."""
+    """Escape and truncate every value, so that external text cannot corrupt the log. A structlog processor."""
     for key, value in event.items():
         if isinstance(value, bool | int | float | None):
             continue
@@ -83,5 +83,6 @@ def escape_values(_logger: object, _name: str, event: MutableMapping[str, Any]) 
             event[key] = "\n".join(printable(line, MAX_VALUE) for line in value.splitlines()[:100])
         else:
             text = value if isinstance(value, str) else str(value)
-            event[key] = printable(text.replace("\nhint: ", "; hint: "), MAX_VALUE)  # a log entry is one line
+            # Keep each log entry on one line.
+            event[key] = printable(text.replace("\nhint: ", "; hint: "), MAX_VALUE)
     return event

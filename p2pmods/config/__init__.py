@@ -1,6 +1,12 @@
-"""A node's settings, from flags, `P2PMODS_*` variables, config.toml, `go env` and defaults, in this order.
+"""A node's settings, and the small files that commands keep in the data directory.
 
-Open `settings.py` first: it has the table of all settings. `load.py` makes the `Config`.
+Open `settings.py` first: it declares every setting. `sources.py` collects values from flags, `P2PMODS_*` variables
+and config.toml, in that order of precedence. `values.py` parses them, and `load.py` fills in the rest from `go env`
+and defaults to build the `Config`.
+
+`privacy.py` decides which module paths are private. It builds on `private_lists.py` and `private_patterns.py`, and
+for paths shared within a team on `shared_paths.py` and `swarm_patterns.py`. Most other modules each read and write
+one file in the data directory.
 """
 
 from p2pmods.config.load import default_data, load_config

@@ -1,4 +1,4 @@
-"""DATA/build-cache.json: it is there while the user lets this machine share compiled packages."""
+"""Read and write DATA/build-cache.json, which exists while sharing of compiled packages is enabled."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def is_on(data: Path) -> bool:
 
 
 def wrote_trimpath(data: Path) -> bool:
-    """Whether `build-cache on` put -trimpath into go's settings."""
+    """Return whether `p2pmods build-cache on` added -trimpath to Go's settings."""
     return _recorded(data, "trimpath") is True
 
 
@@ -55,11 +55,11 @@ def _recorded(data: Path, key: str) -> Any:
 
 
 def switch_on(data: Path, *, trimpath: bool, edit: GoflagsEdit | None = None) -> None:
-    """Raises OSError."""
+    """Enable sharing, and record any change made to GOFLAGS so that it can be undone. Raises OSError."""
     make_data_directory(data)
     write_own(data / FILE_NAME, {"trimpath": trimpath, "goflags": edit and asdict(edit)})
 
 
 def switch_off(data: Path) -> None:
-    """Raises OSError."""
+    """Disable sharing. Raises OSError."""
     (data / FILE_NAME).unlink(missing_ok=True)

@@ -1,12 +1,12 @@
-"""The swarms that `p2pmods swarm` created or joined: DATA/swarms.json, and the line that invites others.
+"""The teams created or joined with `p2pmods swarm`: their file DATA/swarms.json, and the format of invites.
 
-An invitation is `NAME:CODE`. CODE is base32 in small letters, so that neither a shell nor a chat changes it, of
+An invite is `NAME:CODE`. CODE is lowercase base32, so that neither a shell nor a chat program alters it. It encodes:
 
-    4 bytes   the beginning of the SHA-256 of the name, a zero byte and all that follows
-    1 byte    the format: 1, or 2 where the swarm has patterns of private paths
+    4 bytes   checksum: a prefix of the SHA-256 of the name, a zero byte, and the fields below
+    1 byte    format: 1, or 2 if the team has private path patterns
     32 bytes  the secret
-    in format 2 the size of the patterns in 2 bytes, and these as in GOPRIVATE
-    and for each address its size, 6 or 18, the IP address and 2 bytes of port.
+    2 bytes   format 2 only: the length of the patterns, followed by the patterns in GOPRIVATE syntax
+    1 byte    for each address: its length (6 or 18), followed by the IP address and a 2-byte port
 """
 
 from __future__ import annotations
@@ -36,27 +36,29 @@ if TYPE_CHECKING:
     from p2pmods.gomod.patterns import Patterns
 
 FILE_NAME: Final = "swarms.json"
-MAX_SWARMS: Final = 16  # each has a port, sockets and tasks of its own
-MAX_ADDRESSES: Final = 4  # in an invitation
+MAX_SWARMS: Final = 16  # Each team has its own port, sockets and tasks.
+MAX_ADDRESSES: Final = 4  # peer addresses in an invite
 MAX_FILE: Final = 64 << 10  # bytes
-MAX_PASTED: Final = 4096  # characters; an invitation has 250, and 3 for 2 characters of patterns
+MAX_PASTED: Final = 4096  # characters; an invite has about 250, plus 3 for every 2 characters of patterns
 _FORMAT: Final = 1
 _FORMAT_WITH_PATTERNS: Final = 2
 _SECRET: Final = 32  # bytes
-_RANDOM: Final = 24  # bytes of these in a secret that follows another; the others prove that it does
+_RANDOM: Final = 24  # random bytes in a rotated secret; the remaining bytes link it to the previous one
 _CHECK: Final = 4  # bytes
-_ADDRESS_SIZES: Final = (6, 18)  # bytes, of IPv4 and IPv6, each with a port
-_COMMAND: Final = re.compile(r".*\bswarm\s+join\s+", re.DOTALL)  # people copy the whole line
-_AROUND: Final = re.compile(r"""[\s"'`<>*_]|[.,;!?]+$""")  # spaces, quotes, mail quoting, emphasis, a full stop
-_QUOTES: Final = ("Cf", "Pi", "Pf", "Ps")  # Unicode's quotation marks, and characters without width
+_ADDRESS_SIZES: Final = (6, 18)  # bytes in an IPv4 and an IPv6 address, including the port
+_COMMAND: Final = re.compile(r".*\bswarm\s+join\s+", re.DOTALL)  # People often copy the whole command.
+# Characters that pasting adds: spaces, quotes, email quoting, emphasis and final punctuation.
+_AROUND: Final = re.compile(r"""[\s"'`<>*_]|[.,;!?]+$""")
+_QUOTES: Final = ("Cf", "Pi", "Pf", "Ps")  # Unicode categories of quotation marks and zero-width characters
 NOT_WHOLE: Final = "invalid invite: it is incomplete or mistyped\nhint: copy it again, from the team name to the end"
 
 
 @dataclass(frozen=True, slots=True)
 class OwnSwarm:
-    """A swarm of the user's own, and at most MAX_ADDRESSES of members. Raises ValueError.
+    """A team that this node has created or joined.
 
-    `patterns` match the private module paths that its members share with each other.
+    `peers` has up to MAX_ADDRESSES addresses of teammates. `patterns` match the private module paths that the
+    teammates share with each other. The constructor raises ValueError for invalid values.
     """
 
     name: str
@@ -71,7 +73,7 @@ class OwnSwarm:
 
     @property
     def setting(self) -> SwarmSetting:
-        """The same as a value of the setting `swarm`."""
+        """This team as a value of the `swarm` setting."""
         return SwarmSetting(self.name, self.secret)
 
     def to_json(self) -> dict[str, Any]:
@@ -84,16 +86,20 @@ class OwnSwarm:
 
     @classmethod
     def from_json(cls, table: Any) -> OwnSwarm:
-        """The inverse of `to_json`. Raises ValueError."""
+        """Decode the output of `to_json`. Raises ValueError."""
         match table:
             case {"name": str(name), "secret": str(secret), "peers": list(peers)}:
-                patterns = table.get("patterns", "")  # a swarm of an earlier version has none
+                patterns = table.get("patterns", "")  # Earlier releases did not write this key.
                 return cls(name, bytes.fromhex(secret), parse_peers(peers), check_patterns(patterns))
         raise ValueError("a team needs a name, a secret and peers")
 
 
 def new_secret(old: bytes | None = None) -> bytes:
-    """A random secret. Who knows `old` can tell that it follows that one, and nobody else learns anything by it."""
+    """Return a random secret.
+
+    If `old` is given, anyone who knows it can verify that the new secret is its successor. Nobody else learns
+    anything from that link.
+    """
     return secrets.token_bytes(_SECRET) if old is None else _following(old, secrets.token_bytes(_RANDOM))
 
 
@@ -102,7 +108,7 @@ def _following(old: bytes, random: bytes) -> bytes:
 
 
 def format_invitation(swarm: OwnSwarm) -> str:
-    """`NAME:CODE`; `peers` must be IP addresses."""
+    """Return the invite `NAME:CODE` for a team. Its `peers` must be IP addresses."""
     body = bytes([_FORMAT]) + swarm.secret
     if swarm.patterns:
         text = str(swarm.patterns).encode()
@@ -115,9 +121,9 @@ def format_invitation(swarm: OwnSwarm) -> str:
 
 
 def parse_invitation(pasted: str) -> OwnSwarm:
-    """The swarm of an invitation as people paste it: in quotes, broken into lines, or the whole command.
+    """Parse a pasted invite, which may be quoted, split over several lines, or part of the whole command.
 
-    `NAME:SECRET` as in the setting `swarm` will do too. Raises UserError.
+    `NAME:SECRET`, as in the `swarm` setting, is also accepted. Raises UserError.
     """
     if len(pasted) > MAX_PASTED:
         raise UserError(NOT_WHOLE)
@@ -166,7 +172,7 @@ def _check(name: str, body: bytes) -> bytes:
 
 
 def _addresses(data: bytes) -> Iterable[Address]:
-    """Raises ValueError."""
+    """Yield the addresses at the end of an invite. Raises ValueError."""
     while data:
         size, packed, data = data[0], data[1 : 1 + data[0]], data[1 + data[0] :]
         port = int.from_bytes(packed[-2:], "big")
@@ -176,7 +182,7 @@ def _addresses(data: bytes) -> Iterable[Address]:
 
 
 def read_own_swarms(data: Path) -> dict[str, OwnSwarm]:
-    """The swarms in DATA/swarms.json by name; none without the file. UserError when it is damaged."""
+    """Return the teams in DATA/swarms.json by name, or none if it is missing. Raises UserError if it is corrupt."""
     path = data / FILE_NAME
     try:
         with reading(path) as file:
@@ -186,16 +192,16 @@ def read_own_swarms(data: Path) -> dict[str, OwnSwarm]:
     except OSError as error:
         raise UserError(f"cannot read {path}: {error.strerror}") from error
     try:
-        found = [OwnSwarm.from_json(table) for table in json.loads(raw)["swarms"]]
-        if len(found) > MAX_SWARMS:
+        swarms = [OwnSwarm.from_json(table) for table in json.loads(raw)["swarms"]]
+        if len(swarms) > MAX_SWARMS:
             raise ValueError("too many teams")
-        return {swarm.name: swarm for swarm in found}
+        return {swarm.name: swarm for swarm in swarms}
     except (ValueError, KeyError, TypeError, RecursionError) as error:
         raise UserError(f"{path} is damaged\nhint: delete it, then join your teams again") from error
 
 
 def write_own_swarms(data: Path, swarms: Iterable[OwnSwarm]) -> None:
-    """Replace DATA/swarms.json, which only its owner can read. UserError when that fails."""
+    """Replace DATA/swarms.json, readable only by its owner. Raises UserError if that fails."""
     try:
         make_data_directory(data)
         write_own(data / FILE_NAME, {"swarms": [swarm.to_json() for swarm in swarms]})
@@ -204,11 +210,12 @@ def write_own_swarms(data: Path, swarms: Iterable[OwnSwarm]) -> None:
 
 
 def with_own_swarm(swarms: dict[str, OwnSwarm], new: OwnSwarm, setting: SwarmSetting) -> dict[str, OwnSwarm]:
-    """`swarms` with `new`, which replaces the one of that name if its secret is the same or follows that one's.
+    """Return `swarms` with `new` added.
 
-    Under the same secret addresses are not replaced by none. `setting` is the swarm that the node has anyway.
+    `new` replaces a team of the same name if it has the same secret or that secret's successor. If the secret is the
+    same and `new` has no addresses, the old addresses are kept. `setting` is the node's `swarm` setting.
 
-    UserError when there is another swarm of that name, or no room.
+    Raises UserError if another team has that name, or if the node is already in MAX_SWARMS teams.
     """
     old = swarms.get(new.name)
     if old is None and new.name == setting.name:

@@ -1,4 +1,4 @@
-"""Build the Config from flags, environment, config.toml and go's settings. Runs `go env` only if it is needed."""
+"""Build the Config from flags, the environment, config.toml and Go's settings. `go env` runs only if needed."""
 
 from __future__ import annotations
 
@@ -37,21 +37,22 @@ def load_config(
     environ: Mapping[str, str],
     go: Callable[[], Mapping[str, str] | None],
 ) -> Config:
-    """The settings in force. `flags` maps keys to values, None for a flag not given.
+    """Return the effective settings. `flags` maps setting keys to values, with None for a flag that was not given.
 
-    `go` returns the values of `go env` for GO_KEYS, or None without a go command. It is called at most once, and only
-    if some of these values are needed. If it raises UserError, go's settings files are read instead. Raises
-    UsageError for an invalid value.
+    `go` returns the output of `go env` for GO_KEYS, or None if there is no `go` command. It is called at most once,
+    and only if one of those values is needed. If it raises UserError, Go's env files are read instead.
+
+    Raises UsageError for an invalid value.
     """
     given, notices = collect(flags, environ)
     return _Loader(given, environ, go, notices).config()
 
 
 def load_private(flags: Mapping[str, object], environ: Mapping[str, str]) -> tuple[PrivateLists, ...]:
-    """The private patterns of a command with these flags and this environment, to be sent to the node that it uses.
+    """Return the private patterns of a command with these flags and environment, to send to the node that it uses.
 
-    These are the command's own settings and, in addition, GOPRIVATE and the like in its shell. Does not run the go
-    command. UsageError for a pattern that matches nothing.
+    They consist of the command's own settings, plus GOPRIVATE, GONOPROXY and GONOSUMDB from its environment. This
+    does not run the `go` command. Raises UsageError for a pattern that can match nothing.
     """
     given, notices = collect(flags, environ)
     settings = _Loader(given, environ, lambda: None, notices).private_lists()
@@ -60,13 +61,13 @@ def load_private(flags: Mapping[str, object], environ: Mapping[str, str]) -> tup
 
 
 def load_offline(flags: Mapping[str, object], environ: Mapping[str, str]) -> bool:
-    """Whether a command with these flags and this environment is set to be offline."""
+    """Return whether a command with these flags and environment has the `offline` setting enabled."""
     given, _ = collect(flags, environ)
     return "offline" in given and parse_given(BY_KEY["offline"], given["offline"]) is True
 
 
 class _Loader:
-    """One run of load_config: fills `values`, `origins` and `texts` key by key."""
+    """The state of one `load_config` call. It fills `values`, `origins` and `texts` one key at a time."""
 
     def __init__(
         self,
@@ -86,11 +87,13 @@ class _Loader:
         self._go_asked = False
 
     def config(self) -> Config:
-        if self.environ.get("CI"):  # other machines on a CI network may belong to anybody
+        if self.environ.get("CI"):  # Other machines on a CI network may belong to anyone.
             self.given.setdefault("mdns", Given(False, "environment CI"))
         if port := read_port(data_path(self.given["data"]) / LISTEN_PORT_FILE):
             self.given.setdefault("listen", Given(f"{DEFAULT_HOST}:{port}", LISTEN_PORT_FILE))
-        for key, default in ((one.key, one.default) for one in SETTINGS if one.default is not DERIVED):
+        for key, default in (
+            (setting.key, setting.default) for setting in SETTINGS if setting.default is not DERIVED
+        ):
             if key not in self.given and (default is None or isinstance(default, tuple)):
                 self._put(key, default, "default", "")
             else:
@@ -114,7 +117,7 @@ class _Loader:
         )
 
     def private_lists(self) -> PrivateLists:
-        """These three settings alone."""
+        """Load only the settings `private`, `no_proxy` and `no_sumdb`."""
         self._patterns()
         private, no_proxy, no_sumdb = (self.values[key] for key in KEYS)
         return PrivateLists(private, no_proxy, no_sumdb, is_explicit="private" in self.given)
@@ -127,12 +130,12 @@ class _Loader:
         self._put(key, value, given.origin, _text_of(value, given.raw))
 
     def _go_value(self, name: str) -> str | None:
-        """A value of `go env`; None without a go command."""
+        """Return a value from `go env`, or None if there is no `go` command."""
         if not self._go_asked:
             self._go_asked = True
             try:
                 self._go_values = self._go()
-            except UserError as error:  # such as a version manager's `go` outside a project
+            except UserError as error:  # For example, a version manager's `go` fails outside a project.
                 self.notices.append(f"reading Go's settings from its env files instead of `go env`: {error}")
                 self._go_values = self._go_files.like_go_env()
         return None if self._go_values is None else self._go_values.get(name, "")
@@ -153,11 +156,11 @@ class _Loader:
         )
 
     def _check_signers(self) -> None:
-        named, need = len(self.values["signers"]), self.values["need"]
-        if need > max(named, 1):
+        signer_count, need = len(self.values["signers"]), self.values["need"]
+        if need > max(signer_count, 1):
             raise UsageError(
-                f"invalid value {need} for need ({self.origins['need']}): signers lists {named or 'no'} "
-                f"node{'s' * (named != 1)}\nhint: list at least {need} node IDs in signers, or lower need"
+                f"invalid value {need} for need ({self.origins['need']}): signers lists {signer_count or 'no'} "
+                f"node{'s' * (signer_count != 1)}\nhint: list at least {need} node IDs in signers, or lower need"
             )
 
     def _upstream(self, record: SetupRecord | None) -> None:
@@ -166,15 +169,15 @@ class _Loader:
         elif record is not None:
             self._take("upstream", Given(record.upstream or "off", "setup record"))
         else:
-            found = self._go_value("GOPROXY")
-            if not found:
-                why = "the `go` command was not found" if found is None else "GOPROXY is unknown"
-                self.notices.append(f"upstream is off: {why}\nhint: set one with --upstream or P2PMODS_UPSTREAM")
-            self._take("upstream", Given(found or "off", "default" if found is None else "go env GOPROXY"))
-        own = OwnAddresses(self.values["listen"], record.node if record else None)
-        kept, removed = without_own(self.values["upstream"], own)
+            goproxy = self._go_value("GOPROXY")
+            if not goproxy:
+                reason = "the `go` command was not found" if goproxy is None else "GOPROXY is unknown"
+                self.notices.append(f"upstream is off: {reason}\nhint: set one with --upstream or P2PMODS_UPSTREAM")
+            self._take("upstream", Given(goproxy or "off", "default" if goproxy is None else "go env GOPROXY"))
+        self_addresses = OwnAddresses(self.values["listen"], record.node if record else None)
+        remaining, removed = without_own(self.values["upstream"], self_addresses)
         if removed:
-            self._drop_own(kept)
+            self._drop_own(remaining)
 
     def _drop_own(self, kept: tuple[ProxyStep, ...]) -> None:
         origin = self.origins["upstream"]
@@ -191,14 +194,14 @@ class _Loader:
         if "sumdb" in self.given:
             self._take("sumdb", self.given["sumdb"])
             return
-        found = self._go_value("GOSUMDB")
-        if found is None:
-            found = self._go_files.get("GOSUMDB")
-        self._take("sumdb", Given(found, "go env GOSUMDB") if found else Given(DEFAULT_SUMDB, "default"))
+        gosumdb = self._go_value("GOSUMDB")
+        if gosumdb is None:
+            gosumdb = self._go_files.get("GOSUMDB")
+        self._take("sumdb", Given(gosumdb, "go env GOSUMDB") if gosumdb else Given(DEFAULT_SUMDB, "default"))
 
     def _patterns(self) -> None:
         values = {} if "private" in self.given else {name: self._go_or_files(name) for name in GO_NAMES}
-        said = lists_of_go(values)
+        go_lists = lists_of_go(values)
         self.notices += problems_of_go(values)
         for key, name in zip(KEYS, ("GOPRIVATE, GONOPROXY, GONOSUMDB", *GO_NAMES[1:]), strict=True):
             if key in self.given:
@@ -206,13 +209,13 @@ class _Loader:
             elif "private" in self.given:
                 self._take(key, Given(self.given["private"].raw, "private"))
             else:
-                patterns = getattr(said, key)
+                patterns = getattr(go_lists, key)
                 self._put(key, patterns, f"go env {name}", str(patterns))
 
     def _go_or_files(self, name: str) -> str:
-        """Without a go command read its settings files, so that private paths do not leak because go is missing."""
-        found = self._go_value(name)
-        return self._go_files.get(name) if found is None else found
+        """Return a Go setting. Without a `go` command, read its env files so that private paths still do not leak."""
+        value = self._go_value(name)
+        return self._go_files.get(name) if value is None else value
 
     @cached_property
     def _go_files(self) -> GoSettings:
@@ -223,11 +226,11 @@ class _Loader:
             if key in self.given:
                 self._take(key, self.given[key])
                 continue
-            found = self._go_value(name)
-            first = found or ""
-            if name == "GOPATH":  # a list; cmd/go keeps its own files below the first element
+            value = self._go_value(name)
+            first = value or ""
+            if name == "GOPATH":  # GOPATH is a list, and cmd/go keeps its files under the first element.
                 first = first.split(os.pathsep)[0]
-            origin = "default" if found is None else f"go env {name}"
+            origin = "default" if value is None else f"go env {name}"
             if Path(first).is_absolute():
                 self._take(key, Given(first, origin))
             else:
@@ -235,7 +238,7 @@ class _Loader:
 
 
 def _text_of(value: Any, raw: object) -> str:
-    """The text of a value for `p2pmods config`, in the form that config.toml and the environment accept."""
+    """Format a value for `p2pmods config`, in the syntax that config.toml and the environment accept."""
     match value:
         case bool():
             return "true" if value else "false"

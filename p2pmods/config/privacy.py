@@ -1,4 +1,20 @@
-"""Decide which module paths are private now, by the node's settings, go's settings, and the shells of commands."""
+"""Decide which module paths are currently private.
+
+The name of a private module must never leak to a peer, a public proxy or the checksum database. The node cannot rely
+on its startup settings for this: the user can run `go env -w` at any time, and every shell can have its own
+GOPRIVATE. `Privacy` therefore combines four sources:
+
+- The node's settings `private`, `no_proxy` and `no_sumdb`.
+- Go's settings, for the lists that the node's settings leave unset. Changes take effect immediately.
+- The patterns of the node's teams. These paths are private, but visible to the team that shares them.
+- The environment of each client command.
+
+A path that is private in a command's environment stays private after the command exits, and across restarts. Its
+files are in the store or in Go's module cache by then, and background work such as fetching proofs must not reveal
+its name. It becomes public again only when it is requested while no running command treats it as private.
+
+When in doubt, everything is private: if the saved lists are unreadable or too numerous, they are replaced by `*`.
+"""
 
 from __future__ import annotations
 
@@ -27,17 +43,18 @@ if TYPE_CHECKING:
 
 FILE_NAME: Final = "private.json"
 MAX_FILE: Final = 64 << 20
-MAX_REMEMBERED: Final = 1000  # different lists; more than that are taken for "everything"
+MAX_REMEMBERED: Final = 1000  # distinct saved lists; beyond this, every path is treated as private
 MAX_ASKED: Final = 100_000  # module paths
 
-# Whether a path is in a list whose own patterns do not match it; None: if a command's shell says so. A list that is
-# "set" explicitly also decides which private paths may be sent, to a company's proxy, say.
+# Whether a path belongs to a list whose own patterns do not match it. None means that the clients' environments
+# decide. The entry "set" applies to a list that the user set explicitly, which then also decides which private paths
+# may be sent, for example to a corporate proxy.
 _IS_LISTED: Final[Mapping[tuple[bool, bool], Mapping[str, bool | None]]] = {
-    # private by the settings, shared by a swarm
+    # Key: (private according to the settings, shared by a team).
     (False, False): {"private": None, "no_proxy": None, "no_sumdb": None, "set": None},
     (False, True): {"private": True, "no_proxy": True, "no_sumdb": True, "set": False},
     (True, False): {"private": True, "no_proxy": None, "no_sumdb": None, "set": False},
-    # GONOPROXY leaves out what GOPRIVATE names: a company's proxy has it.
+    # GONOPROXY omits a path that GOPRIVATE matches, so a corporate proxy serves it.
     (True, True): {"private": True, "no_proxy": None, "no_sumdb": True, "set": False},
 }
 
@@ -45,15 +62,11 @@ log = structlog.get_logger()
 
 
 class Privacy:
-    """Asked before any module path leaves this machine; `private`, `no_proxy` and `no_sumdb` match paths.
+    """The current privacy rules, which must be consulted before any module path leaves this machine.
 
-    The paths of `shared` are in all three lists, unless go's settings call them private and yet ask a proxy for them;
-    peers of their own swarm see them.
-
-    Lists that the node's settings leave to go follow go's settings as they change. A path that is private in a
-    command's shell is private during its session, and stays so until a command to which it is not private requests
-    it: its files are in the store or in go's module cache by then, and background work, such as the search for
-    proofs, must not reveal its name.
+    The attributes `private`, `no_proxy` and `no_sumdb` are path matchers for the three lists. Paths in `shared` are
+    in all three, except that they are not in `no_proxy` if Go's settings call them private and still send them to a
+    proxy.
     """
 
     def __init__(self, config: Config, go: GoSettings) -> None:
@@ -65,34 +78,38 @@ class Privacy:
         self._settings = PrivateLists(config.private, config.no_proxy, config.no_sumdb)
         self._values = go.current()
         self._own = self._lists_of(self._values)
-        # `go` may be a wrapper script that reports other settings than go's files.
+        # `go` may be a wrapper script that reports settings that differ from Go's env files.
         self._fixed = () if self._own == (self._settings,) else (self._settings,)
         self._own += self._fixed
         self._file = config.data / FILE_NAME
         self._remembered = _read(self._file)
         self._writing = threading.Lock()
         self._asked: set[str] = set()
-        self.shared = SharedPaths()  # of the swarms that the node is in; `share` replaces them
-        self.sessions: Callable[[], Iterable[PrivateLists]] = tuple  # the lists of commands that run now
+        self.shared = SharedPaths()  # the paths shared by this node's teams; `set_shared` replaces it
+        # Returns the lists of the commands that are running.
+        self.sessions: Callable[[], Iterable[PrivateLists]] = tuple
         self.private, self.no_proxy, self.no_sumdb = (_Matcher(partial(self._is_listed, key)) for key in KEYS)
 
     def is_private(self, path: str) -> bool:
-        """Whether module `path` must not be named to peers but those of its own swarm: it is in any of the lists."""
+        """Return whether `path` is in any list, and so must not be sent to peers outside the team that shares it."""
         return self.shared.matches(path) or any(lists.hides(path) for lists in (*self._now(), *self._said(path)))
 
     def is_private_to(self, path: str, said: Iterable[PrivateLists]) -> bool:
-        """Whether the settings, or what a command `said`, name module `path`: so it is no stranger's choice."""
+        """Return whether the settings or `client_lists` make `path` private, so that a local user chose it."""
         return self.shared.matches(path) or any(lists.hides(path) for lists in (*self._now(), *said))
 
     def owner(self, path: str) -> SwarmSetting | None:
-        """As SharedPaths.owner; None also while a command runs whose own setting `private` names the path."""
+        """Return the team that shares `path`, as `SharedPaths.owner` does.
+
+        Returns None while a command is running whose explicit `private` setting matches the path.
+        """
         owner = self.shared.owner(path)
         if owner is None or any(lists.is_explicit and lists.private.matches(path) for lists in self.sessions()):
             return None
         return owner
 
     def note_asked(self, path: str) -> None:
-        """A command requests `path`. If only a finished command's shell made it private, it no longer is."""
+        """Record that a command requested `path`. It stops being private if only an exited command made it so."""
         if path in self._asked or not any(lists.hides(path) for lists in self._remembered):
             return
         if not any(lists.hides(path) for lists in (*self._now(), *self.sessions())):
@@ -101,20 +118,23 @@ class Privacy:
             self._asked.add(path)
 
     def share(self, shared: SharedPaths) -> None:
-        """Replace `shared`. A path that no swarm shares any more stays private like one of a finished command's: its
-        files are still here. Blocks."""
-        gone = without(Patterns(self.shared.patterns()), Patterns(shared.patterns()))
-        if gone:
-            self.remember([PrivateLists(gone, gone, gone)])
+        """Replace the shared paths. Blocks.
+
+        A path that no team shares any longer stays private like a path of an exited command, because its files are
+        still cached.
+        """
+        unshared = without(Patterns(self.shared.patterns()), Patterns(shared.patterns()))
+        if unshared:
+            self.remember([PrivateLists(unshared, unshared, unshared)])
         self.shared = shared
 
     def remember(self, said: Sequence[PrivateLists]) -> None:
-        """Save the private lists of a command with an open session, also for the next start. Blocks."""
+        """Save the private lists of a running command, so that they outlive it and survive a restart. Blocks."""
         with self._writing:
             new = tuple(lists for lists in said if lists not in self._remembered)
             if new:
-                together = (*self._remembered, *new)
-                self._remembered = together if len(together) <= MAX_REMEMBERED else (EVERYTHING,)
+                combined = (*self._remembered, *new)
+                self._remembered = combined if len(combined) <= MAX_REMEMBERED else (EVERYTHING,)
             self._asked -= {path for path in self._asked.copy() if any(lists.hides(path) for lists in said)}
             if new:
                 try:
@@ -128,20 +148,20 @@ class Privacy:
         return self._now(), self._remembered, len(self._asked), self.shared
 
     def to_json(self) -> dict[str, Any]:
-        """For `status`: the patterns in force, those from shells only, and faulty patterns in go's settings."""
-        own = self._now()
+        """Return the status report: effective patterns, patterns only from clients, and invalid Go patterns."""
+        node_lists = self._now()
         remembered = dict.fromkeys(str(lists.private) for lists in self._remembered)
         return {
-            "patterns": str(own[0].private),
-            "shells": [text for text in remembered if text and text != str(own[0].private)],
+            "patterns": str(node_lists[0].private),
+            "shells": [text for text in remembered if text and text != str(node_lists[0].private)],
             "problems": list(problems_of_go(self._values[0])) if self._from_go else [],
         }
 
     def _is_listed(self, key: str, path: str) -> bool:
-        own = self._now()
-        if any(getattr(lists, key).matches(path) for lists in own):
+        node_lists = self._now()
+        if any(getattr(lists, key).matches(path) for lists in node_lists):
             return True
-        row = _IS_LISTED[any(lists.private.matches(path) for lists in own), self.shared.matches(path)]
+        row = _IS_LISTED[any(lists.private.matches(path) for lists in node_lists), self.shared.matches(path)]
         verdict = row["set" if key in self._decided else key]
         return any(getattr(lists, key).matches(path) for lists in self._said(path)) if verdict is None else verdict
 
@@ -149,31 +169,33 @@ class Privacy:
         return self.sessions() if path in self._asked else self._remembered
 
     def _now(self) -> tuple[PrivateLists, ...]:
-        """The lists of the node's settings, with go's current ones where the settings leave that to go."""
+        """Return the lists from the node's settings, using Go's current values for those that are left unset."""
         if not self._from_go:
             return self._own
         values = self._go.current()
         if values is not self._values:
-            own = (*self._lists_of(values), *self._fixed)
-            if own[0] != self._own[0]:
-                log.info("private patterns changed in Go's settings", private=str(own[0].private) or "none")
-            self._own, self._values = own, values
+            node_lists = (*self._lists_of(values), *self._fixed)
+            if node_lists[0] != self._own[0]:
+                log.info("private patterns changed in Go's settings", private=str(node_lists[0].private) or "none")
+            self._own, self._values = node_lists, values
         return self._own
 
     def _lists_of(self, readings: Sequence[Mapping[str, str]]) -> tuple[PrivateLists, ...]:
-        said = map(lists_of_go, readings)
-        return tuple(replace(self._settings, **{key: getattr(lists, key) for key in self._from_go}) for lists in said)
+        go_lists = map(lists_of_go, readings)
+        return tuple(
+            replace(self._settings, **{key: getattr(lists, key) for key in self._from_go}) for lists in go_lists
+        )
 
 
 class _Matcher:
-    """A PathMatcher for one of the lists, as it is at the time of each call."""
+    """A PathMatcher for one of the lists, which evaluates the current rules on every call."""
 
     def __init__(self, matches: Callable[[str], bool]) -> None:
         self.matches = matches
 
 
 def _read(file: Path) -> tuple[PrivateLists, ...]:
-    """The private lists of shells in earlier runs; if they cannot be read, everything is private."""
+    """Read the client lists saved by earlier runs. If the file is unreadable, treat every path as private."""
     try:
         with reading(file) as opened:
             table = json.loads(opened.read(MAX_FILE))

@@ -1,7 +1,7 @@
-"""Parse private module path patterns as people type and paste them: clone URLs, spaces, host names in capitals.
+"""Parse private module path patterns as people type and paste them, with clone URLs, spaces or uppercase hosts.
 
-A module path has only letters, digits and `-._~/`, and begins with a host name in lower case. So other characters in
-a pattern can be interpreted without ambiguity. A pattern that still matches no module path is refused, because it
+A module path contains only letters, digits and `-._~/`, and starts with a lowercase host name, so any other character
+in a pattern can be interpreted unambiguously. A pattern that still matches no module path is rejected, because it
 would protect nothing.
 """
 
@@ -15,74 +15,78 @@ from p2pmods.gomod.patterns import Patterns, can_match
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-# As GONOPROXY it matches nothing for go, which so asks the node for private modules too. For the node it is unset:
-# `none` would say that upstream proxies may be asked for them.
+# A GONOPROXY value that matches nothing, so that `go` requests private modules from the node too. The node treats it
+# as unset. `none` would not do, because it would allow the node to send private paths to upstream proxies.
 BY_NODE: Final = "p2pmods"
-NOTHING: Final = frozenset({"none", "off", BY_NODE})  # as in GONOPROXY=none: no path at all
+NOTHING: Final = frozenset({"none", "off", BY_NODE})  # values that mean "no paths", as in GONOPROXY=none
 _BETWEEN: Final = re.compile(r"[\s,;|]+")
 _INVISIBLE: Final = re.compile("[\x00\u00ad\u200b-\u200f\u2060\ufeff]")
 _QUOTES: Final = "\"'`<>\u2018\u2019\u201c\u201d"
 _COMMAND: Final = re.compile(
     r"(?:\b(?:export|set|go\s+env\s+-w)\s+)?\b(?:GOPRIVATE|GONOPROXY|GONOSUMDB|P2PMODS_[A-Z_]+)="
 )
-_ARRAY: Final = re.compile(r"""\[(?=["'])|(?<=["'])\]""")  # brackets of a list as JSON and TOML write it
+_ARRAY: Final = re.compile(r"""\[(?=["'])|(?<=["'])\]""")  # the brackets of a JSON or TOML list
 _SCHEME: Final = re.compile(r"(?:[a-z][a-z0-9+.-]*:)?//", re.IGNORECASE)
 _VERSION: Final = re.compile(r"@(?:v[0-9][^/]*|latest)$")
-_PAGE: Final = re.compile(r"/(?:-|_git|tree|blob)/.*")  # below a repository, as code hosts show it
-_ESCAPED: Final = re.compile(r"\\([.*?\[\]])")  # for a shell, or a regular expression
-_FOREIGN: Final = re.compile(r"[^A-Za-z0-9*?/._~-]")  # what neither a module path nor a pattern needs
-_OTHER_NAMES: Final = ("www.", "ssh.", "altssh.")  # under which a code host shows pages, or takes ssh
+_PAGE: Final = re.compile(r"/(?:-|_git|tree|blob)/.*")  # the part of a code host's web URL after the repository
+_ESCAPED: Final = re.compile(r"\\([.*?\[\]])")  # escapes for a shell or a regular expression
+_FOREIGN: Final = re.compile(r"[^A-Za-z0-9*?/._~-]")  # characters that neither module paths nor patterns use
+_OTHER_NAMES: Final = ("www.", "ssh.", "altssh.")  # host name prefixes that code hosts use for web pages and SSH
 
 
 class Understood(NamedTuple):
-    """`patterns` in go's syntax; `refused` has an error text for each part that can match nothing."""
+    """Normalized `patterns` in Go's syntax, and `errors`, which has a message for each part that matches nothing."""
 
     patterns: tuple[str, ...]
     refused: tuple[str, ...]
 
 
 def parse_typed(text: str) -> Patterns:
-    """Parse a pattern list set for this node. Raises ValueError for a part that can match no module path."""
+    """Parse a pattern list from the node's settings. Raises ValueError for a part that can match no module path."""
     if text.strip().lower() in NOTHING:
         return Patterns()
-    understood = understand(text)
-    if understood.refused:
-        raise ValueError(understood.refused[0])
-    return Patterns(",".join(understood.patterns))
+    parsed = understand(text)
+    if parsed.refused:
+        raise ValueError(parsed.refused[0])
+    return Patterns(",".join(parsed.patterns))
 
 
 def parse_gos(text: str) -> Patterns:
-    """Parse GOPRIVATE or the like: the patterns as go reads them, and as they were probably meant. Never raises."""
+    """Parse a Go variable such as GOPRIVATE, both as `go` reads it and as it was probably meant. Never raises."""
     as_go_reads_it = text.split(",")
-    return Patterns(text, ",".join(one for one in understand(text).patterns if one not in as_go_reads_it))
+    return Patterns(text, ",".join(pattern for pattern in understand(text).patterns if pattern not in as_go_reads_it))
 
 
 def problem_of_gos(name: str, text: str) -> str | None:
-    """An error text if GOPRIVATE or the like has a pattern that go accepts but that matches no module path."""
-    idle = [one for one in text.split(",") if one and one.strip().lower() not in NOTHING and not can_match(one)]
-    if not idle:
+    """Return an error message if the Go variable `name` has a pattern that can match no module path, else None."""
+    unmatchable = [
+        pattern
+        for pattern in text.split(",")
+        if pattern and pattern.strip().lower() not in NOTHING and not can_match(pattern)
+    ]
+    if not unmatchable:
         return None
-    meant = ",".join(understand(text).patterns)
-    cure = f"\nhint: set {name}={meant}" if meant else ""
-    return f"{name} contains {idle[0]!r}, which can never match a module path{cure}"
+    intended = ",".join(understand(text).patterns)
+    hint = f"\nhint: set {name}={intended}" if intended else ""
+    return f"{name} contains {unmatchable[0]!r}, which can never match a module path{hint}"
 
 
 def understand(text: str) -> Understood:
-    """Rewrite every part of the list to the patterns that match what it means."""
+    """Rewrite each part of a list as the patterns that match what the user meant."""
     patterns: dict[str, None] = {}
-    refused = []
+    errors = []
     plain = _ARRAY.sub("", _COMMAND.sub("", _INVISIBLE.sub("", text)))
     for part in filter(None, _BETWEEN.split(plain)):
         spellings = list(_spellings(part))
         if any(map(can_match, spellings)):
             patterns.update(dict.fromkeys(spellings))
         elif part.lower() not in NOTHING and part.strip(_QUOTES):
-            refused.append(_advice(part))
-    return Understood(tuple(patterns), tuple(refused))
+            errors.append(_advice(part))
+    return Understood(tuple(patterns), tuple(errors))
 
 
 def _advice(part: str) -> str:
-    """Why the part matches nothing, and what to write instead."""
+    """Return a message that says why `part` matches nothing and what to write instead."""
     host, colon, rest = part.partition(":")
     if colon and can_match(host) and can_match(rest):
         return f"{part!r} matches no module path (did you mean {host},{rest}?)"
@@ -96,35 +100,38 @@ def _advice(part: str) -> str:
 
 
 def _spellings(part: str) -> Iterator[str]:
-    """The patterns for one part of a list; several if a module may have different names."""
+    """Yield the patterns for one part of a list. There are several if the module could have different paths."""
     part = part.strip(_QUOTES)
     part = _ESCAPED.sub(r"\1", part).replace("\\", "/")
     host, path = _split(part)
     path = re.sub(r"//+", "/", path).removesuffix("...").strip("/")
     paths = [path, path.removesuffix(".git")] if path.endswith(".git") else [path]
     for name in _hosts(host.lower().removesuffix(".")):
-        for one in paths:
-            yield f"{name}/{one}" if one else name
+        for variant in paths:
+            yield f"{name}/{variant}" if variant else name
 
 
 def _split(part: str) -> tuple[str, str]:
-    """Host and path of a pattern, a URL, or `git@host:path`; without user, password, port, version and page."""
+    """Return the host and path of a pattern, a URL or `git@host:path`.
+
+    Any user name, password, port, version and web page suffix is dropped.
+    """
     scheme = _SCHEME.match(part)
     if scheme is not None:
         part = _PAGE.sub("", re.split(r"[?#]", part[scheme.end() :])[0])
     authority, _, path = _VERSION.sub("", part).partition("/")
-    user, _, place = authority.rpartition("@")
-    host, _, after = place.partition(":")
+    user, _, host_and_port = authority.rpartition("@")
+    host, _, after = host_and_port.partition(":")
     if after.isdigit() and (scheme is not None or not user):
         return host, path
-    if after and not user and "." in after:  # two hosts with a colon between them
-        return place, path
+    if after and not user and "." in after:  # two hosts separated by a colon
+        return host_and_port, path
     return host, f"{after}/{path}"
 
 
 def _hosts(host: str) -> Iterator[str]:
-    """The host and its other names."""
-    if host.startswith("."):  # as NO_PROXY writes a domain with all that is in it
+    """Yield `host` and its aliases."""
+    if host.startswith("."):  # NO_PROXY syntax for a domain and all of its subdomains
         host = host.lstrip(".")
         yield f"*.{host}"
     yield host

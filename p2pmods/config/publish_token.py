@@ -1,4 +1,4 @@
-"""DATA/publish.json: the password with which programs publish modules on this node, and do nothing else."""
+"""Read and write DATA/publish.json, the token that lets a program publish modules on this node and nothing else."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ MAX_FILE: Final = 4 << 10
 
 
 def read_publish_token(data: Path) -> str | None:
-    """None when nobody has made one, or the file is damaged."""
+    """Return the token, or None if there is none or the file is corrupt."""
     try:
         with reading(data / FILE_NAME) as file:
             token = json.loads(file.read(MAX_FILE))["token"]
@@ -28,7 +28,10 @@ def read_publish_token(data: Path) -> str | None:
 
 
 def make_publish_token(data: Path) -> str:
-    """The token, made now if there is none. It holds until the file is deleted. UserError when that fails."""
+    """Return the token, creating it if needed. It stays valid until the file is deleted.
+
+    Raises UserError if the file cannot be written.
+    """
     token = read_publish_token(data)
     if token is None:
         token = secrets.token_urlsafe(32)

@@ -1,4 +1,4 @@
-"""Write files that only their owner may read, and warn when others can read one that holds a secret."""
+"""Write files that only their owner can read, and warn about secrets in files that other users can read."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ MAX_NODE_FILE: Final = 64 << 10  # bytes
 
 
 def make_data_directory(data: Path) -> None:
-    """Create it, if it is not there, for its owner alone. Raises OSError and StoreError."""
+    """Create the data directory if needed, accessible only to its owner. Raises OSError or StoreError."""
     ensure_directory(data)
     with contextlib.suppress(OSError):
         if next(data.iterdir(), None) is None:
@@ -54,8 +54,9 @@ def check_link(data: Path) -> None:
 
 
 def hide_from_git(data: Path) -> None:
-    """Keep a data directory in a repository from being committed: it holds passwords and private modules."""
-    with contextlib.suppress(OSError), (data / ".gitignore").open("x") as file:  # there already, or on a full disk
+    """Keep Git from committing a data directory inside a repository, since it has secrets and private modules."""
+    # The file already exists, or the disk is full.
+    with contextlib.suppress(OSError), (data / ".gitignore").open("x") as file:
         file.write("*\n")
 
 
@@ -65,11 +66,11 @@ def write_own(path: Path, value: object) -> None:
 
 
 def warn_of_readers(path: Path) -> str | None:
-    """A warning, with the command to fix it, if other users of this machine can read `path`; else None.
+    """Return a warning, with the command that fixes it, if other users can read `path`. Otherwise return None.
 
-    Checks the modes of the file and its directory, but not of those above, which may change at any time. Group access
-    counts only for this user's own files: services often read files of root by their group. Always None on Windows,
-    which has no such modes.
+    This checks the modes of the file and its directory, but not of the directories above, which may change at any
+    time. Group access counts only for this user's own files, because services often read root's files through their
+    group. Always returns None on Windows, which has no such modes.
     """
     if os.name == "nt":
         return None
@@ -77,15 +78,15 @@ def warn_of_readers(path: Path) -> str | None:
         file, directory = path.stat(), path.parent.stat()
     except OSError:
         return None
-    by_all = file.st_mode & stat.S_IROTH and directory.st_mode & stat.S_IXOTH
-    by_group = file.st_mode & stat.S_IRGRP and directory.st_mode & stat.S_IXGRP and _is_shared_group(file)
-    if not (by_all or by_group):
+    world_readable = file.st_mode & stat.S_IROTH and directory.st_mode & stat.S_IXOTH
+    group_readable = file.st_mode & stat.S_IRGRP and directory.st_mode & stat.S_IXGRP and _is_shared_group(file)
+    if not (world_readable or group_readable):
         return None
     return f"{path} contains a secret and is readable by other users\nhint: run `chmod 600 {shlex.quote(str(path))}`"
 
 
 def _is_shared_group(file: os.stat_result) -> bool:
-    """Whether others may be in the file's group; False for a private group, named like the user."""
+    """Return whether the file's group may include other users. A private group, named after the user, does not."""
     import grp
     import pwd
 

@@ -1,4 +1,4 @@
-"""Recognise this node's own address in a GOPROXY list, so that it does not send requests to itself."""
+"""Recognize this node's own address in a GOPROXY list, so that it does not send requests to itself."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class OwnAddresses:
-    """The addresses of this node: the one it listens on, and the URL that `p2pmods setup` gave to go, if any."""
+    """This node's addresses: the one it listens on, and the URL that `p2pmods setup` put in GOPROXY, if any."""
 
     listen: Address
     recorded: str | None = None
 
     def matches(self, url: str) -> bool:
-        """Whether `url`, with a path token or without, is this node."""
+        """Return whether `url`, with or without a path token, refers to this node."""
         target = _endpoint(url)
         if target is None:
             return False
@@ -33,13 +33,13 @@ class OwnAddresses:
 
 
 def without_own(steps: tuple[ProxyStep, ...], own: OwnAddresses) -> tuple[tuple[ProxyStep, ...], bool]:
-    """`steps` without this node, and whether it was among them."""
-    kept = tuple(step for step in steps if step.url is None or not own.matches(step.url))
-    return kept, len(kept) != len(steps)
+    """Return `steps` without this node, and whether it was among them."""
+    remaining = tuple(step for step in steps if step.url is None or not own.matches(step.url))
+    return remaining, len(remaining) != len(steps)
 
 
 def _endpoint(url: str) -> tuple[str, int] | None:
-    """Host and port of an http or https URL, all loopback names as one."""
+    """Return the host and port of an HTTP or HTTPS URL. All loopback names map to the same host."""
     try:
         parts: SplitResult = urlsplit(url)
         port = parts.port

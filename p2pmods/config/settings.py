@@ -1,7 +1,7 @@
-"""Each setting is declared here, once: a field of `Config`.
+"""Declare every setting, once, as a field of `Config`.
 
-Its key in config.toml, its variable, its flag and its row of the reference follow from that. `python -m
-tests.settings_table` writes the rows.
+A setting's key in config.toml, its environment variable, its flag and its row in the reference manual are all derived
+from that field. Run `python -m tests.settings_table` to regenerate the rows.
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ if TYPE_CHECKING:
     from p2pmods.gomod.gosumdb import SumdbSetting
     from p2pmods.gomod.patterns import Patterns
 
-DERIVED: Final = object()  # from go's settings, or from others
+DERIVED: Final = object()  # marks a default that comes from Go's settings or from other settings
 PREFIX: Final = "P2PMODS_"
-LOG_VARIABLE: Final = "P2PMODS_LOG"  # not a setting: `debug` makes the log of `up` verbose
+LOG_VARIABLE: Final = "P2PMODS_LOG"  # not a setting; `debug` makes `p2pmods up` log verbosely
 
 
 @dataclass(frozen=True, slots=True)
 class Flag:
-    """A setting's command-line flag. Without a `metavar` it takes no value, and has a twin `--no-…`.
+    """A setting's command-line flag. A flag without a `metavar` takes no value and has a `--no-` form.
 
     `default` is the short description of the default that `--help` shows.
     """
@@ -46,10 +46,12 @@ class Flag:
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """`allowed` completes the hint "use …" of an error; `unset` and `meaning` are Markdown for the reference.
+    """The declaration of one setting.
 
-    `default` is parsed as if it were given; None and () stand as they are; `load.py` finds one that is DERIVED.
-    `may_be_empty`: an empty text is a value and does not mean unset.
+    `allowed` completes the "use ..." hint of an error message. `unset` (the default) and `meaning` are Markdown for
+    the reference manual. `default` is parsed as if the user had given it, except that None and () are used as they
+    are and DERIVED is resolved by `load.py`. If `may_be_empty` is true, an empty string is a value instead of meaning
+    "unset".
     """
 
     key: str
@@ -64,7 +66,7 @@ class Setting:
 
     @property
     def flag(self) -> str:
-        """Its name; "" without one."""
+        """The name of the flag, or "" if the setting has none."""
         return self.option.name if self.option else ""
 
     @property
@@ -73,12 +75,12 @@ class Setting:
 
     @property
     def variable(self) -> str:
-        """The environment variable's name."""
+        """The name of the environment variable."""
         return PREFIX + self.key.upper()
 
 
 def setting(parse: Callable[[Any], object], allowed: str, **more: Any) -> Any:
-    """A field of Config; the arguments are those of Setting."""
+    """Declare a field of Config. The arguments are those of Setting."""
     return field(metadata={"parse": parse, "allowed": allowed, **more})
 
 
@@ -109,7 +111,10 @@ _LIST_OF_PATTERNS: Final = "a comma-separated list of module path patterns, as i
 
 @dataclass(frozen=True, slots=True)
 class Config:
-    """One node's settings. `origins` says where each came from, `texts` shows it; `notices` are for the user."""
+    """A node's effective settings. The field names are the keys in config.toml.
+
+    `origins` says where each value came from, and `texts` has its display form. `notices` are warnings for the user.
+    """
 
     origins: Mapping[str, str]
     texts: Mapping[str, str]
@@ -128,7 +133,7 @@ class Config:
     data: Path = setting(
         values.parse_path,
         "a directory path",
-        option=Flag("--data", "DIR", "", ""),  # most commands have it: `data_option`
+        option=Flag("--data", "DIR", "", ""),  # Most commands get this flag from `data_option`.
         unset="`~/.local/share/p2pmods` on Linux, `~/Library/Application Support/p2pmods` on macOS, "
         "`%LOCALAPPDATA%\\p2pmods` on Windows",
         meaning="The node keeps its cache, keys and other [files](files.md) in this directory. Commands use it to "
@@ -142,7 +147,7 @@ class Config:
         meaning="The node downloads from these proxies when neither its cache nor a peer has a module. The syntax is "
         "that of GOPROXY: `http`, `https` or `file` URLs, `direct` and `off`, separated by commas or pipes.",
     )
-    sumdb: SumdbSetting | None = setting(  # None: off
+    sumdb: SumdbSetting | None = setting(  # None means off.
         _parse_gosumdb,
         "GOSUMDB syntax (NAME or NAME+HASH+KEY, optionally followed by a URL) or off",
         option=Flag("--sumdb", "DB", "Use this checksum database, in GOSUMDB syntax.", "your GOSUMDB"),
@@ -198,7 +203,7 @@ class Config:
         meaning="If true, the node may use your SSH agent, Git credential helpers, netrc file and GOAUTH when it "
         "downloads from version control. See [private modules](../guides/private-modules.md).",
     )
-    module_cache: Path | None = setting(  # None: off, or unknown
+    module_cache: Path | None = setting(  # None means off or unknown.
         values.parse_path_or_off,
         "a directory path or off",
         option=Flag("--module-cache", "DIR", "Read Go's module cache from DIR, or 'off'.", "your GOMODCACHE"),
@@ -206,7 +211,7 @@ class Config:
         meaning="The node also serves modules from Go's module cache in this directory, and never writes to it. With "
         "`off`, the node ignores Go's module cache.",
     )
-    gopath: Path | None = setting(  # None: unknown
+    gopath: Path | None = setting(  # None means unknown.
         values.parse_path,
         "a directory path",
         unset="the first directory in `go env GOPATH`",
@@ -247,7 +252,7 @@ class Config:
         meaning="If false, the node does not connect to peers or open a port for them. It then works as a caching "
         "proxy for this machine only.",
     )
-    peer_listen: Address | None = setting(  # None: the default
+    peer_listen: Address | None = setting(  # None means the default.
         values.parse_any_address,
         "HOST:PORT, or :PORT for all interfaces",
         default=None,
@@ -298,7 +303,7 @@ class Config:
         "is read as bytes, with a warning). With an explicit rate, the node also uploads on a low battery, on a "
         "metered connection and over VPNs.",
     )
-    metered: bool | None = setting(  # None: the system decides
+    metered: bool | None = setting(  # None means that the system decides.
         values.parse_bool_or_auto,
         f"auto, {_BOOL}",
         default="auto",
@@ -332,7 +337,7 @@ class Config:
         meaning="The node [evicts modules](../guides/disk-space.md) to keep its cache within this limit. The value "
         "is a size of at least `1GB`, a share of the file system from `1%` to `100%`, or `off` for no limit.",
     )
-    cooldown: int = setting(  # days; 0: off
+    cooldown: int = setting(  # in days; 0 means off
         values.parse_cooldown,
         "off, or a duration of up to 365 days such as 7d or 2w",
         default="off",
@@ -357,7 +362,7 @@ class Config:
         "name consists of lowercase letters, digits and hyphens, and the secret of 64 hex digits. Prefer the "
         "environment variable or `config.toml`, because other users can see flags in the process list.",
     )
-    name: str | None = setting(  # None: the host name; "": no name
+    name: str | None = setting(  # None means the host name, and "" means no name.
         values.parse_name,
         f'auto, off, or one line of up to {MAX_NAME} characters without < > & " or \\',
         default="auto",
@@ -367,7 +372,7 @@ class Config:
         "name](../SECURITY.md#what-others-on-your-network-can-see). It is one "
         "line of up to 63 characters. With `off`, the node sends no name.",
     )
-    signers: tuple[str, ...] = setting(  # none: all
+    signers: tuple[str, ...] = setting(  # Empty means all teammates.
         values.parse_signers,
         "a comma-separated list of full node IDs, as `p2pmods status` shows on each machine",
         default=(),
@@ -386,11 +391,11 @@ class Config:
     )
 
     def to_json(self) -> dict[str, dict[str, str]]:
-        """`config --json`: each setting's value, without secrets, and its origin."""
+        """Return each setting's value, without secrets, and its origin, for `p2pmods config --json`."""
         hidden = {"api_token": "(secret)"} if self.api_token else {}
         shown = {**self.texts, **hidden}
-        return {one.key: {"value": shown[one.key], "origin": self.origins[one.key]} for one in SETTINGS}
+        return {item.key: {"value": shown[item.key], "origin": self.origins[item.key]} for item in SETTINGS}
 
 
-SETTINGS: Final = tuple(Setting(one.name, **one.metadata) for one in fields(Config) if one.metadata)
+SETTINGS: Final = tuple(Setting(item.name, **item.metadata) for item in fields(Config) if item.metadata)
 BY_KEY: Final = {setting.key: setting for setting in SETTINGS}

@@ -1,4 +1,4 @@
-"""DATA/setup.json: the GOPROXY that `p2pmods setup` found in go's settings, and the one that it wrote."""
+"""Read and write DATA/setup.json, which records the GOPROXY that `p2pmods setup` found and the one it wrote."""
 
 from __future__ import annotations
 
@@ -19,8 +19,12 @@ MAX_RECORD: Final = 256 << 10
 
 @dataclass(frozen=True, slots=True)
 class SetupRecord:
-    """`before`: the old GOPROXY in go's env file, or None. `upstream`: the GOPROXY that was in force, without this
-    node. `written`: the new value. `node`: this node's URL; `token`: its path token after `setup --strict`."""
+    """The changes that `p2pmods setup` made to Go's settings. The field names are JSON keys.
+
+    `node` is this node's URL, and `written` is the new GOPROXY. `before` is the old GOPROXY in Go's env file, or
+    None. `upstream` is the GOPROXY that was effective, without this node. `token` is the path token that `setup
+    --strict` creates.
+    """
 
     node: str
     written: str
@@ -31,12 +35,12 @@ class SetupRecord:
 
     @property
     def strict(self) -> bool:
-        """Whether the node is go's only proxy."""
+        """Whether the node is the `go` command's only proxy."""
         return self.token is not None
 
 
 def read_setup_record(data: Path) -> SetupRecord | None:
-    """The record in `data`; None if setup was never run, or was undone. UserError when it is damaged."""
+    """Return the record, or None if setup was never run or was undone. Raises UserError if it is corrupt."""
     path = data / FILE_NAME
     try:
         with reading(path) as file:
@@ -60,7 +64,7 @@ def _from_json(table: dict[str, object]) -> SetupRecord:
 
 
 def write_setup_record(data: Path, record: SetupRecord) -> None:
-    """Write the record, with mode 0600 as it may hold a token. UserError when that fails."""
+    """Write the record with mode 0600, because it may contain a token. Raises UserError if that fails."""
     try:
         make_data_directory(data)
         write_own(data / FILE_NAME, asdict(record))
@@ -77,7 +81,7 @@ def delete_setup_record(data: Path) -> None:
 
 
 def strict_token(data: Path) -> str | None:
-    """The path token that `setup --strict` recorded; None without one, or when the record is damaged."""
+    """Return the path token that `setup --strict` recorded, or None if there is none or the record is corrupt."""
     try:
         record = read_setup_record(data)
     except UserError:

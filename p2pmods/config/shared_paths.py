@@ -1,6 +1,6 @@
-"""Which private module paths the members of a swarm share with each other, and with nobody else.
+"""Determine which private module paths are shared with which team.
 
-A path belongs to the first joined swarm whose patterns match it, unless the setting `private` names it.
+A path belongs to the first joined team whose patterns match it, unless an explicit `private` setting also matches it.
 """
 
 from __future__ import annotations
@@ -20,49 +20,55 @@ if TYPE_CHECKING:
 
 
 def _overlap(patterns: Patterns, others: Patterns) -> str:
-    """Those of `patterns` that cover one of `others`, or that `others` cover."""
+    """Return the patterns in `patterns` that cover, or are covered by, one of `others`."""
     return ",".join(
-        one for one in split(patterns) if others.matches(one) or any(map(Patterns(one).matches, split(others)))
+        pattern
+        for pattern in split(patterns)
+        if others.matches(pattern) or any(map(Patterns(pattern).matches, split(others)))
     )
 
 
 @dataclass(frozen=True, slots=True)
 class SharedPaths:
-    """`swarms` in the order in which they were joined; `closed`: what an explicit setting `private` names."""
+    """The private paths that this node's teams share.
+
+    `swarms` are in the order in which they were joined. `excluded` is the explicit `private` setting, whose paths are
+    shared with no team.
+    """
 
     closed: Patterns = NO_PATTERNS
     swarms: tuple[OwnSwarm, ...] = ()
 
     @classmethod
     def of(cls, config: Config, swarms: Iterable[OwnSwarm]) -> SharedPaths:
-        """For a node with these settings. A `private` that follows go's settings closes nothing."""
+        """Build the shared paths for a node. A `private` value that comes from Go's settings excludes nothing."""
         is_explicit = not config.origins["private"].startswith("go env")
         return cls(config.private if is_explicit else NO_PATTERNS, tuple(swarms))
 
     def matches(self, path: str) -> bool:
-        """Whether the path is private by the patterns of any swarm."""
+        """Return whether the patterns of any team make `path` private."""
         return any(swarm.patterns.matches(path) for swarm in self.swarms)
 
     def owner(self, path: str) -> SwarmSetting | None:
-        """The swarm that the path belongs to; None for one that is public, or that stays on this machine."""
+        """Return the team that `path` belongs to, or None if it is public or must stay on this machine."""
         if self.closed.matches(path):
             return None
         return next((swarm.setting for swarm in self.swarms if swarm.patterns.matches(path)), None)
 
     def patterns(self) -> str:
-        """The patterns of all swarms, without those that the setting `private` closes."""
-        together = ",".join(dict.fromkeys(one for swarm in self.swarms for one in split(swarm.patterns)))
-        return str(without(Patterns(together), self.closed))
+        """Return the patterns of all teams, except those that the `private` setting excludes."""
+        combined = ",".join(dict.fromkeys(pattern for swarm in self.swarms for pattern in split(swarm.patterns)))
+        return str(without(Patterns(combined), self.closed))
 
     def notes(self, name: str) -> list[str]:
-        """A line for each reason why some of the patterns of the swarm `name` share nothing in it."""
+        """Return a message for each reason why some patterns of the team `name` are not shared with it."""
         names = [swarm.name for swarm in self.swarms]
-        *earlier, mine = self.swarms[: names.index(name) + 1]
+        *earlier, team = self.swarms[: names.index(name) + 1]
         notes = [
-            f"{taken} is shared only with team {swarm.name}, which this node joined first"
+            f"{overlapping} is shared only with team {swarm.name}, which this node joined first"
             for swarm in earlier
-            if (taken := _overlap(swarm.patterns, mine.patterns))
+            if (overlapping := _overlap(swarm.patterns, team.patterns))
         ]
-        if closed := _overlap(self.closed, mine.patterns):
-            notes.append(f"{closed} is not shared, because it matches the `private` setting")
+        if excluded := _overlap(self.closed, team.patterns):
+            notes.append(f"{excluded} is not shared, because it matches the `private` setting")
         return notes

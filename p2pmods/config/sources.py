@@ -1,4 +1,6 @@
-"""Collect the given settings and their origins: flags, then environment variables, then one config.toml."""
+"""Collect raw setting values and their origins from flags, environment variables and one config.toml, in that
+order.
+"""
 
 from __future__ import annotations
 
@@ -26,40 +28,43 @@ if TYPE_CHECKING:
 APP: Final = "p2pmods"
 MAX_CONFIG_FILE: Final = 1 << 20
 _WITH_URLS: Final = ("upstream", "sumdb")
-MAX_PLACE: Final = 4096  # characters of a path, as Linux takes it
+MAX_PLACE: Final = 4096  # characters; the longest path that Linux accepts
 _UTF16: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 
 
 @dataclass(frozen=True, slots=True)
 class Given:
-    """A raw value and its origin, as `p2pmods config` shows it."""
+    """An unparsed setting value, and its origin as `p2pmods config` shows it."""
 
     raw: object
     origin: str
 
 
 def default_data() -> Path:
-    """The platform's user data directory for p2pmods. UserError without a home directory, as in many containers."""
+    """Return the platform's user data directory for p2pmods.
+
+    Raises UserError if there is no home directory, as in many containers.
+    """
     return _of_user(platformdirs.user_data_path)
 
 
 def user_config_file() -> Path:
-    """config.toml in the platform's config directory. UserError as above."""
+    """Return the path of config.toml in the platform's config directory. Raises UserError if there is no home."""
     return _of_user(platformdirs.user_config_path) / "config.toml"
 
 
 def _of_user(directory: Callable[..., Path]) -> Path:
     try:
-        found = directory(APP, appauthor=False)
+        path = directory(APP, appauthor=False)
     except RuntimeError:
-        found = Path()
-    if not found.is_absolute():
+        path = Path()
+    if not path.is_absolute():
         raise UserError("cannot find your home directory\nhint: set HOME or P2PMODS_DATA")
-    return found
+    return path
 
 
 def read_user_config() -> dict[str, Given] | None:
-    """The settings in `user_config_file`; None without one, or without a home directory."""
+    """Return the settings in `user_config_file`, or None if there is no such file or no home directory."""
     try:
         path = user_config_file()
     except UserError:
@@ -68,42 +73,42 @@ def read_user_config() -> dict[str, Given] | None:
 
 
 def closest(name: str, known: list[str]) -> str:
-    """` (did you mean …?)`, or "" without a similar name."""
+    """Return " (did you mean X?)" for the known name closest to `name`, or "" if none is similar."""
     near = difflib.get_close_matches(name, known, n=1, cutoff=0.6)
     return f" (did you mean {near[0]}?)" if near else ""
 
 
 def from_flags(flags: Mapping[str, object]) -> dict[str, Given]:
-    """Flags that were given; None and an empty list mean that the flag was not."""
-    found = {}
+    """Return the flags that were given. None or an empty list means that a flag was not given."""
+    values = {}
     for key, raw in flags.items():
         if raw is None or raw in ([], ()):
             continue
         flag = BY_KEY[key].flag
         if raw is False:
             flag = f"--no-{flag.removeprefix('--')}"
-        found[key] = Given(raw, f"flag {flag}")
-    return found
+        values[key] = Given(raw, f"flag {flag}")
+    return values
 
 
 def from_environment(environ: Mapping[str, str]) -> tuple[dict[str, Given], list[str]]:
-    """Settings from `P2PMODS_*`, and a notice for each unknown variable of that form."""
-    found: dict[str, Given] = {}
+    """Return the settings from `P2PMODS_*` variables, and a notice for each unknown variable with that prefix."""
+    values: dict[str, Given] = {}
     for setting in SETTINGS:
         text = environ.get(setting.variable)
         if text is not None and (text or setting.may_be_empty):
-            found[setting.key] = Given(text, f"environment {setting.variable}")
+            values[setting.key] = Given(text, f"environment {setting.variable}")
     known = [LOG_VARIABLE, *(setting.variable for setting in SETTINGS)]
     notices = [
         f"unknown environment variable {printable(name)}{closest(name, known)}"
         for name in sorted(environ)
         if name.startswith(PREFIX) and name not in known
     ]
-    return found, notices
+    return values, notices
 
 
 def read_config_file(path: Path) -> dict[str, Given] | None:
-    """The settings in config.toml at `path`; None when there is no such file. UsageError for anything wrong in it."""
+    """Return the settings in the config.toml at `path`, or None if it is missing. Raises UsageError if invalid."""
     try:
         with reading(path) as file:
             data = file.read(MAX_CONFIG_FILE + 1)
@@ -114,11 +119,12 @@ def read_config_file(path: Path) -> dict[str, Given] | None:
     if len(data) > MAX_CONFIG_FILE:
         raise UsageError(f"cannot read {path}: larger than {MAX_CONFIG_FILE} bytes")
     try:
-        table = tomllib.loads(data.decode("utf-8-sig"))  # some editors begin a file with a mark
+        table = tomllib.loads(data.decode("utf-8-sig"))  # Some editors add a byte order mark.
     except UnicodeDecodeError as error:
         kind = "UTF-16 (the default of Windows PowerShell)" if data.startswith(_UTF16) else "not valid UTF-8"
         raise UsageError(f"cannot read {path}: the file is {kind}\nhint: save it as UTF-8") from error
-    except (ValueError, RecursionError) as error:  # of its text, its TOML, or a number with thousands of digits
+    # This covers invalid TOML, deep nesting, and numbers with thousands of digits.
+    except (ValueError, RecursionError) as error:
         raise UsageError(f"cannot parse {path}: {printable(str(error))}{_syntax_hint(data, error)}") from error
     for key in table:
         if key not in BY_KEY:
@@ -130,73 +136,79 @@ def read_config_file(path: Path) -> dict[str, Given] | None:
 
 def _syntax_hint(data: bytes, error: Exception) -> str:
     """Return a hint line for a TOML syntax error, or "". It never quotes the line, which may contain a secret."""
-    place = re.search(r"\(at line ([0-9]+), column ([0-9]+)\)\Z", str(error))
-    if place is None:
+    position = re.search(r"\(at line ([0-9]+), column ([0-9]+)\)\Z", str(error))
+    if position is None:
         return ""
-    character = data.decode("utf-8-sig").split("\n")[int(place[1]) - 1][int(place[2]) - 1 :][:1]
+    character = data.decode("utf-8-sig").split("\n")[int(position[1]) - 1][int(position[2]) - 1 :][:1]
     if not character.isascii():  # Typically a no-break space or a curly quote, copied from a web page.
         return f"\nhint: replace the character U+{ord(character):04X} there with a plain space or a straight quote"
     return '\nhint: write one setting per line and put text in quotes, as in upload_limit = "50Mbit"'
 
 
 def collect(flags: Mapping[str, object], environ: Mapping[str, str]) -> tuple[dict[str, Given], list[str]]:
-    """All given settings, with notices; the first source that has a key wins. `data` is always set."""
-    upper, notices = from_environment(environ)
-    upper.update(from_flags(flags))
-    shared_file = None
-    if "data" not in upper:
-        shared_file = read_user_config()
-        upper["data"] = (shared_file or {}).get("data", Given(str(default_data()), "default"))
-    own_path = data_path(upper["data"])
-    own_file = read_config_file(own_path / "config.toml")
-    if own_file is not None and "data" in own_file:
+    """Return all given settings, and notices for the user.
+
+    The first source that has a key wins. The key `data` is always present.
+    """
+    overrides, notices = from_environment(environ)
+    overrides.update(from_flags(flags))
+    user_config = None
+    if "data" not in overrides:
+        user_config = read_user_config()
+        overrides["data"] = (user_config or {}).get("data", Given(str(default_data()), "default"))
+    data = data_path(overrides["data"])
+    data_config = read_config_file(data / "config.toml")
+    if data_config is not None and "data" in data_config:
         raise UsageError(
-            f"{own_path / 'config.toml'}: data cannot be set in the data directory's own config.toml\n"
+            f"{data / 'config.toml'}: data cannot be set in the data directory's own config.toml\n"
             "hint: remove that line, and use --data or P2PMODS_DATA instead"
         )
-    if own_file is None and shared_file is None:
-        shared_file = read_user_config()
-    lower = own_file if own_file is not None else shared_file or {}
+    if data_config is None and user_config is None:
+        user_config = read_user_config()
+    file_values = data_config if data_config is not None else user_config or {}
     secrets = [
-        Path(one.origin)
-        for file in (own_file, shared_file)
-        for key, one in (file or {}).items()
-        if holds_secret(key, one.raw)
+        Path(value.origin)
+        for file in (data_config, user_config)
+        for key, value in (file or {}).items()
+        if holds_secret(key, value.raw)
     ]
     notices += filter(None, map(warn_of_readers, dict.fromkeys(secrets)))
-    return {**lower, **upper}, notices
+    return {**file_values, **overrides}, notices
 
 
 def holds_secret(key: str, raw: object) -> bool:
-    """Whether the value of a setting contains a secret: a token, a swarm's secret, or a password in a URL."""
+    """Return whether a setting's value contains a secret: a token, a team's secret, or a password in a URL."""
     if BY_KEY[key].secret:
         return raw != "public"
     return key in _WITH_URLS and ("@" in str(raw) or "?" in str(raw))
 
 
 def data_directory_of(flags: Mapping[str, object], environ: Mapping[str, str]) -> Path:
-    """The data directory, found as in `collect`, without parsing any other setting."""
+    """Return the data directory that `collect` would choose, without parsing any other setting."""
     only_data = {name: text for name, text in environ.items() if name == BY_KEY["data"].variable}
-    upper, _ = from_environment(only_data)
-    upper.update(from_flags(flags))
-    given = upper.get("data") or (read_user_config() or {}).get("data")
+    overrides, _ = from_environment(only_data)
+    overrides.update(from_flags(flags))
+    given = overrides.get("data") or (read_user_config() or {}).get("data")
     return default_data() if given is None else data_path(given)
 
 
 def selection_of(data: Path, environ: Mapping[str, str]) -> tuple[str, str]:
-    """What a command needs before and after it to use the node of `data`: nothing where it would find that by itself,
-    the variable where that chose it, else the flag."""
-    in_this_shell, in_any = _found_in(environ), _found_in({})
-    if data == in_this_shell == in_any:
+    """Return the prefix and suffix that a command line needs in order to use the node of `data`.
+
+    Both are empty if a command would find that directory anyway. The prefix sets P2PMODS_DATA if that variable chose
+    the directory; otherwise the suffix is a `--data` flag.
+    """
+    in_this_shell, in_clean_shell = _found_in(environ), _found_in({})
+    if data == in_this_shell == in_clean_shell:
         return "", ""
-    place = quoted(printable(str(data), MAX_PLACE))
+    argument = quoted(printable(str(data), MAX_PLACE))
     if data == in_this_shell and os.name != "nt":
-        return f"{BY_KEY['data'].variable}={place} ", ""
-    return "", f" --data {place}"
+        return f"{BY_KEY['data'].variable}={argument} ", ""
+    return "", f" --data {argument}"
 
 
 def _found_in(environ: Mapping[str, str]) -> Path | None:
-    """The data directory of a command without flags; None when that would complain."""
+    """Return the data directory of a command without flags, or None if finding it would fail."""
     try:
         return data_directory_of({}, environ)
     except UserError:
@@ -204,7 +216,7 @@ def _found_in(environ: Mapping[str, str]) -> Path | None:
 
 
 def data_path(given: Given) -> Path:
-    """The `data` setting as a path."""
+    """Parse the `data` setting as a path."""
     path = parse_given(BY_KEY["data"], given)
     if not isinstance(path, Path):
         raise TypeError("the data setting parses to a path")
@@ -212,7 +224,7 @@ def data_path(given: Given) -> Path:
 
 
 def parse_given(setting: Setting, given: Given) -> object:
-    """Parse a value. UsageError names the key, the value and the allowed ones."""
+    """Parse a raw value. Raises UsageError, which names the key, the value and the allowed values."""
     try:
         if given.origin.endswith("config.toml"):
             return setting.parse(_from_file(setting, given))
@@ -230,7 +242,7 @@ def parse_given(setting: Setting, given: Given) -> object:
 
 
 def _from_file(setting: Setting, given: Given) -> object:
-    """Make a relative path in a config.toml relative to that file's directory."""
+    """Resolve a relative path in a config.toml against that file's directory."""
     if not setting.is_path or not isinstance(given.raw, str) or given.raw in ("", "off") or given.raw.startswith("~"):
         return given.raw
     return str(Path(given.origin).parent / given.raw)

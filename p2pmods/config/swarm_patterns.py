@@ -1,4 +1,4 @@
-"""The patterns that a swarm of the user's own can have: those of the private paths that its members share."""
+"""Parse and validate a team's patterns, which match the private module paths that teammates share."""
 
 from __future__ import annotations
 
@@ -11,9 +11,10 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 NO_PATTERNS: Final = Patterns()
-MAX_PATTERNS: Final = 2000  # characters; the invitation with them has 3500, and MAX_PASTED is 4096
-# Where anybody publishes under a name of their own, and where all modules are public.
+MAX_PATTERNS: Final = 2000  # characters; the invite then has about 3500, within MAX_INVITE_LENGTH
+# Hosts where anyone can publish under their own name.
 _OPEN_HOSTS: Final = ("github.com", "gitlab.com", "bitbucket.org", "codeberg.org", "gitee.com", "git.sr.ht")
+# Hosts where all modules are public.
 _PUBLIC_HOSTS: Final = (
     *("golang.org", "google.golang.org", "cloud.google.com", "gopkg.in", "k8s.io", "sigs.k8s.io", "go.uber.org"),
     *("go.opentelemetry.io", "modernc.org", "honnef.co", "rsc.io"),
@@ -21,7 +22,10 @@ _PUBLIC_HOSTS: Final = (
 
 
 def check_patterns(text: object) -> Patterns:
-    """Patterns in go's syntax from a file or an invitation. Raises ValueError for any that matches no module path."""
+    """Validate patterns in Go's syntax from a file or an invite.
+
+    Raises ValueError if one of them matches no module path.
+    """
     if not isinstance(text, str) or len(text) > MAX_PATTERNS:
         raise ValueError(f"patterns must be a string of at most {MAX_PATTERNS} characters")
     if not text.isascii() or not text.isprintable() or " " in text:
@@ -32,30 +36,35 @@ def check_patterns(text: object) -> Patterns:
 
 
 def parse_shared(text: str) -> Patterns:
-    """Patterns as somebody types them for a swarm. Raises ValueError, which says what to write instead."""
+    """Parse the patterns that a user typed for a team. Raises ValueError, which says what to write instead."""
     patterns = list(filter(can_match, split(parse_typed(text))))
     for pattern in patterns:
         if (problem := why_too_wide(pattern)) is not None:
             raise ValueError(problem)
-    together = ",".join(patterns)
-    if len(together) > MAX_PATTERNS:
+    combined = ",".join(patterns)
+    if len(combined) > MAX_PATTERNS:
         raise ValueError(f"the patterns are too long for an invite (at most {MAX_PATTERNS} characters)")
-    return check_patterns(together)
+    return check_patterns(combined)
 
 
 def shared_by_go(text: str) -> tuple[Patterns, list[str]]:
-    """The patterns of GOPRIVATE that a swarm can have, and a line for each that it cannot."""
+    """Return the patterns in a GOPRIVATE value that a team can share, and a message for each that it cannot."""
     patterns = list(filter(can_match, understand(text).patterns))
-    notes = [f"a GOPRIVATE pattern is not shared: {why}" for one in patterns if (why := why_too_wide(one))]
-    together = ",".join(one for one in patterns if why_too_wide(one) is None)
-    if len(together) > MAX_PATTERNS:
+    notes = [
+        f"a GOPRIVATE pattern is not shared: {error}" for pattern in patterns if (error := why_too_wide(pattern))
+    ]
+    combined = ",".join(pattern for pattern in patterns if why_too_wide(pattern) is None)
+    if len(combined) > MAX_PATTERNS:
         advice = "choose the patterns to share with `--private`"
         return NO_PATTERNS, [f"GOPRIVATE is not shared: it is too long for an invite\nhint: {advice}"]
-    return check_patterns(together), notes
+    return check_patterns(combined), notes
 
 
 def why_too_wide(pattern: str) -> str | None:
-    """Why a swarm cannot have this pattern: it would take modules that everybody uses from the checksum database."""
+    """Return an error message if `pattern` matches public modules, or None.
+
+    A team with such a pattern would exempt widely used modules from the checksum database.
+    """
     host, _, rest = pattern.partition("/")
     hosts, owner = Patterns(host), rest.partition("/")[0]
     if any(map(hosts.matches, _PUBLIC_HOSTS)):
@@ -70,5 +79,5 @@ def split(patterns: Patterns) -> Iterator[str]:
 
 
 def without(patterns: Patterns, others: Patterns) -> Patterns:
-    """`patterns` without those that `others` cover. A pattern is compared as if it were a path."""
-    return Patterns(",".join(one for one in split(patterns) if not others.matches(one)))
+    """Return `patterns` except those that `others` cover. Each pattern is matched as if it were a path."""
+    return Patterns(",".join(pattern for pattern in split(patterns) if not others.matches(pattern)))

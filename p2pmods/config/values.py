@@ -1,7 +1,7 @@
-"""Value types of settings, and parsers for what a person writes in a flag, a variable or config.toml.
+"""The value types of settings, and parsers for values from flags, environment variables and config.toml.
 
-Each parser takes a raw value (TOML has booleans, integers and lists too) and raises ValueError; the caller adds the
-key and the allowed values to the error.
+Each parser takes a raw value, which in TOML can also be a boolean, an integer or a list, and raises ValueError if it
+is invalid. The caller adds the key and the allowed values to the message.
 """
 
 from __future__ import annotations
@@ -15,15 +15,15 @@ from typing import Final
 from p2pmods.config.machine_names import is_machine_name
 from p2pmods.hints import hint
 
-MAX_VALUE: Final = 64 << 10  # characters; a GOPROXY list or a pattern list is some hundred
+MAX_VALUE: Final = 64 << 10  # characters; a GOPROXY or pattern list typically has a few hundred
 MAX_LIST: Final = 1000
 DEFAULT_HOST: Final = "127.0.0.1"
 DEFAULT_PORT: Final = 3070
-PEER_PORT: Final = 3071  # where nodes listen for each other; the Go API has 3070
-MIN_RATE: Final = 64e3  # bytes a second: below this floor a transfer counts as broken
-MIN_SIZE: Final = 10**9  # bytes: two of the largest zips
+PEER_PORT: Final = 3071  # default port for peer connections
+MIN_RATE: Final = 64e3  # bytes per second; a slower transfer counts as stalled
+MIN_SIZE: Final = 10**9  # bytes; fits two zips of the maximum size
 
-# Only control characters: the name of a directory may have other unprintable ones, or not be UTF-8.
+# Reject only control characters. A directory name may have other unprintable characters, or not be UTF-8.
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 _TRUE: Final = frozenset({"true", "on", "1", "yes"})
 _FALSE: Final = frozenset({"false", "off", "0", "no"})
@@ -44,7 +44,10 @@ _SWARM_SECRET: Final = re.compile(r"[0-9a-fA-F]{64}")
 
 @dataclass(frozen=True, slots=True)
 class Address:
-    """A host (name or IP address, no brackets; empty for all interfaces) and a port, 0 for a free one."""
+    """A host and port.
+
+    `host` is a name or an IP address without brackets, or empty for all interfaces. Port 0 means any free port.
+    """
 
     host: str
     port: int
@@ -54,13 +57,13 @@ class Address:
 
     @property
     def is_loopback(self) -> bool:
-        """Whether only this machine can reach it; a name counts only when it is `localhost`."""
+        """Whether only this machine can reach the address. The only host name that counts is `localhost`."""
         return is_loopback_host(self.host)
 
 
 @dataclass(frozen=True, slots=True)
 class UploadLimit:
-    """The upload limit in bytes a second; None without one. `is_automatic`: adapted to the network."""
+    """The upload limit. `rate` is in bytes per second, or None; `is_automatic` adapts it to the network."""
 
     rate: float | None
     is_automatic: bool
@@ -68,7 +71,10 @@ class UploadLimit:
 
 @dataclass(frozen=True, slots=True)
 class DiskLimit:
-    """The store's largest size: `size` bytes, and at most `share` (0 to 1) of its file system. None: no limit."""
+    """The store's maximum size: `size` bytes, and at most the fraction `share` of its file system.
+
+    Either may be None for no limit.
+    """
 
     size: int | None
     share: float | None
@@ -80,19 +86,19 @@ class DiskLimit:
             raise ValueError(f"invalid share of the disk: {self.share}")
 
     def of(self, total: int | None) -> int | None:
-        """The limit in bytes on a file system of `total` bytes (None if unknown); None without a limit."""
+        """Return the limit in bytes on a file system of `total` bytes (None if unknown), or None if unlimited."""
         share = None if self.share is None or total is None else int(total * self.share)
         return min((limit for limit in (self.size, share) if limit is not None), default=None)
 
 
 AUTO_LIMIT: Final = DiskLimit(10 * 10**9, 0.1)
-AUTO_SEED_LIMIT: Final = DiskLimit(100 * 10**9, 0.5)  # for a seed
+AUTO_SEED_LIMIT: Final = DiskLimit(100 * 10**9, 0.5)
 NO_LIMIT: Final = DiskLimit(None, None)
 
 
 @dataclass(frozen=True, slots=True)
 class SwarmSetting:
-    """Which swarm to join: `public` (no secret), or a private one by name and 32-byte secret."""
+    """The swarm to join: `public`, which has no secret, or a team with a name and a 32-byte secret."""
 
     name: str
     secret: bytes | None
@@ -102,7 +108,7 @@ class SwarmSetting:
 
 
 def is_loopback_host(host: str) -> bool:
-    """`localhost`, 127.0.0.0/8 and ::1."""
+    """Return whether `host` is `localhost`, ::1 or in 127.0.0.0/8."""
     if host.lower() == "localhost":
         return True
     try:
@@ -112,9 +118,9 @@ def is_loopback_host(host: str) -> bool:
 
 
 def parse_text(raw: object) -> str:
-    """A string without control characters."""
+    """Parse a string that has no control characters."""
     if not isinstance(raw, str):
-        raise ValueError("not a string")  # noqa: TRY004 - every parser here says ValueError
+        raise ValueError("not a string")  # noqa: TRY004  # All parsers raise ValueError.
     if len(raw) > MAX_VALUE:
         raise ValueError("too long")
     if _CONTROL.search(raw):
@@ -123,7 +129,7 @@ def parse_text(raw: object) -> str:
 
 
 def parse_bool(raw: object) -> bool:
-    """true/false, on/off, 1/0, yes/no in any case, and TOML's own booleans and 1/0."""
+    """Parse true/false, on/off, 1/0 or yes/no in any case, or a TOML boolean or integer."""
     if isinstance(raw, bool):
         return raw
     text = str(raw).lower() if isinstance(raw, (int, str)) else ""
@@ -135,37 +141,37 @@ def parse_bool(raw: object) -> bool:
 
 
 def parse_bool_or_auto(raw: object) -> bool | None:
-    """None for `auto`."""
+    """Parse a boolean, or return None for `auto`."""
     return None if isinstance(raw, str) and raw.lower() == "auto" else parse_bool(raw)
 
 
 def parse_list(raw: object) -> tuple[str, ...]:
-    """A TOML array of strings, or one string with commas; empty elements are dropped."""
+    """Parse a TOML array of strings or a comma-separated string. Empty elements are dropped."""
     if isinstance(raw, str):
         raw = raw.split(",")
     if not isinstance(raw, (list, tuple)):
         raise ValueError("not a list")  # noqa: TRY004
     if len(raw) > MAX_LIST:
         raise ValueError(f"more than {MAX_LIST} elements")
-    return tuple(item for item in (parse_text(one).strip() for one in raw) if item)
+    return tuple(item for item in (parse_text(element).strip() for element in raw) if item)
 
 
 def parse_patterns_text(raw: object) -> str:
-    """The text of a pattern list, with newlines replaced by spaces; a TOML array is joined."""
+    """Return the text of a pattern list, with newlines replaced by spaces. A TOML array is joined with commas."""
     if isinstance(raw, (list, tuple)):
         return ",".join(map(parse_patterns_text, raw))
     return parse_text(" ".join(raw.split()) if isinstance(raw, str) else raw)
 
 
 def parse_port(text: str) -> int:
-    """0 to 65535, plain ASCII digits."""
+    """Parse a port from 0 to 65535, written in ASCII digits."""
     if not (text.isascii() and text.isdigit() and int(text[:6]) <= 65535 and len(text) <= 5):
         raise ValueError(f"invalid port {text!r}")
     return int(text)
 
 
 def parse_address(raw: object, *, any_host: bool = False) -> Address:
-    """`HOST:PORT` or `[IPV6]:PORT`; an empty host only where `any_host` gives it a meaning."""
+    """Parse `HOST:PORT` or `[IPV6]:PORT`. The host may be empty only if `any_host` is true."""
     text = parse_text(raw)
     host, colon, port = text.rpartition(":")
     if not colon:
@@ -178,12 +184,12 @@ def parse_address(raw: object, *, any_host: bool = False) -> Address:
 
 
 def parse_any_address(raw: object) -> Address:
-    """An address to listen on; `:PORT` means all interfaces."""
+    """Parse an address to listen on, where `:PORT` means all interfaces."""
     return parse_address(raw, any_host=True)
 
 
 def parse_peer(text: str) -> Address:
-    """`HOST:PORT`, or a host alone for the default port of nodes."""
+    """Parse `HOST:PORT`, or just a host, which implies the default peer port."""
     if "//" in text:
         raise ValueError("expected a peer address, not a URL")
     if ":" not in text or text.endswith("]"):
@@ -195,7 +201,7 @@ def parse_peer(text: str) -> Address:
 
 
 def parse_peers(raw: object) -> tuple[Address, ...]:
-    """Addresses of other nodes; port 0 is none."""
+    """Parse a list of peer addresses. Port 0 is not allowed."""
     peers = tuple(parse_peer(item) for item in parse_list(raw))
     for peer in peers:
         if peer.port == 0:
@@ -204,7 +210,7 @@ def parse_peers(raw: object) -> tuple[Address, ...]:
 
 
 def parse_hosts(raw: object) -> tuple[str, ...]:
-    """Host names without ports, lower-cased."""
+    """Parse a list of host names without ports, and convert them to lowercase."""
     hosts = parse_list(raw)
     for host in hosts:
         if not _HOST.fullmatch(host):
@@ -213,7 +219,7 @@ def parse_hosts(raw: object) -> tuple[str, ...]:
 
 
 def parse_token(raw: object) -> str:
-    """A token of letters, digits, `-` and `_`, which is safe and unambiguous in a URL path."""
+    """Parse a token of letters, digits, `-` and `_`, which is safe and unambiguous in a URL path."""
     text = parse_text(raw)
     if not _TOKEN.fullmatch(text) or text == "cached-only":
         raise ValueError("unrecognized format")
@@ -221,7 +227,7 @@ def parse_token(raw: object) -> str:
 
 
 def parse_swarm(raw: object) -> SwarmSetting:
-    """`public`, or `NAME:SECRET`."""
+    """Parse `public` or `NAME:SECRET`."""
     text = parse_text(raw)
     name, colon, secret = text.partition(":")
     if text == "public":
@@ -234,7 +240,7 @@ def parse_swarm(raw: object) -> SwarmSetting:
 
 
 def parse_signers(raw: object) -> tuple[str, ...]:
-    """Node ids, each once."""
+    """Parse a list of node IDs, dropping duplicates."""
     nodes = tuple(dict.fromkeys(node.lower() for node in parse_list(raw)))
     for node in nodes:
         if not _NODE_ID.fullmatch(node):
@@ -243,7 +249,7 @@ def parse_signers(raw: object) -> tuple[str, ...]:
 
 
 def parse_need(raw: object) -> int:
-    """A number of nodes."""
+    """Parse the number of required signatures."""
     text = str(raw).strip()
     if isinstance(raw, bool) or not re.fullmatch(r"[1-9][0-9]{0,3}", text):
         raise ValueError("not a number in the allowed range")
@@ -251,7 +257,7 @@ def parse_need(raw: object) -> int:
 
 
 def parse_name(raw: object) -> str | None:
-    """A machine's name; None for `auto`, the host name, and "" for `off` (TOML: also `false`), none."""
+    """Parse a machine name. Return None for `auto` (the host name), and "" for `off` or TOML's `false`."""
     text = "off" if raw is False else parse_text(raw).strip()
     if text.lower() in ("auto", "off"):
         return None if text.lower() == "auto" else ""
@@ -261,17 +267,17 @@ def parse_name(raw: object) -> str | None:
 
 
 def parse_upload_limit(raw: object) -> UploadLimit:
-    """`auto`, `off` (TOML: also `false`), or a number with a unit: bits (`50Mb`) or bytes (`6MB`) a second."""
+    """Parse `auto`, `off` (or TOML's `false`), or a rate per second in bits (`50Mb`) or bytes (`6MB`)."""
     text = "off" if raw is False else parse_text(raw).strip()
     if text.lower() in ("auto", "off"):
         return UploadLimit(None, is_automatic=text.lower() == "auto")
-    found = _RATE.fullmatch(text)
-    if found is None:
+    match = _RATE.fullmatch(text)
+    if match is None:
         raise ValueError("unrecognized format")
-    amount = float(found[1]) * _SCALES[found[2].lower()]
-    rate = amount / 8 if _means_bits(found) else amount
-    # Earlier versions read every `b` as bytes. A value that they accepted is raised to the minimum, not refused.
-    if (amount if len(found[3]) == 1 else rate) < MIN_RATE:
+    amount = float(match[1]) * _SCALES[match[2].lower()]
+    rate = amount / 8 if _means_bits(match) else amount
+    # Earlier releases read every `b` as bytes. A value that they accepted is raised to the minimum, not rejected.
+    if (amount if len(match[3]) == 1 else rate) < MIN_RATE:
         raise ValueError(
             f"below the minimum of 64 kB/s\nhint: use a higher rate, or stop uploads with `{hint('pause')}`"
         )
@@ -279,7 +285,7 @@ def parse_upload_limit(raw: object) -> UploadLimit:
 
 
 def _means_bits(rate: re.Match[str]) -> bool:
-    """`Mbit`, `Mb` and `mbps` are bits. `MB` is bytes, and so is `mb`, whose case says nothing."""
+    """Return whether a rate is in bits, as `Mbit`, `Mb` and `mbps` are. `MB` and the ambiguous `mb` are bytes."""
     _, prefix, unit, per_second = rate.groups()
     return unit.lower() == "bit" or (unit == "b" and (prefix.isupper() or per_second == "ps"))
 
@@ -289,11 +295,11 @@ def unit_warning(text: str, *, is_rate: bool) -> str | None:
     if not is_rate:
         size = re.fullmatch(r"([0-9.]+) ?([MGT])b", text)
         return size and f"is read as bytes, not bits\nhint: write {size[1]}{size[2]}B to confirm this"
-    found = _RATE.fullmatch(text)
-    if found is None:
+    match = _RATE.fullmatch(text)
+    if match is None:
         return None
-    number, prefix, unit, per_second = found.groups()
-    if _means_bits(found):
+    number, prefix, unit, per_second = match.groups()
+    if _means_bits(match):
         is_raised = float(number) * _SCALES[prefix.lower()] / 8 < MIN_RATE
         return "is below the minimum, so 512kbit applies\nhint: write 512kbit or more" if is_raised else None
     if unit == "b" or per_second == "PS":
@@ -305,48 +311,48 @@ def unit_warning(text: str, *, is_rate: bool) -> str | None:
 
 
 def parse_size(raw: object) -> int:
-    """Bytes, of a number with a unit: `500GB`, `1.5TB`."""
-    found = _SIZE.fullmatch(parse_text(raw).strip().lower())
-    if found is None:
+    """Parse a size such as `500GB` or `1.5TB`, and return it in bytes."""
+    match = _SIZE.fullmatch(parse_text(raw).strip().lower())
+    if match is None:
         raise ValueError("unrecognized format")
-    size = int(float(found[1]) * _SIZES[found[2]])
+    size = int(float(match[1]) * _SIZES[match[2]])
     if size < MIN_SIZE:
         raise ValueError("below the minimum of 1GB")
     return size
 
 
 def parse_disk_limit(raw: object) -> DiskLimit:
-    """`auto`, `off` (TOML: also `false`), a size (`20GB`), or a share of the file system (`10%`)."""
+    """Parse `auto`, `off` (or TOML's `false`), a size (`20GB`) or a share of the file system (`10%`)."""
     text = "off" if raw is False else parse_text(raw).strip().lower()
     if text == "auto":
         return AUTO_LIMIT
     if text == "off":
         return NO_LIMIT
-    found = _SHARE.fullmatch(text)
-    if found is None:
+    match = _SHARE.fullmatch(text)
+    if match is None:
         return DiskLimit(parse_size(text), None)
-    percent = float(found[1])
+    percent = float(match[1])
     if not MIN_PERCENT <= percent <= 100:
         raise ValueError(f"the percentage must be between {MIN_PERCENT} and 100")
     return DiskLimit(None, percent / 100)
 
 
 def parse_cooldown(raw: object) -> int:
-    """Days: `7d`, `7 days`, `2w`; 0 for `off` (TOML: also `false`) and `0`."""
+    """Parse a duration such as `7d`, `7 days` or `2w` into days. `off`, `0` and TOML's `false` give 0."""
     text = "off" if raw == 0 else parse_text(raw).strip().lower()
     if text in ("off", "0"):
         return 0
-    found = _DAYS.fullmatch(text)
-    if found is None:
+    match = _DAYS.fullmatch(text)
+    if match is None:
         raise ValueError("not a number of days or weeks")
-    days = int(found[1]) * (1 if found[2] else 7)
+    days = int(match[1]) * (1 if match[2] else 7)
     if days > MAX_COOLDOWN:
         raise ValueError(f"longer than {MAX_COOLDOWN} days")
     return days
 
 
 def parse_path(raw: object) -> Path:
-    """An absolute path; `~` is the home directory, and relative paths start at the current directory."""
+    """Parse a path and make it absolute, expanding `~` and resolving it against the current directory."""
     text = parse_text(raw)
     if not text:
         raise ValueError("empty path")
@@ -357,7 +363,7 @@ def parse_path(raw: object) -> Path:
 
 
 def parse_path_or_off(raw: object) -> Path | None:
-    """A path, or None for `off` (TOML: also `false`)."""
+    """Parse a path, or return None for `off` or TOML's `false`."""
     if raw is False or raw == "off":
         return None
     return parse_path(raw)

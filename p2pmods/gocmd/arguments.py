@@ -1,4 +1,4 @@
-"""One go command, and what its arguments and settings say of the files that it reads."""
+"""Parse a `go` command line, and determine from its arguments and settings which project files it reads."""
 
 from __future__ import annotations
 
@@ -15,8 +15,9 @@ from p2pmods.gocmd.settings import GoSettings
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-GO: Final = re.compile(r"go(1\.[\w.]+)?(\.exe)?", re.IGNORECASE)  # `go1.26.1` is that release, by golang.org/dl
-GOFLAGS_WORD: Final = re.compile(r"'([^']*)'|\"([^\"]*)\"|([^ \t\r\n]+)")  # cmd/internal/quoted.Split
+# golang.org/dl installs commands with names such as `go1.26.1`.
+GO: Final = re.compile(r"go(1\.[\w.]+)?(\.exe)?", re.IGNORECASE)
+GOFLAGS_WORD: Final = re.compile(r"'([^']*)'|\"([^\"]*)\"|([^ \t\r\n]+)")  # as in cmd/internal/quoted.Split
 # Flags of `go help build`, `run`, `list`, `vet` and `testflag` whose value may be the next argument.
 _WITH_VALUE: Final = re.compile(
     r"[Cfop]|(asm|gc|gccgo|ld)flags|buildmode|compiler|cover(mode|pkg|profile)|(tool)?exec|installsuffix|mod(file)?"
@@ -26,7 +27,7 @@ _WITH_VALUE: Final = re.compile(
 )
 # Only targets of this form are displayed. Any other word could be a secret that follows an unknown flag.
 _PACKAGE: Final = re.compile(r"all|std|tool|\.{1,3}([/\\].*)?|[\w/-]+\.go|[a-z0-9-]+(\.[a-z0-9-]+)+[/@].*")
-_WITHOUT_WORKSPACE: Final = ("get", "mod tidy")  # they do not call modload.InitWorkfile
+_WITHOUT_WORKSPACE: Final = ("get", "mod tidy")  # These commands do not call modload.InitWorkfile.
 
 
 class GoCommand:
@@ -37,14 +38,18 @@ class GoCommand:
     """
 
     def __init__(self, directory: Path, arguments: Iterable[str], environment: Mapping[str, str]) -> None:
-        """`directory`: where it works, so after `-C`. `arguments` follow the program's name. Reads go's settings."""
+        """Parse `arguments`, which exclude the program name, and read Go's settings.
+
+        `directory` is the command's working directory, after any `-C` flag has been applied.
+        """
         self.directory = directory
         self.environment = environment
         self.settings = GoSettings(environment).current()[0]
-        with suppress(KeyError, OSError):  # os.Getwd: go.work is looked for above a link, not above where it leads
-            named = Path(environment["PWD"])
-            if named != directory and named.is_absolute() and directory.samefile(named):  # A stat can block.
-                self.directory = named
+        # Like os.Getwd, prefer PWD, so that go.work is searched for above a symbolic link and not above its target.
+        with suppress(KeyError, OSError):
+            pwd = Path(environment["PWD"])
+            if pwd != directory and pwd.is_absolute() and directory.samefile(pwd):  # A stat can block.
+                self.directory = pwd
         self.name = ""
         self.all_flags = list(map(split_flag, split_goflags(self.settings.get("GOFLAGS", ""))))
         self.targets: list[str] = []
@@ -63,26 +68,26 @@ class GoCommand:
                 self.targets += [] if follows_flag else [word]
                 if self.name == "run" and word.endswith(".go"):
                     self.targets += takewhile(lambda file: file.endswith(".go"), words)
-                if self.name in ("run", "tool"):  # the rest is for that program
+                if self.name in ("run", "tool"):  # The remaining arguments belong to the program.
                     break
         self.flags = dict(self.all_flags)
 
     def __str__(self) -> str:
-        """`go build ./...`: without flags and the arguments of programs, which may be secrets."""
+        """Return the command, such as `go build ./...`, without flags and program arguments, which may be secret."""
         return " ".join(["go", self.name, *filter(_PACKAGE.fullmatch, self.targets)])
 
     def is_set(self, flag: str) -> bool:
-        """Of a flag without a value, which strconv.ParseBool reads if it has one."""
+        """Return whether a boolean flag is true. Any value is read as strconv.ParseBool would."""
         return self.flags.get(flag) in ("", "1", "t", "T", "true", "TRUE", "True")
 
     @property
     def loads_project(self) -> bool:
-        """False when it is about the modules that it names, and no others."""
+        """Whether the command loads the project's dependencies, rather than only the modules that it names."""
         is_about_modules = self.name == "mod download" or (self.name == "list" and "m" in self.flags)
         return not (is_about_modules and self.targets and "all" not in self.targets)
 
     def find_files(self) -> GoFiles | None:
-        """Those of its project; None without one. UserError when a go.work cannot be read."""
+        """Return the files of the command's project, or None. Raises UserError if a go.work cannot be read."""
         has_version = any("@" in target and not target.startswith(".") for target in self.targets)
         if (has_version and self.name in ("install", "run")) or not self.directory.is_dir():
             return None
@@ -90,16 +95,16 @@ class GoCommand:
         files = find_go_files(self.directory, {"GOWORK": work or "auto"})
         if files is None or not self.flags.get("modfile", "").endswith(".mod"):
             return files
-        other = self.directory / self.flags["modfile"]
-        return replace(files, mods=(other,), sums=tuple(filter(Path.is_file, [other.with_suffix(".sum")])))
+        modfile = self.directory / self.flags["modfile"]
+        return replace(files, mods=(modfile,), sums=tuple(filter(Path.is_file, [modfile.with_suffix(".sum")])))
 
 
 def split_goflags(text: str) -> list[str]:
-    """The flags of a GOFLAGS value."""
+    """Split a GOFLAGS value into flags."""
     return ["".join(match.groups(default="")) for match in GOFLAGS_WORD.finditer(text)]
 
 
 def split_flag(flag: str) -> tuple[str, str]:
-    """Name and value of `-name=value`."""
+    """Split `-name=value` into its name and value."""
     name, _, value = flag.lstrip("-").partition("=")
     return name, value

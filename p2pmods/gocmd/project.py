@@ -1,4 +1,4 @@
-"""Find and read the go.mod, go.work and go.sum files that the go command would use in a directory."""
+"""Find and read the go.mod, go.work and go.sum files that the `go` command would use in a directory."""
 
 from __future__ import annotations
 
@@ -28,13 +28,16 @@ if TYPE_CHECKING:
 
     from p2pmods.gomod.module import ModuleVersion
 
-_MAX_NOTES: Final = 512  # bytes of the first line of modules.txt, as modload.modulesTextIsForWorkspace
-MAX_USES: Final = 1000  # modules of one go.work
+_MAX_NOTES: Final = 512  # bytes read from the first line of modules.txt, as in modload.modulesTextIsForWorkspace
+MAX_USES: Final = 1000  # modules in one go.work
 
 
 @dataclass(frozen=True, slots=True)
 class GoFiles:
-    """`work` is None outside a workspace; `mods` and `sums` are the files that exist, the main module's first."""
+    """The paths of a project's go.work, go.mod and go.sum files.
+
+    `work` is None outside a workspace. `mods` and `sums` contain only files that exist, with the main module's first.
+    """
 
     work: Path | None
     mods: tuple[Path, ...]
@@ -42,42 +45,42 @@ class GoFiles:
 
     @property
     def root(self) -> Path:
-        """The go.work, or else the go.mod, or else the go.sum."""
+        """The file that defines the project: its go.work, or else its go.mod, or else its go.sum."""
         return self.work or (self.mods or self.sums)[0]
 
     @property
     def is_vendored(self) -> bool:
-        """Whether the modules are in vendor/, which go prefers."""
+        """Whether the dependencies are in `vendor/`, which the `go` command prefers."""
         return self.root.name != "go.sum" and is_vendored(self.root)
 
     def read(self, limit: int = MAX_GO_MOD) -> Project:
-        """UserError names a file that cannot be read, or a go.mod of more than `limit` bytes."""
+        """Read and parse the files. Raises UserError if one is unreadable or a go.mod exceeds `limit` bytes."""
         mods = self._read_mods(limit)
         return Project(self, mods, read_sums(self.sums, mods))
 
     def _read_mods(self, limit: int) -> list[ModFile]:
-        """The main modules, with all replacements that count for them (modload.replacementFrom).
+        """Return the main modules, each with all the replacements that apply to it (see modload.replacementFrom).
 
-        In a workspace those of go.work come first, and those of each module count for all.
+        In a workspace, the replacements in go.work take precedence, and those in each module apply to all modules.
         """
         mods = [load_go_mod(path, limit) for path in self.mods]
         if self.work is None:
             return mods
-        first = load_go_mod(self.work).replaces
-        settled = {(item.old_path, item.old_version) for item in first}
+        work_replaces = load_go_mod(self.work).replaces
+        overridden = {(item.old_path, item.old_version) for item in work_replaces}
         others = (
             item
             for mod in mods
             for item in mod.replaces
-            if settled.isdisjoint({(item.old_path, None), (item.old_path, item.old_version)})
+            if overridden.isdisjoint({(item.old_path, None), (item.old_path, item.old_version)})
         )
-        replaces = (*first, *others)
+        replaces = (*work_replaces, *others)
         return [replace(mod, replaces=replaces) for mod in mods]
 
 
 @dataclass(frozen=True, slots=True)
 class Project:
-    """What `files` say."""
+    """The parsed contents of a project's go.mod and go.sum files."""
 
     files: GoFiles
     mods: list[ModFile]
@@ -85,43 +88,49 @@ class Project:
 
     @property
     def required(self) -> list[ModuleVersion]:
-        """What the main modules require, except each other (in a workspace)."""
-        own = {mod.module_path for mod in self.mods}
-        return [module for mod in self.mods for module in mod.required if module.path not in own]
+        """The requirements of the main modules, excluding the other modules of the workspace."""
+        main_paths = {mod.module_path for mod in self.mods}
+        return [module for mod in self.mods for module in mod.required if module.path not in main_paths]
 
     @property
     def selected(self) -> list[ModuleVersion]:
-        """What a build takes. Before go 1.17 a go.mod names only some, and go reads every go.mod in go.sum."""
+        """The modules that a build uses.
+
+        Before Go 1.17, a go.mod lists only some of them, and the `go` command reads every go.mod named in go.sum.
+        """
         is_complete = all(mod.is_pruned for mod in self.mods)
         return self.required if is_complete else [module for module, _ in self.sums.modules]
 
     @property
     def directory(self) -> str | None:
-        """By which a node remembers it; None where vendor/ has the modules, and for the file of a `-modfile`."""
+        """The directory under which a node records the project, or None if it is vendored or uses `-modfile`."""
         is_known = not self.files.is_vendored and self.files.root.name in ("go.mod", "go.work")
         return str(self.files.root.parent) if is_known else None
 
 
 def is_vendored(root: Path) -> bool:
-    """Whether go takes the modules of this go.mod or go.work from vendor/ beside it, without a flag that says so.
+    """Return whether `go` by default uses the `vendor/` directory next to this go.mod or go.work.
 
-    What `go mod vendor` made does not count in a workspace, nor what `go work vendor` made outside of one.
+    A directory from `go mod vendor` is ignored in a workspace, and one from `go work vendor` is ignored outside a
+    workspace.
     """
     try:
         with reading(root.parent / "vendor" / "modules.txt") as file:
-            notes = file.readline(_MAX_NOTES)
+            header = file.readline(_MAX_NOTES)
     except OSError:
         return False
-    is_for_work = notes.startswith(b"## ") and b"workspace" in map(bytes.strip, notes[3:].split(b";"))
+    is_for_work = header.startswith(b"## ") and b"workspace" in map(bytes.strip, header[3:].split(b";"))
     return is_for_work == (root.suffix == ".work")
 
 
 def find_go_files(directory: Path, environ: Mapping[str, str]) -> GoFiles | None:
-    """As go does: a go.work in `directory` or above (unless GOWORK says otherwise), else a go.mod. None for neither.
+    """Find the project in `directory` or above as the `go` command does, or return None.
 
-    Accepts a go.sum without a go.mod too, which is enough for `check`.
+    A go.work takes precedence over a go.mod, unless GOWORK says otherwise. A go.sum without a go.mod is also
+    accepted, because it is enough for `p2pmods check`.
     """
-    directory = Path(os.path.normpath(directory.absolute()))  # what is above `a/..` is not a
+    # Normalize first, because `a` is not a parent of `a/..`.
+    directory = Path(os.path.normpath(directory.absolute()))
     setting = environ.get("GOWORK") or GoSettings(environ).get("GOWORK")
     work = _above(directory, "go.work") if setting in ("", "auto") else Path(setting)
     if work is not None and setting != "off":
@@ -131,30 +140,36 @@ def find_go_files(directory: Path, environ: Mapping[str, str]) -> GoFiles | None
 
 
 def _above(directory: Path, name: str) -> Path | None:
-    return next(filter(Path.is_file, (place / name for place in (directory, *directory.parents))), None)
+    return next(filter(Path.is_file, (parent / name for parent in (directory, *directory.parents))), None)
 
 
 def used_directories(work: Path) -> list[Path]:
-    """The directories of the modules that a go.work uses. UserError when it cannot be read."""
-    uses = [one.arguments[0] for one in _statements(work) if one.verb == "use" and len(one.arguments) == 1]
+    """Return the directories of the modules that a go.work uses. Raises UserError if it cannot be read."""
+    uses = [
+        statement.arguments[0]
+        for statement in _statements(work)
+        if statement.verb == "use" and len(statement.arguments) == 1
+    ]
     return [work.parent / unquote(use) for use in uses[:MAX_USES]]
 
 
 def absolute_go_work(work: Path) -> str:
-    """The text of a go.work with absolute paths, so that a copy works in any directory."""
+    """Return the text of a go.work with its paths made absolute, so that a copy works in any directory."""
     lines = []
-    for one in _statements(work):
-        arguments = list(one.arguments)
-        if arguments and (one.verb == "use" or (one.verb == "replace" and is_directory_path(unquote(arguments[-1])))):
+    for statement in _statements(work):
+        arguments = list(statement.arguments)
+        if arguments and (
+            statement.verb == "use" or (statement.verb == "replace" and is_directory_path(unquote(arguments[-1])))
+        ):
             arguments[-1] = json.dumps(str((work.parent / unquote(arguments[-1])).absolute()), ensure_ascii=False)
-        lines.append(" ".join([one.verb, *arguments]) + "\n")
+        lines.append(" ".join([statement.verb, *arguments]) + "\n")
     return "".join(lines)
 
 
 def _workspace(work: Path) -> GoFiles:
-    places = used_directories(work)
-    sums = [Path(f"{work}.sum"), *(place / "go.sum" for place in places)]
-    return _existing(work, [place / "go.mod" for place in places], sums)
+    directories = used_directories(work)
+    sums = [Path(f"{work}.sum"), *(directory / "go.sum" for directory in directories)]
+    return _existing(work, [directory / "go.mod" for directory in directories], sums)
 
 
 def _statements(work: Path) -> list[ModStatement]:
@@ -169,7 +184,7 @@ def _existing(work: Path | None, mods: list[Path], sums: list[Path]) -> GoFiles:
 
 
 def read_bounded(path: Path, limit: int) -> bytes:
-    """The file's bytes. UserError when it cannot be read, is being written, or is larger than `limit`."""
+    """Return the file's contents. Raises UserError if it is unreadable, changing, or larger than `limit` bytes."""
     try:
         before = path.stat()
         if not stat.S_ISREG(before.st_mode):
@@ -186,23 +201,26 @@ def read_bounded(path: Path, limit: int) -> bytes:
 
 
 def read_sums(paths: Sequence[Path], mods: Iterable[ModFile] = ()) -> GoSum:
-    """Several go.sum files as one, without old lines of what `mods` replace: go asks nobody for that, and it may be
-    private. UserError names the first file."""
+    """Read several go.sum files as one. Raises UserError, which names the first file for a syntax error.
+
+    Stale lines for modules that `mods` replace are dropped: the `go` command never requests those modules, and they
+    may be private.
+    """
     lines = dict.fromkeys(line for path in paths for line in read_bounded(path, MAX_GO_SUM).split(b"\n"))
     sums = load_go_sum(b"\n".join(lines), paths[0] if paths else "go.sum")
     replaces = [item for mod in mods for item in mod.replaces]
-    gone = {(item.old_path, item.old_version) for item in replaces}
+    replaced = {(item.old_path, item.old_version) for item in replaces}
     used = {(item.new_path, item.new_version) for item in replaces}
 
     def is_needed(path: str, name: str) -> bool:
         version = name.removesuffix("/go.mod")
-        return gone.isdisjoint({(path, None), (path, version)}) or (path, version) in used
+        return replaced.isdisjoint({(path, None), (path, version)}) or (path, version) in used
 
-    return GoSum({name: h1 for name, h1 in sums.hashes.items() if is_needed(*name)}) if gone else sums
+    return GoSum({name: h1 for name, h1 in sums.hashes.items() if is_needed(*name)}) if replaced else sums
 
 
 def load_go_sum(data: bytes, name: object) -> GoSum:
-    """Parse go.sum text; UserError names the file."""
+    """Parse the contents of a go.sum. Raises UserError, which includes `name`."""
     try:
         return parse_go_sum(data)
     except MalformedData as error:
@@ -210,7 +228,7 @@ def load_go_sum(data: bytes, name: object) -> GoSum:
 
 
 def load_go_mod(path: Path, limit: int = MAX_GO_MOD) -> ModFile:
-    """Read and parse the go.mod of a main module, or a go.work; UserError names the file."""
+    """Read and parse the go.mod of a main module, or a go.work. Raises UserError, which names the file."""
     try:
         return parse_go_mod(read_bounded(path, limit), is_main=True)
     except MalformedData as error:

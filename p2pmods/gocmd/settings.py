@@ -1,7 +1,8 @@
-"""go's current settings, read without the go command: environment variables, then go's env file, then GOROOT/go.env.
+"""Read Go's current settings without running the `go` command.
 
-This follows cmd/go/internal/cfg (Getenv, EnvFile, readEnvFile). But files in a form that go cannot read (UTF-16, a
-byte-order mark, CRLF) are understood here, because the settings say which modules are private.
+Environment variables take precedence over Go's env file, which takes precedence over GOROOT/go.env. This follows
+cmd/go/internal/cfg (Getenv, EnvFile, readEnvFile), except that it also understands files that `go` cannot read
+(UTF-16, a byte order mark, CRLF), because these settings say which modules are private.
 """
 
 from __future__ import annotations
@@ -21,17 +22,17 @@ from p2pmods.system.files import reading
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-MAX_FILE: Final = 1 << 20  # bytes; go writes some hundred
-SETTLING: Final = 2.0  # seconds after a change
-FRESH: Final = 0.0005  # seconds for which files are not checked again; a command after `go env -w` takes longer
+MAX_FILE: Final = 1 << 20  # bytes; `go` typically writes a few hundred
+SETTLING: Final = 2.0  # seconds after a change during which the old values also apply
+FRESH: Final = 0.0005  # seconds between checks of the files; a command that follows `go env -w` takes longer to start
 _INSTALLED: Final = ("/usr/local/go", "/usr/lib/go", "/opt/homebrew/opt/go/libexec", r"C:\Program Files\Go")
 
 
 class GoSettings:
-    """go's settings for programs with the environment `environ`. Each query checks the files' times.
+    """Go's settings for programs that run with the environment `environ`. Queries notice changes to the files.
 
-    After a change the old values stay in force beside the new ones for SETTLING seconds: `go env -w` empties the file
-    before it writes, and two changes may have the same time.
+    For CHANGE_GRACE_DURATION after a change, the old values apply alongside the new ones, because `go env -w`
+    truncates the file before writing it, and two changes can have the same timestamp.
     """
 
     def __init__(self, environ: Mapping[str, str], *, monotonic: Callable[[], float] = time.monotonic) -> None:
@@ -46,18 +47,21 @@ class GoSettings:
         self._current: tuple[Mapping[str, str], ...] = (self._values(),)
 
     def current(self) -> tuple[Mapping[str, str], ...]:
-        """The values in force, and for a while after a change also the old ones. The same object if unchanged."""
+        """Return the effective values, followed by the previous ones for a while after a change.
+
+        Returns the same object as long as nothing has changed.
+        """
         now = self._monotonic()
         if now - self._looked < FRESH:
             return self._current
-        seen = self._look()
-        if seen != self._seen:
-            self._seen, self._changed, self._is_settled = seen, now, False
+        fingerprints = self._look()
+        if fingerprints != self._seen:
+            self._seen, self._changed, self._is_settled = fingerprints, now, False
         if self._is_settled:
             self._looked = now
             return self._current
         values = self._values()
-        if now - self._changed > SETTLING and self._look() == seen:
+        if now - self._changed > SETTLING and self._look() == fingerprints:
             if self._current != (values,):
                 self._current = (values,)
             self._is_settled = True
@@ -67,11 +71,11 @@ class GoSettings:
         return self._current
 
     def get(self, name: str) -> str:
-        """As cfg.Getenv: an empty value counts as unset."""
+        """Return one setting. As in cfg.Getenv, an empty value counts as unset."""
         return self.current()[0].get(name, "")
 
     def like_go_env(self) -> dict[str, str]:
-        """The output of `go env` when it cannot be run: the settings, with go's defaults for its directories."""
+        """Approximate the output of `go env` when it cannot run: the settings, plus Go's default directories."""
         home = self._environ.get("HOME") or home_of_user() or self._environ.get("USERPROFILE", "")
         values = {"GOPATH": str(Path(home, "go")) if home else "", **self.current()[0]}
         first = values["GOPATH"].split(os.pathsep)[0]
@@ -81,14 +85,14 @@ class GoSettings:
         return [_fingerprint(file) for file in self._files]
 
     def _values(self) -> dict[str, str]:
-        """The values of the environment, over the user's file, over GOROOT/go.env."""
+        """Merge the values from GOROOT/go.env, the user's env file and the environment, in increasing precedence."""
         values: dict[str, str] = {}
         for file in reversed(self._files):
             values |= self._read_file(file)
         return values | {name: value for name, value in self._environ.items() if name.startswith("GO") and value}
 
     def _read_file(self, file: Path) -> dict[str, str]:
-        """The file's values; its last known ones if it exists but cannot be read (too many open files, say)."""
+        """Return the file's values, or its last known values after an error such as too many open files."""
         try:
             self._read[file] = _read(file)
         except (FileNotFoundError, NotADirectoryError):
@@ -99,7 +103,7 @@ class GoSettings:
 
 
 def _read(file: Path) -> dict[str, str]:
-    """The values in a regular file; empty for anything else, as reading a FIFO would block. Raises OSError."""
+    """Return the values in a regular file, or none for other types, since a FIFO would block. Raises OSError."""
     if not stat.S_ISREG(file.stat().st_mode):
         return {}
     with reading(file) as opened:
@@ -107,7 +111,7 @@ def _read(file: Path) -> dict[str, str]:
 
 
 def parse_env_file(data: bytes) -> dict[str, str]:
-    """As cfg.readEnvFile: lines `NAME=value`, the last one of a name wins; all other lines are comments."""
+    """Parse `NAME=value` lines as cfg.readEnvFile does. The last value wins, and other lines are ignored."""
     if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         text = data.decode("utf-16", "replace")
     else:
@@ -121,19 +125,19 @@ def parse_env_file(data: bytes) -> dict[str, str]:
 
 
 def env_file(environ: Mapping[str, str], platform: str = sys.platform) -> Path | None:
-    """As cfg.EnvFile: the file that `go env -w` writes to; None for GOENV=off, or if its place is unknown.
+    """Return the file that `go env -w` writes to, as cfg.EnvFile does, or None if GOENV=off or it is unknown.
 
-    Without HOME, as in some services, the user's home directory is looked up.
+    If HOME is unset, as in some services, the home directory comes from the user database.
     """
-    named = environ.get("GOENV", "")
-    if named:
-        return None if named == "off" else Path(named)
+    goenv = environ.get("GOENV", "")
+    if goenv:
+        return None if goenv == "off" else Path(goenv)
     directory = _config_directory(environ, platform)
     return None if directory is None else directory / "go" / "env"
 
 
 def _config_directory(environ: Mapping[str, str], platform: str) -> Path | None:
-    """os.UserConfigDir."""
+    """Return the user's configuration directory, as Go's os.UserConfigDir does."""
     if platform == "win32":
         return Path(environ["APPDATA"]) if environ.get("APPDATA") else None
     home = environ.get("HOME") or home_of_user()
@@ -145,7 +149,7 @@ def _config_directory(environ: Mapping[str, str], platform: str) -> Path | None:
 
 
 def home_of_user() -> str | None:
-    """The home directory in the user database, independent of the environment."""
+    """Return the home directory from the user database, regardless of the environment."""
     if sys.platform == "win32":
         return None
     import pwd
@@ -157,20 +161,20 @@ def home_of_user() -> str | None:
 
 
 def _file_of_go(environ: Mapping[str, str], user_file: Path | None) -> Path | None:
-    """GOROOT/go.env of the go command on PATH; without one, of the first usual place where go is installed."""
-    named = environ.get("GOROOT", "")
+    """Return GOROOT/go.env for the `go` command on PATH, or else for the first standard installation."""
+    goroot = environ.get("GOROOT", "")
     if user_file is not None:
         with contextlib.suppress(OSError):
-            named = _read(user_file).get("GOROOT") or named
+            goroot = _read(user_file).get("GOROOT") or goroot
     go = find_go(environ)
-    places = [named] if named else [go.resolve().parents[1]] if go is not None else _INSTALLED
-    return next((Path(place, "go.env") for place in places if Path(place, "go.env").is_file()), None)
+    candidates = [goroot] if goroot else [go.resolve().parents[1]] if go is not None else _INSTALLED
+    return next((Path(root, "go.env") for root in candidates if Path(root, "go.env").is_file()), None)
 
 
 def _fingerprint(file: Path) -> tuple[int, ...] | None:
-    """Inode, size and times, which show without reading whether the file has changed."""
+    """Return the file's inode, size and times, which reveal a change without reading it."""
     try:
-        status = os.stat(file)  # noqa: PTH116 - asked before every name that leaves this machine
+        status = os.stat(file)  # noqa: PTH116  # A hot path: this runs before any module path is sent out.
     except OSError:
         return None
     return status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns

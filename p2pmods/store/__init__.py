@@ -1,4 +1,17 @@
-"""The files that a node keeps on disk, verified, and the SQLite index of what is known about them.
+"""The node's on-disk cache of module files, and the SQLite index that describes them.
 
-Open `store.py` first: `Store` is the whole interface. `commit.py` says how a file gets in, `layout.py` where it lies.
+Open `store.py` first: `Store` is the main interface, and `types.py` has its value types. It delegates to these
+modules, which share state through `core.py`:
+
+- `commit.py` adds a file atomically.
+- `verification.py` detects files that have changed on disk.
+- `eviction.py` removes files, and `space.py` detects low disk space.
+- `pinned.py` stores files that match a go.sum but have no checksum database proof.
+- `module_cache.py` reads and indexes Go's module cache.
+
+`datadir/` manages the data directory itself, `index/` the index and the audit log, and `files/` the other kinds of
+files.
+
+In this package, to *verify* a file is to check its format and compute or compare its hashes locally. A file that also
+matches the checksum database *has a proof*, and is called `proven` in the code.
 """

@@ -1,9 +1,17 @@
-"""Commit a verified file atomically: a crash leaves the old state or the new one.
+"""Commit a verified file to the store atomically.
 
-Temporary file in the store's file system → verified from disk (by the caller, who then holds a VerifiedFile) → exact
-length → fsync → rename → fsync of the directory → index row → audit log → `list`. A crash before the rename leaves a
-temporary file that the next start removes; one after it leaves a complete file without an index row, which is
-verified again at its first read.
+A crash or power loss must never leave a partial file under a module file's name, because the `go` command can read
+`modules/` directly. A commit therefore takes these steps, in this order:
+
+1. The caller writes a temporary file on the store's file system, verifies it from disk, and gets a `VerifiedFile`.
+2. Check the exact length, and fsync the file.
+3. Rename it into place, and fsync the directory.
+4. Write the index row.
+5. Append to the audit log.
+6. Update the module's `list` file.
+
+A crash before the rename leaves a temporary file, which the next start removes. A crash after it leaves a complete
+file without an index row, which is verified again when it is first read.
 """
 
 from __future__ import annotations
@@ -29,30 +37,33 @@ if TYPE_CHECKING:
     from p2pmods.store.core import StoreCore
     from p2pmods.trust.files import VerifiedFile
 
-MAX_EVIDENCE: Final = 16  # statements kept for one file
+MAX_EVIDENCE: Final = 16  # evidence items stored per file
 
 Content = TempFile | bytes | Path
 
 
 class Committer:
-    """Every method blocks while the disk syncs: call it in a worker thread."""
+    """Adds files and their evidence to the store.
+
+    Every method blocks on disk syncs, so call it in a worker thread.
+    """
 
     def __init__(self, core: StoreCore, verifier: FileVerifier) -> None:
         self._core = core
         self._verifier = verifier
 
     def commit(self, verified: VerifiedFile, content: Content) -> StoredFile:
-        """See `Store.commit`."""
+        """Store a verified file. See `Store.commit` for the contract."""
         key = verified.key
         if is_toolchain(key.module.path) and key.kind is not FileKind.INFO and not verified.proven:
             raise StoreError(f"{key}: refusing to cache an unverified toolchain")
         with self._core.stripe(key.module.path):
             self._core.marks.check(key, is_anew=verified.source.kind is SourceKind.PUBLISHED)
-            held = self._held_instead(verified)
-            if held is not None:
+            existing = self._held_instead(verified)
+            if existing is not None:
                 if isinstance(content, TempFile):
                     content.discard()
-                return held
+                return existing
             try:
                 stored = self._place(verified, content)
                 self._core.rows.put(stored)
@@ -65,32 +76,38 @@ class Committer:
             return stored
 
     def _held_instead(self, verified: VerifiedFile) -> StoredFile | None:
-        """The file already held, if it stays; evidence for the same content is added to it."""
+        """Return the stored file if it should be kept, or None if `verified` should take its place.
+
+        If both have the same content, the new evidence is added to the stored file.
+        """
         row = self._core.rows.get(verified.key)
         if row is None or row.synthesised or not row.sha256:
             return None
-        held = self._verifier.verify(verified.key)
-        if held is None:
+        existing = self._verifier.verify(verified.key)
+        if existing is None:
             return None
         checked = verified.file
-        # Zips that differ in bytes may have the same h1: equal to the go command, so the first one stays.
-        if held.sha256 == checked.sha256 or (held.h1 is not None and held.h1 == checked.h1):
-            return self.merge(held, verified.evidence)
-        if rank(verified.evidence, self._core.signers) <= rank(held.evidence, self._core.signers):
+        # Zips with different bytes can have the same h1. The `go` command treats them as equal, so keep the first.
+        if existing.sha256 == checked.sha256 or (existing.h1 is not None and existing.h1 == checked.h1):
+            return self.merge(existing, verified.evidence)
+        if rank(verified.evidence, self._core.signers) <= rank(existing.evidence, self._core.signers):
             self._core.audit.refused(
                 verified.key, verified.source, "differs from the cached copy and has no stronger verification"
             )
-            return held
-        if held.key.kind is FileKind.INFO:
-            self._core.generation += 1  # no go.sum hash covers an .info, so other bytes are no contradiction
+            return existing
+        if existing.key.kind is FileKind.INFO:
+            self._core.generation += 1  # No hash covers an .info file, so different bytes are not a conflict.
             return None
-        self._core.quarantine(held, f"replaced by a different, better verified copy from {verified.source.id}")
+        self._core.quarantine(existing, f"replaced by a different, better verified copy from {verified.source.id}")
         return None
 
     def merge(self, held: StoredFile, evidence: tuple[Evidence, ...]) -> StoredFile | None:
-        """Add `evidence` to the row of `held`; None when the row is gone or has other bytes. Raises StoreError."""
-        rows, key, place = self._core.rows, held.key, held.in_module_cache
-        before = rows.get(key, in_module_cache=place)
+        """Add `evidence` to the row of `existing` and return the new row.
+
+        Returns None if the row is gone or now describes different content. Raises StoreError.
+        """
+        rows, key, in_module_cache = self._core.rows, held.key, held.in_module_cache
+        before = rows.get(key, in_module_cache=in_module_cache)
         if before is None or not _is_same(before, held):
             return None
         if merged(before.evidence, evidence) == before.evidence:
@@ -99,10 +116,10 @@ class Committer:
         def add(row: StoredFile) -> StoredFile:
             return replace(row, evidence=merged(row.evidence, evidence)) if _is_same(row, held) else row
 
-        after = rows.update(key, add, in_module_cache=place)
+        after = rows.update(key, add, in_module_cache=in_module_cache)
         if after is None or not _is_same(after, held):
             return None
-        if not place:
+        if not in_module_cache:
             self._core.audit.proved(after)
         return after
 
@@ -130,7 +147,8 @@ class Committer:
             fs.sync_directory(target.parent)
             return os.lstat(target)
         except OSError:
-            fs.remove(target)  # after a failed fsync nobody knows what is on disk, and a retry may wrongly succeed
+            # After a failed fsync the state on disk is unknown, and a retry may falsely report success.
+            fs.remove(target)
             raise
 
     def _place_temp(self, verified: VerifiedFile, temp: TempFile, target: Path) -> None:
@@ -149,17 +167,19 @@ class Committer:
             self._place_temp(verified, temp, target)
 
     def _place_external(self, verified: VerifiedFile, source: Path, target: Path) -> None:
-        """Link or copy `source`, then hash it again: it may have been replaced since the caller verified it."""
+        """Link or copy `source` to `target`, hashing it again in case it was replaced after the caller verified
+        it.
+        """
         temporary = self._core.layout.tmp / f"{uuid.uuid4().hex}.adopted"
         try:
             adopt(source, temporary)
             descriptor, before = fs.open_regular(temporary)
             try:
-                found = hash_file(descriptor)
+                actual_sha256 = hash_file(descriptor)
                 after = os.fstat(descriptor)
             finally:
                 os.close(descriptor)
-            _check_hash(verified, found)
+            _check_hash(verified, actual_sha256)
             if (before.st_size, before.st_mtime_ns) != (after.st_size, after.st_mtime_ns):
                 raise StoreError(f"{source} changed while it was being read")
             fs.rename(temporary, target)
@@ -178,7 +198,10 @@ def _check_hash(verified: VerifiedFile, found: str) -> None:
 
 
 def merged(old: tuple[Evidence, ...], new: tuple[Evidence, ...]) -> tuple[Evidence, ...]:
-    """Both without duplicates, and the newest proof of each checksum database; at most MAX_EVIDENCE, proofs first."""
+    """Combine `old` and `new` without duplicates, keeping only the newest proof from each checksum database.
+
+    The result lists proofs first and has at most MAX_EVIDENCE items.
+    """
     databases = {item.database for item in new if isinstance(item, SumdbProof)}
     kept = [item for item in old if not (isinstance(item, SumdbProof) and item.database in databases)]
     both = dict.fromkeys((*kept, *new))

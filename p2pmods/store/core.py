@@ -1,4 +1,4 @@
-"""What the parts of the store share: tables, audit log, locks, and operations such as quarantine."""
+"""State and operations that the parts of the store share: index tables, audit log, locks and quarantine."""
 
 from __future__ import annotations
 
@@ -30,16 +30,22 @@ if TYPE_CHECKING:
     from p2pmods.store.limits import StoreLimits
     from p2pmods.store.types import StoredFile
 
+# number of locks that module paths are hashed onto
 _STRIPES: Final = 64
-ROOM: Final = 16 << 10  # bytes written to test whether the disk has room
-QUARANTINED: Final = "quarantined"  # the counter's name
+ROOM: Final = 16 << 10  # bytes written to test whether the disk accepts writes
+QUARANTINED: Final = "quarantined"  # name of the counter of quarantined files
 
 
 class StoreCore:
-    """The shared state of one open store. May be used from any thread."""
+    """The shared state of an open store. Thread-safe.
+
+    `disk_error` describes the last disk or index error that the store worked around. `generation` increases whenever
+    a file that was served may have become invalid.
+
+    The constructor opens the index and raises StoreError if that fails.
+    """
 
     def __init__(self, layout: Layout, clock: Callable[[], float], limits: StoreLimits) -> None:
-        """Raises StoreError."""
         self.limits: Final = limits
         self.layout: Final = layout
         self.clock: Final = clock
@@ -59,27 +65,31 @@ class StoreCore:
         self.file_proxy: Final = FileProxy(layout, self.rows, self.upstream_lists, clock)
         self.generation = 0
         self.trouble: str | None = self.database.trouble
-        self.signers = EVERYBODY  # whose signatures on private modules count
+        self.signers = EVERYBODY  # the nodes whose signatures on private modules are trusted
         self._stripes = tuple(threading.RLock() for _ in range(_STRIPES))
         self._root = _inode(layout.modules)
         self.look_at_disk()
         self._catch_up()
 
     def stripe(self, path: str) -> threading.RLock:
-        """The lock for adding, moving and removing files of module path `path`."""
+        """Return the lock to hold while adding, moving or removing files of the module path `path`."""
         return self._stripes[hash(path) % _STRIPES]
 
     def is_there(self) -> bool:
-        """False when modules/ was deleted, replaced or unmounted meanwhile: then a missing file is no reason to drop
-        its row."""
-        found = _inode(self.layout.modules)
-        self._root = self._root or found  # at the start a full disk may have had no room for the directory
-        return found is not None and found == self._root
+        """Return False if `modules/` was deleted, replaced or unmounted after the store was opened.
+
+        In that case a missing file is no reason to drop its row.
+        """
+        inode = _inode(self.layout.modules)
+        # If the disk was full at startup, the directory may have been created later.
+        self._root = self._root or inode
+        return inode is not None and inode == self._root
 
     def add_mark_late(self, mark: Mark, *, is_noted: bool) -> bool:
-        """Retry writing a mark to the index; else rely on the audit log (`is_noted`: it has the mark).
+        """Retry writing `mark` to the index. Return False if it is saved in neither the index nor the audit log.
 
-        False when the mark is in neither.
+        `is_logged` says whether the audit log has the mark. If the index still cannot be written, a flag file makes
+        the next start restore the mark from that log.
         """
         try:
             self.marks.add(mark)
@@ -93,7 +103,7 @@ class StoreCore:
         return True
 
     def _catch_up(self) -> None:
-        """Add marks to the index that only the audit log has. Raises StoreError."""
+        """Copy marks that only the audit log has into the index. Raises StoreError."""
         if not self.layout.index_is_behind.exists():
             return
         try:
@@ -105,30 +115,40 @@ class StoreCore:
                 if mark not in self.marks.of(mark.module):
                     self.marks.add(mark)
                 self.drop_rows(mark.module)
-        except StoreError as error:  # the marks are in force, and writing them is retried at the next start
+        except StoreError as error:  # The marks are in effect, and the next start retries the write.
             self.trouble = str(error)
         else:
             fs.remove(self.layout.index_is_behind)
 
     def drop_rows(self, module: ModuleVersion) -> None:
-        """Delete the rows of the store and the module cache: a withdrawn module needs no proof in either."""
+        """Delete the rows of the marked files of `module`, for both the store and the module cache.
+
+        A withdrawn version no longer needs a proof in either location.
+        """
         keys = [key for kind in FileKind if self.marks.of(key := FileKey(module, kind))]
-        rows = [self.rows.get(key, in_module_cache=place) for key in keys for place in (False, True)]
+        rows = [
+            self.rows.get(key, in_module_cache=in_module_cache) for key in keys for in_module_cache in (False, True)
+        ]
         self.rows.delete([row for row in rows if row is not None])
 
     def link_changed(self, cached: Path, row: StoredFile) -> None:
-        """A hard link to the file of `row` in the module cache came or went, which changed its ctime: store its new
-        fingerprint. If that fails, the next read verifies it again."""
+        """Update the fingerprint of `cached`, the module cache's copy of `row`, after a hard link was added or
+        removed.
+
+        Either operation changes the file's ctime. If the update fails, the next read verifies the file again.
+        """
         with suppress(OSError, StoreError):
             fingerprint = fs.fingerprint(os.lstat(cached))
             self.rows.update(
                 row.key,
-                lambda now: replace(now, fingerprint=fingerprint) if now.sha256 == row.sha256 else now,
+                lambda current: (
+                    replace(current, fingerprint=fingerprint) if current.sha256 == row.sha256 else current
+                ),
                 in_module_cache=True,
             )
 
     def look_at_disk(self) -> None:
-        """Blocks a little: update `trouble` by writing ROOM bytes and reopening an index that was read-only."""
+        """Update `disk_error` by writing a small test file and reopening a read-only index. Blocks briefly."""
         try:
             prepare.prepare(self.layout)
             fs.write_whole(self.layout.tmp / "room", bytes(ROOM), is_synced=False)
@@ -137,12 +157,12 @@ class StoreCore:
         except OSError as error:
             self.trouble = str(fs.store_error("write to", self.layout.data, error))
         except StoreError as error:
-            self.trouble = str(error).partition("\nhint: ")[0]  # reports show it on one line
+            self.trouble = str(error).partition("\nhint: ")[0]  # Reports show it on one line.
         else:
             self.trouble = None
 
     def publish(self, path: str) -> None:
-        """Update `list` and synthesised `.info`s for file:// readers; a failure only sets `trouble`."""
+        """Update `list` and the synthesized `.info` files for file:// readers. A failure only sets `disk_error`."""
         try:
             self.file_proxy.update(path)
         except OSError as error:
@@ -151,7 +171,7 @@ class StoreCore:
             self.trouble = str(error)
 
     def forget(self, stored: Iterable[StoredFile]) -> None:
-        """Drop the rows of files that are gone, if the index can be written. The caller holds the path's lock."""
+        """Drop the rows of deleted files, if the index is writable. The caller must hold the module path's lock."""
         gone = list(stored)
         if not gone or not self.is_there():
             return
@@ -161,7 +181,7 @@ class StoreCore:
         self.publish(gone[0].key.module.path)
 
     def quarantine(self, stored: StoredFile, reason: str) -> None:
-        """Move the file into quarantine. The caller holds the path's lock. Raises StoreError when that fails."""
+        """Move a file into quarantine, or raise StoreError. The caller must hold the module path's lock."""
         self.generation += 1
         try:
             kept_as = quarantine.set_aside(self.layout, stored.key, stored.path, self.clock(), self.limits)

@@ -1,8 +1,11 @@
-"""How files leave the store: zips make room above its limit, and withdrawn versions are removed or poisoned.
+"""Remove files from the store: evict zips to free space, and withdraw versions that must not be served.
 
-Above high water zips leave, in the order of `in_order`, until low water is reached. A zip in use stays even then: a
-full store costs room, but a zip that goes while a build reads it costs the build. An evicted zip leaves no mark, and
-is fetched again like any miss.
+When the store grows past the high-water mark, zips are evicted in the order of `eviction_order` until it is down to
+the low-water mark. A zip that is in use is never evicted: an overfull store only costs disk space, but removing a zip
+that a build needs can fail the build. An evicted zip leaves no mark, and is downloaded again like any cache miss.
+
+A version that is removed, poisoned, blocked or withdrawn as malware does get a mark, which keeps it from being served
+or stored again until the mark is lifted.
 """
 
 from __future__ import annotations
@@ -25,56 +28,68 @@ if TYPE_CHECKING:
     from p2pmods.trust.files import VerifiedFile
 
 
-HIGH_WATER: Final = 0.8  # parts of the limit
+HIGH_WATER: Final = 0.8  # fraction of the disk limit above which eviction starts
+# fraction of the disk limit at which eviction stops
 LOW_WATER: Final = 0.6
 
 
 def is_above(held: int, limit: int) -> bool:
-    """Whether a store with `held` bytes is above high water."""
+    """Return whether a store of `used_bytes` is above the high-water mark for `limit`."""
     return held > limit * HIGH_WATER
 
 
 def surplus(held: int, limit: int) -> int:
-    """How many bytes to evict: those above low water, once high water is passed."""
+    """Return the number of bytes to evict to reach the low-water mark, or 0 if not above the high-water mark."""
     return held - int(limit * LOW_WATER) if is_above(held, limit) else 0
 
 
 def in_order(zips: Iterable[HeldZip], *, now: float, in_use: float) -> list[HeldZip]:
-    """The zips that may be evicted, in this order: those in the module cache too, then least recently used first, and
-    last those from version control, which no mirror need have.
+    """Return the zips that may be evicted, best candidates first.
 
-    A zip used within `in_use` seconds stays, and so does one used in the future: the clock may have been set back.
+    Zips that are also in the module cache come first. Within that group and within the rest, zips from version
+    control come last, because no mirror may have them. Ties go to the least recently used.
+
+    Zips used in the last `in_use_duration` seconds are left out. So are zips last used in the future, because the
+    clock may have been set back.
     """
-    unused = [one for one in zips if now - one.used >= in_use]
-    return sorted(unused, key=lambda one: (not one.is_cached, one.is_from_vcs, one.used, one.key))
+    unused = [candidate for candidate in zips if now - candidate.used >= in_use]
+    return sorted(
+        unused, key=lambda candidate: (not candidate.is_cached, candidate.is_from_vcs, candidate.used, candidate.key)
+    )
 
 
 def last_copies_last(ordered: Iterable[HeldZip], elsewhere: Collection[FileKey]) -> list[HeldZip]:
-    """Move zips that are neither in the module cache nor `elsewhere` to the end: they could not be fetched again."""
-    return sorted(ordered, key=lambda one: not (one.is_cached or one.key in elsewhere))
+    """Move zips that are in neither the module cache nor `elsewhere` to the end: they cannot be downloaded again."""
+    return sorted(ordered, key=lambda candidate: not (candidate.is_cached or candidate.key in elsewhere))
 
 
 def enough(ordered: Iterable[HeldZip], size: int) -> list[HeldZip]:
-    """The shortest prefix of `ordered` that has `size` bytes together, or all of it."""
+    """Return the shortest prefix of `ordered` that totals at least `size` bytes, or all of it."""
     chosen = []
-    for one in ordered:
+    for candidate in ordered:
         if size <= 0:
             break
-        chosen.append(one)
-        size -= one.size
+        chosen.append(candidate)
+        size -= candidate.size
     return chosen
 
 
 class Evictor:
-    """Evicts single zips. `requested` are files with recent requests that their rows may not show yet."""
+    """Evicts individual zips.
+
+    `requested` contains the recently requested files whose request times may not be in the index yet.
+    """
 
     def __init__(self, core: StoreCore, requested: Container[FileKey]) -> None:
         self._core = core
         self._requested = requested
 
     def evict(self, found: HeldZip, reason: str) -> int:
-        """See `Store.evict`. The file goes before its row: the next lookup drops a row without a file, but a file
-        without a row would be taken in again."""
+        """Evict one zip. See `Store.evict` for the contract.
+
+        The file is deleted before its row. After a crash in between, the next lookup drops a row without a file,
+        whereas a file without a row would be added to the store again.
+        """
         core, key = self._core, found.key
         with core.stripe(key.module.path):
             row = core.rows.get(key)
@@ -82,11 +97,11 @@ class Evictor:
                 return 0
             cached = self._cached(row)
             if found.is_cached and cached is None:
-                return 0  # the copy in the module cache was a reason to evict, and is gone or changed
+                return 0  # It was chosen because of its copy in the module cache, which is now gone or changed.
             try:
                 fs.unlink(row.path)
             except (FileNotFoundError, NotADirectoryError):
-                pass  # removed by somebody else
+                pass  # Someone else already removed it.
             except OSError as error:
                 raise fs.store_error("remove", row.path, error) from error
             core.audit.evicted(row, reason)
@@ -96,7 +111,11 @@ class Evictor:
             return row.size
 
     def take_back(self, verified: VerifiedFile) -> None:
-        """See `Store.take_back`. What was held before has another source; on a full disk a file may have no row."""
+        """Undo the commit of `verified`. See `Store.roll_back`.
+
+        A file that was stored earlier has a different source and is left alone. On a full disk, the new file may have
+        no row.
+        """
         core, key = self._core, verified.key
         with core.stripe(key.module.path), suppress(StoreError):
             row = core.rows.get(key)
@@ -107,12 +126,14 @@ class Evictor:
                 core.forget([row])
 
     def _is_wanted(self, found: HeldZip) -> bool:
-        """Whether it was requested or changed since it was listed. `requested` is asked first, as an entry leaves it
-        only once the row has the time."""
+        """Return whether the zip was requested or changed after it was listed.
+
+        `_requested` must be checked first, because an entry is removed from it only after the row has the new time.
+        """
         return found.key in self._requested or self._core.rows.zip(found.key) != found
 
     def _cached(self, row: StoredFile) -> StoredFile | None:
-        """The row of the same zip in the module cache, if that file is unchanged since its verification."""
+        """Return the module cache's row for the same zip, if that file is unchanged since it was verified."""
         cached = self._core.rows.get(row.key, in_module_cache=True)
         if cached is None or cached.h1 != row.h1:
             return None
@@ -123,22 +144,26 @@ class Evictor:
 
 
 class Withdrawer:
-    """Sets the mark before removing files, so that nothing is served in between; the audit log gets it first."""
+    """Takes module versions out of service, and puts them back.
+
+    It writes the audit log first, then sets the mark, and only then removes files, so that nothing is served in
+    between.
+    """
 
     def __init__(self, core: StoreCore) -> None:
         self._core = core
 
     def remove(self, module: ModuleVersion) -> RemoveReport:
-        """See `Store.remove`."""
+        """Delete a version's files and leave a tombstone. See `Store.remove`."""
         core = self._core
         with core.stripe(module.path):
-            is_noted = core.audit.marked("removed", module)
+            is_logged = core.audit.marked("removed", module)
             mark, failure = Mark(module, WithdrawnState.REMOVED, "", "", core.clock()), None
             try:
                 core.marks.add(mark)
-            except StoreError as error:  # the disk may be full: retried below, once the files are gone
+            except StoreError as error:  # The disk may be full. Retry below, after deleting the files.
                 failure = error
-            core.generation += 1  # after the mark is in force, so that no cache of answers is filled again
+            core.generation += 1  # Only after the mark is in effect, so that no response cache is refilled.
             files = size = 0
             for key in _keys(module):
                 path = core.layout.file(key)
@@ -153,31 +178,31 @@ class Withdrawer:
             if failure is None:
                 core.drop_rows(module)
                 core.publish(module.path)
-            elif not core.add_mark_late(mark, is_noted=is_noted or core.audit.marked("removed", module)):
+            elif not core.add_mark_late(mark, is_noted=is_logged or core.audit.marked("removed", module)):
                 raise failure
             return RemoveReport(module, files, size)
 
     def withdraw(self, mark: Mark) -> None:
-        """See `Store.poison` and `Store.withdraw`."""
+        """Set `mark` and, unless it is a block, quarantine the files. See `Store.poison` and `Store.withdraw`."""
         core, module = self._core, mark.module
         with core.stripe(module.path):
-            is_noted = core.audit.marked(mark.state.value, module, mark.kind, mark.reason)
+            is_logged = core.audit.marked(mark.state.value, module, mark.kind, mark.reason)
             try:
                 core.marks.add(mark)
-            except StoreError:  # the disk may be full
-                if not core.add_mark_late(mark, is_noted=is_noted):
+            except StoreError:  # The disk may be full.
+                if not core.add_mark_late(mark, is_noted=is_logged):
                     raise
             finally:
-                core.generation += 1  # after the mark is in force, so that no cache of answers is filled again
-            for each in _keys(module) if mark.state is not WithdrawnState.BLOCKED else ():
-                found = core.rows.get(each) or unknown_file(core.layout, each, core.clock())
-                if found.path.exists():  # even without a row: file:// readers do not use the index
-                    core.quarantine(found, f"{mark.state.value}: {mark.reason}")
+                core.generation += 1  # Only after the mark is in effect, so that no response cache is refilled.
+            for key in _keys(module) if mark.state is not WithdrawnState.BLOCKED else ():
+                stored = core.rows.get(key) or unknown_file(core.layout, key, core.clock())
+                if stored.path.exists():  # Even if it has no row: file:// readers do not use the index.
+                    core.quarantine(stored, f"{mark.state.value}: {mark.reason}")
             core.drop_rows(module)
             core.publish(module.path)
 
     def lift(self, module: ModuleVersion, state: WithdrawnState) -> bool:
-        """Remove a mark; False when there was none. Raises StoreError."""
+        """Remove a mark. Return False if there was none. Raises StoreError."""
         core = self._core
         with core.stripe(module.path):
             lifted = core.marks.lift(module, state)

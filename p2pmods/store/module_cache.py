@@ -1,7 +1,7 @@
-"""The user's module cache (GOMODCACHE), read-only: files that the go command put there can be served at once.
+"""Read-only access to Go's module cache (GOMODCACHE), whose files the node can serve without downloading them.
 
-A running `go` may add files at any moment. It renames `.info`, `.mod` and `.zip` into place, so these are always
-complete. Of the other files only `.ziphash` is used, to guess what a zip contains before all of it is read.
+A running `go` command may add files at any time. It renames `.info`, `.mod` and `.zip` files into place, so these are
+always complete. The only other file used here is `.ziphash`, as a hint of a zip's hash before the zip is read.
 """
 
 from __future__ import annotations
@@ -34,10 +34,12 @@ if TYPE_CHECKING:
 
 
 class ModuleCache:
-    """One GOMODCACHE directory, which need not exist. Files that cannot be read count as absent."""
+    """A GOMODCACHE directory, which need not exist. Unreadable files are treated as missing.
+
+    The constructor raises InvalidPath if the directory's name is not valid UTF-8.
+    """
 
     def __init__(self, directory: Path) -> None:
-        """Raises InvalidPath when the directory's name is not valid UTF-8."""
         try:
             os.fspath(directory).encode()
         except UnicodeEncodeError as error:
@@ -48,12 +50,15 @@ class ModuleCache:
         self.download = directory / "cache" / "download"
 
     def find(self, key: FileKey) -> Path | None:
-        """The path of the file `key`, or None. Files reached through a symbolic link do not count."""
+        """Return the path of the file `key`, or None. Files reached through a symbolic link are ignored."""
         path = self.download / key.url_path
         return path if fs.is_inside(self.download, path) else None
 
     def h1_of(self, key: FileKey) -> str | None:
-        """The `h1:` of a `.mod`, or what go noted as that of a zip; None when it is not there."""
+        """Return the `h1:` hash of a `.mod` file, or the hash that the `go` command recorded for a zip.
+
+        Returns None for a missing file or an `.info`.
+        """
         path = self.find(key)
         if path is None or key.kind is FileKind.INFO:
             return None
@@ -65,18 +70,23 @@ class ModuleCache:
         return hash_go_mod(data) if key.kind is FileKind.MOD else data.decode("ascii", "replace").strip()
 
     def scan(self) -> Iterator[tuple[FileKey, Path]]:
-        """Every file of the cache, in no particular order. Slow; the caller may stop at any point."""
+        """Yield every module file in the cache, in no particular order. This is slow, but the caller may stop
+        early.
+        """
         for key, name in walk(self.download):
             with suppress(OSError):
                 if stat.S_ISREG(os.lstat(name).st_mode):
                     yield key, Path(name)
 
     def versions(self, path: str) -> list[HeldVersion]:
-        """Versions with at least one file here, in semver order. Go's own `list` lacks some, so it is not used."""
+        """Return the versions that have at least one file here, in semver order.
+
+        The `go` command's own `list` file is not used, because it omits some versions.
+        """
         directory = self.download / escape_path(path) / VERSIONS
         found: dict[str, set[FileKind]] = {}
         try:
-            names = os.listdir(directory)  # noqa: PTH208 (names are wanted, not paths)
+            names = os.listdir(directory)  # noqa: PTH208  # We need names, not paths.
         except OSError:
             return []
         for key, name in parse_names(escape_path(path), names):
@@ -87,7 +97,7 @@ class ModuleCache:
 
 @dataclass(frozen=True, slots=True)
 class ScanReport:
-    """How many files are in the module cache, and how many rows were written and deleted."""
+    """The result of a scan: the number of files in the module cache, and the numbers of rows written and deleted."""
 
     files: int
     new: int
@@ -95,9 +105,10 @@ class ScanReport:
 
 
 class ModuleCacheScanner:
-    """Indexes the files of a module cache, so that they can be counted, proven and offered to peers in place.
+    """Indexes the module cache, so that its files can be counted, given proofs and offered to peers in place.
 
-    A scan looks at names and status only; verification reads each file once. Both leave most of a processor free.
+    `scan` looks only at names and file status, and `verify` reads each file once. Both call `pause` regularly, which
+    lets the caller leave the CPU mostly idle.
     """
 
     def __init__(self, core: StoreCore, module_cache: ModuleCache) -> None:
@@ -105,8 +116,10 @@ class ModuleCacheScanner:
         self._module_cache = module_cache
 
     def scan(self, rest: Callable[[], None] = lambda: None) -> ScanReport:
-        """Blocks: update the rows from names and status of all files, with a `rest` after each part. Raises
-        StoreError."""
+        """Update the index from the names and status of all files, calling `pause` after each batch.
+
+        Blocks. Raises StoreError.
+        """
         known: dict[FileKey, StoredFile] = {}
         for page in self._known():
             known.update((row.key, row) for row in page)
@@ -115,10 +128,10 @@ class ModuleCacheScanner:
         found = self._module_cache.scan()
         while batch := list(itertools.islice(found, self._core.limits.page)):
             before = {key: known.pop(key, None) for key, _ in batch}
-            seen = [row for key, path in batch if (row := self._seen(key, path, before[key])) is not None]
-            self._core.rows.put_many(seen, changed=[row.key for row in seen if before[row.key] is not None])
+            updated = [row for key, path in batch if (row := self._seen(key, path, before[key])) is not None]
+            self._core.rows.put_many(updated, changed=[row.key for row in updated if before[row.key] is not None])
             files += len(batch)
-            new += len(seen)
+            new += len(updated)
             rest()
         self._core.rows.delete(known.values())
         return ScanReport(files, new, len(known))
@@ -130,7 +143,7 @@ class ModuleCacheScanner:
             last = page[-1].key
 
     def _seen(self, key: FileKey, path: Path, row: StoredFile | None) -> StoredFile | None:
-        """The new row for a file, or None when it is unchanged or must not be served."""
+        """Return a new row for a file, or None if the file is unchanged, gone or must not be served."""
         if self._core.marks.of(key):
             return None
         try:
@@ -143,7 +156,10 @@ class ModuleCacheScanner:
         return StoredFile(key, path, status.st_size, "", None, source, (), "", in_module_cache=True)
 
     def verify(self, rest: Callable[[], None] = lambda: None) -> int:
-        """Blocks: verify every unverified file, with a `rest` after each; the number of files. Raises StoreError."""
+        """Verify every unverified file, calling `pause` after each, and return their number.
+
+        Blocks. Raises StoreError.
+        """
         count = 0
         while batch := self._unverified():
             for row in batch:
@@ -156,7 +172,7 @@ class ModuleCacheScanner:
         return self._core.rows.select("place = 1 AND sha256 = '' AND fingerprint = '' LIMIT 64")
 
     def _verify(self, row: StoredFile) -> None:
-        """A refused file keeps a row without a hash, so that it is not read again until it changes."""
+        """Verify one file. A rejected file keeps a row without a hash, so it is not read again until it changes."""
         try:
             descriptor, before = fs.open_regular(row.path)
         except OSError:
@@ -167,8 +183,8 @@ class ModuleCacheScanner:
             after = replace(row, size=checked.size, sha256=checked.sha256, h1=checked.h1)
             after = replace(after, evidence=self._evidence(after), fingerprint=fs.fingerprint(before))
             if fs.fingerprint(os.fstat(descriptor)) != after.fingerprint:
-                after = replace(row, fingerprint="changing")  # matches no file, so the next scan starts over
-        except Exception as error:  # of one file, which must not keep the others from being verified
+                after = replace(row, fingerprint="changing")  # This matches no file, so the next scan starts over.
+        except Exception as error:  # One bad file must not keep the others from being verified.
             if not isinstance(error, (MalformedData, ZipRefused, OSError)):
                 log_fault("module cache read", error, file=str(row.path))
             self._core.audit.refused(row.key, row.source, str(error))
@@ -179,8 +195,10 @@ class ModuleCacheScanner:
             self._core.rows.put(after)
 
     def _evidence(self, row: StoredFile) -> tuple[Evidence, ...]:
-        """`FromModuleCache`, and the proofs of the file in the store if that has the same h1."""
-        held = self._core.rows.get(row.key)
-        same = held is not None and held.h1 is not None and held.h1 == row.h1
-        proofs = tuple(item for item in held.evidence if item.proven) if held is not None and same else ()
+        """Return the evidence for `row`: `FromModuleCache`, plus the proofs of the stored copy if it has the
+        same h1.
+        """
+        stored = self._core.rows.get(row.key)
+        same = stored is not None and stored.h1 is not None and stored.h1 == row.h1
+        proofs = tuple(item for item in stored.evidence if item.proven) if stored is not None and same else ()
         return (*proofs, FromModuleCache(str(self._module_cache.directory)))

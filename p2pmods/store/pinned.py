@@ -1,7 +1,8 @@
-"""Files that only a go.sum vouches for, by their hash: whoever names the same hash may use them, and nobody else.
+"""Store pinned files: files that match a go.sum hash but have no checksum database proof.
 
-They lie apart from `modules/`, which any go command may read. A name is the hash, so a file needs no index: it is
-verified when this process first uses it.
+A pinned file may be served only to a client that asks for the same hash. It is therefore kept outside `modules/`,
+which any `go` command may read. Each file is named after its hash, so it needs no index row, and is verified when
+this process first uses it.
 """
 
 from __future__ import annotations
@@ -29,36 +30,41 @@ if TYPE_CHECKING:
     from p2pmods.store.index.side_tables import Notes
     from p2pmods.trust.files import CheckedFile, VerifiedFile
 
-_REMEMBERED: Final = 20_000  # files that need not be verified again
-_STRIPES: Final = 16  # locks, one for the files whose paths have the same hash
+_REMEMBERED: Final = 20_000  # files whose check results are cached
+_STRIPES: Final = 16  # number of locks that file paths are hashed onto
 
 
 class PinnedFiles:
-    """All but `has` block while whole files are read or written: call them in a worker thread."""
+    """The directory of pinned files, limited to `max_bytes`.
+
+    Methods other than `has` may block while they read or write whole files, so call them in a worker thread.
+    """
 
     def __init__(self, layout: Layout, notes: Notes, max_bytes: int) -> None:
         self._max_bytes = max_bytes
         self._directory = layout.pinned
         self._tmp = layout.tmp
         self._notes = notes
-        # With the key and the fingerprint that each had: what it is, or why it was refused.
+        # For each path: the key and fingerprint at the time of the check, and its result or error.
         self._read: BoundedDict[Path, tuple[FileKey, str, CheckedFile | MalformedData | ZipRefused]]
         self._read = BoundedDict(_REMEMBERED)
         self._reading = tuple(threading.Lock() for _ in range(_STRIPES))
-        self._bytes: int | None = None  # of all files, once counted
+        self._bytes: int | None = None  # total size of the files, once counted
 
     def has(self, key: FileKey, h1: str) -> bool:
-        """Whether there may be a file with this hash."""
+        """Return whether a file is stored under this hash, without verifying it."""
         path = self._path(key, h1)
         return path is not None and os.path.lexists(path)
 
     def find(self, key: FileKey, h1: str) -> StoredFile | None:
-        """The file with this hash, or None. A damaged one stays until `keep` replaces it."""
+        """Return the file with this hash, or None. A corrupt file stays on disk until `save` replaces it."""
         path = self._path(key, h1)
         return None if path is None else self.verify(key, h1, path)
 
     def verify(self, key: FileKey, h1: str, path: Path) -> StoredFile | None:
-        """The file at `path`, here or in the module cache, if it has this hash."""
+        """Return the file at `path`, which is pinned or in the module cache, if it has this hash. Else return
+        None.
+        """
         try:
             checked, fingerprint = self.check(key, path)
             at = path.lstat().st_mtime
@@ -70,26 +76,30 @@ class PinnedFiles:
         return StoredFile(key, path, checked.size, checked.sha256, h1, source, (Pin("go.sum"),), fingerprint)
 
     def check(self, key: FileKey, path: Path) -> tuple[CheckedFile, str]:
-        """What the file at `path`, here or in the module cache, is, and its fingerprint.
+        """Check the file at `path`, which is pinned or in the module cache, and return the result and its
+        fingerprint.
 
-        It is read once in this process, a refused one too, however many ask. Raises MalformedData, ZipRefused,
-        OSError.
+        Results and rejections are cached, so an unchanged file is read only once however often it is requested.
+        Raises MalformedData, ZipRefused or OSError.
         """
         with self._reading[hash(path) % _STRIPES]:
             descriptor, status = fs.open_regular(path)
             try:
-                found, fingerprint = self._read.get(path), fs.fingerprint(status)
-                if found is None or found[:2] != (key, fingerprint):  # two forks may share a go.mod
-                    found = key, fingerprint, _verdict(key, status.st_size, descriptor)
-                    self._read[path] = found
+                entry, fingerprint = self._read.get(path), fs.fingerprint(status)
+                if entry is None or entry[:2] != (key, fingerprint):  # Two forks may share a go.mod.
+                    entry = key, fingerprint, _verdict(key, status.st_size, descriptor)
+                    self._read[path] = entry
             finally:
                 os.close(descriptor)
-        if isinstance(found[2], Exception):
-            raise found[2].with_traceback(None)
-        return found[2], fingerprint
+        if isinstance(entry[2], Exception):
+            raise entry[2].with_traceback(None)
+        return entry[2], fingerprint
 
     def keep(self, verified: VerifiedFile, content: TempFile | bytes) -> None:
-        """Keep a file that was admitted for its hash. On StoreError and OSError a TempFile stays the caller's."""
+        """Store a file that was admitted because of its go.sum hash.
+
+        If this raises StoreError or OSError, the caller still owns a TempFile.
+        """
         checked = verified.file
         path = None if checked.h1 is None else self._path(checked.key, checked.h1)
         if path is None or checked.h1 is None:
@@ -103,18 +113,18 @@ class PinnedFiles:
                 temp.move_to(path)
         else:
             content.move_to(path)
-        with suppress(StoreError):  # the file can be used all the same
+        with suppress(StoreError):  # The file is usable without this record.
             self._notes.add_pinned(checked.key, checked.h1, verified.source)
 
     def give_way(self, key: FileKey, h1: str) -> None:
-        """Nobody here has asked for this file yet: it is the first to make room."""
+        """Mark a file that no local client has requested yet, so that it is evicted first."""
         path = self._path(key, h1)
         if path is not None:
             with suppress(OSError):
                 os.utime(path, (0, 0))
 
     def of(self, module: ModuleVersion) -> list[StoredFile]:
-        """The files that were kept for `module`, as they were named then: none is read. Raises StoreError."""
+        """Return the pinned files of `module` as they were recorded, without reading them. Raises StoreError."""
         found = []
         for kind, h1, source in self._notes.pinned(module):
             key = FileKey(module, kind)
@@ -124,27 +134,29 @@ class PinnedFiles:
         return found
 
     def gives_way(self, path: Path) -> bool:
-        """Whether the file at `path` was kept for others, see `give_way`, or is gone."""
+        """Return whether the file at `path` was marked with `mark_expendable`, or is gone."""
         try:
             return path.lstat().st_mtime == 0
         except OSError:
             return True
 
     def modules(self) -> set[ModuleVersion]:
-        """Those of the files that builds here asked for. Raises StoreError."""
+        """Return the versions that have a pinned file that a local build requested. Raises StoreError."""
         try:
             names = {path.name for path in self._directory.iterdir() if not self.gives_way(path)}
         except OSError:
             return set()
-        there = self._notes.all_pinned() if names else []
-        return {key.module for key, h1 in there if (path := self._path(key, h1)) is not None and path.name in names}
+        recorded = self._notes.all_pinned() if names else []
+        return {
+            key.module for key, h1 in recorded if (path := self._path(key, h1)) is not None and path.name in names
+        }
 
     def _path(self, key: FileKey, h1: str) -> Path | None:
         digest = h1_digest(h1)
         return None if digest is None else self._directory / f"{digest.hex()}.{key.kind.value}"
 
     def _make_room(self, size: int) -> None:
-        """Count `size` bytes more, and remove the oldest files if there are too many."""
+        """Account for `size` new bytes, and remove the oldest files if the total exceeds the limit."""
         if self._bytes is not None and self._bytes + size <= self._max_bytes:
             self._bytes += size
             return

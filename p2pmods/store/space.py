@@ -1,9 +1,9 @@
-"""Decides when the disk is too short of space for the node to keep copies of files.
+"""Decide when the disk is too low on space for the node to cache files.
 
-The `go` command needs room for its own copy of each zip, for the extracted source and for the build cache, usually on
-the same disk as the node. The node's copy is optional, so it must never be the reason that a build runs out of space.
-The node therefore leaves a reserve free, and serves new files without caching them when less than that is left.
-Commands whose purpose is to store files, such as `p2pmods get`, may use the reserve.
+The `go` command needs space for its own copy of each zip, for the extracted source and for the build cache, usually
+on the same disk as the node. The node's copy is optional, so it must never be the reason that a build runs out of
+space. The node therefore leaves a reserve free, and serves new files without caching them when less than that is
+left. Commands whose purpose is to store files, such as `p2pmods get`, may use the reserve.
 """
 
 from __future__ import annotations
@@ -19,23 +19,23 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 RESERVE: Final = 1 << 30  # bytes; enough for a toolchain and a large build
-DEDICATED_RESERVE_SHARE: Final = 0.1  # of a file system that contains nothing else, if that is less than RESERVE
+DEDICATED_RESERVE_SHARE: Final = 0.1  # reserve on a dedicated file system, as a fraction of its size; at most RESERVE
 
 _USES_RESERVE: Final = ContextVar("uses_reserve", default=False)
 
 
 @contextmanager
 def using_reserve(is_allowed: bool = True) -> Iterator[None]:
-    """Report no shortage in this block, or in tasks started there, because the user wants the files stored."""
-    before = _USES_RESERVE.set(is_allowed)
+    """Allow this block, and tasks started in it, to use the reserve, because the user wants the files stored."""
+    token = _USES_RESERVE.set(is_allowed)
     try:
         yield
     finally:
-        _USES_RESERVE.reset(before)
+        _USES_RESERVE.reset(token)
 
 
 def is_low_on_space(directory: Path) -> bool:
-    """Whether the disk of `directory` has less free space than the reserve. False if that cannot be determined."""
+    """Return whether the disk of `directory` has less free space than the reserve, or False if that is unknown."""
     try:
         disk = disk_usage(directory)
         if disk.free >= RESERVE:
@@ -53,7 +53,7 @@ def shortage_of(data: Path) -> str | None:
 
 
 def _has_own_file_system(directory: Path) -> bool:
-    """Whether `directory` is all that its file system contains, so that no build competes for the space."""
+    """Return whether `directory` is alone on its file system, so that no build competes for the space."""
     level = directory.resolve()
     while level != level.parent and not os.path.ismount(level):
         try:

@@ -1,7 +1,12 @@
-"""The store of module files: on disk in GOMODCACHE layout, with an index of what is known about each.
+"""`Store`, the interface to the node's cached module files and to its records about them.
 
-Methods that say "blocks" read or sync files: call them in a worker thread. All others are quick. Every method may be
-called from any thread. When the disk is full or failing, commits raise StoreError while reading goes on.
+Files are stored in the layout of Go's module cache, and a SQLite index records the hashes, source and evidence of
+each. The store also keeps marks on versions that must not be served, upstream responses for use in an outage, alarms,
+the queue of files that need a proof, and traffic counters.
+
+Every method may be called from any thread. Methods documented as blocking read or sync files, so call them in a
+worker thread; the others are quick. When the disk is full or failing, commits raise StoreError but reads continue to
+work.
 """
 
 from __future__ import annotations
@@ -62,9 +67,9 @@ if TYPE_CHECKING:
 
 __all__ = ["Store", "StoreStatistics", "StoredFile"]
 
-_NOTED: Final = 10_000  # refusals, and receivers of private files, that need not be recorded again
-COUNTING: Final = 0.02  # largest share of time spent on counting the files of the module cache
-MAX_FACTS: Final = 1 << 20  # bytes of an evidence.json or a note, which have a few thousand
+_NOTED: Final = 10_000  # refusals and private uploads remembered, so that each is logged only once
+COUNTING: Final = 0.02  # largest fraction of time spent counting the files in the module cache
+MAX_FACTS: Final = 1 << 20  # bytes; an evidence.json or a signed note typically has a few thousand
 _GIVEN: Final = "given"
 _SOURCES: Final = frozenset(kind.value for kind in SourceKind)
 _STORED_ZIPS: Final = "SELECT COUNT(*) FROM files WHERE kind = 'zip' AND place = 0"
@@ -81,11 +86,11 @@ def _no_traffic() -> dict[str, FileTraffic]:
 
 @dataclass(frozen=True, slots=True)
 class StoreStatistics:
-    """The content of the store (without the module cache) and its traffic; by default, of an empty one.
+    """The store's contents, excluding the module cache, and its traffic. The defaults describe an empty store.
 
-    `traffic` and `given` are totals over all starts, `traffic_now` and `given_now` those since this start; the keys
-    of traffic are `P2pmods-Source` values. `trouble` is the last disk or index error that was worked around, None
-    after a successful commit.
+    `traffic` counts the files served from each source, keyed by `P2pmods-Source` value, and `uploaded` counts the
+    files sent to peers. Both are totals over all runs; the `_since_start` fields cover only this run. `disk_error` is
+    the last disk or index error that the store worked around, and is cleared by a successful commit.
     """
 
     modules: int = 0
@@ -102,10 +107,12 @@ class StoreStatistics:
 
 
 class Store:
-    """One data directory, opened by one process at a time."""
+    """The module files and records in one data directory. Only one process can have it open at a time.
+
+    Create one with `Store.open`.
+    """
 
     def __init__(self, core: StoreCore, lock: Lock) -> None:
-        """Use `Store.open`."""
         self._core = core
         self._evidence = quarantine.Evidence(core.layout, core.limits)
         self.verdicts = Verdicts(core.database, core.clock, core.limits)
@@ -116,7 +123,7 @@ class Store:
         self._stored_zips = self._module_cache_zips = 0
         self._unproven: tuple[int, dict[str, int]] = (-1, {})
         self._in_module_cache: tuple[int, Amount] = (-1, Amount())
-        self._count_again = 0.0  # monotonic
+        self._count_again = 0.0  # monotonic time before which the module cache is not recounted
         self._lock = lock
         self.limits = core.limits
         self._verifier = FileVerifier(core)
@@ -132,7 +139,7 @@ class Store:
 
     @classmethod
     def open(cls, data: Path, *, clock: Callable[[], float] = time.time, limits: StoreLimits | None = None) -> Store:
-        """Create or open the store in directory `data`. Raises StoreError, whose text says what to do."""
+        """Create or open the store in the directory `data`. Raises StoreError, with a hint for the user."""
         layout = Layout(data)
         prepare.prepare(layout)
         lock = prepare.lock(layout)
@@ -144,7 +151,7 @@ class Store:
             raise
 
     def close(self) -> None:
-        """Save the counters and release the lock. May be called again."""
+        """Save the counters, close the index and release the lock. It is safe to call this more than once."""
         if self._lock.is_locked:
             with suppress(StoreError):
                 self.flush()
@@ -157,29 +164,32 @@ class Store:
 
     @property
     def modules(self) -> Path:
-        """The directory for `GOPROXY=file://…`."""
+        """The directory to use with `GOPROXY=file://`."""
         return self._core.layout.modules
 
     @property
     def generation(self) -> int:
-        """Grows whenever a served file may have become invalid: then caches of answers must be emptied."""
+        """A number that increases whenever a served file may have become invalid. Response caches must then be
+        cleared.
+        """
         return self._core.generation
 
     def look_at_disk(self) -> str | None:
-        """Blocks a little: test whether the disk takes writes (again); None if so, else the reason."""
+        """Test whether the disk accepts writes. Return None if it does, or else the reason. Blocks briefly."""
         self._core.look_at_disk()
         return self._core.trouble or self.shortage()
 
     def rotate_log(self) -> bool:
-        """Blocks: compact audit.jsonl if it is due; False when it is not. Raises StoreError."""
+        """Compact the audit log if it is large enough, and return whether it was. Blocks. Raises StoreError."""
         return rotate_audit(self._core)
 
     # Reading
 
     def get_nowait(self, key: FileKey) -> StoredFile | None:
-        """The file, if its status is unchanged since its last verification; None when it is not in the store.
+        """Return the file if its status is unchanged since it was last verified, or None if it is not in the store.
 
-        Raises trio.WouldBlock when it must be verified first (call `get`), Poisoned and Tombstoned.
+        Raises trio.WouldBlock if the file must be verified first, in which case the caller should use `get`. Raises
+        Poisoned or Tombstoned if it must not be served.
         """
         self._core.marks.check(key)
         try:
@@ -192,30 +202,30 @@ class Store:
         except OSError:
             if row is None:
                 return None
-            raise trio.WouldBlock from None  # the file is gone: `get` drops its row
+            raise trio.WouldBlock from None  # The file is gone. `get` will drop its row.
         if row is None or fs.fingerprint(status) != row.fingerprint:
-            raise trio.WouldBlock  # written by a process that died before its row, or changed since
+            raise trio.WouldBlock  # The file has changed, or a crash prevented its row from being written.
         if row.synthesised:
             return None
         self._requested[key] = self._core.clock()
         return row
 
     async def get(self, key: FileKey) -> StoredFile | None:
-        """The file, verified again in a thread if its status has changed. Raises Poisoned and Tombstoned.
+        """Return the file, verifying it again in a worker thread if its status has changed.
 
-        None when it is not in the store (returned without a checkpoint), or was damaged: then it is in quarantine
-        now.
+        Returns None if the file is not in the store (without a trio checkpoint), or if it was corrupt and has been
+        quarantined. Raises Poisoned or Tombstoned if it must not be served.
         """
         try:
-            found = self.get_nowait(key)
+            stored = self.get_nowait(key)
         except trio.WouldBlock:
-            found = await trio.to_thread.run_sync(self._verify_or_none, key, limiter=self._limiter)
-            if found is not None:
+            stored = await trio.to_thread.run_sync(self._verify_or_none, key, limiter=self._limiter)
+            if stored is not None:
                 self._requested[key] = self._core.clock()
         else:
-            if found is not None:
+            if stored is not None:
                 await trio.lowlevel.checkpoint()
-        return found
+        return stored
 
     def _verify_or_none(self, key: FileKey) -> StoredFile | None:
         try:
@@ -225,28 +235,28 @@ class Store:
             return None
 
     def find_damaged(self, files: Iterable[StoredFile]) -> dict[FileKey, str]:
-        """Blocks: verify these files; the damaged ones, which are in quarantine now, and why."""
+        """Verify `files`, quarantine the corrupt ones, and return their keys with the reasons. Blocks."""
         return self._verifier.find_damaged(files)
 
     async def scrub(self) -> ScrubReport:
-        """Verify, slowly, every file that was not read for `limits.scrub_age`. Raises StoreError.
+        """Slowly verify every file that has not been read for `limits.scrub_interval`. Raises StoreError.
 
-        Finds corruption that changed no status, and adds files that a killed process left without a row.
+        This finds corruption that did not change a file's status, and indexes files that a crash left without a row.
         """
         return await self._scrubber.scrub()
 
     def scanner(self, module_cache: ModuleCache) -> ModuleCacheScanner:
-        """A scanner that indexes the user's module cache, so that its files can be counted, proven and offered."""
+        """Return a scanner that indexes Go's module cache, so its files can be counted, given proofs and offered."""
         return ModuleCacheScanner(self._core, module_cache)
 
     def forget_module_cache(self) -> None:
-        """Drop the module cache from the index, as the user turned it off. Raises StoreError."""
+        """Drop the module cache from the index, after the user has disabled its use. Raises StoreError."""
         self._core.rows.forget_module_cache(self.limits.page)
 
     def open_file(self, stored: StoredFile) -> int:
-        """A descriptor to read `stored`; the caller closes it.
+        """Open `stored` for reading and return the descriptor, which the caller must close.
 
-        Raises StoreChanged when the file changed since it was verified, StoreError when it cannot be opened.
+        Raises StoreChanged if the file has changed since it was verified, or StoreError if it cannot be opened.
         """
         try:
             descriptor, status = fs.open_regular(stored.path)
@@ -260,17 +270,17 @@ class Store:
         return descriptor
 
     def trust(self, signers: Signers) -> None:
-        """Whose signatures on private modules count from now on."""
+        """Set the nodes whose signatures on private modules are trusted from now on."""
         self._core.signers = signers
 
     def still_counts(self, stored: StoredFile) -> bool:
-        """Whether it may be served: what only signatures vouch for needs enough that count today."""
+        """Return whether `stored` may still be served. A file backed only by signatures needs enough trusted ones."""
         return not stored.evidence or rank(stored.evidence, self._core.signers) > 0
 
     def held(self, key: FileKey) -> list[StoredFile]:
-        """The index rows of `key` in the store and the module cache. The files are not checked, maybe never were.
+        """Return the index rows of `key` in the store and the module cache.
 
-        Empty for poisoned and removed modules.
+        The files are not checked, and may never have been. The result is empty for a file that has a mark.
         """
         if self._core.marks.of(key):
             return []
@@ -278,33 +288,37 @@ class Store:
         return [row for row in rows if row is not None and not row.synthesised]
 
     def which_held(self, keys: Iterable[FileKey]) -> set[FileKey]:
-        """Those of `keys` that are in the store. Blocks, longer for more keys. Raises StoreError."""
+        """Return the keys that are in the store. Blocks in proportion to their number. Raises StoreError."""
         return self._core.rows.which_held([key for key in keys if not self._core.marks.of(key)])
 
     def which_unproven(self, modules: Iterable[ModuleVersion]) -> set[FileKey]:
-        """The `.mod`s and zips of these that are in the store or the module cache, and have a proof in neither.
+        """Return the `.mod` files and zips of `modules` that are in the store or the module cache without any proof.
 
-        Blocks, as `which_held`. Raises StoreError.
+        Blocks in proportion to the number of modules. Raises StoreError.
         """
         return self._core.rows.which_unproven([module for module in modules if not self._core.marks.of(module)])
 
     def watch(self, on_change: Callable[[Iterable[FileKey]], None] | None) -> None:
-        """Call `on_change` with the keys of every changed row, of the store or the module cache, from any thread."""
+        """Register `on_change` to receive the keys of changed rows, for both the store and the module cache.
+
+        It may be called from any thread.
+        """
         self._core.rows.on_change = on_change
 
     def proven_page(self, after: FileKey | None, *, in_module_cache: bool) -> tuple[list[StoredFile], FileKey | None]:
-        """Blocks a little: the next proven files of one place, and the key to continue after (None at the end).
+        """Return the next page of files that have a proof, from either the store or the module cache.
 
-        Raises StoreError.
+        Also returns the key to pass as `after` for the following page, or None at the end. Blocks briefly. Raises
+        StoreError.
         """
         page = self._core.rows.page(after, self.limits.page, in_module_cache=in_module_cache)
         proven = [row for row in page if row.proven and not self._core.marks.of(row.key)]
         return proven, page[-1].key if page else None
 
     def pages(self) -> Iterator[list[StoredFile]]:
-        """Every file in the store (not in the module cache), in order. Blocks a little for each page.
+        """Yield all files in the store, but not the module cache, in pages ordered by key.
 
-        Raises StoreError.
+        Blocks briefly for each page. Raises StoreError.
         """
         page = self._core.rows.page(None, self.limits.page)
         while page:
@@ -312,40 +326,45 @@ class Store:
             page = self._core.rows.page(page[-1].key, self.limits.page)
 
     def search(self, text: str, limit: int) -> tuple[int, list[Row]]:
-        """As FileRows.search. Blocks."""
+        """Find cached versions by name; see `FileRows.search`. Blocks."""
         return self._core.rows.search(text, limit)
 
     def published(self) -> list[str]:
-        """As FileRows.published. Blocks. Raises StoreError."""
+        """Return the module paths that have a version published on this node. Blocks. Raises StoreError."""
         return self._core.rows.published()
 
     def versions(self, path: str) -> list[HeldVersion]:
-        """The versions of a module path with files in the store, in semver order."""
+        """Return the versions of a module path that have files in the store, in semver order."""
         return self._core.file_proxy.versions(path)
 
     # Writing
 
     def temp(self) -> TempFile:
-        """A new temporary file to write into. Raises StoreError only when no disk of this machine takes it.
+        """Create a temporary file to download into. Raises StoreError only if it cannot be created anywhere.
 
-        During a `shortage` the file cannot be committed.
+        A file that is created while the disk is low on space cannot be committed.
         """
         return TempFile(self._core.layout.tmp, self.shortage())
 
     def commit(self, verified: VerifiedFile, content: Content) -> StoredFile:
-        """Blocks: store a file. `content` is a TempFile, bytes, or a path in the module cache (linked or copied).
+        """Store a verified file and return its row. Blocks.
 
-        This consumes a TempFile, unless it raises: then the caller still owns it. If the store has the same file, the
-        new evidence is added to that; if it has other bytes with evidence at least as good, these stay and are
-        returned. Raises StoreError (disk full, …: nothing is left behind), HashMismatch when `content` is not what
-        was verified, Poisoned, Tombstoned. Who publishes a removed version calls `allow` once all its files are here.
+        `content` is a TempFile, bytes, or a path in the module cache, which is linked or copied. A TempFile is
+        consumed on success; if this raises, the caller still owns it.
+
+        If the store already has the same file, the new evidence is added to it. If it has different contents with
+        evidence that is at least as strong, that file is kept and returned. To republish a removed version, commit
+        all of its files and then call `allow`.
+
+        Raises StoreError (for example if the disk is full, leaving nothing behind), HashMismatch if `content` is not
+        what was verified, Poisoned or Tombstoned.
         """
         return self._committer.commit(verified, content)
 
     def adopt_pinned(self, kept: StoredFile, statement: Statement) -> None:
-        """Blocks: move a file of `pinned` into the store, as `statement` proves it for everybody. Raises as `commit`.
+        """Move a pinned file into the store, now that `expected` makes it valid for every client.
 
-        One that is damaged is removed.
+        A corrupt file is deleted instead. Blocks. Raises the same errors as `commit`.
         """
         try:
             checked, _ = self.pinned.check(kept.key, kept.path)
@@ -362,17 +381,18 @@ class Store:
         fs.remove(kept.path)
 
     def add_evidence(self, held: StoredFile | FileKey, *evidence: Evidence) -> StoredFile | None:
-        """Add `evidence` to a file; a key means the file in the store. Returns the new row. Raises StoreError.
+        """Add `evidence` to a file and return its new row. A FileKey refers to the copy in the store.
 
-        None when the file is gone or was replaced by other bytes.
+        Returns None if the file is gone or its contents were replaced. Raises StoreError.
         """
         row = self._core.rows.get(held) if isinstance(held, FileKey) else held
         return None if row is None or not row.sha256 else self._committer.merge(row, evidence)
 
     def refuse(self, key: FileKey, source: Source, reason: str) -> None:
-        """Record that a file for `key` was refused, in the audit log and for the command `why`.
+        """Record in the audit log, and for `p2pmods why`, that a file offered as `key` was refused.
 
-        One in the module cache once for each reason: it lies there, and others may ask for it without end.
+        A file in the module cache is recorded only once per reason, because it stays there and peers can request it
+        endlessly.
         """
         if source.kind is SourceKind.MODULE_CACHE:
             if (key, reason) in self._noted:
@@ -386,71 +406,73 @@ class Store:
         return self._core.notes.refusals(module)
 
     def all_refusals(self) -> list[RefusedBytes]:
-        """Of every module, oldest first. Blocks."""
+        """Return the refusals of all modules, oldest first. Blocks."""
         return self._core.notes.all_refusals()
 
     def log_given(self, key: FileKey, node: str) -> None:
-        """Record in the audit log, once, that the node `node` got a private file, or some of it."""
+        """Record in the audit log, once, that a private file was uploaded in whole or in part to `node`."""
         if (key, node) not in self._receivers:
             self._receivers[key, node] = None
             self._core.audit.given(key, node)
 
     def receivers(self, module: ModuleVersion) -> dict[str, float]:
-        """Blocks: the nodes that got private files of this version from here, or some of one, and when first."""
+        """Return the nodes that received private files of `module`, each with the time of the first upload.
+        Blocks.
+        """
         return self._core.audit.receivers(module)
 
-    # Taking out of service
+    # Eviction and withdrawal
 
     def zips_page(self, after: FileKey | None) -> tuple[list[HeldZip], FileKey | None]:
-        """Blocks a little: the next zips to choose from for eviction, and the key to continue after (None at the
-        end).
+        """Return the next page of zips that are candidates for eviction.
 
-        Raises StoreError.
+        Also returns the key to pass as `after` for the following page, or None at the end. Blocks briefly. Raises
+        StoreError.
         """
         page = self._core.rows.zips(after, self.limits.page)
         return page, page[-1].key if page else None
 
     def zip(self, key: FileKey) -> HeldZip | None:
-        """Blocks a little: one zip as in `zips_page`, or None. Raises StoreError."""
+        """Return the zip `key` as `zips_page` would list it, or None. Blocks briefly. Raises StoreError."""
         return self._core.rows.zip(key)
 
     def evict(self, found: HeldZip, reason: str) -> int:
-        """Blocks a little: remove a zip from the store (not from the module cache) to make room; the bytes freed.
+        """Remove a zip from the store, never from the module cache, and return the number of bytes freed.
 
-        0 when it stays, because it was requested or changed since it was listed. Open descriptors stay readable.
-        Raises StoreError when it cannot be removed.
+        Returns 0 and keeps the zip if it was requested or changed after it was listed. Open descriptors stay
+        readable. Blocks briefly. Raises StoreError if the zip cannot be removed.
         """
         return self._evictor.evict(found, reason)
 
     def take_back(self, files: Iterable[VerifiedFile]) -> None:
-        """Blocks: remove those of `files` that were committed, as others that belong to them could not be."""
+        """Remove those of `files` that were committed, after the rest of their version failed to commit. Blocks."""
         for verified in files:
             self._evictor.take_back(verified)
 
     def quarantine(self, key: FileKey, reason: str) -> None:
-        """Move a file of the store into quarantine. Raises StoreError when that fails."""
+        """Move a stored file into quarantine. Raises StoreError if that fails."""
         with self._core.stripe(key.module.path):
             row = self._core.rows.get(key)
             if row is not None:
                 self._core.quarantine(row, reason)
 
     def poison(self, key: FileKey, reason: str) -> None:
-        """Stop serving the version of `key`, as two authorities contradict each other about that file.
+        """Stop serving the version of `key`, because two authoritative hashes for that file conflict.
 
-        All files of the version go into quarantine. Raises StoreError; the mark is in force even then.
+        All files of the version are quarantined. The mark takes effect even if this raises StoreError.
         """
         self._withdrawer.withdraw(
             Mark(key.module, WithdrawnState.POISONED, key.kind.value, reason, self._core.clock())
         )
 
     def absolve(self, module: ModuleVersion) -> bool:
-        """Remove the poison mark, as a person decided. False when there was none."""
+        """Remove the poison mark at the user's request. Return False if there was none."""
         return self._withdrawer.lift(module, WithdrawnState.POISONED)
 
     def acknowledge(self, alarms: Sequence[Alarm]) -> None:
-        """A person has looked at these: show them no more, and allow the poisoned versions again.
+        """Mark `alarms` as acknowledged by the user, and allow their poisoned versions again.
 
-        Blocks a little for each. Raises StoreError.
+        Blocks briefly for each alarm. Raises StoreError.
         """
         for alarm in alarms:
             if alarm.poisoned is not None:
@@ -460,28 +482,28 @@ class Store:
             self._core.audit.alarm("acknowledged", alarm.id)
 
     def remove(self, module: ModuleVersion) -> RemoveReport:
-        """Remove all files of `module` and leave a tombstone, which is in force even when this raises StoreError."""
+        """Remove all files of `module` and leave a tombstone, which takes effect even if this raises StoreError."""
         self.manifests.remove(module)
         return self._withdrawer.remove(module)
 
     def allow(self, module: ModuleVersion) -> bool:
-        """Remove the tombstone, as the user wants `module` again. False when there was none."""
+        """Remove the tombstone because the user wants `module` again. Return False if there was none."""
         return self._withdrawer.lift(module, WithdrawnState.REMOVED)
 
     def withdraw(self, module: ModuleVersion, state: WithdrawnState, reason: str) -> None:
-        """Blocks: stop serving a version that the upstream refuses. `state` is one of UPSTREAM_STATES.
+        """Stop serving a version that the upstream refuses. `state` is one of UPSTREAM_STATES. Blocks.
 
-        Malware is moved into quarantine. A blocked zip stays on disk, because the block may be a mistake. Raises
-        StoreError; the mark is in force even then.
+        Malware is quarantined. A blocked zip stays on disk, because the block may be a mistake. The mark takes effect
+        even if this raises StoreError.
         """
         self._withdrawer.withdraw(Mark(module, state, FileKind.ZIP.value, reason, self._core.clock()))
 
     def reinstate(self, mark: Mark) -> None:
-        """Blocks a little: remove a mark that `withdraw` has set. Raises StoreError."""
+        """Remove a mark that `withdraw` set. Blocks briefly. Raises StoreError."""
         self._withdrawer.lift(mark.module, mark.state)
 
     def check_allowed(self, subject: ModuleVersion | FileKey) -> None:
-        """Raises Poisoned or Tombstoned when `subject` must not be served, from the module cache either."""
+        """Raise Poisoned or Tombstoned if `subject` must not be served, even from the module cache."""
         self._core.marks.check(subject)
 
     def marks(self, subject: ModuleVersion | FileKey) -> tuple[Mark, ...]:
@@ -490,24 +512,26 @@ class Store:
     def all_marks(self) -> list[Mark]:
         return self._core.marks.all()
 
-    # Answers of upstreams
+    # Saved upstream responses
 
     def remember(self, path: str, query: str, answer: RememberedAnswer) -> None:
-        """Save an upstream's answer to `query` ("list", "@latest", "main", …) about `path`. Raises StoreError."""
+        """Save an upstream's response to `query` (such as "list", "@latest" or "main") for `path`. Raises
+        StoreError.
+        """
         self._core.upstream_lists.remember(path, query, answer)
 
     def recall(self, path: str, query: str) -> RememberedAnswer | None:
-        """The last saved answer, however old. Raises StoreError."""
+        """Return the last saved response, however old it is, or None. Raises StoreError."""
         return self._core.upstream_lists.recall(path, query)
 
     def saw(self, path: str, versions: Iterable[str]) -> None:
-        """Record canonical versions that an upstream listed for `path`; see `highest`. Raises StoreError."""
+        """Record the canonical versions that an upstream listed for `path`; see `highest`. Raises StoreError."""
         if self._core.upstream_lists.saw(path, versions):
             with self._core.stripe(path):
                 self._core.publish(path)
 
     def highest(self, path: str) -> str | None:
-        """The version that go would pick as the latest of all ever seen, or None. Raises StoreError."""
+        """Return the version that `go` would pick as the latest of all ever seen, or None. Raises StoreError."""
         return self._core.upstream_lists.highest(path)
 
     # Alarms
@@ -515,10 +539,10 @@ class Store:
     def keep_contradiction(
         self, key: FileKey | str, statement: Mapping[str, Any], blobs: Mapping[str, bytes | Path]
     ) -> str | None:
-        """Blocks: keep both sides of a contradiction about `key` for ever; returns a directory name below evidence/.
+        """Permanently save both sides of a conflict about `key`, and return the directory's name under `evidence/`.
 
-        `blobs` maps file names to contents, or to files to link or copy. The same contradiction is kept once. None
-        when evidence/ is full. Raises StoreError.
+        `blobs` maps file names to contents, or to files to link or copy. A repeated conflict is saved only once.
+        Returns None if `evidence/` is full. Blocks. Raises StoreError.
         """
         core = self._core
         try:
@@ -527,7 +551,7 @@ class Store:
             raise fs.store_error("save evidence in", core.layout.evidence, error) from error
 
     def read_evidence(self, name: str) -> bytes | None:
-        """The file `name` below evidence/. None when it is not there, or too large to be notes or facts."""
+        """Return the file `name` under `evidence/`, or None if it is missing or exceeds MAX_EVIDENCE_READ_SIZE."""
         try:
             with fs.stream_regular(self._core.layout.evidence / name) as file:
                 data = file.read(MAX_FACTS + 1)
@@ -536,45 +560,50 @@ class Store:
         return data if len(data) <= MAX_FACTS else None
 
     def raise_alarm(self, alarm_id: str, text: str, evidence: str | None = None) -> None:
-        """Show an alarm until a person acknowledges it; raising it again resets that. Raises StoreError."""
+        """Show an alarm until the user acknowledges it. Raising it again resets that. Raises StoreError."""
         self._core.audit.alarm("alarm", alarm_id, text, evidence)
         self._core.notes.put_alarms([Alarm(alarm_id, self._core.clock(), text, evidence, acknowledged=False)])
 
     def alarms(self) -> list[Alarm]:
-        """All alarms ever raised, and one for each version that is poisoned now, oldest first. Raises StoreError."""
+        """Return all alarms ever raised, plus one for each currently poisoned version, oldest first.
+
+        Raises StoreError.
+        """
         alarms = self._core.notes.alarms()
         poisoned = [mark for mark in self._core.marks.all() if mark.state is WithdrawnState.POISONED]
         if not poisoned:
             return list(alarms)
-        found = {alarm.id: alarm for alarm in alarms}
+        by_id = {alarm.id: alarm for alarm in alarms}
         for mark in poisoned:
             text = str(Poisoned(str(mark.module), mark.reason))
             alarm = Alarm(f"poisoned:{mark.module}", mark.at, text, None, acknowledged=False)
-            found[alarm.id] = alarm
-        return sorted(found.values(), key=lambda alarm: (alarm.since, alarm.id))
+            by_id[alarm.id] = alarm
+        return sorted(by_id.values(), key=lambda alarm: (alarm.since, alarm.id))
 
     def is_frozen(self, database: str) -> bool:
-        """Whether this checksum database contradicted itself, so that nothing new of it is believed."""
+        """Return whether this checksum database has signed conflicting logs, so that no new data from it is
+        trusted.
+        """
         return (self._core.layout.sumdb / database / FROZEN).exists()
 
-    # The queue of missing proofs: every row of `files` without a proof
+    # The proof queue, which consists of the rows of `files` that have no proof
 
     def unproven_due(self, limit: int, wanted: Callable[[str], bool] = lambda _path: True) -> list[ModuleVersion]:
-        """At most `limit` module versions with a verified file that lacks a proof, of paths that are `wanted`.
+        """Return up to `limit` versions with a verified file that is due for an attempt to get its proof.
 
-        Includes files in the module cache. Raises StoreError.
+        Only paths that `wanted` accepts are returned. Files in the module cache are included. Raises StoreError.
         """
         return self._core.rows.unproven_due(limit, self._core.clock(), wanted)
 
     def postpone_proofs(self, seconds: Mapping[ModuleVersion, float]) -> None:
-        """Leave `module` out of `unproven_due` for `seconds`. Raises StoreError."""
+        """Exclude each module from `unproven_due` for the given number of seconds. Raises StoreError."""
         now = self._core.clock()
         self._core.rows.postpone({module: now + wait for module, wait in seconds.items()})
 
     def unproven_by_path(self) -> dict[str, int]:
-        """The number of `.mod`s and zips without a proof, in the store or the module cache, by module path.
+        """Return, for each module path, the number of `.mod` files and zips that have no proof.
 
-        Private paths are included. Raises StoreError.
+        This includes the module cache and private paths. Raises StoreError.
         """
         writes = self._core.database.writes
         if self._unproven[0] != writes:
@@ -582,8 +611,10 @@ class Store:
         return self._unproven[1]
 
     def count_held(self) -> None:
-        """Blocks, longer for a larger store: count the files, so that the next `statistics` and `in_module_cache` are
-        quick. Never raises."""
+        """Count the files now, so that the next calls to `statistics` and `in_module_cache` are quick.
+
+        Blocks in proportion to the size of the store. Never raises.
+        """
         with suppress(StoreError):
             self._count_store()
             self._is_counted = True
@@ -608,7 +639,7 @@ class Store:
     # Traffic
 
     def count(self, kind: SourceKind, size: int, files: int = 1) -> None:
-        """Count `files` answers with `size` bytes in total from source `kind`."""
+        """Count `files` responses, totaling `size` bytes, as served from a source of this kind."""
         self._core.counters.add(kind.value, files, size)
         self._flush_now_and_then()
 
@@ -617,28 +648,29 @@ class Store:
         self._flush_now_and_then()
 
     def flush(self) -> None:
-        """Blocks: save the counters, verdicts and request times. Raises StoreError."""
+        """Save the counters, verdicts and request times. Blocks. Raises StoreError."""
         for _ in range(0, len(self._requested) + 1, self._core.limits.flushed):
             self._flush_some()
 
     def _flush_some(self) -> bool:
-        """Save the counters and some request times; True when there may be more."""
+        """Save the counters, the verdicts and one batch of request times. Return whether there may be more."""
         self._core.counters.flush()
         self.verdicts.flush()
         requested = dict(itertools.islice(self._requested.copy().items(), self._core.limits.flushed))
         if requested:
             self._core.rows.touch(requested)
-        for key, at in requested.items():  # only now that their rows have the times: see `Evictor`
+        # Remove them only now that the rows have the times; `Evictor` relies on it.
+        for key, at in requested.items():
             if self._requested.get(key) == at:
                 self._requested.pop(key, None)
         return len(requested) == self._core.limits.flushed
 
     def _flush_now_and_then(self) -> None:
-        if abs(self._core.clock() - self._flushed_at) <= self._core.limits.flush:  # the clock may be set back
+        if abs(self._core.clock() - self._flushed_at) <= self._core.limits.flush:  # The clock may have been set back.
             return
         try:
             if self._flush_some():
-                return  # the next request continues
+                return  # The next request flushes another batch.
         except StoreError as error:
             self._core.trouble = str(error)
         self._flushed_at = self._core.clock()
@@ -648,7 +680,7 @@ class Store:
         return shortage_of(self._core.layout.data)
 
     def statistics(self) -> StoreStatistics:
-        """Never raises: a broken index shows as `trouble`."""
+        """Return the store's statistics. Never raises: a broken index is reported in `disk_error`."""
         core = self._core
         alarms: tuple[Alarm, ...] = ()
         try:
@@ -675,19 +707,21 @@ class Store:
         )
 
     def in_module_cache(self) -> Amount:
-        """Files of the module cache that the store lacks, as last counted. Raises StoreError.
+        """Return totals for the files that only the module cache has, as last counted. Raises StoreError.
 
-        During constant writes a large cache is not recounted each time, see COUNTING.
+        While the index is written constantly, recounts are rate limited by MAX_COUNTING_SHARE.
         """
         writes, now = self._core.database.writes, time.monotonic()
         if self._in_module_cache[0] != writes and now >= self._count_again:
-            began = time.thread_time()
+            started = time.thread_time()
             self._module_cache_zips = self._count_rows(_MODULE_CACHE_ZIPS)
             self._in_module_cache = writes, self._core.rows.in_module_cache()
-            self._count_again = now + (time.thread_time() - began) / COUNTING
+            self._count_again = now + (time.thread_time() - started) / COUNTING
         return self._in_module_cache[1]
 
     def traffic_now(self) -> dict[str, FileTraffic]:
-        """`traffic_now` of `statistics`, which has to count what is held."""
+        """Return the traffic since the store was opened. Unlike `statistics`, this does not count the stored
+        files.
+        """
         now = self._core.counters.now()
         return {name: now.get(name, FileTraffic()) for name in sorted(_SOURCES)}

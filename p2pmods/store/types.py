@@ -1,4 +1,4 @@
-"""The value types of the store's interface, and the forms in which a file's facts are kept."""
+"""The value types of the store's interface, and the encoding of a file's row for the index and the audit log."""
 
 from __future__ import annotations
 
@@ -33,11 +33,11 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class StoredFile:
-    """A file on disk, in the store or (`in_module_cache`) in the user's module cache, as it was when last verified.
+    """A file in the store or in Go's module cache, as it was when last verified.
 
-    `sha256` is the hex hash of the bytes, "" for a file not verified yet; `h1` is None for an `.info`. `fingerprint`
-    is `fs.fingerprint` of the verified file; "" never matches. `synthesised` marks an `.info` that we wrote for
-    file:// readers; `Store.get` never returns it.
+    `sha256` is the hex hash of the contents, or "" if the file has not been verified yet. `h1` is None for an
+    `.info`. `fingerprint` is the `fs.fingerprint` of the verified file; "" never matches. `synthesized` marks an
+    `.info` that we generated for file:// readers, which `Store.get` never returns.
     """
 
     key: FileKey
@@ -53,11 +53,11 @@ class StoredFile:
 
     @property
     def proven(self) -> bool:
-        """Whether it may leave this machine."""
+        """Whether the file has a checksum database proof, and so may be shared with any peer."""
         return is_proven(self.evidence)
 
     def facts(self) -> dict[str, Any]:
-        """What the audit log keeps of it, and `why --json` tells."""
+        """Return the fields that the audit log records and `p2pmods why --json` prints."""
         return {
             "size": self.size,
             "sha256": self.sha256,
@@ -68,7 +68,10 @@ class StoredFile:
 
     @classmethod
     def from_facts(cls, key: FileKey, facts: Mapping[str, Any], layout: Layout) -> StoredFile:
-        """A file of the store, still to be verified. Raises KeyError, TypeError, ValueError, MalformedData."""
+        """Build an unverified row for a stored file from the output of `to_json`.
+
+        Raises KeyError, TypeError, ValueError or MalformedData.
+        """
         return cls(
             key=key,
             path=layout.file(key),
@@ -82,7 +85,9 @@ class StoredFile:
 
     @classmethod
     def from_row(cls, key: FileKey, row: Mapping[str, Any], layout: Layout) -> StoredFile:
-        """`row` has the FILE_COLUMNS. Raises TypeError, ValueError, MalformedData."""
+        """Build a StoredFile from an index row that has FILE_COLUMNS. Raises TypeError, ValueError or
+        MalformedData.
+        """
         return cls(
             key=key,
             path=Path(row["file"]) if row["place"] else layout.file(key),
@@ -99,8 +104,8 @@ class StoredFile:
 
 _compact: Final = json.JSONEncoder(separators=(",", ":")).encode
 
-# A file's row in the index: the name of each column, its type, and its value. The first four are the key. An index
-# that lacks a column counts as damaged, and is rebuilt from the `facts` in the audit log.
+# The columns of the `files` table: name, SQL type, and a function that returns the value. The first four are the
+# primary key. An index that lacks a column counts as corrupt and is rebuilt from the audit log.
 FILE_COLUMNS: Final[dict[str, tuple[str, Callable[[StoredFile], object]]]] = {
     "path": ("TEXT NOT NULL", lambda file: file.key.module.path),
     "version": ("TEXT NOT NULL", lambda file: file.key.module.version),
@@ -121,17 +126,21 @@ FILE_COLUMNS: Final[dict[str, tuple[str, Callable[[StoredFile], object]]]] = {
 
 
 def rank(evidence: tuple[Evidence, ...], signers: Signers = EVERYBODY) -> int:
-    """How strong `evidence` is when two files claim one name; 0 when nothing of it counts, as `signers` say."""
+    """Return the strength of `evidence`, which decides between two different files with the same name.
+
+    Signatures count only if they satisfy `signers`. Returns 0 if no evidence counts.
+    """
     counted = [item for item in evidence if not isinstance(item, Signed) or signers.suffice(item.signers)]
     return max((len(STRONGEST_FIRST) - STRONGEST_FIRST.index(type(item)) for item in counted), default=0)
 
 
 @dataclass(frozen=True, slots=True)
 class HeldZip:
-    """A zip in the store. `used` is the Unix time of its last request from this machine, or else of its arrival.
+    """A zip in the store, with the details that eviction needs.
 
-    `is_cached`: the user's module cache has a zip with the same h1. `is_from_vcs`: it came from version control,
-    where a tag or a repository may disappear.
+    `last_used` is the Unix time of its last request from this machine, or else of its arrival. `in_module_cache` is
+    true if Go's module cache has a zip with the same h1. `is_from_vcs` is true if it came from version control, where
+    a tag or repository may disappear.
     """
 
     key: FileKey
@@ -144,7 +153,7 @@ class HeldZip:
 
 @dataclass(frozen=True, slots=True)
 class RememberedAnswer:
-    """An upstream's remembered answer to `list`, `@latest` or a query; `source.at` is when it was fetched."""
+    """A saved upstream response to `list`, `@latest` or another query. `source.at` is when it was fetched."""
 
     body: bytes
     source: Source
@@ -152,7 +161,7 @@ class RememberedAnswer:
 
 @dataclass(frozen=True, slots=True)
 class RefusedBytes:
-    """A file offered as `key` that was refused."""
+    """A record of a file that was offered as `key` and refused."""
 
     key: FileKey
     source: Source
@@ -161,10 +170,10 @@ class RefusedBytes:
 
 @dataclass(frozen=True, slots=True)
 class Alarm:
-    """Something a person must look at. `acknowledged`: somebody has.
+    """A problem that the user needs to investigate.
 
-    `id` is KIND:NAME, see `alarms/kinds.py`. `evidence` names a directory below DATA/evidence, or files there,
-    separated by ", ".
+    `id` is KIND:NAME; see `alarms/kinds.py`. `evidence` is the name of a directory under DATA/evidence, or the names
+    of files there, separated by ", ".
     """
 
     id: str
@@ -175,12 +184,12 @@ class Alarm:
 
     @property
     def short(self) -> str:
-        """Eight hex digits that stand for `id` where a person types it."""
+        """An eight-digit hex abbreviation of `id` for the user to type."""
         return _short(self.id)
 
     @property
     def poisoned(self) -> ModuleVersion | None:
-        """The module version that is not served while this alarm stands."""
+        """The module version that is not served until this alarm is acknowledged, or None."""
         kind, _, name = self.id.partition(":")
         return ModuleVersion(*name.rsplit("@", 1)) if kind == "poisoned" else None
 
@@ -192,7 +201,7 @@ def _short(alarm_id: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class FileTraffic:
-    """A number of files and their bytes."""
+    """A number of files and their total size. The field names are JSON keys."""
 
     files: int = 0
     bytes: int = 0
@@ -203,7 +212,7 @@ class FileTraffic:
 
 @dataclass(frozen=True, slots=True)
 class Amount:
-    """Numbers of module versions, files and bytes."""
+    """The numbers of module versions, files and bytes in a cache. The field names are JSON keys."""
 
     modules: int = 0
     files: int = 0
@@ -212,7 +221,7 @@ class Amount:
 
 @dataclass(frozen=True, slots=True)
 class RemoveReport:
-    """What `Store.remove` removed; `module` is not fetched again until `Store.allow`."""
+    """The files and bytes that `Store.remove` deleted. `module` is not downloaded again until `Store.allow`."""
 
     module: ModuleVersion
     files: int
@@ -221,7 +230,10 @@ class RemoveReport:
 
 @dataclass(frozen=True, slots=True)
 class HeldVersion:
-    """One version, and which of its files are held (synthesised ones excluded)."""
+    """A version and which of its files are cached, not counting synthesized ones.
+
+    The last three field names must match the values of FileKind.
+    """
 
     version: str
     info: bool

@@ -1,6 +1,7 @@
-"""Verify stored files again when their status has changed, and all of them from time to time.
+"""Detect corruption of stored files, and quarantine the corrupt ones.
 
-Damaged ones go into quarantine.
+`FileVerifier` verifies a file again when its status has changed. `Scrubber` periodically reads every file, even if
+its status has not.
 """
 
 from __future__ import annotations
@@ -34,20 +35,24 @@ if TYPE_CHECKING:
     from p2pmods.store.core import StoreCore
 
 
+# Errors that are caused by a lack of resources and say nothing about the file.
 _NOT_THE_FILES_FAULT: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM})
 
 
 class FileVerifier:
-    """Every method blocks while whole files are read: call it in a worker thread."""
+    """Verifies stored files against their index rows.
+
+    Every method blocks while it reads whole files, so call it in a worker thread.
+    """
 
     def __init__(self, core: StoreCore) -> None:
         self._core = core
 
     def verify(self, key: FileKey, *, thoroughly: bool = False) -> StoredFile | None:
-        """The file, if its content is that of the commit; None when it is missing, or damaged and now in quarantine.
+        """Return the file if it still has the committed contents.
 
-        `thoroughly` reads it even when its status has not changed. Raises StoreError when a failure of the disk or
-        the index allows no verdict.
+        Returns None if it is missing, or if it is corrupt and has been quarantined. With `force`, the file is read
+        even if its status is unchanged. Raises StoreError if a disk or index failure prevents the check.
         """
         with self._core.stripe(key.module.path):
             row = self._core.rows.get(key)
@@ -72,12 +77,12 @@ class FileVerifier:
                 os.close(descriptor)
 
     def find_damaged(self, rows: Iterable[StoredFile]) -> dict[FileKey, str]:
-        """Read files of the store whole; the damaged ones, which are in quarantine now, and why.
+        """Read stored files in full, quarantine the corrupt ones, and return their keys with the reasons.
 
-        A file that has left the store since `rows` was read is not damaged.
+        A file that was removed from the store after `rows` was read does not count as corrupt.
         """
         damaged: dict[FileKey, str] = {}
-        moved: list[tuple[StoredFile, StoredFile]] = []
+        refreshed: list[tuple[StoredFile, StoredFile]] = []
         for row in rows:
             status = _status_if_same(row)
             if status is None:
@@ -85,16 +90,16 @@ class FileVerifier:
                 if reason is not None:
                     damaged[row.key] = reason
             elif fs.fingerprint(status) != row.fingerprint:
-                moved.append((row, replace(row, fingerprint=fs.fingerprint(status), size=status.st_size)))
-        if moved:
+                refreshed.append((row, replace(row, fingerprint=fs.fingerprint(status), size=status.st_size)))
+        if refreshed:
             try:
-                self._core.rows.replace(moved)
-            except StoreError as error:  # the index is read-only: the next request verifies them again
+                self._core.rows.replace(refreshed)
+            except StoreError as error:  # The index is read-only, so the next request verifies them again.
                 self._core.trouble = str(error)
         return damaged
 
     def _why_damaged(self, key: FileKey) -> str | None:
-        """Check again under the path's lock, which keeps others from replacing the file."""
+        """Check the file again under its path's lock, so that it cannot be replaced, and return why it is corrupt."""
         try:
             row = None if self._core.marks.of(key) else self._core.rows.get(key)
             if row is None or row.synthesised or self.verify(key, thoroughly=True) is not None:
@@ -104,33 +109,33 @@ class FileVerifier:
         return "corrupt; it was quarantined and will be downloaded again when needed"
 
     def _compare(self, row: StoredFile, descriptor: int) -> StoredFile | None:
-        """Check that a file has the hash of its earlier verification, and store its new fingerprint."""
+        """Check that a file still has its recorded hash, and store its new fingerprint."""
         before = os.fstat(descriptor)
         try:
-            found = hash_file(descriptor)
+            actual_sha256 = hash_file(descriptor)
         except OSError as error:
             self._core.quarantine(row, f"cannot be read: {error.strerror}")
             return None
-        if found != row.sha256:
+        if actual_sha256 != row.sha256:
             self._core.quarantine(
-                row, f"checksum mismatch: sha256 is {found}, but was {row.sha256} when it was cached"
+                row, f"checksum mismatch: sha256 is {actual_sha256}, but was {row.sha256} when it was cached"
             )
             return None
-        # Store the status from before the read, so that a change during it leads to another verification.
+        # Store the status from before the read, so that a concurrent change triggers another verification.
         fingerprint = fs.fingerprint(before)
         if row.fingerprint == fingerprint:
             return None if row.synthesised else row
         try:
             fresh = self._core.rows.update(
-                row.key, lambda now: replace(now, fingerprint=fingerprint, size=before.st_size)
+                row.key, lambda current: replace(current, fingerprint=fingerprint, size=before.st_size)
             )
-        except StoreError as error:  # the index is read-only: serve the file, and verify it again next time
+        except StoreError as error:  # The index is read-only. Serve the file, and verify it again next time.
             self._core.trouble = str(error)
             fresh = replace(row, fingerprint=fingerprint, size=before.st_size)
         return None if fresh is None or fresh.synthesised else fresh
 
     def _check_unknown(self, found: StoredFile, descriptor: int, status: os.stat_result) -> StoredFile | None:
-        """Put a file without a recorded hash through all checks, as if it came from the module cache."""
+        """Run all checks on a file that has no recorded hash, as if it came from the module cache."""
         key, core = found.key, self._core
         source = Source(SourceKind.MODULE_CACHE, str(core.layout.modules), core.clock())
         try:
@@ -154,7 +159,7 @@ class FileVerifier:
 
 
 def _status_if_same(row: StoredFile) -> os.stat_result | None:
-    """The file's status from before reading it; None unless it has the recorded hash."""
+    """Return the file's status from before reading it, or None if the file does not have the recorded hash."""
     try:
         descriptor, status = fs.open_regular(row.path)
     except OSError:
@@ -168,7 +173,7 @@ def _status_if_same(row: StoredFile) -> os.stat_result | None:
 
 
 def check_file(key: FileKey, size: int, descriptor: int) -> CheckedFile:
-    """Run the checks for the file's kind. Raises MalformedData, ZipRefused, OSError."""
+    """Run the checks for the file's kind. Raises MalformedData, ZipRefused or OSError."""
     match key.kind:
         case FileKind.INFO:
             return check_info(key, fs.pread(descriptor, 0, MAX_INFO + 1))
@@ -181,7 +186,7 @@ def check_file(key: FileKey, size: int, descriptor: int) -> CheckedFile:
 
 
 def stored_file(verified: VerifiedFile, path: Path, status: os.stat_result) -> StoredFile:
-    """The row of a file at `path` that was just verified."""
+    """Return the index row for a file at `path` that was just verified."""
     checked = verified.file
     return StoredFile(
         key=checked.key,
@@ -195,13 +200,14 @@ def stored_file(verified: VerifiedFile, path: Path, status: os.stat_result) -> S
     )
 
 
-SMALLEST: Final = 64 << 10  # bytes that a smaller file counts as: opening it costs too
+# bytes; the rate limit charges at least this per file, because opening one also takes time
+SMALLEST: Final = 64 << 10
 _BATCH: Final = 64
 
 
 @dataclass(frozen=True, slots=True)
 class ScrubReport:
-    """Files and bytes read in one round, and how many of the files were damaged and are now in quarantine."""
+    """The files and bytes read in one scrub, and the number of corrupt files that were quarantined."""
 
     files: int
     bytes: int
@@ -209,10 +215,10 @@ class ScrubReport:
 
 
 class Scrubber:
-    """Finds silent disk corruption: reads every file whole from time to time, though its status never changed.
+    """Finds silent disk corruption by periodically reading every file, even if its status has not changed.
 
-    The index remembers when each file was last read, and the oldest come first, so a node that runs an hour a day
-    gets through all files too.
+    The index records when each file was last read, and the oldest are read first, so even a node that runs an hour a
+    day eventually covers all files.
     """
 
     def __init__(self, core: StoreCore, verifier: FileVerifier) -> None:
@@ -220,17 +226,17 @@ class Scrubber:
         self._verifier = verifier
 
     async def scrub(self) -> ScrubReport:
-        """See `Store.scrub`. Raises StoreError.
+        """Run one scrub; see `Store.scrub`. Raises StoreError.
 
-        First checks the index, and adds files without a row: their process died between the rename and the row.
+        This first checks the index, and adds the files that have no row because a crash interrupted their commit.
         """
         await trio.to_thread.run_sync(self._core.database.check)
         await trio.to_thread.run_sync(self._add_missing_rows)
         files = size = damaged = 0
         while batch := await trio.to_thread.run_sync(self._due):
             for stored in batch:
-                sound = await trio.to_thread.run_sync(self._check, stored)
-                files, size, damaged = files + 1, size + stored.size, damaged + (not sound)
+                is_intact = await trio.to_thread.run_sync(self._check, stored)
+                files, size, damaged = files + 1, size + stored.size, damaged + (not is_intact)
                 await trio.sleep(max(stored.size, SMALLEST) / self._core.limits.scrub_rate)
         return ScrubReport(files, size, damaged)
 
@@ -239,14 +245,14 @@ class Scrubber:
         return self._core.rows.read_long_ago(_BATCH, now - age, now + age)
 
     def _check(self, stored: StoredFile) -> bool:
-        """False when the file is no longer in the store."""
+        """Verify one file from disk. Return False if it is no longer in the store."""
         _drop_from_page_cache(stored)
         found: StoredFile | None = stored
         failure = None
         with border("cache read", file=str(stored.key)):
             try:
                 found = self._verifier.verify(stored.key, thoroughly=True)
-            except StoreError as error:  # the disk's, so it concerns all files
+            except StoreError as error:  # A disk failure affects all files, so stop the scrub.
                 failure = error
         if failure is not None:
             raise failure
@@ -267,7 +273,7 @@ class Scrubber:
 
 
 def _drop_from_page_cache(stored: StoredFile) -> None:
-    """Make the next read come from the disk, not from the kernel's cache."""
+    """Make the next read come from the disk instead of the kernel's page cache."""
     if not hasattr(os, "posix_fadvise"):
         return
     with suppress(OSError):

@@ -1,7 +1,8 @@
-"""Open, read, write, sync, rename and remove files, with the same result on every system.
+"""Open, read, write, sync, rename and remove files with the same behavior on every operating system.
 
-A file that is open can be renamed, replaced and removed, and several threads can read it. Windows can do that, but
-not through `os`; and `os.fsync` leaves the bytes in the drive's cache on macOS. Only this module knows that.
+With these functions, an open file can be renamed, replaced and removed, and several threads can read it at once.
+Windows supports that, but not through the `os` module. On macOS, `os.fsync` leaves data in the drive's cache. This
+module hides those differences from the rest of the code.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from typing import TYPE_CHECKING, BinaryIO, Final
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-PATIENCE: Final = 2.0  # seconds for a virus scanner or an indexer to let go of a file, as in go's robustio
+PATIENCE: Final = 2.0  # seconds to wait for a virus scanner or indexer to release a file, as in Go's robustio
 _HELD: Final = (5, 32)  # ERROR_ACCESS_DENIED, ERROR_SHARING_VIOLATION
 _REMOTE: Final = re.compile(
     r"nfs\d*|cifs|smb\w*|9p|afs|afpfs|webdav|ceph|lustre|beegfs|fuse\.(sshfs|s3fs|rclone|glusterfs)"
@@ -38,14 +39,15 @@ if sys.platform == "win32":
     _DELETE: Final = 0x10000  # the right to rename or remove
     _THE_LINK_ITSELF: Final = 0x200000  # FILE_FLAG_OPEN_REPARSE_POINT
     _DISPOSITION_EX, _RENAME_EX = 21, 22  # FILE_INFO_BY_HANDLE_CLASS
-    _AS_POSIX: Final = 0x3  # in the flags of both: do it, and free the name at once though the file is open
+    # flags for both classes: act with POSIX semantics, which frees the name even if the file is open
+    _AS_POSIX: Final = 0x3
     _NORMAL: Final = 0x80  # FILE_ATTRIBUTE_NORMAL
     _INVALID: Final = wintypes.HANDLE(-1).value
     _END_OF_FILE: Final = 38  # ERROR_HANDLE_EOF
-    _MOST: Final = 1 << 30  # bytes in one call, whose counts have 32 bits
+    _MOST: Final = 1 << 30  # bytes per call, because the counts have 32 bits
 
     class _Offset(ctypes.Structure):
-        """OVERLAPPED."""
+        """The Win32 OVERLAPPED structure, used here only for its file offset."""
 
         _fields_ = (
             ("internal", ctypes.c_void_p),
@@ -78,7 +80,7 @@ if sys.platform == "win32":
         )
 
     def open_file(path: Path | str, flags: int, _mode: int = 0o777) -> int:
-        """As os.open."""
+        """Open a file like `os.open`, but allow it to be renamed or removed while it is open."""
         access = _WRITE if flags & os.O_WRONLY else _READ | _WRITE if flags & os.O_RDWR else _READ
         if flags & os.O_APPEND:
             access = _APPEND
@@ -97,23 +99,23 @@ if sys.platform == "win32":
 
     def _read_at(descriptor: int, offset: int, length: int) -> bytes:
         buffer, count = ctypes.create_string_buffer(min(length, _MOST)), wintypes.DWORD()
-        where = _Offset(low=offset & 0xFFFFFFFF, high=offset >> 32)
-        done = _kernel.ReadFile(msvcrt.get_osfhandle(descriptor), buffer, len(buffer), count, where)
-        if not done and ctypes.get_last_error() != _END_OF_FILE:
+        overlapped = _Offset(low=offset & 0xFFFFFFFF, high=offset >> 32)
+        succeeded = _kernel.ReadFile(msvcrt.get_osfhandle(descriptor), buffer, len(buffer), count, overlapped)
+        if not succeeded and ctypes.get_last_error() != _END_OF_FILE:
             raise _last_error()
         return ctypes.string_at(buffer, count.value)
 
     def _write_at(descriptor: int, offset: int, data: memoryview) -> int:
         part, count = bytes(data[:_MOST]), wintypes.DWORD()
-        where = _Offset(low=offset & 0xFFFFFFFF, high=offset >> 32)
-        if not _kernel.WriteFile(msvcrt.get_osfhandle(descriptor), part, len(part), count, where):
+        overlapped = _Offset(low=offset & 0xFFFFFFFF, high=offset >> 32)
+        if not _kernel.WriteFile(msvcrt.get_osfhandle(descriptor), part, len(part), count, overlapped):
             raise _last_error()
         return count.value
 
     def _replace(source: Path, target: Path) -> None:
         try:
             os.replace(source, target)  # noqa: PTH105
-        except PermissionError:  # MoveFileEx replaces no file that is open
+        except PermissionError:  # MoveFileEx cannot replace an open file.
             name = str(target.absolute()).encode("utf-16-le", "surrogatepass")
             if not _tell(source, _RENAME_EX, struct.pack("IPI", _AS_POSIX, 0, len(name)) + name + bytes(2)):
                 raise
@@ -123,13 +125,16 @@ if sys.platform == "win32":
             os.unlink(path)  # noqa: PTH108
 
     def _tell(path: Path, kind: int, information: bytes) -> bool:
-        """Whether SetFileInformationByHandle did it. NTFS knows these two kinds; FAT and most shares do not."""
+        """Call SetFileInformationByHandle and return whether it succeeded.
+
+        NTFS supports the two information classes used here, but FAT and most network shares do not.
+        """
         handle = _kernel.CreateFileW(str(path), _DELETE, _SHARED, None, _OPEN_EXISTING, _THE_LINK_ITSELF, None)
         if handle == _INVALID:
             return False
-        done = _kernel.SetFileInformationByHandle(handle, kind, information, len(information))
+        succeeded = _kernel.SetFileInformationByHandle(handle, kind, information, len(information))
         _kernel.CloseHandle(handle)
-        return bool(done)
+        return bool(succeeded)
 
     def _last_error(path: Path | str | None = None) -> OSError:
         code = ctypes.get_last_error()
@@ -138,7 +143,7 @@ if sys.platform == "win32":
 else:
 
     def open_file(path: Path | str, flags: int, mode: int = 0o777) -> int:
-        """As os.open."""
+        """Open a file like `os.open`."""
         return os.open(path, flags, mode)
 
     def _read_at(descriptor: int, offset: int, length: int) -> bytes:
@@ -156,22 +161,22 @@ else:
 
 
 def reading(path: Path) -> BinaryIO:
-    """As `path.open("rb")`, for a file that somebody may replace or remove meanwhile. Raises OSError."""
+    """Like `path.open("rb")`, but allow the file to be replaced or removed while it is open. Raises OSError."""
     return open(path, "rb", opener=open_file)
 
 
 def rename(source: Path, target: Path) -> None:
-    """As os.replace."""
+    """Like `os.replace`, but also work on Windows while the file is open."""
     _patiently(lambda: _replace(source, target))
 
 
 def unlink(path: Path) -> None:
-    """As os.unlink."""
+    """Like `os.unlink`, but also work on Windows while the file is open."""
     _patiently(lambda: _unlink(path))
 
 
 def _patiently(attempt: Callable[[], None]) -> None:
-    """Try again while Windows says that another program holds the file."""
+    """Call `attempt`, retrying with backoff while Windows reports that another program is using the file."""
     deadline, pause = time.monotonic() + PATIENCE, 0.001
     while True:
         try:
@@ -184,14 +189,17 @@ def _patiently(attempt: Callable[[], None]) -> None:
 
 
 def sync(descriptor: int) -> None:
-    """Make it survive a power cut. Raises OSError; then discard the file: a second try may wrongly succeed."""
+    """Flush the file so that it survives a power loss.
+
+    If this raises OSError, discard the file, because a retry may falsely report success.
+    """
     if sys.platform == "darwin":
         import fcntl
 
         try:
             fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
         except OSError as error:
-            if error.errno not in (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL):  # a share may not know it
+            if error.errno not in (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL):  # A network share may not support it.
                 raise
         else:
             return
@@ -199,7 +207,7 @@ def sync(descriptor: int) -> None:
 
 
 def sync_directory(path: Path) -> None:
-    """Make renames in `path` survive a power cut. Windows has no way to. Raises OSError."""
+    """Flush renames in the directory `path`, except on Windows, which cannot do so. Raises OSError."""
     if sys.platform != "win32":
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
         try:
@@ -209,9 +217,10 @@ def sync_directory(path: Path) -> None:
 
 
 def write_whole(path: Path, data: bytes, *, scratch: Path | None = None, is_synced: bool = True) -> None:
-    """Give `path` this content, for its owner alone. Readers see the old one or the new. Raises OSError.
+    """Atomically replace `path` with `data`, readable only by its owner. Raises OSError.
 
-    It is written in the directory `scratch`, or else beside `path`. What can be made again need not be synced.
+    The temporary file is created in the directory `scratch`, or else next to `path`. Pass `is_synced=False` for a
+    file that can be regenerated.
     """
     temporary = (scratch or path.parent) / f".{path.name[:100]}.{os.urandom(8).hex()}"
     descriptor = open_file(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
@@ -230,7 +239,7 @@ def write_whole(path: Path, data: bytes, *, scratch: Path | None = None, is_sync
 
 
 def pread(descriptor: int, offset: int, length: int) -> bytes:
-    """At most `length` bytes from `offset`, fewer only at the end of the file. Raises OSError."""
+    """Read `length` bytes at `offset`, or fewer at the end of the file. Raises OSError."""
     parts = []
     while length > 0:
         part = _read_at(descriptor, offset, length)
@@ -243,7 +252,7 @@ def pread(descriptor: int, offset: int, length: int) -> bytes:
 
 
 def pwrite(descriptor: int, offset: int, data: bytes) -> None:
-    """Write all of `data` at `offset`, repeating short writes. Reading meanwhile does no harm. Raises OSError."""
+    """Write all of `data` at `offset`, repeating short writes. Concurrent reads are safe. Raises OSError."""
     view = memoryview(data)
     while view:
         written = _write_at(descriptor, offset, view)
@@ -254,7 +263,7 @@ def pwrite(descriptor: int, offset: int, data: bytes) -> None:
 
 
 def remote_kind(directory: Path, mounts: Path = Path("/proc/self/mountinfo")) -> str | None:
-    """The kind of network file system that a directory is on; None for a local one, or where nothing tells it."""
+    """Return the type of network file system that `directory` is on, or None if it is local or unknown."""
     path = directory.resolve()
     if str(path).startswith("\\\\"):
         return "a Windows share"

@@ -1,7 +1,8 @@
-"""From version 15 on, macOS keeps programs from the local network until the user allows it (Apple's TN3179).
+"""Detect macOS's local network privacy restriction (Apple's TN3179).
 
-What Terminal or ssh starts is exempt; what launchd starts for a user is not. All that a program sees is "No route to
-host".
+Since version 15, macOS blocks a program's access to the local network until the user allows it. Programs started from
+Terminal or SSH are exempt, but those that launchd starts for a user are not. The only symptom is the error "No route
+to host".
 """
 
 from __future__ import annotations
@@ -16,19 +17,19 @@ from typing import Final
 NO_ROUTE: Final = os.strerror(errno.EHOSTUNREACH)
 ALLOW: Final = "allow Python or p2pmods in System Settings > Privacy & Security > Local Network"
 _MDNS: Final = ("224.0.0.251", 5353)
-_NO_QUESTION: Final = bytes(12)  # a DNS header, which nobody answers
+_NO_QUESTION: Final = bytes(12)  # an empty DNS query, which gets no response
 
 
 def guards_local_network() -> bool:
-    """Whether this is such a system. The kernel of macOS 15 is Darwin 24."""
+    """Return whether this is macOS 15 (Darwin 24) or later."""
     system: str = sys.platform
     return system == "darwin" and int(platform.release().partition(".")[0]) >= 24
 
 
 def is_kept_from(address: str) -> bool:
-    """Whether this process is kept from the network in which this machine has the IPv4 `address`.
+    """Return whether this process is blocked from the network on which this machine has the IPv4 `address`.
 
-    Multicast tells, as it needs neither a route nor anybody at the other end.
+    The probe is a multicast packet, which needs neither a route nor a receiver.
     """
     if guards_local_network():
         try:

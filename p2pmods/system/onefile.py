@@ -1,6 +1,6 @@
-"""p2pmods as one executable file with a Python of its own, which `.ci/onefile` builds by PyInstaller.
+"""Support for the standalone binary, which `.ci/onefile` builds with PyInstaller and which includes Python.
 
-The file unpacks itself into a temporary directory at each start, and removes that at its end.
+The binary unpacks itself into a temporary directory each time it starts, and removes that directory on exit.
 """
 
 from __future__ import annotations
@@ -13,27 +13,33 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-STARTED: Final = 600.0  # seconds; a file that was unpacked that long ago has started its Python, which locks it
+STARTED: Final = 600.0  # seconds; an unpacked directory this old would be locked if its process were alive
 
 
 def one_file() -> Path | None:
-    """The file, if this process was started from it."""
+    """Return the path of the standalone binary if this process was started from it, or None."""
     return Path(sys.executable) if getattr(sys, "frozen", False) else None
 
 
 def own_arguments() -> list[str]:
-    """What follows `sys.executable` to start p2pmods. `-P`: nothing in the current directory is imported."""
+    """Return the arguments that make `sys.executable` run p2pmods.
+
+    `-P` prevents imports from the current directory.
+    """
     return ["-P", "-m", "p2pmods"] if one_file() is None else []
 
 
 def install_directory() -> Path:
-    """The directory that holds p2pmods for as long as it is installed."""
+    """Return the directory in which p2pmods is permanently installed."""
     file = one_file()
     return Path(sys.prefix) if file is None else file.parent
 
 
 def started_process(pid: int, proc: Path) -> int:
-    """The process that was started to have a node run as `pid`: the one file unpacks, and waits for a child."""
+    """Return the PID of the process that was launched to run the node `pid`.
+
+    For the standalone binary this is the parent, which unpacks the files and waits for its child.
+    """
     if one_file() is None:
         return pid
     try:
@@ -43,8 +49,11 @@ def started_process(pid: int, proc: Path) -> int:
 
 
 def free_children() -> None:
-    """Have programs that this process starts find the system's libraries, and another p2pmods unpack its own files:
-    a node may outlive its starter."""
+    """Undo PyInstaller's changes to the environment that child processes inherit.
+
+    Children then use the system's libraries, and a child p2pmods unpacks its own files, because a node may outlive
+    the process that started it.
+    """
     if one_file() is None:
         return
     os.environ["PYINSTALLER_RESET_ENVIRONMENT"] = "1"
@@ -56,28 +65,28 @@ def free_children() -> None:
 
 
 def hold_unpacked() -> None:
-    """Lock what this process was unpacked to until it ends, and remove what killed ones have left.
+    """Lock this process's unpacked directory until it exits, and remove those left by killed processes.
 
-    systemd-tmpfiles, which empties what is old, skips a directory that it cannot lock: tmpfiles.d(5). Its lock is a
-    shared one, so this one is exclusive.
+    systemd-tmpfiles deletes old temporary files, but skips a directory that it cannot lock; see tmpfiles.d(5). It
+    takes a shared lock, so ours is exclusive.
     """
     unpacked = getattr(sys, "_MEIPASS", None)
     if unpacked is None or sys.platform == "win32":
         return
-    with suppress(OSError):  # a file system without locks
+    with suppress(OSError):  # The file system may not support locks.
         _lock(Path(unpacked))
     for other in Path(unpacked).parent.glob("_MEI*"):
         with suppress(OSError):
-            found = other.lstat()
-            is_ours = found.st_uid == os.geteuid() and (other / "p2pmods").is_dir()
-            if is_ours and time.time() - found.st_mtime > STARTED:
+            status = other.lstat()
+            is_ours = status.st_uid == os.geteuid() and (other / "p2pmods").is_dir()
+            if is_ours and time.time() - status.st_mtime > STARTED:
                 lock = _lock(other, wait=False)
                 shutil.rmtree(other, ignore_errors=True)
                 os.close(lock)
 
 
 def _lock(directory: Path, *, wait: bool = True) -> int:
-    """Lock it until the file descriptor is closed. OSError if another process has it, unless told to `wait`."""
+    """Lock `directory` until the returned descriptor is closed. Without `wait`, raise OSError if it is locked."""
     import fcntl  # not on Windows
 
     descriptor = os.open(directory, os.O_RDONLY)
@@ -90,14 +99,14 @@ def _lock(directory: Path, *, wait: bool = True) -> int:
 
 
 def licences() -> str:
-    """The licences of p2pmods and of all that is installed beside it, or in the one file."""
+    """Return the license texts of p2pmods and of all packages installed or bundled with it."""
     from importlib.metadata import distributions  # slow to load
 
     texts = []
-    for found in sorted(distributions(), key=lambda each: each.name.lower()):
+    for distribution in sorted(distributions(), key=lambda item: item.name.lower()):
         texts += [
-            f"{found.name} {found.version}: {file.name}\n\n{file.read_text('utf-8')}"
-            for file in found.files or ()
+            f"{distribution.name} {distribution.version}: {file.name}\n\n{file.read_text('utf-8')}"
+            for file in distribution.files or ()
             if file.name.upper().startswith(("LICEN", "COPYING", "NOTICE")) and Path(str(file.locate())).is_file()
         ]
     python = Path(getattr(sys, "_MEIPASS", Path(os.__file__).parent), "LICENSE.txt")

@@ -1,7 +1,7 @@
-"""Find a program, and give it its arguments whole.
+"""Find programs safely, and pass arguments to them unchanged.
 
-Windows looks in the current directory first, and so does `shutil.which` there: a cloned repository could supply `go`
-or `git`. So no program is started by its bare name.
+Windows searches the current directory first, and so does `shutil.which` there, so a cloned repository could supply
+its own `go` or `git`. Programs are therefore never started by a bare name.
 """
 
 from __future__ import annotations
@@ -18,27 +18,32 @@ if TYPE_CHECKING:
 
 EXE: Final = ".exe" if sys.platform == "win32" else ""
 _SCRIPTS: Final = (".bat", ".cmd") if EXE else ()
-_ENDINGS: Final = (".com", EXE, *_SCRIPTS) if EXE else ("",)  # of PATHEXT, those that CreateProcess starts
+_ENDINGS: Final = (".com", EXE, *_SCRIPTS) if EXE else ("",)  # the PATHEXT extensions that CreateProcess can start
 _PLAIN_WORD: Final = re.compile(r"[\w@+:./\\-]+")
 
 
 def look_path(name: str, environ: Mapping[str, str], *, as_a_shell: bool = False) -> str | None:
-    """The program of this name on `environ`'s PATH, or at this path.
+    """Return the program `name`, which is either a path or looked up on PATH in `environ`, or None.
 
-    Entries of PATH such as `.` count only `as_a_shell`, for a command that the user typed.
+    Relative PATH entries such as `.` are searched only with `like_shell`, which is for a command that the user typed.
     """
-    names = [name] if name.lower().endswith(_ENDINGS) else [name + ending for ending in _ENDINGS]
+    names = [name] if name.lower().endswith(_ENDINGS) else [name + extension for extension in _ENDINGS]
     if Path(name).name == name:
         entries = _variable("PATH", environ, os.defpath).split(os.pathsep)
-        if EXE:  # an empty entry means nothing there, and most machines have one
+        if EXE:  # On Windows an empty entry has no meaning, and most machines have one.
             entries = [entry.strip('"') for entry in entries if entry]
-        places = [Path(entry) for entry in entries if as_a_shell or Path(entry).is_absolute()]
-        names = [f"{place}{os.sep}{one}" for place in places for one in names]
-    return next((one for one in names if os.access(one, os.X_OK) and Path(one).is_file()), None)
+        directories = [Path(entry) for entry in entries if as_a_shell or Path(entry).is_absolute()]
+        names = [f"{directory}{os.sep}{candidate}" for directory in directories for candidate in names]
+    return next(
+        (candidate for candidate in names if os.access(candidate, os.X_OK) and Path(candidate).is_file()), None
+    )
 
 
 def invocation(command: Sequence[str | Path], environ: Mapping[str, str]) -> list[str] | str:
-    """What `subprocess` gets to run `command`. Raises OSError; FileNotFoundError when it is not on PATH."""
+    """Return the arguments to pass to `subprocess` in order to run `command`.
+
+    Raises OSError, or FileNotFoundError if the program is not on PATH.
+    """
     name, *arguments = map(str, command)
     program = look_path(name, environ) if Path(name).name == name else name
     if program is None:
@@ -50,14 +55,15 @@ def invocation(command: Sequence[str | Path], environ: Mapping[str, str]) -> lis
 
 
 def of_windows(name: str) -> str:
-    """One of Windows' own programs, whatever PATH says."""
+    """Return the path of a program in Windows' System32 directory, regardless of PATH."""
     return str(Path(os.environ.get("SYSTEMROOT", "C:\\Windows"), "System32", f"{name}.exe"))
 
 
 def _for_cmd(word: str, environ: Mapping[str, str]) -> str:
-    """cmd reads the arguments of a script, such as a version manager's `go.cmd`: `|` would begin another command.
+    """Quote an argument for a batch script, such as a version manager's `go.cmd`.
 
-    Quotes keep that from it, but neither a line end nor `%VARIABLE%`.
+    cmd.exe parses these arguments, so an unquoted `|` would start another command. Quoting cannot protect a newline
+    or a `%VARIABLE%`, so those raise OSError.
     """
     if _PLAIN_WORD.fullmatch(word):
         return word
@@ -67,7 +73,7 @@ def _for_cmd(word: str, environ: Mapping[str, str]) -> str:
 
 
 def _variable(name: str, environ: Mapping[str, str], otherwise: str = "") -> str:
-    """Windows ignores case in names."""
+    """Return an environment variable, ignoring case in its name on Windows."""
     if EXE:
         return next((value for key, value in environ.items() if key.upper() == name.upper()), otherwise)
     return environ.get(name, otherwise)

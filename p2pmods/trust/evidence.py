@@ -1,8 +1,10 @@
-"""The evidence for a file's content, and the source that it came from.
+"""Types that record where a file came from and why its contents are trusted.
 
-A checksum-database proof is good for everybody, a go.sum pin for its user, a manifest that members of a swarm signed
-for that swarm. For the local go command it is enough that the bytes came directly from an upstream, from this user's
-module cache or from who published them here.
+Evidence differs in who can rely on it. A checksum database proof is valid for everyone, a go.sum pin for the owner of
+that go.sum, and a signed manifest for the signers' team. For the local `go` command, it is enough that the file came
+directly from an upstream, from this user's module cache, or from someone who published it on this node.
+
+The field names of the evidence classes are JSON keys in the index and the audit log, so they must not change.
 """
 
 from __future__ import annotations
@@ -15,7 +17,7 @@ from p2pmods.errors import MalformedData
 
 
 class SourceKind(StrEnum):
-    """The kinds of sources, which are also the values of the `P2pmods-Source` header."""
+    """The kind of place that a file came from. The values are also those of the `P2pmods-Source` header."""
 
     STORE = "store"
     MODULE_CACHE = "module-cache"
@@ -27,14 +29,19 @@ class SourceKind(StrEnum):
 
     @property
     def is_stranger(self) -> bool:
-        """Whether anybody may have made the bytes: only a proof, a pin or a signature lets them in."""
+        """Whether anyone could have made the file, so that it needs a proof, a pin or a signature.
+
+        This is true for every peer, including teammates.
+        """
         return self in (SourceKind.PEER, SourceKind.IMPORT)
 
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """Where and when a file came from. `id` names the upstream (without credentials), peer, directory or publisher;
-    `at` is Unix time in seconds."""
+    """Where and when a file was obtained.
+
+    `id` names the upstream (without credentials), peer, directory or publisher. `at` is a Unix time in seconds.
+    """
 
     kind: SourceKind
     id: str
@@ -43,7 +50,7 @@ class Source:
 
 @dataclass(frozen=True, slots=True)
 class SumdbProof:
-    """Record `record` of `database` states this hash, proved included in the signed tree of size `tree`."""
+    """Evidence that record number `record` of `database` has this hash, in the signed tree of size `tree`."""
 
     kind: ClassVar[str] = "sumdb"
     proven: ClassVar[bool] = True
@@ -54,7 +61,7 @@ class SumdbProof:
 
 @dataclass(frozen=True, slots=True)
 class Pin:
-    """This user's go.sum at `origin` lists this hash. Valid on this machine only."""
+    """Evidence that this user's go.sum at `origin` lists this hash. It is valid only on this machine."""
 
     kind: ClassVar[str] = "pin"
     proven: ClassVar[bool] = False
@@ -63,7 +70,7 @@ class Pin:
 
 @dataclass(frozen=True, slots=True)
 class FromUpstream:
-    """The file came directly from `upstream`, or the go command built it from version control."""
+    """Evidence that the file came directly from `upstream`, or that `go` built it from version control."""
 
     kind: ClassVar[str] = "upstream"
     proven: ClassVar[bool] = False
@@ -72,7 +79,7 @@ class FromUpstream:
 
 @dataclass(frozen=True, slots=True)
 class FromModuleCache:
-    """The file was in this user's module cache at `directory`, where go would have used it anyway."""
+    """Evidence that the file was in this user's module cache at `directory`, where `go` would use it anyway."""
 
     kind: ClassVar[str] = "module-cache"
     proven: ClassVar[bool] = False
@@ -81,9 +88,9 @@ class FromModuleCache:
 
 @dataclass(frozen=True, slots=True)
 class FromPeer:
-    """The node `peer`, or the directory of that name, gave Version and Time of an `.info`, which no proof covers.
+    """Evidence that the node or imported directory `peer` supplied the Version and Time of an `.info`.
 
-    Never for other file kinds.
+    No proof covers an `.info`. This evidence is never used for other kinds of files.
     """
 
     kind: ClassVar[str] = "peer"
@@ -93,7 +100,7 @@ class FromPeer:
 
 @dataclass(frozen=True, slots=True)
 class FromPublisher:
-    """`publisher` made this version on this node, which is its origin."""
+    """Evidence that `publisher` created this version on this node, which is therefore its origin."""
 
     kind: ClassVar[str] = "published"
     proven: ClassVar[bool] = False
@@ -102,14 +109,14 @@ class FromPublisher:
 
 @dataclass(frozen=True, slots=True)
 class Signed:
-    """These nodes, named by their ids, signed a manifest that states this hash. Good for members of one swarm."""
+    """Evidence that the nodes with these IDs signed a manifest with this hash. It is valid within their team."""
 
     kind: ClassVar[str] = "signed"
     proven: ClassVar[bool] = False
     signers: tuple[str, ...]
 
     def __post_init__(self) -> None:
-        object.__setattr__(self, "signers", tuple(self.signers))  # JSON has lists
+        object.__setattr__(self, "signers", tuple(self.signers))  # JSON decodes it as a list.
 
 
 Evidence = SumdbProof | Pin | FromUpstream | FromModuleCache | FromPeer | FromPublisher | Signed
@@ -127,27 +134,27 @@ _CLASSES: Final = {cls.kind: cls for cls in STRONGEST_FIRST}
 
 
 def is_proven(evidence: tuple[Evidence, ...]) -> bool:
-    """Whether any of it is a proof that strangers accept too. An `.info` never has one."""
+    """Return whether `evidence` includes a proof that any peer would accept. An `.info` never has one."""
     return any(item.proven for item in evidence)
 
 
 def source_to_json(source: Source) -> dict[str, Any]:
-    """As `why --json` prints it, and as the audit log and evidence keep it."""
+    """Return `source` in the form used by `p2pmods why --json`, the audit log and evidence files."""
     return {"kind": source.kind.value, "id": source.id, "at": source.at}
 
 
 def source_from_json(data: dict[str, Any]) -> Source:
-    """The inverse of `source_to_json`. Raises KeyError, TypeError and ValueError."""
+    """Decode the output of `source_to_json`. Raises KeyError, TypeError or ValueError."""
     return Source(SourceKind(data["kind"]), str(data["id"]), float(data["at"]))
 
 
 def evidence_to_json(item: Evidence) -> dict[str, Any]:
-    """`{"kind": …}` and the fields, as `why --json` prints and the index stores it."""
+    """Return the item's kind and fields in the form used by `p2pmods why --json` and the index."""
     return {"kind": item.kind, **{name: getattr(item, name) for name in type(item).__slots__}}
 
 
 def evidence_from_json(data: dict[str, Any]) -> Evidence:
-    """The inverse of `evidence_to_json`. Raises MalformedData."""
+    """Decode the output of `evidence_to_json`. Raises MalformedData."""
     fields = dict(data)
     try:
         return _CLASSES[fields.pop("kind")](**fields)

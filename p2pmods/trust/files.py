@@ -1,6 +1,10 @@
-"""The two steps from bytes to a file that may be stored: `check_…` makes a CheckedFile, `admit` a VerifiedFile.
+"""The two steps that turn received bytes into a file that may be stored.
 
-Only these functions can make them, so a function that takes a VerifiedFile knows that everything was checked.
+First, `check_info`, `check_mod` or `check_zip` validates the format, computes the hashes and returns a `CheckedFile`.
+Then `admit` decides whether there is enough evidence to trust it, and returns a `VerifiedFile`.
+
+Only this module can construct the two types, so a function that takes a `VerifiedFile` knows that every check has
+run.
 """
 
 from __future__ import annotations
@@ -32,6 +36,7 @@ from p2pmods.trust.evidence import (
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+# The constructors require this private token.
 _SEAL: Final = object()
 _MODULE_LINE: Final = re.compile(rb"^[ \t]*module[ \t(\"`]", re.MULTILINE)
 
@@ -40,14 +45,14 @@ _MODULE_LINE: Final = re.compile(rb"^[ \t]*module[ \t(\"`]", re.MULTILINE)
 class CheckedFile:
     """A well-formed file of its kind, with its size and hashes.
 
-    `sha256` is hex, of the bytes; `h1` is Go's hash of a `.mod` or zip and None for an `.info`.
+    `sha256` is the hex hash of the bytes. `h1` is Go's hash of a `.mod` file or zip, and None for an `.info`.
     """
 
     key: FileKey
     size: int
     sha256: str
     h1: str | None
-    seal: InitVar[object]  # no field: `dataclasses.replace` cannot take it from one file to another
+    seal: InitVar[object]  # Not a field, so that `dataclasses.replace` cannot copy it to another file.
 
     def __post_init__(self, seal: object) -> None:
         if seal is not _SEAL:
@@ -73,29 +78,29 @@ class VerifiedFile:
 
     @property
     def proven(self) -> bool:
-        """Whether it may leave this machine."""
+        """Whether the file has a checksum database proof, and so may be shared with any peer."""
         return is_proven(self.evidence)
 
 
 def pinned(verified: VerifiedFile, pin: Pin) -> VerifiedFile:
-    """The same file, for which a go.sum vouches too."""
+    """Return a copy of `verified` with a go.sum pin added to its evidence."""
     return VerifiedFile(verified.file, verified.source, (*verified.evidence, pin), _SEAL)
 
 
 @dataclass(frozen=True, slots=True)
 class Statement:
-    """The h1 that a file must have, by a database proof or a pin."""
+    """The h1 that a file must have, and the evidence for that, such as a checksum database proof or a go.sum pin."""
 
     h1: str
     evidence: Evidence
 
 
 class NeedsProof(Exception):
-    """This file is admitted only with a proof or a pin, and has none yet."""
+    """The file cannot be admitted without a proof or a pin, and has neither yet."""
 
 
 def check_info(key: FileKey, data: bytes) -> CheckedFile:
-    """Raises MalformedData when `data` is no `.info` of exactly this version."""
+    """Check an `.info` file. Raises MalformedData unless it is valid and has exactly this version."""
     info: Info = parse_info(data)
     if info.version != key.module.version:
         raise MalformedData("info", f"version is {info.version!r}, expected {key.module.version}")
@@ -103,7 +108,10 @@ def check_info(key: FileKey, data: bytes) -> CheckedFile:
 
 
 def check_mod(key: FileKey, data: bytes) -> CheckedFile:
-    """Raises MalformedData when `data` is not a go.mod (but a login page, say). Its hash covers the rest."""
+    """Check a `.mod` file. Raises MalformedData if it is not a go.mod but, for example, a login page.
+
+    The check is shallow, because the hash covers the rest.
+    """
     if len(data) > MAX_GO_MOD:
         raise MalformedData("go.mod", f"too large: {len(data)} bytes, more than {MAX_GO_MOD}")
     if not _MODULE_LINE.search(data):
@@ -112,10 +120,10 @@ def check_mod(key: FileKey, data: bytes) -> CheckedFile:
 
 
 def check_zip(key: FileKey, size: int, pread: Callable[[int, int], bytes], *, from_stranger: bool) -> CheckedFile:
-    """Read the whole zip through `pread(offset, length)`. Raises ZipRefused.
+    """Check a zip by reading all of it through `pread(offset, length)`. Raises ZipRefused.
 
-    `from_stranger`: the source is not trusted, so the zip is inflated exactly as go does. Files of the user's own
-    upstreams, version control or module cache, which go would have accepted anyway, take a faster way.
+    An `untrusted` zip is inflated exactly as the `go` command would do it. Files from the user's own upstreams,
+    version control or module cache, which `go` would have accepted anyway, use a faster inflater.
     """
     summary = check_module_zip(key.module, size, pread, inflater=EXACT if from_stranger else FAST)
     return CheckedFile(key, size, summary.sha256, summary.h1, _SEAL)
@@ -124,17 +132,18 @@ def check_zip(key: FileKey, size: int, pread: Callable[[int, int], bytes], *, fr
 def admit(
     checked: CheckedFile, source: Source, statements: Sequence[Statement], *, require_proof: bool = False
 ) -> VerifiedFile:
-    """Decide whether these bytes may be kept and served to the local go command.
+    """Decide whether a checked file may be stored and served to the local `go` command.
 
-    Every statement must match the file's h1; HashMismatch names the first that does not. Without any statement only
-    files from an upstream, version control, the user's module cache or a publisher are admitted, and an `.info` from
-    anywhere.
-    Others raise NeedsProof, as does any file but an `.info` without a proof if `require_proof` is set (toolchains).
+    The file's h1 must match every expected hash; otherwise this raises HashMismatch for the first that differs.
+
+    Without an expected hash, a file is admitted only if it comes from an upstream, version control, the user's module
+    cache or a publisher, or if it is an `.info`. Other files raise NeedsProof. With `require_proof`, which is set for
+    toolchains, so does any `.mod` or zip that lacks a checksum database proof.
     """
-    for statement in statements:
-        if checked.h1 is not None and statement.h1 != checked.h1:
-            raise HashMismatch(str(checked.key), statement.h1, checked.h1, statement.evidence.kind)
-    evidence = [statement.evidence for statement in statements if checked.h1 is not None]
+    for expected in statements:
+        if checked.h1 is not None and expected.h1 != checked.h1:
+            raise HashMismatch(str(checked.key), expected.h1, checked.h1, expected.evidence.kind)
+    evidence = [expected.evidence for expected in statements if checked.h1 is not None]
     if source.kind in (SourceKind.UPSTREAM, SourceKind.VCS):
         evidence.append(FromUpstream(source.id))
     elif source.kind is SourceKind.MODULE_CACHE:

@@ -1,6 +1,6 @@
 """Signed manifests: the go.sum lines of one module version, signed by the nodes that got it from its origin.
 
-A manifest is a signed note, as `golang.org/x/mod/sumdb/note` opens it. A key has the name of its node:
+A manifest is a signed note in the format of `golang.org/x/mod/sumdb/note`. Each key is named after its node ID:
 
     p2pmods manifest v1
     git.corp.example/lib v1.2.0 h1:…
@@ -8,8 +8,8 @@ A manifest is a signed note, as `golang.org/x/mod/sumdb/note` opens it. A key ha
 
     — <node id> <signature>
 
-All who got the version from its origin sign the same text, so their signatures add up. A node that has only the
-go.mod signs a text without the zip's line.
+All nodes that downloaded the version from its origin sign the same text, so their signatures can be merged. A node
+that has only the go.mod signs a text without the zip's line.
 """
 
 from __future__ import annotations
@@ -34,24 +34,24 @@ _MOD: Final = "/go.mod"
 
 @dataclass(frozen=True, slots=True)
 class Manifest:
-    """The `h1:` hashes of one module version; `zip_h1` is None where only the go.mod is known."""
+    """The `h1:` hashes of one module version. `zip_h1` is None if only the go.mod is known."""
 
     module: ModuleVersion
     mod_h1: str
     zip_h1: str | None
 
     def h1(self, kind: FileKind) -> str | None:
-        """The hash of a `.mod` or zip; None for an `.info`."""
+        """Return the hash of the `.mod` file or zip, or None for an `.info`."""
         return {FileKind.MOD: self.mod_h1, FileKind.ZIP: self.zip_h1}.get(kind)
 
     def contradicts(self, other: Manifest) -> bool:
-        """Whether both cannot be true; one may have no hash of the zip."""
+        """Return whether the two manifests have different hashes for one file. A missing zip hash is no conflict."""
         zips = {self.zip_h1, other.zip_h1} - {None}
         return self.module == other.module and (self.mod_h1 != other.mod_h1 or len(zips) > 1)
 
     @property
     def text(self) -> bytes:
-        """What is signed."""
+        """The bytes that are signed."""
         name = f"{self.module.path} {self.module.version}"
         zip_line = [] if self.zip_h1 is None else [f"{name} {self.zip_h1}"]
         return "".join(f"{line}\n" for line in (HEADER, *zip_line, f"{name}{_MOD} {self.mod_h1}")).encode()
@@ -59,34 +59,35 @@ class Manifest:
 
 @dataclass(frozen=True, slots=True)
 class SignedManifest:
-    """A manifest with one right signature at least. `signatures` has their lines by the id of the node."""
+    """A manifest with at least one valid signature. `signatures` maps node IDs to signature lines."""
 
     manifest: Manifest
     signatures: dict[str, str] = field(hash=False)
 
     @property
     def note(self) -> bytes:
-        """The bytes to keep and to send."""
+        """The signed note, as it is stored and sent."""
         return join_note(self.manifest.text, self.signatures.values())
 
     def with_signatures_of(self, other: SignedManifest, signers: Signers | None = None) -> SignedManifest:
-        """This manifest, signed by those too who signed the same text in `other`; MAX_SIGNATURES at most.
+        """Return this manifest with the signatures of `other` added, up to MAX_SIGNATURES. The texts must be equal.
 
-        Those that count by `signers` come first, as anybody can make so many keys.
+        Signatures that `signers` trusts come first, because anyone can generate enough keys to fill the limit.
         """
         if other.manifest != self.manifest:
             raise ValueError("cannot merge signatures of different manifests")
         both = {**self.signatures, **other.signatures}
-        counted = (signers or EVERYBODY).counted(both)
-        first = sorted(both.items(), key=lambda signature: signature[0] not in counted)
-        return SignedManifest(self.manifest, dict(first[:MAX_SIGNATURES]))
+        trusted = (signers or EVERYBODY).counted(both)
+        ordered = sorted(both.items(), key=lambda signature: signature[0] not in trusted)
+        return SignedManifest(self.manifest, dict(ordered[:MAX_SIGNATURES]))
 
 
 @dataclass(frozen=True, slots=True)
 class Signers:
-    """Whose signatures count: those of the nodes `named`, or of all when none is; `need` of them are enough.
+    """The policy for trusting signatures: `required` signatures from `allowed` nodes are enough.
 
-    That of this node itself, `own`, is enough alone: it got the version from its origin.
+    If `allowed` is empty, every node is trusted. The signature of this node, `local_id`, is enough by itself, because
+    it means that this node downloaded the version from its origin.
     """
 
     named: frozenset[str] = frozenset()
@@ -94,11 +95,11 @@ class Signers:
     own: str = ""
 
     def counted(self, nodes: Iterable[str]) -> frozenset[str]:
-        """Those of `nodes` that count."""
+        """Return the nodes among `nodes` whose signatures are trusted."""
         return frozenset(nodes) & (self.named | {self.own}) if self.named else frozenset(nodes)
 
     def suffice(self, nodes: Iterable[str]) -> bool:
-        """Whether a text that these signed is believed."""
+        """Return whether signatures from `nodes` are enough to trust a manifest."""
         nodes = frozenset(nodes)
         return self.own in nodes or len(self.counted(nodes)) >= self.need
 
@@ -107,16 +108,17 @@ EVERYBODY: Final = Signers()
 
 
 def sign_manifest(manifest: Manifest, key: Ed25519PrivateKey) -> SignedManifest:
-    """Signed by the node with this key."""
+    """Sign `manifest` with a node's key."""
     name = node_id(key)
     note = make_signer(name, key.private_bytes_raw()).sign(manifest.text)
     return SignedManifest(manifest, {name: note.removeprefix(manifest.text)[1:-1].decode()})
 
 
 def open_manifest(note: bytes, module: ModuleVersion) -> SignedManifest:
-    """Check a note's signatures, then read it. Raises MalformedData, also when it is about another module version.
+    """Verify the signatures of `note` and parse it as the manifest of `module`.
 
-    Signatures of other kinds than a node's are passed over.
+    Signatures that are not from a node key are ignored. Raises MalformedData if the note is invalid or describes
+    another module version.
     """
     text, signatures = open_note(note, _verifier_of_node)
     if not signatures:

@@ -1,4 +1,4 @@
-"""A dictionary with a bound."""
+"""A dictionary with a maximum size."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ V = TypeVar("V")
 
 
 class BoundedDict(OrderedDict[K, V]):
-    """At most `most` entries: with one more, the one goes that was set longest ago."""
+    """A dict of at most `max_size` entries. When it is full, the least recently set entry is dropped."""
 
     def __init__(self, most: int) -> None:
         super().__init__()

@@ -1,4 +1,4 @@
-"""How long something usually takes."""
+"""Estimate how long an operation usually takes."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-_WEIGHT: Final = 0.2  # of the newest sample
+_WEIGHT: Final = 0.2  # weight of the newest sample
 
 
 class MovingAverage:
-    """`seconds`: an exponentially weighted mean duration; 0 before the first sample."""
+    """An exponentially weighted moving average of durations. `seconds` is 0 before the first sample."""
 
     def __init__(self, monotonic: Callable[[], float]) -> None:
         self.seconds = 0.0
@@ -20,7 +20,7 @@ class MovingAverage:
 
     @contextmanager
     def measured(self) -> Iterator[None]:
-        """Time the block. Only a success counts: an immediate failure would look fast."""
-        began = self._monotonic()
+        """Time the block. Only a success is sampled, because an immediate failure would look fast."""
+        started = self._monotonic()
         yield
-        self.seconds += _WEIGHT * (self._monotonic() - began - self.seconds)
+        self.seconds += _WEIGHT * (self._monotonic() - started - self.seconds)

@@ -1,7 +1,7 @@
-"""Take the secrets out of the URLs in a text: user, password, and the query, which may be a signature.
+"""Redact secrets from the URLs in a text: the user name, the password, and the query, which may be a signature.
 
-What prints or logs a text for people (`printable`, and the output of commands) does this, so that nothing else has
-to think of it.
+`printable` and the commands' output functions apply this to everything that they print or log, so other code does not
+need to.
 """
 
 from __future__ import annotations
@@ -13,23 +13,26 @@ HIDDEN: Final = "…"
 
 _URL: Final = re.compile(
     r"://(?P<login>[^\s/?#]*@)?"
-    r"""(?P<place>(?:(?!://)[^\s?,|"'`<>])*)"""  # a GOPROXY list has more URLs after a comma or a bar
-    r"""(?P<query>\?[^\s,|"'`<>]*[^\s,|"'`<>.;:)])?"""  # the sentence may go on after it
+    r"""(?P<place>(?:(?!://)[^\s?,|"'`<>])*)"""  # In a GOPROXY list, a comma or pipe starts the next URL.
+    r"""(?P<query>\?[^\s,|"'`<>]*[^\s,|"'`<>.;:)])?"""  # Trailing punctuation belongs to the sentence.
 )
 
 
 def without_secrets(text: str) -> str:
-    """`text` with `…` in the place of each secret; unchanged when no URL in it has one."""
+    """Return `text` with each secret in its URLs replaced by `…`."""
     return _URL.sub(_without_secrets, text) if "://" in text else text
 
 
 def without_login(text: str) -> str:
-    """What follows the last @, for a text that no URL can be: a password may have any character, a slash too."""
+    """Redact everything before the last `@`, and any query, from text that is not a valid URL.
+
+    This is broader than `redact_urls` because a password may contain any character, even a slash.
+    """
     before, at, after = text.rpartition("@")
     if not at:
         return without_secrets(text)
-    place, mark, _ = after.partition("?")
-    return HIDDEN if "?" in before else f"{HIDDEN}@{place}{f'?{HIDDEN}' * bool(mark)}"
+    location, mark, _ = after.partition("?")
+    return HIDDEN if "?" in before else f"{HIDDEN}@{location}{f'?{HIDDEN}' * bool(mark)}"
 
 
 def _without_secrets(url: re.Match[str]) -> str:

@@ -1,6 +1,6 @@
-"""File operations of the store, and `store_error`, which turns an OSError into a StoreError.
+"""Low-level file operations of the store, and `store_error`, which converts an OSError to a StoreError.
 
-Every disk operation of a commit goes through this module, so that a test can make each step fail.
+Every disk operation of a commit goes through this module, so that tests can inject a failure at each step.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ from p2pmods.system.files import write_whole as write_whole
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-WINDOW: Final = 1 << 20  # bytes read at once when a whole file is read
-HAS_CTIME: Final = os.name != "nt"  # fstat and lstat give different ones there from Python 3.12 on
-_NONBLOCK: Final = getattr(os, "O_NONBLOCK", 0)  # opening a FIFO must not block
+WINDOW: Final = 1 << 20  # bytes per read when reading a whole file
+HAS_CTIME: Final = os.name != "nt"  # On Windows, fstat and lstat report different ctimes since Python 3.12.
+_NONBLOCK: Final = getattr(os, "O_NONBLOCK", 0)  # Opening a FIFO must not block.
 _READ_FLAGS: Final = os.O_RDONLY | _NONBLOCK
 _NO_LINK: Final = getattr(os, "O_NOFOLLOW", 0)
 _APPEND_FLAGS: Final = os.O_WRONLY | os.O_APPEND | os.O_CREAT | _NO_LINK | _NONBLOCK
@@ -53,26 +53,30 @@ _TAKES_NO_WRITES: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EROFS, er
 
 
 def takes_no_writes(error: OSError) -> bool:
-    """Whether a disk with this `error` (full, over quota, read-only, no permission) may still be readable."""
+    """Return whether `error` means that the disk rejects writes but may still be readable.
+
+    This covers a full, read-only or failing disk, an exceeded quota and missing permissions.
+    """
     return error.errno in _TAKES_NO_WRITES
 
 
 def store_error(doing: str, path: Path, error: OSError) -> StoreError:
-    """One line: what could not be done with `path`, and why."""
+    """Return a StoreError with the one-line message "cannot ACTION PATH: CAUSE"."""
     cause = _CAUSES.get(error.errno or 0) or error.strerror or str(error)
     return StoreError(f"cannot {doing} {printable(str(path))}: {cause}")
 
 
 def fingerprint(status: os.stat_result) -> str:
-    """Inode, size, mtime and ctime: while they are unchanged, a verified file need not be read again.
+    """Return a string made of a file's inode, size, mtime and ctime.
 
-    Text, because an inode number may exceed SQLite's 64-bit signed integers.
+    A verified file need not be read again while its fingerprint is unchanged. The fingerprint is a string because an
+    inode number may not fit in SQLite's signed 64-bit integers.
     """
     return kept_fingerprint(f"{status.st_ino}:{status.st_size}:{status.st_mtime_ns}:{status.st_ctime_ns}")
 
 
 def kept_fingerprint(text: str) -> str:
-    """The part of a fingerprint, also of one kept earlier, that tells something here."""
+    """Drop the ctime from a new or stored fingerprint on platforms where it is unreliable."""
     return text if HAS_CTIME else ":".join(text.split(":")[:3])
 
 
@@ -81,17 +85,20 @@ def is_regular(status: os.stat_result) -> bool:
 
 
 def create(path: Path) -> int:
-    """Create a file that must not exist; a descriptor to write and read it. Raises OSError."""
+    """Create a file that must not exist yet, and return a read-write descriptor. Raises OSError."""
     return open_file(path, _CREATE_FLAGS, 0o600)
 
 
 def open_to_append(path: Path) -> int:
-    """A descriptor to append to a file, created if missing. Raises OSError."""
+    """Open a file for appending, creating it if needed, and return the descriptor. Raises OSError."""
     return open_file(path, _APPEND_FLAGS, 0o600)
 
 
 def open_regular(path: Path | str, *, follow_links: bool = False) -> tuple[int, os.stat_result]:
-    """A descriptor to read `path`, and its status. Raises OSError; ELOOP when it is not a regular file."""
+    """Open `path` for reading and return its descriptor and status.
+
+    Raises OSError, with ELOOP if `path` is not a regular file.
+    """
     descriptor = open_file(path, _READ_FLAGS if follow_links else _READ_FLAGS | _NO_LINK)
     try:
         status = os.fstat(descriptor)
@@ -109,7 +116,7 @@ def stream_regular(path: Path | str) -> BinaryIO:
 
 
 def is_inside(root: Path, path: Path) -> bool:
-    """Whether `path` is a regular file below `root`, and no link leads there from `root` on."""
+    """Return whether `path` is a regular file under `root`, with no symbolic link between the two."""
     level = root
     try:
         for name in path.parent.relative_to(root).parts:
@@ -132,7 +139,7 @@ def write_all(descriptor: int, data: bytes) -> None:
 
 
 def windows(descriptor: int) -> Iterator[bytes]:
-    """The whole file behind `descriptor`, in order, in pieces of at most WINDOW bytes. Raises OSError."""
+    """Yield the contents of the file in order, in chunks of at most CHUNK_SIZE bytes. Raises OSError."""
     offset = 0
     while part := pread(descriptor, offset, WINDOW):
         offset += len(part)
@@ -140,19 +147,20 @@ def windows(descriptor: int) -> Iterator[bytes]:
 
 
 def elsewhere(data: Path) -> Path:
-    """This user's directory in /dev/shm or the system's temporary directory, for when the disk of `data` is full.
+    """Return the directory to use when the disk of the data directory `data` is full.
 
-    Check `is_ours` before reading from it.
+    It is specific to this user, and is in /dev/shm or the system's temporary directory. Check it with
+    `is_private_directory` before reading from it.
     """
     user = os.getuid() if hasattr(os, "getuid") else "me"
     name = hashlib.sha256(os.path.realpath(data).encode(errors="surrogateescape")).hexdigest()[:16]
-    shared = Path("/dev/shm")  # noqa: S108 - others may write there, so owner and mode are checked
+    shared = Path("/dev/shm")  # noqa: S108  # World-writable, so callers check the owner and mode.
     root = shared if shared.is_dir() and os.access(shared, os.W_OK) else Path(tempfile.gettempdir())
     return root / f"p2pmods-{user}-{name}"
 
 
 def is_ours(directory: Path) -> bool:
-    """Whether `directory` is a real directory, not a link, that only this user can access."""
+    """Return whether `directory` is a real directory, not a link, that only this user can access."""
     try:
         status = os.lstat(directory)
     except OSError:
@@ -163,7 +171,7 @@ def is_ours(directory: Path) -> bool:
 
 
 def remove(path: Path) -> bool:
-    """Remove the file; False when it did not exist or could not be removed."""
+    """Remove a file. Return False if it did not exist or could not be removed."""
     try:
         unlink(path)
     except OSError:
@@ -172,18 +180,21 @@ def remove(path: Path) -> bool:
 
 
 def remove_tree(directory: Path) -> None:
-    """Remove a directory tree, read-only entries too. What cannot be removed stays."""
+    """Remove a directory tree, including read-only entries. Entries that cannot be removed are skipped."""
     for parent, names, files in os.walk(directory):
-        for name in (*names, *(files if os.name == "nt" else ())):  # only Windows refuses to remove read-only files
+        for name in (*names, *(files if os.name == "nt" else ())):  # Only Windows refuses to remove read-only files.
             entry = Path(parent, name)
-            with suppress(OSError):  # somebody else may remove it at the same time
+            with suppress(OSError):  # Another process may be removing it too.
                 if not entry.is_symlink():
                     entry.chmod(entry.stat().st_mode | stat.S_IRWXU)
     shutil.rmtree(directory, ignore_errors=True)
 
 
 def make_directories(root: Path, directory: Path, *, mode: int = 0o700, is_synced: bool = True) -> None:
-    """Create `directory` below `root`, syncing each new level. Raises OSError; ELOOP when a level is a link."""
+    """Create `directory` and its parents under `root`, syncing each new level if `is_synced`.
+
+    Raises OSError, with ELOOP if a level is a file or a symbolic link.
+    """
     level = root
     for name in directory.relative_to(root).parts:
         parent, level = level, level / name
@@ -198,7 +209,7 @@ def make_directories(root: Path, directory: Path, *, mode: int = 0o700, is_synce
 
 
 class SharedDescriptor:
-    """A file descriptor that closes when the last reference to this object is gone."""
+    """A file descriptor that is closed when the last reference to this object is dropped."""
 
     __slots__ = ("_number",)
 
@@ -209,12 +220,12 @@ class SharedDescriptor:
         os.close(self._number)
 
     def again(self) -> int:
-        """A duplicate, which the caller closes. Raises StoreError."""
+        """Return a duplicate descriptor, which the caller must close. Raises StoreError."""
         try:
             return os.dup(self._number)
         except OSError as error:
             raise StoreError(f"cannot open file for upload: {error.strerror}") from error
 
     def read(self, offset: int, length: int) -> bytes:
-        """Raises OSError."""
+        """Read up to `length` bytes at `offset`. Raises OSError."""
         return pread(self._number, offset, length)

@@ -1,6 +1,6 @@
-"""DATA/identity.key: the node's private key, readable by its owner alone.
+"""Read and write DATA/identity.key, the node's private key, which only its owner may read.
 
-Created once, and replaced only when another node uses the same key.
+The key is created once, and replaced only if another node turns out to use the same key.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _MAX_SIZE: Final = 1024
 def load_or_create(data: Path, seed: bytes) -> Ed25519PrivateKey:
     """Read the node's key, or create it from `seed` (32 random bytes). Raises StoreError.
 
-    On a disk that takes no writes the new key is used but not saved.
+    If the disk is not writable, the new key is returned without being saved.
     """
     path = data / FILE_NAME
     try:
@@ -42,7 +42,7 @@ def load_or_create(data: Path, seed: bytes) -> Ed25519PrivateKey:
 
 
 def replace(data: Path, seed: bytes) -> Ed25519PrivateKey:
-    """Replace the key file by a new key from `seed` (32 random bytes). Raises StoreError."""
+    """Replace the key file with a new key made from `seed` (32 random bytes). Raises StoreError."""
     path = data / FILE_NAME
     try:
         fs.write_whole(path, format_key(seed))

@@ -1,4 +1,4 @@
-"""What a data directory holds, read beside a node that may run: for whoever is about to delete it."""
+"""Summarize a data directory before the user deletes it. This works even while a node is running."""
 
 from __future__ import annotations
 
@@ -15,9 +15,11 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Contents:
-    """`published`: module versions that were published here and may exist nowhere else; `evidence`: of alarms.
+    """A summary of the contents of a data directory.
 
-    `modules` is None where the index does not tell.
+    `modules` is the number of zips, or None if the index cannot be read, and `size` is the size of all module files
+    in bytes. `published` lists the versions that were published on this node and may exist nowhere else. `evidence`
+    is the number of entries that alarms saved in DATA/evidence.
     """
 
     modules: int | None
@@ -27,14 +29,15 @@ class Contents:
 
 
 def contents(data: Path) -> Contents:
-    """Never raises, and writes nothing."""
+    """Return a summary of the data directory `data`. Never raises, and writes nothing."""
     layout = Layout(data)
     evidence = 0
     with suppress(OSError):
         evidence = sum(1 for _ in layout.evidence.iterdir())
-    is_written = layout.index.with_name(f"{layout.index.name}-wal").exists()  # else SQLite would make that file
-    where = f"{layout.index.absolute().as_uri()}?mode=ro{'' if is_written else '&immutable=1'}"
-    with suppress(sqlite3.Error), closing(sqlite3.connect(where, uri=True)) as index:
+    # If there is no WAL file, open the index as immutable so that SQLite does not create one.
+    has_wal = layout.index.with_name(f"{layout.index.name}-wal").exists()
+    uri = f"{layout.index.absolute().as_uri()}?mode=ro{'' if has_wal else '&immutable=1'}"
+    with suppress(sqlite3.Error), closing(sqlite3.connect(uri, uri=True)) as index:
         modules, size = index.execute(
             "SELECT COALESCE(SUM(kind = 'zip'), 0), COALESCE(SUM(size), 0) FROM files WHERE place = 0"
         ).fetchone()

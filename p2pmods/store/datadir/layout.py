@@ -1,7 +1,7 @@
-"""Paths below the data directory.
+"""The paths inside the data directory.
 
 `modules/` has the layout of `$GOMODCACHE/cache/download`, so `GOPROXY=file://DATA/modules` works without a running
-node. `tmp/` is emptied at start; `index.sqlite` can be rebuilt from `modules/` and `audit.jsonl`.
+node. `tmp/` is emptied at startup. `index.sqlite` can be rebuilt from `modules/` and `audit.jsonl`.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _KINDS: Final = {kind.value: kind for kind in FileKind}
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """The paths below one data directory."""
+    """The paths inside one data directory."""
 
     data: Path
 
@@ -56,7 +56,7 @@ class Layout:
 
     @property
     def index_is_behind(self) -> Path:
-        """An empty file that exists while the audit log has marks that the index lacks."""
+        """An empty flag file that exists while the audit log has marks that the index lacks."""
         return self.data / "index.behind"
 
     @property
@@ -67,7 +67,7 @@ class Layout:
         return Path(self.file_name(key))
 
     def file_name(self, key: FileKey) -> str:
-        """The same as text, for hot paths: making a Path takes as long as an lstat."""
+        """Return `file(key)` as a string, for hot paths: constructing a Path takes as long as an lstat."""
         return f"{self.data}/modules/{key.url_path}"
 
     def list_file(self, path: str) -> Path:
@@ -75,12 +75,12 @@ class Layout:
 
 
 def parse_names(escaped_path: str, names: Iterable[str]) -> Iterator[tuple[FileKey, str]]:
-    """The keys of those `names` in the version directory of a module path that are module files."""
+    """Yield the key and name of each module file among `names`, the entries of a module's `@v` directory."""
     try:
         path = unescape_path(escaped_path)
     except InvalidPath:
         return
-    modules: dict[str, ModuleVersion | None] = {}  # checked once for its three files
+    modules: dict[str, ModuleVersion | None] = {}  # Validate each version once, not for each of its three files.
     for name in names:
         stem, _, kind = name.rpartition(".")
         if kind not in _KINDS:

@@ -1,6 +1,7 @@
-"""Who uses the node of a data directory: each command holds a lease, a locked file of its own in DATA/leases.
+"""Track which commands are using the node of a data directory.
 
-The system releases the lock however the command ends.
+Each command holds a lease: its own locked file in DATA/leases. The operating system releases the lock however the
+command exits.
 """
 
 from __future__ import annotations
@@ -19,11 +20,14 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 LEASES: Final = "leases"
-LEFT_BEHIND: Final = 60.0  # seconds; a younger unlocked lease may be about to be locked
+LEFT_BEHIND: Final = 60.0  # seconds; a newer unlocked lease file may be about to be locked
 
 
 class NodeLease:
-    """A locked file that shows that this process uses the node of `data`. UserError when it cannot be created."""
+    """A locked file that shows that this process is using the node of the data directory `data`.
+
+    The constructor raises UserError if the file cannot be created.
+    """
 
     def __init__(self, data: Path) -> None:
         try:
@@ -44,7 +48,7 @@ class NodeLease:
                 ) from error
 
     def _take(self, directory: Path) -> None:
-        """Raises OSError."""
+        """Create and lock a lease file in `directory`. Raises OSError."""
         import filelock
 
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -59,13 +63,16 @@ class NodeLease:
 
 
 def is_leased(data: Path, process: int | None = None) -> bool:
-    """Whether any process, or the one of this id, uses the node of `data`. Removes old leases of dead processes."""
+    """Return whether any process, or the one with the PID `process`, holds a lease on the node of `data`.
+
+    Also removes stale lease files of processes that have exited.
+    """
     import filelock
 
-    other = elsewhere(data)  # used while the disk takes no writes
-    names = "*" if process is None else f"{process}-*"
-    found = [*(data / LEASES).glob(names), *((other / LEASES).glob(names) if is_ours(other) else ())]
-    for path in found:
+    fallback = elsewhere(data)  # used while the disk is not writable
+    pattern = "*" if process is None else f"{process}-*"
+    lease_files = [*(data / LEASES).glob(pattern), *((fallback / LEASES).glob(pattern) if is_ours(fallback) else ())]
+    for path in lease_files:
         try:
             with filelock.FileLock(path, timeout=0):
                 age = time.time() - path.stat().st_mtime

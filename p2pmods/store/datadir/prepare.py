@@ -1,6 +1,6 @@
-"""Create, check and lock the data directory before anything else uses it. Every error says what to do.
+"""Create, check, lock and delete the data directory. Error messages include a hint for the user.
 
-An existing directory on a read-only or full disk is accepted and locked: its files can still be served.
+An existing directory on a read-only or full disk is accepted and locked, because its files can still be served.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class LockTaken(Exception):
 
 
 class Lock(Protocol):
-    """A lock that is held; the part of `filelock`'s interface that we use."""
+    """An acquired lock. This is the subset of `filelock`'s interface that the store uses."""
 
     @property
     def is_locked(self) -> bool: ...
@@ -44,14 +44,17 @@ class Lock(Protocol):
 
 
 def take(data: Path) -> Lock:
-    """Lock `data` until released, or until this process ends. Raises LockTaken, OSError and NotImplementedError.
+    """Lock `data` until the lock is released or this process exits.
 
-    The lock is on the file `lock`. If that cannot be created or written, it is locked read-only, or if it does not
-    exist, the directory itself is locked. So every process also checks that the directory is not locked.
+    The lock is normally on the file `lock`. If the disk is not writable, that file is locked through a read-only
+    descriptor, or the directory itself is locked if the file does not exist. Every process therefore also checks that
+    the directory is not locked.
+
+    Raises LockTaken, OSError or NotImplementedError.
     """
-    held = filelock.FileLock(data / FILE_NAME, timeout=0, mode=0o600, thread_local=False)
+    acquired = filelock.FileLock(data / FILE_NAME, timeout=0, mode=0o600, thread_local=False)
     try:
-        held.acquire()
+        acquired.acquire()
     except filelock.Timeout:
         raise LockTaken from None
     except OSError as error:
@@ -59,16 +62,19 @@ def take(data: Path) -> Lock:
             raise
         return _lock_without_writing(data)
     try:
-        with suppress(OSError):  # some file systems cannot lock directories
+        with suppress(OSError):  # Some file systems cannot lock directories.
             _DescriptorLock(data.resolve()).release()
     except LockTaken:
-        held.release()
+        acquired.release()
         raise
-    return held
+    return acquired
 
 
 def is_locked(data: Path) -> bool:
-    """Whether a process has the store of `data` open. Creates no file. An attempt to open it meanwhile fails."""
+    """Return whether a process has the store in `data` open.
+
+    This creates no file, but it briefly takes the lock, so a concurrent attempt to open the store fails.
+    """
     if not data.is_dir():
         return False
     try:
@@ -89,10 +95,12 @@ def _lock_without_writing(data: Path) -> Lock:
 
 
 class _DescriptorLock:
-    """Locks an existing file or directory through a read-only descriptor, with flock as `filelock` does."""
+    """A lock on an existing file or directory, taken through a read-only descriptor.
+
+    It uses flock, as `filelock` does. The constructor raises LockTaken or OSError.
+    """
 
     def __init__(self, path: Path) -> None:
-        """Raises LockTaken and OSError."""
         self._descriptor = os.open(path, os.O_RDONLY | getattr(os, "O_NOFOLLOW", 0) | getattr(os, "O_NONBLOCK", 0))
         if sys.platform != "win32":
             import fcntl
@@ -116,43 +124,47 @@ class _DescriptorLock:
             self._descriptor = -1
 
 
-_OWNER: Final = "lock.pid"  # beside the lock: Windows lets nobody read a locked file
-_OURS: Final = re.compile(  # docs/reference/files.md says what each is
+_OWNER: Final = "lock.pid"  # separate from the lock file, because Windows does not allow reading a locked file
+# Names that p2pmods creates in the data directory. docs/reference/files.md describes each.
+_OURS: Final = re.compile(
     "modules|pinned|sumdb|evidence|quarantine|leases|members|swarms|tmp|lock"
     r"|index\..*|audit(\.old)?\.jsonl|config\.toml|\.?identity\.key(\.[0-9a-f]{16})?|lock\.pid|service\.log"
     r"|\.?(build-cache|go-private|names|node|private|projects|publish|seed|service|setup|swarms)\.json(\.[0-9a-f]{16})?"
     r"|node\.([0-9]+|leaving)|compiled\.sqlite(-journal)?|home|\.gitignore|peer\.port|\.?listen\.port(\.[0-9a-f]{16})?"
 )
-_NO_CHANCE: Final = re.compile(  # what no other program's directory has beside nothing but names of _OURS
+# Names that only p2pmods would create. A directory that has one of these, and nothing outside _KNOWN_NAMES, is a data
+# directory.
+_NO_CHANCE: Final = re.compile(
     r"leases|identity\.key|index\.sqlite|audit\.jsonl|(peer|listen)\.port|(build-cache|go-private|setup|swarms)\.json"
 )
 
 
 def prepare(layout: Layout) -> None:
-    """Create and check the directories. Raises StoreError."""
+    """Create the data directory and its subdirectories, and check their type and owner. Raises StoreError."""
     try:
         ensure_directory(layout.data)
         _check_directory(layout.data.resolve())
-        # Other users may need access to foreign files here; then only our own subdirectories are made private.
+        # If the directory has unrelated files, other users may need them, so only our subdirectories are made
+        # private.
         if all(map(_OURS.fullmatch, os.listdir(layout.data))):  # noqa: PTH208
             _make_private(layout.data)
             hide_from_git(layout.data)
-        kept = (layout.modules, layout.pinned, layout.quarantine, layout.evidence, layout.sumdb)
-        for directory in (*kept, layout.tmp):
+        persistent = (layout.modules, layout.pinned, layout.quarantine, layout.evidence, layout.sumdb)
+        for directory in (*persistent, layout.tmp):
             if _make(directory):
                 _check_directory(directory)
-        for path in (layout.sumdb, layout.index):  # made by an older p2pmods, they may be open to others
+        for path in (layout.sumdb, layout.index):  # An older release may have left these accessible to other users.
             with suppress(FileNotFoundError):
                 _make_private(path)
         if len({path.stat().st_dev for path in (layout.tmp, layout.modules) if path.exists()}) > 1:
             raise StoreError(f"{layout.tmp} and {layout.modules} must be on the same file system")
     except OSError as error:
-        cure = "\nhint: fix the problem, or choose another directory with `--data`"
-        raise StoreError(f"{fs.store_error('use the data directory', layout.data, error)}{cure}") from error
+        hint = "\nhint: fix the problem, or choose another directory with `--data`"
+        raise StoreError(f"{fs.store_error('use the data directory', layout.data, error)}{hint}") from error
 
 
 def _make(directory: Path) -> bool:
-    """Create `directory`; False when it does not exist and the disk takes no writes. Raises OSError."""
+    """Create `directory`. Return False if it is missing and the disk is not writable. Raises OSError."""
     try:
         directory.mkdir(mode=0o700)
     except FileExistsError:
@@ -181,7 +193,7 @@ def _check_directory(path: Path) -> None:
 
 
 def _make_private(path: Path) -> None:
-    """Raises OSError."""
+    """Remove group and other permissions from `path`, unless the disk is not writable. Raises OSError."""
     mode = stat.S_IMODE(path.stat().st_mode)
     if os.name != "nt" and mode & 0o077:
         try:
@@ -192,12 +204,12 @@ def _make_private(path: Path) -> None:
 
 
 def lock(layout: Layout) -> Lock:
-    """Lock the store against a second node. Raises StoreError, naming the process that holds the lock.
+    """Lock the store so that no second node opens it. Raises StoreInUse, which names the owner, or StoreError.
 
-    The system releases the lock however its process ends, so a stale lock file does no harm.
+    The operating system releases the lock however the process exits, so a stale lock file is harmless.
     """
     try:
-        held = take(layout.data)
+        acquired = take(layout.data)
     except LockTaken:
         owner = _owner(layout)
         raise StoreInUse(
@@ -212,8 +224,8 @@ def lock(layout: Layout) -> Lock:
     try:
         fs.write_whole(layout.data / _OWNER, f"{os.getpid()}\n".encode(), scratch=layout.tmp, is_synced=False)
     except OSError:
-        fs.remove(layout.data / _OWNER)  # no owner is better than the PID of a process that has ended
-    return held
+        fs.remove(layout.data / _OWNER)  # Naming no owner is better than naming a process that has exited.
+    return acquired
 
 
 def _owner(layout: Layout) -> str:
@@ -233,7 +245,7 @@ def _pid_of_node(layout: Layout) -> int:
 
 
 def why_not_own(data: Path) -> str | None:
-    """Why `data` may not be deleted: it is no directory that p2pmods made for itself alone. None when it is."""
+    """Return why `data` must not be deleted, or None if it is a data directory that only p2pmods uses."""
     if data.is_symlink():
         command = command_line("p2pmods", "uninstall", "--data", os.path.realpath(data))
         return f"because it is a symbolic link\nhint: to delete its target, run `{command}`"
@@ -241,31 +253,36 @@ def why_not_own(data: Path) -> str | None:
     is_used = any(map(_NO_CHANCE.fullmatch, names))
     if foreign := [name for name in names if not _OURS.fullmatch(name)]:
         more = f" and {len(foreign) - 3} more" if len(foreign) > 3 else ""
-        ours = f"; p2pmods created only {', '.join(filter(_OURS.fullmatch, names))}" if is_used else ""
-        return f"because it contains unrelated files: {', '.join(map(printable, foreign[:3]))}{more}{ours}"
+        known_names_note = f"; p2pmods created only {', '.join(filter(_OURS.fullmatch, names))}" if is_used else ""
+        return (
+            f"because it contains unrelated files: {', '.join(map(printable, foreign[:3]))}{more}{known_names_note}"
+        )
     return None if is_used else "because no node has ever used it"
 
 
 def delete(data: Path, *, keep: str | None = None) -> None:
-    """Delete a data directory, except its file `keep`. Raises StoreInUse, and OSError for the first thing that cannot
-    be deleted, once all the rest is."""
+    """Delete a data directory, except for the file named `keep`.
+
+    Raises StoreInUse if the directory is locked. If some entries cannot be deleted, deletes all the others and raises
+    OSError for the first.
+    """
     if is_locked(data):
         raise StoreInUse(f"{data} is in use by {_owner(Layout(data))}")
     for path in data.iterdir():
         if path.name != keep and not fs.remove(path):
             fs.remove_tree(path)
-    other = fs.elsewhere(data)
-    if fs.is_ours(other):
-        fs.remove_tree(other)
+    fallback = fs.elsewhere(data)
+    if fs.is_ours(fallback):
+        fs.remove_tree(fallback)
     for path in data.iterdir():
         if path.name != keep:
             shutil.rmtree(path) if path.is_dir() else path.unlink()
-    with suppress(OSError):  # what is kept, or a mount point
+    with suppress(OSError):  # This fails if a file was kept, or if the directory is a mount point.
         data.rmdir()
 
 
 def sweep(layout: Layout) -> None:
-    """Remove what a crash left in tmp/. The caller holds the lock."""
+    """Remove the files that a crash left in `tmp/`. The caller must hold the lock."""
     for path in list(layout.tmp.iterdir()) if layout.tmp.is_dir() else ():
         if not fs.remove(path):
             shutil.rmtree(path, ignore_errors=True)

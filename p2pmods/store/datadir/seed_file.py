@@ -1,4 +1,4 @@
-"""The progress of a seed, kept across restarts: files still to copy, and how many were copied."""
+"""Save a seed's progress across restarts: the files that it still has to copy, and the number already copied."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 FILE_NAME: Final = "seed.json"
-MAX_FILE: Final = 16 << 20  # bytes: room for more than 16,000 long names
+MAX_FILE: Final = 16 << 20  # bytes; enough for more than 16,000 long names
 
 log = structlog.get_logger()
 
@@ -26,7 +26,10 @@ Entry = tuple[FileKey, float]
 
 
 class SeedFile:
-    """`DATA/seed.json`: {`copied`: a count, `waiting`: [[path, version, `mod` or `zip`, Unix time]]}."""
+    """The file DATA/seed.json.
+
+    Its format is `{"copied": COUNT, "waiting": [[PATH, VERSION, "mod" or "zip", UNIX_TIME], ...]}`.
+    """
 
     def __init__(self, data: Path) -> None:
         self._layout = Layout(data)
@@ -36,11 +39,11 @@ class SeedFile:
         return self._layout.data / FILE_NAME
 
     def read(self) -> tuple[int, list[Entry]]:
-        """The number of copied files, and the waiting ones; (0, []) when the file is missing or damaged."""
+        """Return the number of copied files and the queue, or `(0, [])` if the file is missing or corrupt."""
         try:
             with reading(self.path) as file:
-                found = json.loads(file.read(MAX_FILE + 1))
-            return _count(found["copied"]), [_entry(item) for item in found["waiting"]]
+                document = json.loads(file.read(MAX_FILE + 1))
+            return _count(document["copied"]), [_entry(item) for item in document["waiting"]]
         except FileNotFoundError:
             return 0, []
         except (OSError, ValueError, KeyError, TypeError, RecursionError, P2pmodsError) as error:
@@ -52,7 +55,7 @@ class SeedFile:
             return 0, []
 
     def write(self, copied: int, waiting: Iterable[Entry]) -> None:
-        """Blocks. Raises StoreError."""
+        """Replace the file. Blocks. Raises StoreError."""
         items = [[key.module.path, key.module.version, key.kind.value, since] for key, since in waiting]
         data = json.dumps({"copied": copied, "waiting": items}, separators=(",", ":")).encode()
         try:

@@ -1,13 +1,14 @@
-"""What `GOPROXY=file://DATA/modules` needs beside the stored files: `list`, and an `.info` for every version.
+"""Maintain the extra files that `GOPROXY=file://DATA/modules` needs: `list`, and an `.info` for every version.
 
-The go command reads `.info`, `.mod` and `.zip` of a version. If we hold the `.mod` and the zip only, we synthesise an
-`.info`. Its row says `synthesised`: `Store.get` never returns it, the node still asks for the real one, and
-committing that replaces it. After a rebuild of the index it is recognised by its bytes, which follow from the version
-alone.
+The `go` command reads the `.info`, `.mod` and `.zip` of a version. If the store has only the `.mod` and the zip, we
+synthesize an `.info` and flag its row. `Store.get` never returns such a file, so the node still requests the real
+one, which replaces it on commit. After an index rebuild, a synthesized file is recognized by its bytes, which depend
+only on the version.
 
-`list` names the versions that can be delivered. If the highest version ever seen is not among them, there is no
-`list`: a shortened one would make `go get x@latest` downgrade, with exit status 0. These files are derived, so none
-is fsynced.
+`list` contains the versions that can be served in full. If the highest version ever seen is not among them, there is
+no `list` at all, because an incomplete one would make `go get x@latest` downgrade silently.
+
+These files can be regenerated, so they are not fsynced.
 """
 
 from __future__ import annotations
@@ -33,12 +34,15 @@ if TYPE_CHECKING:
 
 
 def synthesised_info(module: ModuleVersion) -> bytes:
-    """The `.info` that we would write for `module`."""
+    """Return the contents of the synthesized `.info` for `module`."""
     return format_info(synthesise_info(module))
 
 
 class FileProxy:
-    """Keeps these files up to date. The caller holds the path's lock; errors are OSError and StoreError."""
+    """Keeps `list` and the synthesized `.info` files up to date.
+
+    The caller of `update` must hold the module path's lock. Methods raise OSError or StoreError.
+    """
 
     def __init__(
         self, layout: Layout, rows: FileRows, upstream_lists: UpstreamLists, clock: Callable[[], float]
@@ -49,32 +53,32 @@ class FileProxy:
         self._clock = clock
 
     def versions(self, path: str) -> list[HeldVersion]:
-        """The versions with at least one file that is not synthesised, in semver order."""
-        held, _ = self._kinds(path)
-        return [HeldVersion.of(version, held[version]) for version in in_order(held)]
+        """Return the versions that have at least one file that is not synthesized, in semver order."""
+        stored, _ = self._kinds(path)
+        return [HeldVersion.of(version, stored[version]) for version in in_order(stored)]
 
     def update(self, path: str) -> None:
-        """Update `list` and the synthesised `.info`s of a module path."""
-        held, synthesised = self._kinds(path)
-        complete = {version for version, kinds in held.items() if {FileKind.MOD, FileKind.ZIP} <= kinds}
-        lacking = {version for version in complete if FileKind.INFO not in held[version]}
-        for version in lacking - synthesised:
+        """Update `list` and the synthesized `.info` files of a module path."""
+        stored, synthesized = self._kinds(path)
+        complete = {version for version, kinds in stored.items() if {FileKind.MOD, FileKind.ZIP} <= kinds}
+        missing_info = {version for version in complete if FileKind.INFO not in stored[version]}
+        for version in missing_info - synthesized:
             self._synthesise(ModuleVersion(path, version))
-        for version in synthesised - lacking:
+        for version in synthesized - missing_info:
             self._drop(
-                FileKey(ModuleVersion(path, version), FileKind.INFO), real=FileKind.INFO in held.get(version, ())
+                FileKey(ModuleVersion(path, version), FileKind.INFO), real=FileKind.INFO in stored.get(version, ())
             )
-        self._write_list(path, complete, set(held))
+        self._write_list(path, complete, set(stored))
 
     def _kinds(self, path: str) -> tuple[dict[str, set[FileKind]], set[str]]:
-        held: dict[str, set[FileKind]] = {}
-        synthesised = set()
-        for version, kind, is_synthesised in self._rows.of_path(path):
-            if is_synthesised:
-                synthesised.add(version)
+        stored: dict[str, set[FileKind]] = {}
+        synthesized = set()
+        for version, kind, is_synthesized in self._rows.of_path(path):
+            if is_synthesized:
+                synthesized.add(version)
             else:
-                held.setdefault(version, set()).add(kind)
-        return held, synthesised
+                stored.setdefault(version, set()).add(kind)
+        return stored, synthesized
 
     def _synthesise(self, module: ModuleVersion) -> None:
         key, data = FileKey(module, FileKind.INFO), synthesised_info(module)
@@ -89,7 +93,10 @@ class FileProxy:
             self._rows.delete([row])
 
     def _write_list(self, path: str, complete: set[str], held: set[str]) -> None:
-        """Versions `held` in part count as seen: a build may need only the go.mod of a version."""
+        """Write `list`, or remove it if the latest known version is not `complete`.
+
+        Partly stored versions count as known, because a build may need only a version's go.mod.
+        """
         target = self._layout.list_file(path)
         highest = self._upstream_lists.highest(path)
         if not complete or latest([*held, *([highest] if highest else [])]) not in complete:
@@ -101,7 +108,7 @@ class FileProxy:
 
 
 def synthesised_row(key: FileKey, layout: Layout, data: bytes, now: float, status: os.stat_result) -> StoredFile:
-    """The row of an `.info` that we wrote ourselves."""
+    """Return the index row for a synthesized `.info`."""
     return StoredFile(
         key=key,
         path=layout.file(key),

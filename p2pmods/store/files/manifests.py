@@ -1,4 +1,4 @@
-"""Signed manifests beside the files of their module version, as `v1.2.0.manifest`, which go ignores."""
+"""Store each signed manifest next to its version's files, as `v1.2.0.manifest`, which the `go` command ignores."""
 
 from __future__ import annotations
 
@@ -21,21 +21,21 @@ ENDING: Final = ".manifest"
 
 
 class ManifestFiles:
-    """One for each module version at most."""
+    """The store's signed manifests, at most one per module version."""
 
     def __init__(self, layout: Layout) -> None:
         self._layout = layout
 
     def has(self, module: ModuleVersion) -> bool:
-        """Whether there is one, right or not."""
+        """Return whether `module` has a manifest file, valid or not."""
         return os.path.lexists(self._path(module))
 
     def read(self, module: ModuleVersion) -> SignedManifest | None:
-        """The manifest, its signatures checked; None when there is none, or a damaged one."""
+        """Return the manifest after checking its signatures, or None if it is missing or invalid."""
         return read_manifest(self._layout.modules, module)
 
     def keep(self, manifest: SignedManifest) -> None:
-        """Put it in place of the one that is there. Raises OSError."""
+        """Write `manifest`, replacing any existing one. Raises OSError."""
         path = self._path(manifest.manifest.module)
         fs.make_directories(self._layout.data, path.parent)
         fs.write_whole(path, manifest.note, scratch=self._layout.tmp, is_synced=False)
@@ -48,12 +48,15 @@ class ManifestFiles:
 
 
 def manifest_name(module: ModuleVersion) -> str:
-    """Its path below a directory that is laid out as a module proxy."""
+    """Return the path of a version's manifest, relative to a directory with the layout of a module proxy."""
     return FileKey(module, FileKind.ZIP).url_path.removesuffix(".zip") + ENDING
 
 
 def read_manifest(modules: Path, module: ModuleVersion) -> SignedManifest | None:
-    """The manifest in such a directory, its signatures checked; None when there is none, a damaged one or a link."""
+    """Read a manifest from `modules`, a directory with the layout of a module proxy, and check its signatures.
+
+    Returns None if the manifest is missing, invalid or reached through a symbolic link.
+    """
     path = modules / manifest_name(module)
     if fs.is_inside(modules, path):
         with suppress(OSError, MalformedData), fs.stream_regular(path) as stream:

@@ -1,8 +1,9 @@
-"""Damaged files in DATA/quarantine, and evidence of contradictions in DATA/evidence.
+"""Keep corrupt files in DATA/quarantine, and evidence of hash conflicts in DATA/evidence.
 
-Quarantined files are kept for inspection, within bounds: the oldest are removed first. Evidence is never removed.
-Each contradiction has one directory, named by a hash of its content, so the same one is kept once. Strangers cannot
-fill its limits, as only authenticated statements are kept.
+Quarantined files are kept for inspection. Their number and size are limited, and the oldest are removed first.
+
+Evidence is never removed. Each conflict gets one directory, named after a hash of its contents, so a repeated
+conflict is saved only once. Untrusted peers cannot exhaust the limits, because only authenticated claims are saved.
 """
 
 from __future__ import annotations
@@ -31,12 +32,15 @@ _FICLONE: Final = 0x40049409  # linux/fs.h: _IOW(0x94, 9, int)
 
 
 def adopt(source: Path, target: Path) -> None:
-    """Create `target` with the content of `source`, a file of the module cache, and sync it. Raises OSError.
+    """Create `target` with the contents of `source`, a file in the module cache, and sync it. Raises OSError.
 
-    By hard link, reflink or copy, whichever works first. Both names of a hard link share one inode. That is safe: the
-    go command renames `.info`, `.mod` and `.zip` into place and never writes into them again; `go clean -modcache`
-    removes its own name only; and if anything else writes into the inode, its fingerprint changes, and the file is
-    verified again before it is served.
+    This tries a hard link, then a reflink, then a copy. A hard link shares its inode with the module cache, which is
+    safe for three reasons:
+
+    - The `go` command renames `.info`, `.mod` and `.zip` files into place and never writes to them again.
+    - `go clean -modcache` removes only its own link.
+    - If anything else writes to the inode, the fingerprint changes and the file is verified again before it is
+      served.
     """
     descriptor, status = fs.open_regular(source)
     try:
@@ -56,9 +60,9 @@ def _link(source: Path, target: Path, status: os.stat_result) -> bool:
         return False
     linked = os.lstat(target)
     if (linked.st_ino, linked.st_dev) != (status.st_ino, status.st_dev):
-        fs.remove(target)  # `source` was replaced between our open and the link
+        fs.remove(target)  # `source` was replaced between the open and the link.
         return False
-    if os.name != "nt":  # Windows cannot flush a file that is open for reading only
+    if os.name != "nt":  # Windows cannot flush a file that is open read-only.
         linked_descriptor, _ = fs.open_regular(target)
         try:
             fs.sync(linked_descriptor)
@@ -94,9 +98,9 @@ _UNSAFE: Final = re.compile(r"[^A-Za-z0-9@._+-]")
 
 
 def set_aside(layout: Layout, key: FileKey, path: Path, now: float, limits: StoreLimits) -> str | None:
-    """Move the file at `path` into quarantine and return its new name; None when it could only be removed.
+    """Move the file at `path` into quarantine and return its new name.
 
-    Raises OSError when it can be neither moved nor removed.
+    If it cannot be moved, deletes it and returns None. Raises OSError if that fails too.
     """
     name = f"{int(now)}-{_slug(str(key))}-{os.lstat(path).st_ino:x}"
     try:
@@ -109,30 +113,34 @@ def set_aside(layout: Layout, key: FileKey, path: Path, now: float, limits: Stor
 
 
 def _prune(directory: Path, limits: StoreLimits) -> None:
-    """Remove the oldest files beyond either bound; the newest one always stays."""
-    found = sorted(directory.iterdir(), key=lambda path: path.lstat().st_ctime_ns, reverse=True)
+    """Remove the oldest files until the count and size limits are met. The newest file is always kept."""
+    newest_first = sorted(directory.iterdir(), key=lambda path: path.lstat().st_ctime_ns, reverse=True)
     total = 0
-    for count, path in enumerate(found, 1):
+    for count, path in enumerate(newest_first, 1):
         total += path.lstat().st_size
         if count > limits.quarantine_files or (total > limits.quarantine_bytes and count > 1):
             fs.remove(path)
 
 
 class Evidence:
-    """DATA/evidence. What is there is counted once, as each look at thousands of directories takes a while."""
+    """The directory DATA/evidence, with one subdirectory per conflict.
+
+    Its usage is counted once and then cached, because scanning thousands of directories is slow.
+    """
 
     def __init__(self, layout: Layout, limits: StoreLimits) -> None:
         self._limits = limits
         self._layout = layout
         self._lock = threading.Lock()
-        self._held: tuple[int, int] | None = None  # contradictions, and bytes of their files
+        self._held: tuple[int, int] | None = None  # (number of conflicts, total bytes), once counted
 
     def keep(
         self, key: FileKey | str, statement: Mapping[str, Any], blobs: Mapping[str, bytes | Path], now: float
     ) -> str | None:
-        """Keep `blobs` (file name → content) and `statement`; the directory's name.
+        """Save the evidence of a conflict and return the name of its directory.
 
-        None when there are too many already. Raises OSError.
+        `blobs` maps file names to contents, and `details` goes into evidence.json. Returns None if the limit on
+        conflicts has been reached. Raises OSError.
         """
         hashes = {name: _sha256(blob) for name, blob in sorted(blobs.items())}
         digest = hashlib.sha256(json.dumps([str(key), hashes]).encode()).hexdigest()[:16]
@@ -144,26 +152,29 @@ class Evidence:
             count, used = self._count()
             if count >= self._limits.contradictions:
                 return None
-            working = self._layout.tmp / f"{name}.evidence"
-            shutil.rmtree(working, ignore_errors=True)
-            working.mkdir(mode=0o700)
+            staging = self._layout.tmp / f"{name}.evidence"
+            shutil.rmtree(staging, ignore_errors=True)
+            staging.mkdir(mode=0o700)
             if used < self._limits.evidence_bytes:
                 for file, blob in blobs.items():
-                    _put(working / _slug(file), blob)
+                    _put(staging / _slug(file), blob)
             facts = {"file": str(key), "at": now, "sha256": hashes, **statement}
-            _put(working / "evidence.json", json.dumps(facts, indent=1, sort_keys=True).encode())
-            fs.sync_directory(working)
-            fs.rename(working, final)
+            _put(staging / "evidence.json", json.dumps(facts, indent=1, sort_keys=True).encode())
+            fs.sync_directory(staging)
+            fs.rename(staging, final)
             fs.sync_directory(self._layout.evidence)
             self._held = count + 1, used + _size(final)
             return name
 
     def _count(self) -> tuple[int, int]:
-        """Somebody may have removed some of it: a directory that seems full is counted again."""
+        """Return the number of conflicts and their total size.
+
+        A directory that appears full is counted again, because the user may have deleted some of it.
+        """
         limits = self._limits
         if self._held is None or self._held[0] >= limits.contradictions or self._held[1] >= limits.evidence_bytes:
-            held = list(self._layout.evidence.iterdir())
-            self._held = len(held), sum(_size(directory) for directory in held if directory.is_dir())
+            entries = list(self._layout.evidence.iterdir())
+            self._held = len(entries), sum(_size(directory) for directory in entries if directory.is_dir())
         return self._held
 
 
@@ -194,11 +205,11 @@ def _sha256(blob: bytes | Path) -> str:
 
 
 def hash_file(descriptor: int) -> str:
-    """SHA-256 in hex of the whole file. Raises OSError."""
-    running = hashlib.sha256()
+    """Return the SHA-256 of the whole file, in hex. Raises OSError."""
+    hasher = hashlib.sha256()
     for part in fs.windows(descriptor):
-        running.update(part)
-    return running.hexdigest()
+        hasher.update(part)
+    return hasher.hexdigest()
 
 
 def _slug(text: str) -> str:

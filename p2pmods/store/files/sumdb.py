@@ -1,18 +1,21 @@
-"""The files of one checksum database: lookup answers, tiles and verified tree heads.
+"""The on-disk files of one checksum database: lookup responses, tiles and verified tree heads.
 
-`DATA/modules/sumdb/<name>/` is public, also for `GOPROXY=file://DATA/modules`: `supported`, `latest`, `lookup/`,
-`tile/`. A lookup file carries the tree head that was newest when it was written, and is never rewritten. So the set H
-of tree heads only grows, and the right-edge tiles of every head in H must stay available. A partial tile is removed
-once its full tile is on disk, because the `go` command then uses the start of the full tile instead.
+`DATA/modules/sumdb/<name>/` is public, and is also read through `GOPROXY=file://DATA/modules`. It contains
+`supported`, `latest`, `lookup/` and `tile/`. A lookup file includes the tree head that was newest when it was
+written, and is never rewritten. The set of known tree heads therefore only grows, and the right-edge tiles of every
+known head must stay available. A partial tile is removed once its full tile is on disk, because the `go` command then
+uses a prefix of the full tile.
 
-`DATA/sumdb/<name>/` is private to the node: `heads.json` holds H and is the commit point of every update;
-`growth.json` tells how large the newest head was on each day; `frozen.json` exists once the database was caught
-signing two different logs. No code removes `frozen.json`: a person who has read the evidence deletes it while no node
-runs.
+`DATA/sumdb/<name>/` is private to the node:
 
-Every file is written under a temporary name and renamed, tiles before the lookups and heads that need them, so a kill
-between two writes leaves the old state or the new one. While the disk is full or low on space, files are kept in
-memory and written with a later update.
+- `heads.json` lists the known heads, and is the commit point of every update.
+- `growth.json` records the size of the newest head on each day.
+- `frozen.json` exists once the database has been caught signing two different logs. No code removes it: the user
+  deletes it after reading the evidence, while no node is running.
+
+Every file is written under a temporary name and renamed, and tiles are written before the lookups and heads that need
+them. A crash between two writes therefore leaves either the old state or the new one. While the disk is full or low
+on space, files are kept in memory and written with a later update.
 """
 
 from __future__ import annotations
@@ -48,14 +51,15 @@ if TYPE_CHECKING:
     from p2pmods.gomod.module import ModuleVersion
 
 
-_USUAL_SIZE: Final = 16 << 10  # bytes that few files exceed; allocating `limit` for each read would be slower
+_USUAL_SIZE: Final = 16 << 10  # bytes; few files are larger, and allocating `limit` for every read would be slower
 
 
 class SumdbDirectory:
-    """A directory laid out as go's `cache/download/sumdb/<name>`: `lookup/<path>@<version>`, `tile/8/L/NNN[.p/W]`.
+    """Read access to a directory with the layout of Go's `cache/download/sumdb/<name>`.
 
-    The store has one; the go command has another in the module cache, and writes its files in place. So data read
-    here may be torn, stale or forged: the caller verifies it. `root` need not exist.
+    It contains `lookup/<path>@<version>` and `tile/8/L/NNN[.p/W]`. The store has one such directory. The `go` command
+    has another in the module cache, and does not write it atomically. Data read here may therefore be incomplete,
+    stale or tampered with, and the caller must verify it. `root` need not exist.
     """
 
     def __init__(self, root: Path) -> None:
@@ -68,22 +72,25 @@ class SumdbDirectory:
         return Path(self._lookup_name(module))
 
     def _lookup_name(self, module: ModuleVersion) -> str:
-        """As text: in a new store most lookups miss, and making a Path would take longer than the miss."""
+        """Return the path as a string. In a new store most lookups miss, and a Path would cost more than the miss."""
         return f"{self.root}/lookup/{lookup_path(module)}"
 
     def tiles(self, tile: Tile) -> Iterator[bytes]:
-        """Candidates for `tile`, cut to its width: the exact file, the full tile, then wider partial ones."""
+        """Yield candidate contents for `tile`, truncated to its width.
+
+        The exact file comes first, then the full tile, then wider partial tiles.
+        """
         for candidate in self._candidates(tile):
             data = self.read(self.tile_path(candidate), candidate.size)
             if data is not None and len(data) == candidate.size:
                 yield data[: tile.size]
 
     def lookup(self, module: ModuleVersion) -> bytes | None:
-        """The kept lookup answer for `module`."""
+        """Return the stored lookup response for `module`, or None."""
         return self.read(self._lookup_name(module), MAX_LOOKUP)
 
     def lookups(self, limit: int) -> Iterator[bytes]:
-        """At most `limit` of the kept lookup answers, in no particular order."""
+        """Yield up to `limit` stored lookup responses, in no particular order."""
         for directory, _, names in os.walk(self.root / "lookup"):
             for name in names:
                 if limit <= 0:
@@ -94,7 +101,7 @@ class SumdbDirectory:
                     yield data
 
     def count_lookups(self) -> int:
-        """How many lookup answers are kept."""
+        """Return the number of stored lookup responses."""
         count = 0
         for _, _, names in os.walk(self.root / "lookup"):
             stop_if_cancelled()
@@ -102,7 +109,7 @@ class SumdbDirectory:
         return count
 
     def read(self, path: Path | str, limit: int) -> bytes | None:
-        """The file's bytes; None when it is missing, unreadable, or longer than `limit`."""
+        """Return the file's contents, or None if it is missing, unreadable or longer than `limit` bytes."""
         try:
             with fs.stream_regular(path) as file:
                 data = file.read(min(limit, _USUAL_SIZE) + 1)
@@ -130,7 +137,7 @@ class SumdbDirectory:
 
 
 class BothDirectories(SumdbDirectory):
-    """Reads from `first`, then from `second`."""
+    """A view of two directories that reads from `first` and falls back to `second`."""
 
     def __init__(self, first: SumdbDirectory, second: SumdbDirectory) -> None:
         super().__init__(second.root)
@@ -141,15 +148,15 @@ class BothDirectories(SumdbDirectory):
             yield from directory.tiles(tile)
 
     def lookup(self, module: ModuleVersion) -> bytes | None:
-        return next((found for one in self._both if (found := one.lookup(module)) is not None), None)
+        return next((found for layer in self._both if (found := layer.lookup(module)) is not None), None)
 
 
 FROZEN: Final = "frozen.json"
-MAX_HEADS: Final = 1024  # newest heads listed in heads.json; the tiles of older ones stay, so no client notices
+MAX_HEADS: Final = 1024  # heads listed in heads.json; older heads keep their tiles, so clients are unaffected
 MAX_HEADS_FILE: Final = 16 << 20
 MAX_UNSAVED: Final = 32 << 20  # bytes kept in memory while the disk is full
 
-# A host, optional port and optional path, as cmd/go demands. A single letter before a colon would be a drive.
+# A host with an optional port and path, as cmd/go requires. A single letter before a colon would be a Windows drive.
 _NAME: Final = re.compile(
     r"[A-Za-z0-9](?:[A-Za-z0-9._-]+(?::[0-9]+)?)?(?:/[A-Za-z0-9_~-][A-Za-z0-9._~-]*)*", re.ASCII
 )
@@ -157,7 +164,7 @@ _NAME: Final = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class DatabaseAlarm:
-    """Why the database is frozen, since when (Unix time), and the names of the evidence files."""
+    """The reason why a database is frozen, the Unix time of the freeze, and the names of the evidence files."""
 
     reason: str
     at: float
@@ -165,7 +172,10 @@ class DatabaseAlarm:
 
 
 class ChecksumFiles(SumdbDirectory):
-    """The files of the database `name` below `data`. Methods that write block, and may be called in a thread."""
+    """Read and write access to the files of the checksum database `name` in the data directory `data`.
+
+    Methods that write block, and may be called in a worker thread.
+    """
 
     def __init__(self, data: Path, name: str, *, clock: Callable[[], float] = time.time) -> None:
         if not _NAME.fullmatch(name):
@@ -181,12 +191,12 @@ class ChecksumFiles(SumdbDirectory):
         self.problem: str | None = None
 
     def read(self, path: Path | str, limit: int) -> bytes | None:
-        """See `SumdbDirectory.read`; includes files that are not yet on disk."""
-        waiting = self._unsaved.get(Path(path)) if self._unsaved else None
-        return waiting or super().read(path, limit)
+        """Like `SumdbDirectory.read`, but also return files that have not been written to disk yet."""
+        unsaved = self._unsaved.get(Path(path)) if self._unsaved else None
+        return unsaved or super().read(path, limit)
 
     def load_heads(self, verifier: Verifier) -> list[TreeHead]:
-        """All kept heads with a valid signature, the smallest first. Damaged ones are skipped."""
+        """Return all stored heads that have a valid signature, smallest first. Corrupt ones are skipped."""
         heads: dict[int, TreeHead] = {}
         for note in (*self._listed_notes(), self.read(self.root / "latest", MAX_NOTE) or b""):
             with contextlib.suppress(MalformedData):
@@ -195,14 +205,14 @@ class ChecksumFiles(SumdbDirectory):
         return [heads[size] for size in sorted(heads)]
 
     def save_tiles(self, tiles: Mapping[Tile, bytes]) -> None:
-        """Write verified tiles that are not there yet, and remove the partial tiles that they replace."""
+        """Write the verified tiles that are not stored yet, and remove the partial tiles that they replace."""
         self._save({self.tile_path(tile): data for tile, data in tiles.items() if not self._has_tile(tile, data)})
         for tile in tiles:
             if tile.is_full:
                 _remove_partial_tiles(self.tile_path(tile))
 
     def _has_tile(self, tile: Tile, data: bytes) -> bool:
-        """Whether the hashes `data` are stored, as this tile or as the start of its full tile."""
+        """Return whether the hashes `data` are stored, as this tile or as a prefix of its full tile."""
         for candidate in dict.fromkeys((tile, tile.full)):
             stored = self.read(self.tile_path(candidate), candidate.size)
             if stored is not None and len(stored) == candidate.size and stored.startswith(data):
@@ -211,14 +221,17 @@ class ChecksumFiles(SumdbDirectory):
 
     def remove_replaced_tiles(self) -> None:
         """Remove all partial tiles whose full tile is on disk. A crash or an earlier release may have left some."""
-        for directory, below, _ in os.walk(self.root / "tile"):
+        for directory, subdirectories, _ in os.walk(self.root / "tile"):
             stop_if_cancelled()
-            for name in [name for name in below if name.endswith(".p")]:
-                below.remove(name)
+            for name in [name for name in subdirectories if name.endswith(".p")]:
+                subdirectories.remove(name)
                 _remove_partial_tiles(Path(directory, name.removesuffix(".p")))
 
     def save_heads(self, heads: Sequence[TreeHead]) -> None:
-        """Commit H, sorted by size; the last head becomes `latest`. Its tiles must have been saved before."""
+        """Commit the known heads, which must be sorted by size. The last one becomes `latest`.
+
+        Its tiles must already be saved.
+        """
         notes = [head.note.decode() for head in heads[-MAX_HEADS:]]
         state = json.dumps({"format": 1, "heads": notes}, ensure_ascii=False, indent=1).encode()
         self._save(
@@ -232,26 +245,26 @@ class ChecksumFiles(SumdbDirectory):
 
     @cached_property
     def growth(self) -> LogGrowth:
-        """How large the newest head was on each day; a damaged file counts as none."""
+        """The size of the newest head on each day. Empty if the file is missing or corrupt."""
         with contextlib.suppress(MalformedData):
             return parse_growth(self.read(self._private / "growth.json", MAX_GROWTH) or b"")
         return LogGrowth()
 
     def date_head(self, size: int) -> None:
-        """A proven head of that size was seen now; `save_heads` writes it down."""
+        """Record that a verified head of this size was seen today. The next `save_heads` writes it to disk."""
         self.growth = self.growth.with_head(size, self.today)
 
     @property
     def today(self) -> int:
-        """The day (UTC), as LogGrowth counts them."""
+        """The current UTC day, as the ordinal that LogGrowth uses."""
         return datetime.fromtimestamp(self._clock(), UTC).toordinal()
 
     def save_lookup(self, module: ModuleVersion, answer: bytes) -> None:
-        """Write a verified lookup answer, whose head is in H and whose tiles are saved."""
+        """Write a verified lookup response. Its tree head and tiles must already be saved."""
         self._save({self.lookup_path(module): answer})
 
     def load_alarm(self) -> DatabaseAlarm | None:
-        """Why the database is frozen, or None. A damaged `frozen.json` freezes it too."""
+        """Return why the database is frozen, or None if it is not. A corrupt `frozen.json` also counts as frozen."""
         path = self._private / FROZEN
         if not path.exists():
             return None
@@ -262,9 +275,9 @@ class ChecksumFiles(SumdbDirectory):
             return DatabaseAlarm("frozen by an earlier alarm whose details cannot be read", 0.0, ())
 
     def freeze(self, error: SumdbSecurityError, tiles: Mapping[Tile, bytes]) -> DatabaseAlarm:
-        """Save both signed notes and the tiles that show the contradiction as evidence, then `frozen.json`.
+        """Save both signed notes and the tiles that show the fork as evidence, then write `frozen.json`.
 
-        An earlier alarm stays. The alarm is returned even when nothing can be written.
+        An earlier alarm is not replaced. The alarm is returned even if nothing can be written.
         """
         stem = "sumdb-" + hashlib.sha256(error.ours + b"\0" + error.theirs).hexdigest()[:16]
         tiles_json = json.dumps({tile.path: data.hex() for tile, data in sorted(tiles.items())}, indent=1)
@@ -274,13 +287,13 @@ class ChecksumFiles(SumdbDirectory):
             f"{stem}-tiles.json": tiles_json.encode(),
             f"{stem}-reason.txt": f"{error}\n".encode(),
         }
-        # Evidence is append-only: files already kept about this pair of notes stay as they are.
+        # Evidence is append-only: existing files about this pair of notes are left unchanged.
         new = {self._evidence / n: data for n, data in evidence.items() if not (self._evidence / n).exists()}
         with contextlib.suppress(StoreError):
             self._save(new)
-        known = self.load_alarm()
-        if known is not None:
-            return known
+        existing = self.load_alarm()
+        if existing is not None:
+            return existing
         alarm = DatabaseAlarm(error.reason, self._clock(), tuple(evidence))
         state = {"reason": alarm.reason, "at": alarm.at, "evidence": alarm.evidence}
         with contextlib.suppress(StoreError):
@@ -299,18 +312,22 @@ class ChecksumFiles(SumdbDirectory):
         try:
             return [str(note).encode() for note in json.loads(data)["heads"]]
         except (ValueError, KeyError, TypeError):
-            return []  # damaged: `latest` still has the newest head, and all tiles are there
+            return []  # The file is corrupt, but `latest` still has the newest head and all tiles are present.
 
     def _save(self, files: Mapping[Path, bytes]) -> None:
-        """Write in order; from the first failure on, keep the rest in memory. StoreError when that is full."""
-        left = dict(files)
-        if self._defer(left):
+        """Write `files` in order. After the first failure, keep the remaining ones in memory.
+
+        Raises StoreError if that exceeds MAX_UNSAVED_BYTES.
+        """
+        remaining = dict(files)
+        if self._defer(remaining):
             return
-        # While nothing is unsaved, threads may write concurrently: each file's dependencies were saved before.
-        if not self._unsaved and self._write(left) is None:
+        # While nothing is unsaved, threads may write concurrently, because each file's dependencies are already on
+        # disk.
+        if not self._unsaved and self._write(remaining) is None:
             return
         with self._waiting:
-            self._add_unsaved(left)
+            self._add_unsaved(remaining)
             error = self._write(self._unsaved)
             self.problem = f"cannot write {error.filename or self.root}: {error.strerror}" if error else None
             if error and sum(map(len, self._unsaved.values())) > MAX_UNSAVED:
@@ -330,7 +347,7 @@ class ChecksumFiles(SumdbDirectory):
 
     def _add_unsaved(self, files: Mapping[Path, bytes]) -> None:
         for path, data in files.items():
-            self._unsaved.pop(path, None)  # moves to the end, behind the tiles that the new content needs
+            self._unsaved.pop(path, None)  # Move it to the end, after the tiles that the new content needs.
             self._unsaved[path] = data
 
     def _write(self, files: dict[Path, bytes]) -> OSError | None:
@@ -341,7 +358,7 @@ class ChecksumFiles(SumdbDirectory):
             except OSError as error:
                 return error
             del files[path]
-            # Only state and evidence must survive a power cut: a lost tile or lookup is fetched again.
+            # Only state and evidence must survive a power loss. A lost tile or lookup is downloaded again.
             if path.parent in (self._private, self._evidence):
                 with contextlib.suppress(OSError):
                     sync_directory(path.parent)
@@ -358,5 +375,5 @@ def _remove_partial_tiles(full_tile: Path) -> None:
     partials = full_tile.with_name(f"{full_tile.name}.p")
     with contextlib.suppress(OSError):
         if partials.is_dir() and full_tile.stat().st_size == FULL * HASH_SIZE:
-            sync_directory(full_tile.parent)  # A power cut must not lose both.
+            sync_directory(full_tile.parent)  # A power loss must not take both.
             shutil.rmtree(partials)

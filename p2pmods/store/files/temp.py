@@ -1,4 +1,4 @@
-"""A file while it is received: written, synced, verified from disk, then committed or discarded."""
+"""The temporary file that a download is written to, synced and verified in, before it is committed or discarded."""
 
 from __future__ import annotations
 
@@ -18,19 +18,19 @@ from p2pmods.store.space import is_low_on_space
 if TYPE_CHECKING:
     from types import TracebackType
 
-MAX_IN_MEMORY: Final = 128 << 20  # bytes of one file that are kept in memory only to save disk space
+MAX_IN_MEMORY: Final = 128 << 20  # bytes; the largest file that is kept in memory just to save disk space
 
 
 class TempFile:
-    """A sink in DATA/tmp, written in order or at any offset.
+    """A temporary file in DATA/tmp, written sequentially or at arbitrary offsets.
 
-    When that disk is full, the file moves (spills) to the system's temporary directory, and if that is full too, to
-    memory (Linux only). Then `trouble` says why; the bytes can still be verified and passed on through `pread` or
-    `open`, but not committed. Leaving the `with` block discards a file that was not committed. Not thread-safe.
+    If that disk is full, the file spills to the system's temporary directory, and if that is full too, to memory
+    (Linux only). `spill_error` then says why. A spilled file can still be verified and served through `pread` or
+    `open`, but it cannot be committed. Leaving the `with` block discards an uncommitted file. Not thread-safe.
 
-    `shortage` is the reason why the disk should not be used although it is not full yet. The file then starts in the
-    system's temporary directory if that has plenty of space, or else in memory. It only uses a disk that is low on
-    space if it is too large for memory, or if the system has no in-memory files.
+    `low_space_reason`, if given, says why the disk should be avoided although it is not full yet. The file then
+    starts in the system's temporary directory if that has plenty of space, or else in memory. It uses a disk that is
+    low on space only if it is too large for memory, or if the system has no in-memory files.
     """
 
     __slots__ = ("_closed", "_descriptor", "_max_size", "_spill", "_spills", "path", "size", "synced", "trouble")
@@ -41,15 +41,15 @@ class TempFile:
         self.synced = False
         self.trouble: StoreError | None = None
         self._spill: IO[bytes] | None = None
-        self._spills = [_on_disk, _in_memory]  # places not tried yet
+        self._spills = [_on_disk, _in_memory]  # locations not tried yet
         self._descriptor = -1
         self._closed = False
-        self._max_size = sys.maxsize  # beyond which the file moves to the next place
+        self._max_size = sys.maxsize  # bytes; a larger file spills to the next location
         if shortage is not None:
             if not _has_room_in_system_temp():
                 self._spills.insert(0, _in_memory)
                 self._max_size = MAX_IN_MEMORY
-            with suppress(StoreError):  # Use the reserve if there is no other place.
+            with suppress(StoreError):  # Use the reserve if there is no other location.
                 self._go_elsewhere(StoreError(shortage))
                 return
         try:
@@ -66,11 +66,11 @@ class TempFile:
         self.discard()
 
     def write(self, data: bytes) -> None:
-        """Append. Raises StoreError when no disk of this machine takes the bytes."""
+        """Append `data`. Raises StoreError if no location has space for it."""
         self.write_at(self.size, data)
 
     def write_at(self, offset: int, data: bytes) -> None:
-        """Write at `offset`; a gap before it reads as zeros. Raises StoreError as `write` does."""
+        """Write `data` at `offset`. Any gap before it reads as zeros. Raises StoreError if no location has space."""
         self.synced = False
         if self.trouble is not None and offset + len(data) > self._max_size:
             self._max_size = sys.maxsize
@@ -85,7 +85,7 @@ class TempFile:
         self.size = max(self.size, offset + len(data))
 
     def cut(self, size: int) -> None:
-        """Truncate to `size` bytes if longer. Raises StoreError."""
+        """Truncate the file to `size` bytes if it is longer. Raises StoreError."""
         if size < self.size:
             try:
                 os.ftruncate(self._descriptor, size)
@@ -94,9 +94,10 @@ class TempFile:
             self.size, self.synced = size, False
 
     def restart(self) -> None:
-        """Truncate to zero, for another source. Raises StoreError.
+        """Empty the file so that the download can restart from another source. Raises StoreError.
 
-        A file with another hard link (kept as evidence) is left intact, and a new one is created.
+        If the file has another hard link because it was saved as evidence, it is left intact and a new file is
+        created.
         """
         try:
             if self._spill is None and os.fstat(self._descriptor).st_nlink > 1:
@@ -108,7 +109,10 @@ class TempFile:
         self.synced = False
 
     def _create_new_file(self) -> None:
-        """By another name, as Windows may keep the old one while somebody reads the file. Raises OSError."""
+        """Switch to a new, empty file. Raises OSError.
+
+        It gets a new name, because Windows may reserve the old one while the file is being read.
+        """
         old, fresh = self.path, _name_in(self.path.parent)
         descriptor = fs.create(fresh)
         os.close(self._descriptor)
@@ -116,7 +120,7 @@ class TempFile:
         fs.remove(old)
 
     def pread(self, offset: int, length: int) -> bytes:
-        """Up to `length` bytes from `offset`, fewer only at the end. Raises StoreError."""
+        """Read `length` bytes at `offset`, or fewer at the end of the file. Raises StoreError."""
         if self._closed:
             raise StoreError(f"{self.path} is already closed")
         try:
@@ -125,9 +129,10 @@ class TempFile:
             raise fs.store_error("read", self.path, error) from error
 
     def sync(self) -> None:
-        """fsync before the bytes are verified. Raises StoreError, also when the file has the wrong length.
+        """Flush the file to disk before it is verified. Does nothing for a spilled file.
 
-        After an error only `discard` is allowed. Does nothing for a spilled file.
+        Raises StoreError if that fails or the file has the wrong length. After an error, only `discard` may be
+        called.
         """
         if self.synced or self._spill is not None:
             return
@@ -142,8 +147,11 @@ class TempFile:
         self.synced = True
 
     def open(self) -> int:
-        """A duplicate descriptor, at any file position; it outlives `discard`. Raises StoreError."""
-        if self._closed:  # the descriptor's number may be reused by now
+        """Return a duplicate descriptor that stays valid after `discard`. Raises StoreError.
+
+        Its file position is unspecified.
+        """
+        if self._closed:  # The descriptor number may have been reused.
             raise StoreError(f"{self.path} is already closed")
         try:
             return os.dup(self._descriptor)
@@ -151,16 +159,16 @@ class TempFile:
             raise fs.store_error("open", self.path, error) from error
 
     def check_identity(self) -> None:
-        """Raises StoreError unless `path` is still the open file, with the length that was written."""
+        """Raise StoreError unless `path` still refers to the open file and has the length that was written."""
         try:
-            ours, named = os.fstat(self._descriptor), os.lstat(self.path)
+            opened, named = os.fstat(self._descriptor), os.lstat(self.path)
         except OSError as error:
             raise fs.store_error("stat", self.path, error) from error
-        if (ours.st_ino, ours.st_dev) != (named.st_ino, named.st_dev) or ours.st_size != self.size:
+        if (opened.st_ino, opened.st_dev) != (named.st_ino, named.st_dev) or opened.st_size != self.size:
             raise StoreError(f"{self.path} was modified by another process during the download")
 
     def move_to(self, target: Path) -> None:
-        """Rename to `target` and close. On OSError nothing has changed."""
+        """Rename the file to `target` and close it. If this raises OSError, nothing has changed."""
         fs.rename(self.path, target)
         self._close()
 
@@ -179,7 +187,7 @@ class TempFile:
             os.close(self._descriptor)
 
     def _go_elsewhere(self, failure: StoreError) -> None:
-        """Copy the bytes to the next place with room for them. Raises `failure` when there is none."""
+        """Move the data to the next location that has space for it. Raises `failure` if there is none."""
         self.trouble = self.trouble or failure
         while self._spills:
             try:
@@ -201,7 +209,7 @@ class TempFile:
         raise failure
 
     def _copy_to(self, descriptor: int) -> None:
-        """Raises OSError."""
+        """Copy the data written so far to `descriptor`. Raises OSError."""
         offset = 0
         while offset < self.size and (part := fs.pread(self._descriptor, offset, min(fs.WINDOW, self.size - offset))):
             fs.write_all(descriptor, part)
@@ -220,13 +228,13 @@ def _has_room_in_system_temp() -> bool:
 
 
 def _on_disk() -> IO[bytes]:
-    """Raises OSError."""
-    spill: Any = tempfile.TemporaryFile(buffering=0, prefix="p2pmods-")  # noqa: SIM115 - the caller's to close
+    """Create an anonymous file in the system's temporary directory. Raises OSError."""
+    spill: Any = tempfile.TemporaryFile(buffering=0, prefix="p2pmods-")  # noqa: SIM115  # The caller closes it.
     return cast("IO[bytes]", spill)
 
 
 def _in_memory() -> IO[bytes]:
-    """Raises OSError."""
+    """Create an in-memory file. Raises OSError, which it always does on systems other than Linux."""
     if sys.platform != "linux":
         raise OSError(errno.ENOSYS, "in-memory files are not supported")
     return os.fdopen(os.memfd_create("p2pmods"), "r+b", buffering=0)

@@ -1,7 +1,7 @@
 """The audit log, DATA/audit.jsonl: one JSON line for each file admitted or refused, each mark and each alarm.
 
-When the index has to be rebuilt, evidence, marks and alarms come from this log; the files themselves are the other
-source. A line torn by a crash is skipped.
+An index rebuild takes evidence, marks and alarms from this log, and everything else from the files on disk. Readers
+skip a line that a crash left incomplete.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ if TYPE_CHECKING:
     from p2pmods.store.types import StoredFile
 
 OLD: Final = "audit.old.jsonl"
-MAX_LINE: Final = 64 << 10  # bytes; a line has some four hundred
+MAX_LINE: Final = 64 << 10  # bytes; a typical line has about 400
 
 
 class Audit:
-    """Appends lines. A line that cannot be written never makes the logged operation fail."""
+    """Appends events to the audit log. A failed write never fails the operation that is being logged."""
 
     def __init__(self, path: Path, clock: Callable[[], float]) -> None:
         self._path = path
@@ -40,42 +40,48 @@ class Audit:
         self._write(entry_line(self._clock(), stored))
 
     def proved(self, stored: StoredFile) -> None:
-        """A held file got more evidence."""
+        """Log that a stored file gained evidence."""
         self._write(_line(self._clock(), "evidence", **_file(stored), evidence=_evidence(stored)))
 
     def refused(self, key: FileKey, source: Source, reason: str) -> None:
         self._write(refusal_line(self._clock(), key, source, reason))
 
     def given(self, key: FileKey, node: str) -> None:
-        """A member of a swarm got a private file, or some of it."""
+        """Log that a private file was uploaded, in whole or in part, to the teammate `node`."""
         self._write(given_line(self._clock(), _key(key), node))
 
     def receivers(self, module: ModuleVersion) -> dict[str, float]:
-        """Blocks: the nodes that got private files of this version since the log was begun, and when first."""
-        found: dict[str, float] = {}
+        """Return the nodes that received private files of `module`, each with the Unix time of the first upload.
+
+        Blocks while it reads the whole log.
+        """
+        first_upload: dict[str, float] = {}
         with suppress(OSError):
             for entry in read_audit(self._path):
                 if entry.get("event") == "given" and _is_of(entry, module):
-                    found.setdefault(str(entry.get("to")), float(entry.get("at", 0)))
-        return found
+                    first_upload.setdefault(str(entry.get("to")), float(entry.get("at", 0)))
+        return first_upload
 
     def quarantined(self, key: FileKey, reason: str, kept_as: str | None) -> None:
         self._write(_line(self._clock(), "quarantined", **_key(key), reason=_cut(reason), kept_as=kept_as))
 
     def evicted(self, stored: StoredFile, reason: str) -> None:
-        """The file was removed to make room."""
+        """Log that a file was evicted."""
         self._write(_line(self._clock(), "evicted", **_file(stored), reason=_cut(reason)))
 
     def marked(self, event: str, module: ModuleVersion, kind: str = "", reason: str = "") -> bool:
-        """`event` is the state of a new mark, or one of LIFT_EVENTS. False when it could not be written."""
+        """Log that a mark was set or lifted. Return False if the line could not be written.
+
+        `event` is the state of a new mark, or a value of LIFT_EVENTS.
+        """
         return self._write(mark_line(self._clock(), event, module, kind, reason))
 
     def alarm(self, event: str, alarm_id: str, text: str = "", evidence: str | None = None) -> None:
-        """`event` is alarm or acknowledged."""
+        """Log an alarm event. `event` is "alarm" or "acknowledged"."""
         self._write(alarm_line(self._clock(), event, alarm_id, text, evidence))
 
     def size(self) -> int:
-        """In bytes; 0 when there is no log."""
+        """Return the size of the log in bytes, or 0 if it does not exist."""
         with self._lock:
             try:
                 return self._path.stat().st_size
@@ -83,9 +89,10 @@ class Audit:
                 return 0
 
     def replace_with(self, fresh: Path, descriptor: int, offset: int) -> None:
-        """Copy the lines beyond `offset` into the log `fresh`, open as `descriptor`, and put it in place of this one.
+        """Replace the log with the file `fresh`, after appending the lines beyond `offset` to it.
 
-        The old log stays as `audit.old.jsonl` where the file system has links. On OSError nothing has changed.
+        `descriptor` is `fresh`, open for writing. The old log is kept as `audit.old.jsonl` if the file system
+        supports hard links. If this raises OSError, the log is unchanged.
         """
         with self._lock:
             with fs.stream_regular(self._path) as stream:
@@ -109,14 +116,14 @@ class Audit:
                     os.close(descriptor)
             except OSError:
                 self.lost += 1
-                self._torn = True  # part of the line may be there: begin the next one on a new line
+                self._torn = True  # Part of the line may have been written, so start the next one on a new line.
             else:
                 self._torn = False
             return not self._torn
 
 
 def entry_line(at: float, stored: StoredFile) -> bytes:
-    """`stored` entered the store."""
+    """Return the line that records the commit of `stored`."""
     return _line(at, "entered", **_key(stored.key), **stored.facts())
 
 
@@ -125,7 +132,7 @@ def refusal_line(at: float, key: FileKey, source: Source, reason: str) -> bytes:
 
 
 def given_line(at: float, key: Mapping[str, str], node: str) -> bytes:
-    """`key` has the `path`, `version` and `kind` of a private file."""
+    """Return the line that records an upload. `key` has the `path`, `version` and `kind` of a private file."""
     return _line(at, "given", **key, to=node)
 
 
@@ -138,12 +145,12 @@ def alarm_line(at: float, event: str, alarm_id: str, text: str = "", evidence: s
 
 
 def _line(at: float, event: str, **fields: Any) -> bytes:
-    # ensure_ascii: no control character gets into the log raw, and one write() is one whole line.
+    # json.dumps escapes control characters, so each event is exactly one line.
     return json.dumps({"at": at, "event": event, **fields}, separators=(",", ":")).encode() + b"\n"
 
 
 def read_audit(path: Path) -> Iterator[dict[str, Any]]:
-    """The complete lines of the log, oldest first; none when there is no log. Raises OSError."""
+    """Yield the complete entries of the log, oldest first, or nothing if there is no log. Raises OSError."""
     try:
         stream = fs.stream_regular(path)
     except FileNotFoundError:
@@ -182,7 +189,7 @@ def _file(stored: StoredFile) -> dict[str, Any]:
 
 
 def _cut(text: str) -> str:
-    return text[:2000]  # a reason may quote what a stranger sent
+    return text[:2000]  # A reason may quote untrusted input.
 
 
 def _evidence(stored: StoredFile) -> list[dict[str, Any]]:

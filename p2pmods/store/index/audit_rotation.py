@@ -1,7 +1,7 @@
-"""Compact an audit log that is much longer than the state it describes.
+"""Compact the audit log when it has grown much larger than the state that it describes.
 
-The new log holds the marks, alarms, kept refusals, who got private files, and held files with their evidence. The old
-one stays beside it until the next rotation.
+The new log contains the marks, alarms, retained refusals, uploads of private files, and the stored files with their
+evidence. The old log is kept next to it until the next rotation.
 """
 
 from __future__ import annotations
@@ -19,12 +19,15 @@ if TYPE_CHECKING:
 
     from p2pmods.store.core import StoreCore
 
-MIN_ROTATED: Final = 16 << 20  # bytes; a shorter log is left alone
-BYTES_PER_FILE: Final = 2048  # of log for each file held: three times what the new log needs
+MIN_ROTATED: Final = 16 << 20  # bytes; a smaller log is not rotated
+BYTES_PER_FILE: Final = 2048  # bytes of log allowed per stored file, three times what a compacted log needs
 
 
 def rotate_audit(core: StoreCore, *, least: int = MIN_ROTATED) -> bool:
-    """Blocks: compact the log if it is due; False when it is not. On StoreError nothing has changed."""
+    """Compact the log if it is large enough, and return whether it was compacted.
+
+    Blocks. If this raises StoreError, the log is unchanged.
+    """
     end = core.audit.size()
     if end <= max(least, core.rows.totals()[1] * BYTES_PER_FILE):
         return False
@@ -63,13 +66,13 @@ def _current_state(core: StoreCore) -> Iterator[bytes]:
 
 
 def _given(core: StoreCore) -> Iterator[bytes]:
-    """When each node first got each private file: nothing else tells that."""
+    """Yield a line for the first upload of each private file to each node. Only the log has this information."""
     first: BoundedDict[tuple[str, str, str, str], float] = BoundedDict(core.limits.receipts)
     for entry in read_audit(core.layout.audit):
         stop_if_cancelled()
         if entry.get("event") == "given":
-            given = str(entry.get("path")), str(entry.get("version")), str(entry.get("kind")), str(entry.get("to"))
-            if given not in first:
-                first[given] = float(entry.get("at", 0))
+            upload = str(entry.get("path")), str(entry.get("version")), str(entry.get("kind")), str(entry.get("to"))
+            if upload not in first:
+                first[upload] = float(entry.get("at", 0))
     for (path, version, kind, node), at in first.items():
         yield given_line(at, {"path": path, "version": version, "kind": kind}, node)

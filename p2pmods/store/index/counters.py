@@ -1,4 +1,7 @@
-"""Traffic counters: files and bytes by source, and those given to peers. In memory, flushed to the index."""
+"""Traffic counters: files and bytes served from each source, and uploaded to peers.
+
+They are kept in memory and flushed to the index.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ if TYPE_CHECKING:
 
     from p2pmods.store.index.database import Database
 
-# `start` is the day, as 20260131. Rows with another one were written by earlier versions, and count for the total.
+# `start` is the day, such as 20260131. Rows with other values come from earlier releases and count toward the total.
 _UPSERT: Final = (
     "INSERT INTO counters (start, name, files, bytes) VALUES (?, ?, ?, ?)"
     " ON CONFLICT DO UPDATE SET files = max(files, excluded.files), bytes = max(bytes, excluded.bytes)"
@@ -22,10 +25,12 @@ _UPSERT: Final = (
 
 
 class TrafficCounters:
-    """One counter for each name ("store", "upstream", …, "given", "quarantined")."""
+    """Counts files and bytes by name, such as "store", "upstream", "given" or "quarantined".
+
+    The constructor raises StoreError if the index cannot be read.
+    """
 
     def __init__(self, database: Database) -> None:
-        """Raises StoreError when the index cannot be read."""
         self._database = database
         self._lock = threading.Lock()
         rows = database.read("SELECT start, name, files, bytes FROM counters")
@@ -38,28 +43,28 @@ class TrafficCounters:
             self._before[name] += FileTraffic(files, size)
 
     def add(self, name: str, files: int, size: int) -> None:
-        more, row = FileTraffic(files, size), (_day(), name)
+        increment, row = FileTraffic(files, size), (_day(), name)
         with self._lock:
-            self._now[name] += more
-            self._by_day[row] += more
+            self._now[name] += increment
+            self._by_day[row] += increment
             self._unsaved.add(row)
 
     def now(self) -> dict[str, FileTraffic]:
-        """Since this start."""
+        """Return the counts since the store was opened."""
         with self._lock:
             return dict(self._now)
 
     def today(self, name: str) -> FileTraffic:
-        """Since midnight, local time."""
+        """Return the count for `name` since midnight, local time."""
         return self._by_day.get((_day(), name), FileTraffic())
 
     def total(self) -> Mapping[str, FileTraffic]:
-        """Since the store was made."""
+        """Return the counts since the store was created."""
         with self._lock:
             return self._before | {name: self._before[name] + now for name, now in self._now.items()}
 
     def flush(self) -> None:
-        """Save to the index. Raises StoreError; the next flush retries what could not be saved."""
+        """Save the counters to the index. Raises StoreError, in which case the next flush retries."""
         with self._lock:
             unsaved = {row: self._by_day[row] for row in self._unsaved}
         if rows := [(*row, count.files, count.bytes) for row, count in unsaved.items()]:

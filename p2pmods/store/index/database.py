@@ -1,17 +1,21 @@
-"""The SQLite file of the index: one reading and one writing connection, and a rebuild when the file is damaged.
+"""The index's SQLite file: its schema, its connections, and recovery from corruption.
 
-The database uses a write-ahead log (WAL), so readers never wait for a writer, and the trio thread may do quick
-lookups while a worker commits. Damage can show at any query: then the file is set aside, a new index is built from
-the files and the audit log, and the query runs once more.
+There is one connection for reading and one for writing. The database uses a write-ahead log (WAL), so readers never
+wait for the writer, and the trio thread can do quick lookups while a worker commits.
 
-On a read-only or full disk, or when another process has the file locked, the index is opened read-only; if even that
-fails, it is rebuilt in memory. There is no writer then, and each write first tries to reopen the file.
+Any query may reveal corruption. The file is then set aside, a new index is built from the module files and the audit
+log, and the query is retried once.
 
-`files` has one row for each file in the store (`place` 0) or in the user's module cache (`place` 1). `seal` is a
-CRC-32 of the row, since SQLite does not notice a flipped bit inside a value; a wrong seal leads to a rebuild of the
-index. Without it one flipped bit could have a good version poisoned (`h1` of a proven file), free a poisoned one
-(`marks`) or name go another version (`answers`). `proof_next` (when to look for a proof again), `last_requested` and
-`last_read` (when the whole file was last read to verify it) are Unix seconds and not covered by the seal.
+If the disk is read-only or full, or another process has locked the file, the index is opened read-only. If even that
+fails, it is rebuilt in memory. In both cases there is no writer, and each write first tries to reopen the file.
+
+The table `files` has one row for each file in the store (`place` 0) or in Go's module cache (`place` 1).
+
+SQLite does not notice a flipped bit inside a value. One such bit could poison a good version (through the `h1` of a
+file with a proof), release a poisoned one (`marks`) or give the `go` command the wrong version (`answers`). These
+rows therefore carry a CRC-32 in the column `seal`, and a mismatch triggers a rebuild. The CRC does not cover three
+Unix times in `files`: `proof_next` (when to retry getting a proof), `last_requested`, and `last_read` (when the whole
+file was last read to verify it).
 """
 
 from __future__ import annotations
@@ -35,27 +39,28 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-VERSION: Final = 1  # PRAGMA user_version; a store with a higher one is not opened
+VERSION: Final = 1  # PRAGMA user_version; a store with a higher version is not opened
 
 
 def application_id(version: int) -> int:
-    """PRAGMA application_id, derived from `version`: tells a newer store from a damaged version number."""
+    """Return the PRAGMA application_id for `version`, which distinguishes a newer store from a corrupt version."""
     return 0x70320000 ^ version
 
 
-# Added to older databases when they are opened. They find the files of a small module cache beside a large
-# store, the files to prove beside a large module cache that is not verified yet, and what was published here.
+# SQL indexes that are added to older databases on open. They quickly find the files of a small module cache next to a
+# large store, the modules published on this node, and the files that need a proof next to a large unverified module
+# cache.
 ADDED: Final = (
     "CREATE INDEX IF NOT EXISTS files_in_module_cache ON files (path, version, kind) WHERE place = 1",
     "CREATE INDEX IF NOT EXISTS files_published ON files (path) WHERE source_kind = 'published'",
     "CREATE INDEX IF NOT EXISTS files_to_prove ON files (proof_next) WHERE proven=0 AND kind!='info' AND sha256!=''",
 )
-# Who gave the files that only a go.sum vouches for. Older databases get it with the first of them.
+# The source of each pinned file. Older databases get this table with their first pinned file.
 PINNED: Final = """CREATE TABLE IF NOT EXISTS pinned (
         path TEXT NOT NULL, version TEXT NOT NULL, kind TEXT NOT NULL, h1 TEXT NOT NULL, peer TEXT NOT NULL,
         at REAL NOT NULL, UNIQUE (path, version, kind, h1)
     )"""
-# When the upstream last raised no objection to a zip. Older databases get it with the first verdict.
+# When the upstream last allowed each zip. Older databases get this table with their first verdict.
 VERDICTS: Final = """CREATE TABLE IF NOT EXISTS verdicts (
         path TEXT NOT NULL, version TEXT NOT NULL, upstream TEXT NOT NULL, at REAL NOT NULL,
         PRIMARY KEY (path, version)
@@ -99,17 +104,19 @@ SCHEMA: Final = (
 
 
 def seal_of(*values: object) -> int:
-    """The CRC-32 that a row with these values carries."""
+    """Return the CRC-32 of a row's values, for its `seal` column."""
     return zlib.crc32("\0".join(map(str, values)).encode())
 
 
 T = TypeVar("T")
 Row = tuple[Any, ...]
 
-QUERIES_PER_TURN: Final = 64  # quick queries made under one lock: a few ms
+QUERIES_PER_TURN: Final = 64  # quick queries per acquisition of the lock, which take a few milliseconds
+# seconds to wait for a database that another process has locked
 _BUSY_SECONDS: Final = 5.0
-_BUSY_AGAIN_SECONDS: Final = 0.01  # when a write tries to reopen an index that is read-only
-# SQLite result codes: PERM, BUSY, LOCKED, NOMEM, READONLY, INTERRUPT, IOERR, FULL, CANTOPEN.
+_BUSY_AGAIN_SECONDS: Final = 0.01  # seconds to wait for a locked database when a write reopens a read-only index
+# SQLite result codes that do not indicate corruption: PERM, BUSY, LOCKED, NOMEM, READONLY, INTERRUPT, IOERR, FULL and
+# CANTOPEN.
 _NOT_DAMAGE: Final = frozenset({3, 5, 6, 7, 8, 9, 10, 13, 14})
 _STEPS_PER_CHECK: Final = 100_000  # SQLite instructions between two checks for cancellation
 _CAUSES: Final = {
@@ -121,17 +128,17 @@ _CAUSES: Final = {
 }
 
 
-# UnicodeDecodeError: sqlite3 decodes error messages, which may quote damaged text.
+# sqlite3 raises UnicodeDecodeError when an error message quotes corrupt text.
 _FAILURES: Final = (sqlite3.Error, UnicodeDecodeError)
 
 
 class Damaged(Exception):
-    """The index does not contain what was written into it."""
+    """The index is corrupt: it does not contain what was written to it."""
 
 
 @contextmanager
 def decoding() -> Iterator[None]:
-    """Raise Damaged if the block cannot convert a row's values: only valid ones are ever written."""
+    """Raise CorruptIndex if the block fails to convert a row's values, since only valid values are ever written."""
     try:
         yield
     except (ValueError, TypeError, P2pmodsError) as error:
@@ -143,16 +150,19 @@ class Newer(StoreError):
 
 
 class Database:
-    """One SQLite file. `build` fills a new file, inside a transaction."""
+    """The index's SQLite file, with automatic rebuilds and a read-only fallback.
+
+    `build` fills a newly created database, inside a transaction. The constructor raises StoreError if the index
+    cannot be opened or was written by a newer p2pmods.
+    """
 
     def __init__(self, path: Path, build: Callable[[sqlite3.Connection], None]) -> None:
-        """Raises StoreError when it cannot be opened or was written by a newer p2pmods."""
         self._path = path
         self._build = build
         self._write_lock = threading.RLock()
         self._read_lock = threading.RLock()
         self.rebuilds = 0
-        self.writes = 0  # grows before and after every transaction, so that caches notice changes
+        self.writes = 0  # incremented before and after every transaction, so that caches notice changes
         self._closed = False
         self.trouble: str | None = None  # why the index is read-only
         self._writer: sqlite3.Connection | None
@@ -165,11 +175,14 @@ class Database:
             self._fall_back_to_reading(error)
 
     def read(self, sql: str, values: Sequence[object] = ()) -> list[Row]:
-        """All rows of a query. Raises StoreError."""
+        """Return all rows of a query. Raises StoreError."""
         return self.query(lambda connection: connection.execute(sql, values).fetchall())
 
     def read_as(self, make: Callable[[Row], T], sql: str, values: Sequence[object] = ()) -> list[T]:
-        """Convert each row with `make`, outside the lock. A row that it rejects is damage. Raises StoreError."""
+        """Return the rows of a query, each converted with `make` outside the lock. Raises StoreError.
+
+        A row that `make` rejects counts as corruption.
+        """
 
         def convert() -> list[T]:
             with self._read_lock:
@@ -180,30 +193,32 @@ class Database:
         return self._run_or_rebuild(convert)
 
     def read_many(self, sql: str, values: Iterable[Sequence[object]]) -> Iterator[list[Row]]:
-        """The rows of one quick query for each of many `values`, in batches, so that other queries get a turn.
+        """Run a quick query once for each item of `values`, and yield the rows of each. Raises StoreError.
 
-        Raises StoreError.
+        The lock is released between batches, so that other queries can run.
         """
-        rest = iter(values)
-        while batch := list(itertools.islice(rest, QUERIES_PER_TURN)):
-            yield from self.query(lambda connection: [connection.execute(sql, one).fetchall() for one in batch])
+        remaining = iter(values)
+        while batch := list(itertools.islice(remaining, QUERIES_PER_TURN)):
+            yield from self.query(
+                lambda connection: [connection.execute(sql, parameters).fetchall() for parameters in batch]
+            )
 
     def query_separately(self, work: Callable[[sqlite3.Connection], T]) -> T:
-        """Like `query`, for slow queries: uses its own connection, so that no quick lookup waits."""
+        """Like `query`, but on a separate connection, so that a slow query does not block quick lookups."""
         if self._writer is None:
             return self.query(work)
 
-        def look() -> T:
+        def run() -> T:
             connection = self._connect()
             try:
                 return work(connection)
             finally:
                 connection.close()
 
-        return self._run_or_rebuild(look)
+        return self._run_or_rebuild(run)
 
     def query(self, work: Callable[[sqlite3.Connection], T]) -> T:
-        """Run `work` on the reading connection; it may raise Damaged. Raises StoreError."""
+        """Run `work` on the reading connection. It may raise CorruptIndex to trigger a rebuild. Raises StoreError."""
 
         def locked() -> T:
             with self._read_lock:
@@ -212,7 +227,7 @@ class Database:
         return self._run_or_rebuild(locked)
 
     def write(self, work: Callable[[sqlite3.Connection], T]) -> T:
-        """Run `work` in a transaction, rolled back when it raises. Raises StoreError."""
+        """Run `work` in a transaction, which is rolled back if it raises. Raises StoreError."""
 
         def locked() -> T:
             with self._write_lock:
@@ -226,13 +241,14 @@ class Database:
         return self._run_or_rebuild(locked)
 
     def check(self) -> bool:
-        """Blocks: check every page, and rebuild the index if one is damaged; False in that case. Raises StoreError.
+        """Run a full integrity check. If it fails, rebuild the index and return False. Blocks. Raises StoreError.
 
-        Opening does a quicker check. This one uses its own connection, so no other query waits for it.
+        Opening the index does only a quick check. This one uses a separate connection, so other queries do not wait
+        for it.
         """
-        era = self.rebuilds
+        rebuilds_before = self.rebuilds
 
-        def look() -> None:
+        def run() -> None:
             connection = self._connect()
             connection.set_progress_handler(stop_if_cancelled, _STEPS_PER_CHECK)  # An exception aborts the query.
             try:
@@ -242,8 +258,8 @@ class Database:
                 connection.close()
                 stop_if_cancelled()
 
-        self._run_or_rebuild(look)
-        return self.rebuilds == era
+        self._run_or_rebuild(run)
+        return self.rebuilds == rebuilds_before
 
     def close(self) -> None:
         with self._write_lock, self._read_lock:
@@ -255,15 +271,15 @@ class Database:
                 self._writer.close()
 
     def _run_or_rebuild(self, work: Callable[[], T]) -> T:
-        era = self.rebuilds
+        rebuilds_before = self.rebuilds
         try:
             return work()
         except Damaged:
-            self._rebuild(era)
+            self._rebuild(rebuilds_before)
         except _FAILURES as error:
             if self._closed or not _is_damage(error):
                 raise self._store_error(error) from error
-            self._rebuild(era)
+            self._rebuild(rebuilds_before)
         try:
             return work()
         except (Damaged, *_FAILURES) as error:
@@ -272,7 +288,7 @@ class Database:
     def _rebuild(self, era: int) -> None:
         with self._write_lock, self._read_lock:
             if self.rebuilds != era:
-                return  # another thread met the same damage first
+                return  # Another thread has already rebuilt it.
             self.writes += 1
             self._reader.close()
             if self._writer is not None:
@@ -283,13 +299,16 @@ class Database:
                 self._fall_back_to_reading(error)
 
     def open_to_write(self) -> None:
-        """Reopen an index that is read-only. Raises StoreError."""
+        """Reopen the index for writing if it is read-only. Raises StoreError."""
         with self._write_lock:
             if self._writer is None:
                 self._reopen_to_write()
 
     def _reopen_to_write(self) -> sqlite3.Connection:
-        """The caller holds the write lock. Raises StoreError while the disk still takes no writes."""
+        """Reopen the file and return the writer. The caller must hold the write lock.
+
+        Raises StoreError if the disk is still not writable.
+        """
         if self._closed:
             raise StoreError(f"the index {self._path} is closed")
         writer, reader = self._open_or_rebuild(_BUSY_AGAIN_SECONDS)
@@ -300,7 +319,7 @@ class Database:
         return writer
 
     def _fall_back_to_reading(self, reason: StoreError) -> None:
-        """Open the file read-only, or rebuild the index in memory. Raises StoreError when both fail."""
+        """Open the file read-only, or else rebuild the index in memory. Raises StoreError if both fail."""
         self._writer, self.trouble = None, str(reason)
         try:
             self._reader = self._open_read_only()
@@ -313,14 +332,18 @@ class Database:
                 raise reason from error
 
     def _open_read_only(self) -> sqlite3.Connection:
-        """Raises OSError, sqlite3.Error and Damaged; the latter also when the -wal file has changes."""
-        fs.stream_regular(self._path).close()  # fails for a pipe, which SQLite would wait for
+        """Open the file as immutable.
+
+        Raises OSError, sqlite3.Error, or CorruptIndex, which includes the case of changes left in the -wal file.
+        """
+        fs.stream_regular(self._path).close()  # This fails for a FIFO, on which SQLite would block.
         _check_header(self._path)
         journal = self._path.with_name(self._path.name + "-wal")
         if journal.exists() and journal.stat().st_size:
             raise Damaged("the -wal file has changes that cannot be applied")
-        where = f"{self._path.absolute().as_uri()}?mode=ro&immutable=1"  # nobody else writes: we hold the lock
-        reader = sqlite3.connect(where, uri=True, isolation_level=None, check_same_thread=False)
+        # We hold the store's lock, so no other process writes.
+        uri = f"{self._path.absolute().as_uri()}?mode=ro&immutable=1"
+        reader = sqlite3.connect(uri, uri=True, isolation_level=None, check_same_thread=False)
         try:
             _check_written(reader, self._path)
         except BaseException:
@@ -342,15 +365,17 @@ class Database:
 
     def _open_existing(self, patience: float) -> tuple[sqlite3.Connection, sqlite3.Connection]:
         _check_header(self._path)
-        try:  # SQLite would fall back to read-only, and create -wal and -shm files that nobody can write later
+        # Check for write access first. SQLite would silently fall back to read-only, and create -wal and -shm files
+        # that cannot be written later.
+        try:
             os.close(os.open(self._path, os.O_RDWR | getattr(os, "O_NONBLOCK", 0)))
         except OSError as error:
             raise fs.store_error("write the index", self._path, error) from error
         writer = self._connect(patience)
         try:
             _check_written(writer, self._path)
-            writer.execute("DELETE FROM marks WHERE 0")  # changes nothing, and fails if the file cannot be written
-            with suppress(sqlite3.OperationalError):  # no room for these SQL indexes: lookups take longer
+            writer.execute("DELETE FROM marks WHERE 0")  # A no-op that fails if the file is not writable.
+            with suppress(sqlite3.OperationalError):  # Without space for these indexes, lookups are only slower.
                 for index in ADDED:
                     writer.execute(index)
             return writer, self._connect()
@@ -382,12 +407,12 @@ class Database:
         _transaction(writer, fill)
 
     def _replace_damaged(self) -> tuple[sqlite3.Connection, sqlite3.Connection]:
-        """Rename the damaged file to `*.damaged` (only the last one is kept) and build a new one."""
+        """Rename the corrupt file to `*.damaged`, replacing any earlier one, and build a new index."""
         self.rebuilds += 1
         try:
             aside = self._path.with_name(self._path.name + ".damaged")
-            for ending in ("-wal", "-shm"):
-                self._path.with_name(self._path.name + ending).unlink(missing_ok=True)
+            for suffix in ("-wal", "-shm"):
+                self._path.with_name(self._path.name + suffix).unlink(missing_ok=True)
             if self._path.exists():
                 rename(self._path, aside)
         except OSError as error:
@@ -398,8 +423,9 @@ class Database:
         connection = sqlite3.connect(self._path, timeout=patience, isolation_level=None, check_same_thread=False)
         try:
             connection.execute("PRAGMA journal_mode = WAL")
-            connection.execute("PRAGMA synchronous = NORMAL")  # rows lost in a power cut are restored from the files
-            connection.execute("PRAGMA fullfsync = ON")  # for macOS, as `files.sync`
+            # Rows lost in a power failure are restored from the files.
+            connection.execute("PRAGMA synchronous = NORMAL")
+            connection.execute("PRAGMA fullfsync = ON")  # for macOS; see `system.files.sync`
             connection.execute("PRAGMA cell_size_check = ON")
             connection.execute(f"PRAGMA busy_timeout = {_BUSY_SECONDS * 1000:.0f}")
         except sqlite3.Error:
@@ -413,7 +439,7 @@ class Database:
 
 
 def _check_written(connection: sqlite3.Connection, path: Path) -> None:
-    """Raises Damaged, Newer and sqlite3.Error."""
+    """Check the database's version and integrity. Raises CorruptIndex, IndexTooNew or sqlite3.Error."""
     (version,) = connection.execute("PRAGMA user_version").fetchone()
     (application,) = connection.execute("PRAGMA application_id").fetchone()
     if application != application_id(version):
@@ -447,11 +473,11 @@ def _is_damage(error: Exception) -> bool:
 
 
 def _check_header(path: Path) -> None:
-    """Raises Damaged for a bad format number, which SQLite would take for a newer, read-only format."""
+    """Raise CorruptIndex if the file format number is invalid. SQLite would treat it as a newer, read-only format."""
     try:
         with fs.stream_regular(path) as stream:
             header = stream.read(20)
     except OSError:
-        return  # connecting will report it
+        return  # Connecting will report the error.
     if len(header) != 20 or header[18] not in (1, 2) or header[19] not in (1, 2):
         raise Damaged("invalid header")

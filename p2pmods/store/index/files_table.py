@@ -1,4 +1,4 @@
-"""The `files` table of the index: one row for each file, and the queue of files without a proof."""
+"""The index's `files` table. It has one row per file, and doubles as the queue of files that need a proof."""
 
 from __future__ import annotations
 
@@ -17,16 +17,17 @@ if TYPE_CHECKING:
     from p2pmods.store.datadir.layout import Layout
 
 LONGEST_WAIT: Final = 48 * 3600.0  # seconds; a proof is never postponed for longer
-MAX_RECENT: Final = 5_000  # rows cached in memory; any write empties the cache
+MAX_RECENT: Final = 5_000  # rows cached in memory; any write clears the cache
 _NAMES: Final = (*FILE_COLUMNS, "seal")
 _SELECT: Final = f"SELECT {', '.join(_NAMES)} FROM files"  # noqa: S608 (constants only)
 _CHANGED: Final = ", ".join(f"{name} = excluded.{name}" for name in _NAMES[4:])
 _UPSERT: Final = (
     f"INSERT INTO files ({', '.join(_NAMES)}, last_read)"  # noqa: S608 (constants only)
-    f" VALUES ({', '.join('?' * len(_NAMES))}, ?{_NAMES.index('source_at') + 1})"  # it was read when it came
+    # A new file counts as read on arrival.
+    f" VALUES ({', '.join('?' * len(_NAMES))}, ?{_NAMES.index('source_at') + 1})"
     f" ON CONFLICT DO UPDATE SET {_CHANGED}, proof_next = 0"
 )
-# What was published here may exist nowhere else, so it is no candidate for eviction.
+# The zips that may be evicted. A version published on this node may exist nowhere else, so it is excluded.
 _ZIPS: Final = (
     "SELECT path, version, size, sha256, MAX(last_requested, source_at), EXISTS (SELECT 1 FROM files AS c"
     " WHERE c.path = z.path AND c.version = z.version AND c.kind = 'zip' AND c.place = 1 AND c.h1 = z.h1),"
@@ -34,7 +35,7 @@ _ZIPS: Final = (
     """ AND instr(evidence, '"published"') = 0"""
 )
 _PUBLISHED: Final = "SELECT DISTINCT path FROM files WHERE source_kind = 'published' AND place = 0"
-# Files that only the module cache has. A refused file there has a fingerprint and no hash.
+# Totals for the files that only the module cache has. A rejected file there has a fingerprint but no hash.
 _IN_MODULE_CACHE: Final = (
     "SELECT COALESCE(SUM(alone), 0), COALESCE(SUM(files), 0), COALESCE(SUM(bytes), 0) FROM ("
     "SELECT COUNT(*) AS files, SUM(size) AS bytes, NOT EXISTS (SELECT 1 FROM files AS s"
@@ -53,7 +54,7 @@ _WHERE_KEY: Final = " WHERE path = ? AND version = ? AND kind = ?"
 
 
 def put_row(connection: sqlite3.Connection, stored: StoredFile) -> None:
-    """Write the row of `stored`, inside a transaction of `Database.write`."""
+    """Insert or replace the row for `stored`. Call this inside a `Database.write` transaction."""
     connection.execute(_UPSERT, _row_of(stored))
 
 
@@ -63,14 +64,15 @@ def _row_of(stored: StoredFile) -> Row:
 
 
 class FileRows:
-    """Typed access to `files`. Every method raises StoreError when the index cannot be used."""
+    """Typed access to the `files` table. Every method raises StoreError if the index is unusable."""
 
     def __init__(self, database: Database, layout: Layout) -> None:
         self._database = database
         self._layout = layout
         self._recent: dict[FileKey, StoredFile | None] = {}
         self._recent_as_of = -1
-        self.on_change: Callable[[Iterable[FileKey]], None] | None = None  # called after a write, in its thread
+        # Called after each write, in the writing thread.
+        self.on_change: Callable[[Iterable[FileKey]], None] | None = None
 
     def get(self, key: FileKey, *, in_module_cache: bool = False) -> StoredFile | None:
         if in_module_cache:
@@ -89,20 +91,22 @@ class FileRows:
     def _read(self, key: FileKey, in_module_cache: bool) -> StoredFile | None:
         values = (key.module.path, key.module.version, key.kind.value, int(in_module_cache))
 
-        def look(connection: sqlite3.Connection) -> StoredFile | None:
+        def query(connection: sqlite3.Connection) -> StoredFile | None:
             row = connection.execute(f"{_SELECT}{_WHERE_KEY} AND place = ?", values).fetchone()
             return None if row is None else self._stored(row, key)
 
-        return self._database.query(look)
+        return self._database.query(query)
 
     def which_held(self, keys: Sequence[FileKey]) -> set[FileKey]:
-        """Those in the store, synthesised files excluded."""
+        """Return the keys that are in the store, excluding synthesized files."""
         sql = f"SELECT 1 FROM files{_WHERE_KEY} AND place = 0 AND synthesised = 0"  # noqa: S608 (constants only)
         names = ((key.module.path, key.module.version, key.kind.value) for key in keys)
         return {key for key, rows in zip(keys, self._database.read_many(sql, names), strict=True) if rows}
 
     def which_unproven(self, modules: Sequence[ModuleVersion]) -> set[FileKey]:
-        """The `.mod`s and zips of these that are in the store or the module cache, and have a proof in neither."""
+        """Return the `.mod` files and zips of `modules` that are in the store or the module cache without any
+        proof.
+        """
         sql = (
             "SELECT kind = 'zip' FROM files WHERE path = ? AND version = ? AND kind IN ('mod', 'zip')"
             " GROUP BY kind HAVING MAX(proven) = 0"
@@ -115,7 +119,10 @@ class FileRows:
         }
 
     def page(self, after: FileKey | None, limit: int, *, in_module_cache: bool = False) -> list[StoredFile]:
-        """The next rows of one place, ordered by key. Pages let quick lookups run in between."""
+        """Return up to `limit` rows that follow the key `after`, from either the store or the module cache.
+
+        Reading in pages lets quick lookups run in between.
+        """
         last = (after.module.path, after.module.version, after.kind.value) if after else ("", "", "")
         return self.select(
             f"place = {int(in_module_cache)} AND (path, version, kind) > (?, ?, ?)"
@@ -124,7 +131,7 @@ class FileRows:
         )
 
     def select(self, where: str, values: tuple[object, ...] = ()) -> list[StoredFile]:
-        """The rows that match `where`, a constant SQL condition."""
+        """Return the rows that match `where`, which must be a constant SQL condition."""
         return self._database.read_as(self._stored, f"{_SELECT} WHERE {where}", values)
 
     def put(self, stored: StoredFile) -> None:
@@ -132,7 +139,11 @@ class FileRows:
         self._tell([stored.key])
 
     def put_many(self, stored: Iterable[StoredFile], *, changed: Collection[FileKey] = ()) -> None:
-        """Only `changed` are told to `on_change`: a new row that waits for its verification interests nobody."""
+        """Write many rows in one transaction.
+
+        Only the keys in `changed` are passed to `on_change`, because no listener cares about new rows that are not
+        verified yet.
+        """
         rows = [_row_of(item) for item in stored]
         self._database.write(lambda connection: connection.executemany(_UPSERT, rows))
         self._tell(changed)
@@ -144,7 +155,7 @@ class FileRows:
     def update(
         self, key: FileKey, change: Callable[[StoredFile], StoredFile], *, in_module_cache: bool = False
     ) -> StoredFile | None:
-        """Replace the row of `key` by `change(row)` atomically; None when there is no such row."""
+        """Atomically replace the row of `key` with `change(row)`. Return the new row, or None if there is no row."""
         values = (key.module.path, key.module.version, key.kind.value, int(in_module_cache))
 
         def work(connection: sqlite3.Connection) -> StoredFile | None:
@@ -163,9 +174,10 @@ class FileRows:
         return after
 
     def replace(self, changes: Iterable[tuple[StoredFile, StoredFile]]) -> None:
-        """For each pair (before, after): update size and fingerprint if the row is still `before`; one transaction.
+        """For each pair `(before, after)`, update the size and fingerprint if the row still equals `before`.
 
-        For files in the store whose status changed and whose bytes did not.
+        This is for files in the store whose status changed but whose contents did not. All updates share one
+        transaction.
         """
         values = []
         for before, after in changes:
@@ -185,12 +197,12 @@ class FileRows:
         self._tell([item.key for item in stored])
 
     def forget_module_cache(self, batch: int) -> None:
-        """Delete the rows of the module cache, `batch` in one transaction."""
+        """Delete all rows of the module cache, `batch` rows per transaction."""
         while page := self.page(None, batch, in_module_cache=True):
             self.delete(page)
 
     def of_path(self, path: str) -> list[tuple[str, FileKind, bool]]:
-        """(version, kind, synthesised) of each file of a module path in the store."""
+        """Return the version, kind and synthesized flag of each file of a module path in the store."""
 
         def summary(row: Row) -> tuple[str, FileKind, bool]:
             named = _checked_columns(row)
@@ -199,7 +211,7 @@ class FileRows:
         return self._database.read_as(summary, f"{_SELECT} WHERE path = ? AND place = 0", (path,))
 
     def totals(self) -> tuple[int, int, int]:
-        """(module versions, files, bytes) in the store, synthesised files excluded."""
+        """Return the numbers of module versions, files and bytes in the store, excluding synthesized files."""
         modules, files, size = self._read_separately(
             "SELECT COUNT(*), COALESCE(SUM(files), 0), COALESCE(SUM(size), 0) FROM (SELECT COUNT(*) AS files,"
             " SUM(size) AS size FROM files WHERE place = 0 AND synthesised = 0 GROUP BY path, version)"
@@ -210,29 +222,37 @@ class FileRows:
         return self._database.query_separately(lambda connection: connection.execute(sql).fetchall())
 
     def search(self, text: str, limit: int) -> tuple[int, list[Row]]:
-        """How many module versions, in either place, have `text` in PATH@VERSION in any case; and the first `limit`:
-        path, version, size of the largest file, whether it is proven, whether its zip is there. Without a `text` the
-        newest come first."""
-        rows = self._database.query_separately(lambda held: held.execute(_SEARCH, (text.lower(), limit)).fetchall())
+        """Find the versions in the store or the module cache whose PATH@VERSION contains `text`, ignoring case.
+
+        Returns the number of matches and the first `limit` of them. Each row has the path, the version, the size of
+        the largest file, whether the version has a proof, and whether its zip is cached. If `text` is empty, the
+        newest come first.
+        """
+        rows = self._database.query_separately(
+            lambda connection: connection.execute(_SEARCH, (text.lower(), limit)).fetchall()
+        )
         return rows[0][-1] if rows else 0, [row[:-1] for row in rows]
 
     def published(self) -> list[str]:
-        """The module paths of which a version was published here."""
+        """Return the module paths that have a version published on this node."""
         return [path for (path,) in self._read_separately(_PUBLISHED)]
 
     def in_module_cache(self) -> Amount:
-        """What the module cache has and the store lacks. Slow: reads every row of the module cache."""
+        """Return totals for the files that only the module cache has. This is slow, as it reads all of their rows."""
         return Amount(*self._read_separately(_IN_MODULE_CACHE)[0])
 
     def unproven_due(self, limit: int, now: float, wanted: Callable[[str], bool]) -> list[ModuleVersion]:
-        """Module versions with a verified `.mod` or zip, in either place, that has no proof and may be tried now."""
+        """Return up to `limit` module versions whose `.mod` or zip is due for an attempt to get its proof.
+
+        This covers verified files in both the store and the module cache, for the paths that `wanted` accepts.
+        """
         sql = "SELECT path, version FROM files WHERE proven = 0 AND kind != 'info' AND sha256 != '' AND proof_next"
 
-        def look(connection: sqlite3.Connection) -> list[ModuleVersion]:
+        def query(connection: sqlite3.Connection) -> list[ModuleVersion]:
             due: dict[ModuleVersion, None] = {}
-            # Two queries, so that none reads the postponed rows between them.
+            # Use two queries, so that neither scans the postponed rows in between.
             until_now = connection.execute(f"{sql} <= ? ORDER BY proof_next", (now,))
-            too_far = connection.execute(f"{sql} > ?", (now + LONGEST_WAIT,))  # the clock was set back
+            too_far = connection.execute(f"{sql} > ?", (now + LONGEST_WAIT,))  # The clock was set back.
             for path, version in itertools.chain(until_now, too_far):
                 with decoding():
                     module = ModuleVersion(path, version)
@@ -242,16 +262,16 @@ class FileRows:
                         break
             return list(due)
 
-        return self._database.query_separately(look)
+        return self._database.query_separately(query)
 
     def postpone(self, until: Mapping[ModuleVersion, float]) -> None:
-        """Leave these modules out of `unproven_due` before these Unix times."""
+        """Exclude each module from `unproven_due` until the given Unix time."""
         sql = "UPDATE files SET proof_next = ? WHERE path = ? AND version = ? AND proven = 0"
         values = [(at, module.path, module.version) for module, at in until.items()]
         self._database.write(lambda connection: connection.executemany(sql, values))
 
     def unproven_by_path(self) -> dict[str, int]:
-        """For each module path: how many of its `.mod`s and zips, in either place, have no proof in any place."""
+        """Return, for each module path, how many `.mod` files and zips have no proof in the store or module cache."""
         rows = self._read_separately(
             "SELECT path, COUNT(DISTINCT version || kind) FROM files AS f WHERE proven = 0 AND kind != 'info'"
             " AND NOT EXISTS (SELECT 1 FROM files AS o WHERE o.path = f.path AND o.version = f.version"
@@ -260,18 +280,21 @@ class FileRows:
         return dict(rows)
 
     def read_long_ago(self, limit: int, before: float, after: float) -> list[StoredFile]:
-        """Files in the store last read whole before Unix time `before`; if none, after `after` (clock set back)."""
+        """Return up to `limit` stored files that were last read in full before the Unix time `before`.
+
+        If there are none, return those last read after `after`, which exist if the clock was set back.
+        """
         long_ago = self.select("place = 0 AND last_read < ? ORDER BY last_read LIMIT ?", (before, limit))
         return long_ago or self.select("place = 0 AND last_read > ? ORDER BY last_read LIMIT ?", (after, limit))
 
     def was_read(self, key: FileKey, at: float) -> None:
-        """Record that the file in the store was read whole at Unix time `at`."""
+        """Record that the stored file was read in full at the Unix time `at`."""
         values = (at, key.module.path, key.module.version, key.kind.value)
         sql = f"UPDATE files SET last_read = ?{_WHERE_KEY} AND place = 0"  # noqa: S608 (constants only)
         self._database.write(lambda connection: connection.execute(sql, values))
 
     def paths(self) -> list[str]:
-        """The module paths with files in the store."""
+        """Return the module paths that have files in the store."""
         return [path for (path,) in self._read_separately("SELECT DISTINCT path FROM files WHERE place = 0")]
 
     def touch(self, requested: dict[FileKey, float]) -> None:
@@ -281,13 +304,13 @@ class FileRows:
         self._database.write(lambda connection: connection.executemany(sql, values))
 
     def zips(self, after: FileKey | None, limit: int) -> list[HeldZip]:
-        """The next verified zips in the store that may be evicted, ordered by key."""
+        """Return up to `limit` verified zips in the store that may be evicted, in key order after `after`."""
         last = (after.module.path, after.module.version) if after else ("", "")
         sql = f"{_ZIPS} AND (path, version) > (?, ?) ORDER BY path, version LIMIT ?"
         return self._database.read_as(_held_zip, sql, (*last, limit))
 
     def zip(self, key: FileKey) -> HeldZip | None:
-        """The same for one zip, or None."""
+        """Return the zip `key` if it is in the store and may be evicted, or None."""
         sql = f"{_ZIPS} AND path = ? AND version = ?"
         return next(iter(self._database.read_as(_held_zip, sql, (key.module.path, key.module.version))), None)
 
@@ -299,7 +322,7 @@ class FileRows:
 
 
 def _checked_columns(row: Row) -> dict[str, Any]:
-    """Return the values of a whole row by column name. Raises Damaged if its checksum does not match."""
+    """Return the values of a whole row by column name. Raises CorruptIndex if its checksum does not match."""
     *values, seal = row
     if seal_of(*values) != seal:
         raise Damaged("corrupt row in table files")

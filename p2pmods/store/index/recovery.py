@@ -1,9 +1,10 @@
-"""Rebuild the index: modules/ says which files exist, audit.jsonl what was known about each.
+"""Rebuild the index from `modules/`, which shows the files that exist, and `audit.jsonl`, which has their history.
 
-No rebuilt row counts as verified: its fingerprint is empty, so the first read hashes the file and compares it with
-the hash in the log before its evidence counts. A file missing in the log gets a row without a hash; its first read
-runs the full checks, and it is unproven until its proof is found again. Traffic counters and remembered upstream
-answers are lost.
+No rebuilt row counts as verified. Its fingerprint is empty, so the first read hashes the file and compares the result
+with the hash in the log before the evidence is trusted. A file that is missing from the log gets a row without a
+hash: its first read runs the full checks, and it has no proof until one is obtained again.
+
+Traffic counters and cached upstream responses are lost.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
 
     from p2pmods.store.limits import StoreLimits
 
-# The audit log records a new mark under the name of its state, and its removal under one of these.
+# The audit event that lifts each kind of mark. The event that sets a mark is named after its state.
 LIFT_EVENTS: Final = {
     WithdrawnState.REMOVED: "allowed",
     WithdrawnState.POISONED: "absolved",
@@ -39,7 +40,7 @@ _STATES: Final = {event: state for state, lifted in LIFT_EVENTS.items() for even
 
 
 def rebuild(connection: sqlite3.Connection, layout: Layout, now: float, limits: StoreLimits) -> None:
-    """Fill empty tables. Raises sqlite3.Error, and OSError when the log cannot be read."""
+    """Fill the empty tables of a new index. Raises sqlite3.Error, or OSError if the log cannot be read."""
     replay = _replayed(layout)
     for key, _ in walk(layout.modules):
         stored = replay.files.get(key) or unknown_file(layout, key, now)
@@ -48,12 +49,12 @@ def rebuild(connection: sqlite3.Connection, layout: Layout, now: float, limits: 
         put_mark(connection, mark)
     for alarm in replay.alarms.values():
         put_alarm(connection, alarm)
-    for refusal in dict.fromkeys(replay.refusals):  # a rotated log may contain one twice
+    for refusal in dict.fromkeys(replay.refusals):  # A rotated log may contain duplicates.
         put_refusal(connection, refusal, limits.refusals)
 
 
 def marks_in_log(layout: Layout) -> list[Mark]:
-    """The marks in force at the end of the audit log. Raises OSError."""
+    """Return the marks that are in effect at the end of the audit log. Raises OSError."""
     return list(_replayed(layout).marks.values())
 
 
@@ -63,31 +64,34 @@ def _replayed(layout: Layout) -> Replay:
         try:
             replay.take(entry)
         except (KeyError, TypeError, ValueError, AttributeError, P2pmodsError):
-            continue  # malformed
+            continue  # Skip a malformed entry.
     return replay
 
 
 def unknown_file(layout: Layout, key: FileKey, now: float) -> StoredFile:
-    """The row of a file that was not verified yet."""
+    """Return a placeholder row for a file that has not been verified yet."""
     source = Source(SourceKind.MODULE_CACHE, str(layout.modules), now)
     return StoredFile(key, layout.file(key), 0, "", None, source, (), "")
 
 
 def walk(modules: Path) -> Iterator[tuple[FileKey, str]]:
-    """The module files below a directory in cache/download layout, and their paths. No directory link is followed."""
+    """Yield the key and path of each module file under a directory with the layout of `cache/download`.
+
+    Symbolic links to directories are not followed.
+    """
     root = str(modules)
-    for directory, below, names in os.walk(root):
-        below[:] = [name for name in below if name != "sumdb" or directory != root]
-        above, _, last = directory.rpartition(os.sep)
+    for directory, subdirectories, names in os.walk(root):
+        subdirectories[:] = [name for name in subdirectories if name != "sumdb" or directory != root]
+        parent, _, last = directory.rpartition(os.sep)
         if last != VERSIONS:
             continue
-        below.clear()
-        for key, name in parse_names(above[len(root) + 1 :].replace(os.sep, "/"), names):
+        subdirectories.clear()
+        for key, name in parse_names(parent[len(root) + 1 :].replace(os.sep, "/"), names):
             yield key, f"{directory}{os.sep}{name}"
 
 
 class Replay:
-    """Replays the audit log: files, marks, alarms and refusals as they are at its end."""
+    """The files, marks, alarms and refusals that result from replaying the audit log."""
 
     def __init__(self, layout: Layout) -> None:
         self._layout = layout
@@ -97,7 +101,10 @@ class Replay:
         self.refusals: list[RefusedBytes] = []
 
     def take(self, entry: dict[str, Any]) -> None:
-        """Apply one line. A malformed one raises KeyError, TypeError, ValueError, AttributeError or P2pmodsError."""
+        """Apply one entry of the log.
+
+        A malformed entry raises KeyError, TypeError, ValueError, AttributeError or P2pmodsError.
+        """
         event, at = entry["event"], float(entry["at"])
         if event in ("alarm", "acknowledged"):
             self._take_alarm(entry, at)

@@ -1,4 +1,4 @@
-"""Index tables beside that of the files: marks (poisoned, removed), refused and pinned files, and alarms."""
+"""The index's smaller tables: marks on versions that must not be served, refused files, pinned files and alarms."""
 
 from __future__ import annotations
 
@@ -22,16 +22,18 @@ _REFUSALS: Final = "SELECT path, version, kind, source_kind, source_id, at, reas
 
 
 class WithdrawnState(StrEnum):
-    """Why a module version is not served."""
+    """The reason why a module version is not served."""
 
+    # The checksum database lists two hashes for it.
     POISONED = "poisoned"
+    # The user removed it.
     REMOVED = "removed"
-    MALWARE = "malware"  # the upstream has withdrawn it as malicious
-    BLOCKED = "blocked"  # the upstream's policy refuses its zip
+    MALWARE = "malware"  # The upstream has withdrawn it as malicious.
+    BLOCKED = "blocked"  # The upstream's policy refuses its zip.
 
     @property
     def kinds(self) -> tuple[FileKind, ...]:
-        """The files that are not served. A module graph may need the go.mod of a blocked version."""
+        """The kinds of files that are not served. A module graph may still need the go.mod of a blocked version."""
         return (FileKind.ZIP,) if self is WithdrawnState.BLOCKED else tuple(FileKind)
 
 
@@ -40,7 +42,10 @@ UPSTREAM_STATES: Final = (WithdrawnState.MALWARE, WithdrawnState.BLOCKED)
 
 @dataclass(frozen=True, slots=True)
 class Mark:
-    """`module` is not served since Unix time `at`; `kind` is that of the poisoned file, or ""."""
+    """A record that `module` must not be served, in effect since the Unix time `at`.
+
+    `kind` is the kind of file that caused the mark, or "" for a removed version.
+    """
 
     module: ModuleVersion
     state: WithdrawnState
@@ -50,25 +55,28 @@ class Mark:
 
 
 def put_mark(connection: sqlite3.Connection, mark: Mark) -> None:
-    """Write `mark`, inside a transaction of `Database.write`."""
+    """Insert or replace `mark`. Call this inside a `Database.write` transaction."""
     values = (mark.module.path, mark.module.version, mark.state.value, mark.kind, mark.reason, float(mark.at))
     connection.execute("INSERT OR REPLACE INTO marks VALUES (?, ?, ?, ?, ?, ?, ?)", (*values, seal_of(*values)))
 
 
 class Marks:
-    """All marks, held in memory because they are checked before anything is served."""
+    """All marks, kept in memory because they are checked before anything is served.
+
+    The constructor reads them from the index and raises StoreError if that fails.
+    """
 
     def __init__(self, database: Database) -> None:
-        """Raises StoreError."""
         self._database = database
         self._held: dict[ModuleVersion, dict[WithdrawnState, Mark]] = {}
         for mark in database.query(_read_marks):
             self._held.setdefault(mark.module, {})[mark.state] = mark
 
     def check(self, subject: ModuleVersion | FileKey, *, is_anew: bool = False) -> None:
-        """Raises Poisoned, Withdrawn or Tombstoned when `subject` must not be served, from the module cache either.
+        """Raise Poisoned, Withdrawn or Tombstoned if `subject` must not be served, even from the module cache.
 
-        `is_anew`: it is published again, for which it may have been removed.
+        `is_republish` ignores a tombstone, because the user may have removed the version in order to publish it
+        again.
         """
         marks = {mark.state: mark for mark in self.of(subject)}
         if mark := marks.get(WithdrawnState.POISONED):
@@ -79,23 +87,23 @@ class Marks:
             raise Tombstoned(str(mark.module), mark.at)
 
     def of(self, subject: ModuleVersion | FileKey) -> tuple[Mark, ...]:
-        """All marks of a version, or those that apply to one of its files."""
+        """Return all marks on a version, or the marks that apply to one of its files."""
         if isinstance(subject, ModuleVersion):
             return tuple(self._held.get(subject, {}).values())
         marks = self.of(subject.module)
         return marks and tuple(mark for mark in marks if subject.kind in mark.state.kinds)
 
     def all(self) -> list[Mark]:
-        """Every mark in force."""
+        """Return every mark that is in effect."""
         return [mark for marks in self._held.copy().values() for mark in marks.copy().values()]
 
     def add(self, mark: Mark) -> None:
-        """Raises StoreError when the mark could not be saved; it holds until this process ends all the same."""
+        """Add a mark. If saving it raises StoreError, it still stays in effect until this process exits."""
         self._held.setdefault(mark.module, {})[mark.state] = mark
         self._database.write(lambda connection: put_mark(connection, mark))
 
     def lift(self, module: ModuleVersion, state: WithdrawnState) -> bool:
-        """Remove a mark; False when there was none. Raises StoreError."""
+        """Remove a mark. Return False if there was none. Raises StoreError."""
         if state not in self._held.get(module, {}):
             return False
         self._database.write(
@@ -119,7 +127,7 @@ def _read_marks(connection: sqlite3.Connection) -> list[Mark]:
 
 
 def put_refusal(connection: sqlite3.Connection, refusal: RefusedBytes, most: int) -> None:
-    """Write `refusal`, inside a transaction of `Database.write`, and drop the oldest beyond `most`."""
+    """Insert `refusal` and keep only the newest `max_rows`. Call this inside a `Database.write` transaction."""
     module, source = refusal.key.module, refusal.source
     cursor = connection.execute(
         "INSERT INTO refusals (path, version, kind, source_kind, source_id, at, reason) VALUES (?, ?, ?, ?, ?, ?, ?)",
@@ -129,7 +137,10 @@ def put_refusal(connection: sqlite3.Connection, refusal: RefusedBytes, most: int
 
 
 def put_alarm(connection: sqlite3.Connection, alarm: Alarm) -> None:
-    """Write `alarm`, inside a transaction of `Database.write`; one that nobody has acknowledged keeps its `since`."""
+    """Insert or update `alarm`. Call this inside a `Database.write` transaction.
+
+    An existing alarm that is not acknowledged keeps its `since`.
+    """
     connection.execute(
         "INSERT INTO alarms VALUES (?, ?, ?, ?, ?) ON CONFLICT DO UPDATE SET text = excluded.text,"
         " since = CASE acknowledged WHEN 0 THEN since ELSE excluded.since END,"
@@ -139,28 +150,31 @@ def put_alarm(connection: sqlite3.Connection, alarm: Alarm) -> None:
 
 
 class Notes:
-    """Refusals, sources of pinned files, and alarms. Every method raises StoreError when the index cannot be used."""
+    """The tables of refusals, sources of pinned files, and alarms.
+
+    Every method raises StoreError if the index is unusable.
+    """
 
     def __init__(self, database: Database, limits: StoreLimits) -> None:
         self._database = database
         self._limits = limits
-        self._alarms: tuple[Alarm, ...] | None = None  # as they are in the index, which nobody else writes
+        self._alarms: tuple[Alarm, ...] | None = None  # cached copy; no other process writes the table
         self._alarms_written = 0
 
     def add_refusal(self, refusal: RefusedBytes) -> None:
         self._database.write(lambda connection: put_refusal(connection, refusal, self._limits.refusals))
 
     def refusals(self, module: ModuleVersion) -> list[RefusedBytes]:
-        """The refused files of `module`, oldest first."""
+        """Return the refused files of `module`, oldest first."""
         sql = f"{_REFUSALS} WHERE path = ? AND version = ? ORDER BY id"
         return self._database.read_as(_refusal, sql, (module.path, module.version))
 
     def all_refusals(self) -> list[RefusedBytes]:
-        """All that are kept, oldest first."""
+        """Return all retained refusals, oldest first."""
         return self._database.read_as(_refusal, f"{_REFUSALS} ORDER BY id")
 
     def add_pinned(self, key: FileKey, h1: str, source: Source) -> None:
-        """Record who gave a file that only a go.sum vouches for."""
+        """Record the source of a pinned file."""
         values = (key.module.path, key.module.version, key.kind.value, h1, source.id, source.at)
 
         def put(connection: sqlite3.Connection) -> None:
@@ -171,7 +185,7 @@ class Notes:
         self._database.write(put)
 
     def pinned(self, module: ModuleVersion) -> list[tuple[FileKind, str, Source]]:
-        """Kind, h1 and giver of such files of `module`."""
+        """Return the kind, h1 and source of each pinned file of `module`."""
         if not self._database.read("SELECT 1 FROM sqlite_master WHERE name = 'pinned'"):
             return []
         sql = "SELECT kind, h1, peer, at FROM pinned WHERE path = ? AND version = ?"
@@ -180,7 +194,7 @@ class Notes:
         )
 
     def all_pinned(self) -> list[tuple[FileKey, str]]:
-        """Every such file, with its h1."""
+        """Return the key and h1 of every pinned file."""
         if not self._database.read("SELECT 1 FROM sqlite_master WHERE name = 'pinned'"):
             return []
         sql = "SELECT path, version, kind, h1 FROM pinned"
@@ -198,23 +212,32 @@ class Notes:
             self._alarms = None
 
     def alarms(self) -> tuple[Alarm, ...]:
-        """All, oldest first. They are read once, as there may be thousands, and `status` asks every few seconds."""
-        known, written = self._alarms, self._alarms_written
-        if known is None:
+        """Return all alarms, oldest first.
+
+        The result is cached, because there may be thousands and the status is polled every few seconds.
+        """
+        cached, written = self._alarms, self._alarms_written
+        if cached is None:
             rows = self._database.read(
                 "SELECT id, since, text, evidence, acknowledged FROM alarms ORDER BY since, id"
             )
-            known = tuple(Alarm(name, since, text, kept, bool(seen)) for name, since, text, kept, seen in rows)
+            cached = tuple(
+                Alarm(name, since, text, evidence, bool(acknowledged))
+                for name, since, text, evidence, acknowledged in rows
+            )
             if written == self._alarms_written:
-                self._alarms = known
-        return known
+                self._alarms = cached
+        return cached
 
 
 def _giver(name: str, at: float) -> Source:
-    """Of a pinned file: an upstream's URL, a directory that was imported, version control, or a peer, whose id is one
-    word of letters and digits."""
+    """Return the source of a pinned file, inferring its kind from `name`.
+
+    The name is an upstream's URL, an imported directory, a description of version control, or a node ID, which has
+    only letters and digits.
+    """
     kinds = (("://", SourceKind.UPSTREAM), ("/", SourceKind.IMPORT), ("\\", SourceKind.IMPORT), (" ", SourceKind.VCS))
-    return Source(next((kind for sign, kind in kinds if sign in name), SourceKind.PEER), name, at)
+    return Source(next((kind for marker, kind in kinds if marker in name), SourceKind.PEER), name, at)
 
 
 def _source_columns(source: Source) -> tuple[str, str, float]:

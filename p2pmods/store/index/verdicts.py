@@ -1,4 +1,4 @@
-"""Remembers when the upstream last raised no objection to a zip. Refusals are kept as marks, in `notes.py`."""
+"""Record when the upstream last allowed each zip. Refusals are stored as marks; see `side_tables.py`."""
 
 from __future__ import annotations
 
@@ -18,9 +18,10 @@ if TYPE_CHECKING:
 
 
 class Verdicts:
-    """The recent positive verdicts. They are written in batches, and one that is lost costs only another probe.
+    """The upstream's recent verdicts that a zip is allowed.
 
-    `upstream` identifies the upstream list, because the verdict of one proxy says nothing about another.
+    They are written in batches, because losing one only costs another probe. `upstream` identifies the GOPROXY list,
+    since one proxy's verdict says nothing about another.
     """
 
     def __init__(self, database: Database, clock: Callable[[], float], limits: StoreLimits) -> None:
@@ -31,9 +32,13 @@ class Verdicts:
         self._has_table = False
 
     def is_fresh(self, module: ModuleVersion, upstream: str) -> bool:
-        """Whether there is a recent verdict. One from the future does not count: the clock has been set back."""
-        found = self._unsaved.get(module) or self._saved(module)
-        return found is not None and found[0] == upstream and 0 <= self._clock() - found[1] < self._limits.verdict_age
+        """Return whether there is a recent verdict. One from the future, after the clock was set back, is ignored."""
+        verdict = self._unsaved.get(module) or self._saved(module)
+        return (
+            verdict is not None
+            and verdict[0] == upstream
+            and 0 <= self._clock() - verdict[1] < self._limits.verdict_age
+        )
 
     def record(self, module: ModuleVersion, upstream: str) -> None:
         if len(self._unsaved) < self._limits.verdicts:
@@ -43,7 +48,7 @@ class Verdicts:
         self._unsaved[module] = "", 0.0
 
     def flush(self) -> None:
-        """Blocks a little: write the new verdicts, and delete those that have expired. Raises StoreError."""
+        """Write the new verdicts and delete the expired ones. Blocks briefly. Raises StoreError."""
         if not (unsaved := self._unsaved.copy()):
             return
 
