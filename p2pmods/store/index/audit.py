@@ -33,7 +33,6 @@ class Audit:
         self._path = path
         self._clock = clock
         self._lock = threading.Lock()
-        self.lost = 0  # lines that could not be written
         self._torn = not _ends_with_newline(path)
 
     def entered(self, stored: StoredFile) -> None:
@@ -115,7 +114,6 @@ class Audit:
                 finally:
                     os.close(descriptor)
             except OSError:
-                self.lost += 1
                 self._torn = True  # Part of the line may have been written, so start the next one on a new line.
             else:
                 self._torn = False
