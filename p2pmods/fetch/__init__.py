@@ -1,4 +1,11 @@
-"""Gets module files, version lists and checksum proofs for clients and peers, and keeps the store in order.
+"""Finds the module files and version lists that clients request.
 
-Start with `fetcher.py`: it tries the sources of a file one after the other. `intake.py` verifies what arrives.
+Open `fetcher.py` first: it defines the order in which the sources of a file are tried. `sources.py` implements each
+source, with the help of `peers/` for those that are other nodes. Whatever arrives is verified and stored by
+`p2pmods.ingest`.
+
+- `version_lists.py` answers `@v/list`, `@latest` and queries, and `cooldown.py` hides new versions from them.
+- `prefetch.py` downloads files before the `go` command requests them.
+- `policy_check.py` and `withdrawals.py` stop serving versions that the upstream has withdrawn or blocked.
+- `local_files.py`, `projects.py` and `recent_failures.py` track what is cached, what projects need and what failed.
 """

@@ -1,11 +1,13 @@
-"""The setting `cooldown`: lists and `@latest` leave out versions that are younger than it.
+"""Implements the `cooldown` setting, which hides new versions from version lists and `@latest`.
 
-A version is as old as its record in the checksum database, which nobody can backdate: `sumdb.growth` dates it by the
-tree heads that this node saw. Until one of these is as old as the cooldown, the time in `.info` counts, though who
-publishes a version can choose that. What has no record yet, or an unknown time, is too young.
+A version's age is that of its record in the checksum database, which nobody can backdate. `sumdb.growth` dates a
+record from the tree heads that this node has seen. Until the node has a tree head as old as the cooldown, it uses the
+time in `.info` instead, although the publisher can choose that time. A version with no record or an unknown time
+counts as too young.
 
-A list may have 20,000 versions, so only those are looked up that go can choose: from the newest one down to the first
-that is old enough, and the newest ones of some earlier minor versions, which may have got a late patch.
+A list may have 20,000 versions, so the node looks up only those that `go` could choose: from the newest down to the
+first that is old enough, and the newest patches of a few earlier minor versions, which may have been released
+recently.
 """
 
 from __future__ import annotations
@@ -37,29 +39,34 @@ if TYPE_CHECKING:
     from p2pmods.sumdb_client.interface import Checksums
     from p2pmods.upstream.goproxy_list import Upstream
 
-EARLIER: Final = 3  # minor versions below the newest one that is old enough whose patches are looked up too
-ONE_BY_ONE: Final = 255  # versions that are all looked up; of more the first old one is found by bisection
-TIMES: Final = 10_000  # of `.info` files that are remembered
+EARLIER: Final = 3  # How many minor versions below the newest visible one are also checked for recent patches.
+ONE_BY_ONE: Final = 255  # How many young versions are checked individually before switching to a binary search.
+TIMES: Final = 10_000  # The maximum number of `.info` dates to remember.
 
 
 @dataclass(frozen=True, slots=True)
 class Age:
-    """`day`: the first day (UTC, as `date.toordinal`) by whose end the version is known to have existed, or None.
+    """What is known about the age of a version."""
 
-    `record` is the number of the record that tells it; None when the `.info` does.
-    """
-
+    # The first day (UTC, as `date.toordinal`) by whose end the version is known to have existed, or None.
     day: int | None
+    # The number of the checksum record that shows this, or None if the day comes from `.info`.
     record: int | None = None
 
 
 class AllTooYoung(FetchFailed):
-    """Every version of a module is held back. The verdict is "not found": `go get -u` then keeps what it has."""
+    """The cooldown hides every version of a module.
+
+    The verdict is "not found", so that `go get -u` keeps the version that it has.
+    """
 
 
 class Cooldown:
-    """`days` is the setting, 0 for none. Private modules, which come from colleagues, and Go's toolchains have no
-    cooldown. `clock` returns Unix time."""
+    """Decides which versions are too young to be listed.
+
+    `days` is the setting, with 0 for off, and `clock` returns Unix time. Private modules, which teammates write, and
+    Go toolchains are exempt.
+    """
 
     def __init__(
         self,
@@ -82,32 +89,33 @@ class Cooldown:
         self._times: BoundedDict[ModuleVersion, int] = BoundedDict(TIMES)
 
     def covers(self, path: str) -> bool:
-        """Whether versions of module `path` are held back at all."""
+        """Return whether the cooldown applies to the module `path`."""
         return self._days > 0 and not is_toolchain(path) and not self._is_private(path)
 
     async def old_enough(self, path: str, versions: Sequence[str]) -> list[str]:
-        """Those of `versions`, which are in semver order, that go may choose; perhaps none.
+        """Return those of `versions`, which are in semver order, that `go` may choose. The result may be empty.
 
-        Where the latest one is left out, go does not read its go.mod: what that retracts is left out here.
+        If the latest version is hidden, `go` does not read the retractions in its go.mod, so the versions that it
+        retracts are left out here.
         """
         young = await self._too_young(path, versions)
-        left = [version for version in versions if version not in young]
-        if left and young:
+        remaining = [version for version in versions if version not in young]
+        if remaining and young:
             try:
                 highest = latest(await preferred(path, list(versions), self.read_mod))
                 if highest in young:
-                    return await without_retracted(path, highest, left, self.read_mod)
+                    return await without_retracted(path, highest, remaining, self.read_mod)
             except (FetchFailed, StoreError, MalformedData):
-                pass  # go, too, takes a go.mod that it cannot read for one that retracts nothing
-        return left
+                pass  # `go` also treats an unreadable go.mod as having no retractions
+        return remaining
 
     async def is_young(self, module: ModuleVersion) -> bool:
-        """Whether the version is held back."""
+        """Return whether the cooldown hides this version."""
         day = (await self.age(module)).day
         return day is None or self._today() <= day + self._days
 
     async def age(self, module: ModuleVersion) -> Age:
-        """What is known of the version's age. Asks the checksum database, or for the `.info`."""
+        """Determine the age of a version, from the checksum database or else from its `.info` file."""
         growth, today = self._checksums.growth, self._today()
         oldest = growth.first_day(0, today=today)
         with trio.move_on_after(self._limits.age):
@@ -121,14 +129,14 @@ class Cooldown:
         return Age(None)
 
     async def report(self, module: ModuleVersion) -> dict[str, Any] | None:
-        """`cooldown` of `why --json`: until when this version is held back; None if it is not, or nobody knows it."""
+        """Return `cooldown` of `why --json`, or None if the version is not hidden or its age is unknown."""
         age = await self.age(module) if self.covers(module.path) else Age(None)
         if age.day is None or self._today() > age.day + self._days:
             return None
         return {"days": self._days, "until": self._end(age.day), "since": _date(age.day), "record": age.record}
 
     async def describe(self, module: ModuleVersion) -> str:
-        """A version that is held back, and until when."""
+        """Return a phrase that names a hidden version and says until when it is hidden."""
         return f"{module} {await self._how_long(module)}"
 
     async def _how_long(self, module: ModuleVersion) -> str:
@@ -136,25 +144,25 @@ class Cooldown:
         return "because its age is unknown" if day is None else f"until {self._end(day)}"
 
     async def refusal(self, name: str, newest: ModuleVersion) -> AllTooYoung:
-        """The failure of the request `name` about a module that has only young versions, the latest `newest`."""
+        """Return the error for the request `name` when all versions, up to `newest`, are hidden."""
         hidden = f"the newest, {newest}, is hidden {await self._how_long(newest)}"
         hint = f"the cooldown setting ({self._days}d) hides all versions; {hidden}"
         advice = f"to use it now, request the exact version with `go get {newest}`"
         return AllTooYoung(name, FailureVerdict.NOT_FOUND, [], hint, advice)
 
     async def read_mod(self, module: ModuleVersion) -> bytes:
-        """The bytes of its go.mod. Raises FetchFailed and StoreError."""
+        """Return the version's go.mod. Raises FetchFailed and StoreError."""
         return (await self._fetcher.get(FileKey(module, FileKind.MOD))).body or b""
 
     async def _too_young(self, path: str, ordered: Sequence[str]) -> set[str]:
-        """Those of `ordered` that are too young, as far as go could choose them."""
+        """Return the versions in `ordered` that are too young, checking only those that `go` could choose."""
         newest_first = ordered[::-1]
         releases = [version for version in newest_first if not semver.prerelease(version)]
         young: set[str] = set()
         for is_incompatible in (False, True):
             kind = [version for version in releases if version.endswith(INCOMPATIBLE) is is_incompatible]
             young |= await self._young_releases(path, kind)
-        # go takes a pre-release only where no release is left.
+        # `go` chooses a pre-release only if no release is left.
         highest = {_minor(version): version for version in reversed(releases) if version not in young}
         candidates = [
             version
@@ -165,13 +173,16 @@ class Cooldown:
 
     async def _young_releases(self, path: str, newest_first: Sequence[str]) -> set[str]:
         young = await self._young_first(path, newest_first)
-        left = [version for version in newest_first if version not in young]
-        minors = [list(patches) for _, patches in groupby(left, _minor)][1 : EARLIER + 1]
+        remaining = [version for version in newest_first if version not in young]
+        minors = [list(patches) for _, patches in groupby(remaining, _minor)][1 : EARLIER + 1]
         late = await gather({patches[0]: partial(self._young_first, path, patches) for patches in minors})
         return young.union(*late.values())
 
     async def _young_first(self, path: str, versions: Sequence[str]) -> set[str]:
-        """The young ones of `versions` down to the first that is old enough, and a few behind it."""
+        """Return the young versions at the start of `versions`, up to the first one that is old enough.
+
+        Versions are checked in batches of doubling size, so the result may include a few young ones after that.
+        """
         young: set[str] = set()
         start, count = 0, 1
         while start < min(len(versions), ONE_BY_ONE):
@@ -191,7 +202,7 @@ class Cooldown:
         return young.union(versions[start:low])
 
     async def _day_of_info(self, module: ModuleVersion) -> int | None:
-        """The day in its `.info`; None when there is none."""
+        """Return the day in the version's `.info` file, or None if it is unavailable or has no time."""
         if module not in self._times:
             try:
                 time = parse_info(await self._read_info(module)).time
@@ -203,7 +214,10 @@ class Cooldown:
         return self._times[module]
 
     async def _read_info(self, module: ModuleVersion) -> bytes:
-        """From upstream, as a peer might state any time; without one from the store or a peer."""
+        """Return the `.info` file from the upstream, because a peer could claim any time.
+
+        Falls back to the store or a peer if the upstream fails.
+        """
         try:
             return (await self._upstream.fetch_query(module.path, module.version))[0]
         except SourceError:
@@ -213,12 +227,12 @@ class Cooldown:
         return datetime.fromtimestamp(self._clock(), UTC).toordinal()
 
     def _end(self, day: int) -> str:
-        """The first day on which a version of that `day` is listed. A time in the future counts as today."""
+        """Return the date on which a version published on `day` becomes visible. A future day counts as today."""
         return _date(min(day, self._today()) + self._days + 1)
 
 
 def _minor(version: str) -> str:
-    """`v1.2` of `v1.2.3`."""
+    """Return the major and minor part of a version, such as `v1.2` for `v1.2.3`."""
     return ".".join(version.split(".")[:2])
 
 

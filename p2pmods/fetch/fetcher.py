@@ -1,7 +1,26 @@
-"""Finds a file for a request: in the store, the module cache, at peers, or upstream. The order is decided here only.
+"""Finds a module file for a request, and defines the order in which its sources are tried.
 
-Identical requests share one fetch, which goes on when a client hangs up. Nothing is stored or served that did not
-pass the checks of `trust`.
+A file that is not in the store may be in Go's module cache, on a peer or at the upstream. The cheapest source should
+win, but any of them may be slow or gone, and a stalled build is worse than a duplicate download.
+
+The order is therefore written as three tables below, each a generator of attempts that `race` runs. An attempt starts
+when the previous one has failed, has nothing to offer or has used up its head start. The first verified file wins.
+
+1. `local_sources` come first, because they need no network.
+2. A private module that a team shares then uses `team_sources`: teammates, then the module's origin.
+3. Any other module uses `default_sources`: the version's home, so that the LAN downloads each file only once, then
+   the upstream, then any peer that has the file.
+
+The first pass through `default_sources` is fail-fast: it gives up on an unresponsive upstream early, so that peers
+can help during an outage. If no peer has the file, the connection may only be slow, so a second pass waits for the
+upstream.
+
+Invariants:
+
+- No other module decides the order. To add a source, add a method to `Search` and a row to a table.
+- Nothing is stored or served unless it has passed the checks in `p2pmods.trust`.
+- Identical requests share one fetch (singleflight), which continues if a client disconnects.
+- A policy refusal from the upstream ends the search, so a peer's copy cannot bypass it.
 """
 
 from __future__ import annotations
@@ -46,25 +65,29 @@ if TYPE_CHECKING:
     from p2pmods.fetch.local_files import HeldVersions
     from p2pmods.fetch.recent_failures import Failures
 
-UNSERVED: Final = 10_000  # files whose source is remembered until a client gets them
+# The maximum number of prefetched files whose source is remembered until a client requests them.
+UNSERVED: Final = 10_000
 
 Table = Iterator[Attempt[Served]]
 
-# The sources of a file that the store lacks. docs/internals/architecture.md says when each has something to offer.
+# The tables of sources. Each method of `Search` says when its source has something to offer.
 
 
 def on_this_machine(search: Search) -> Table:
+    """Yield the sources on this machine, other than the store's verified files."""
     yield _source(search.pinned)
     yield _source(search.module_cache)
 
 
 def shared_in_a_swarm(search: Search) -> Table:
+    """Yield the sources of a private module that a team shares."""
     yield _source(search.running_search)
     yield _source(search.colleagues)
     yield _source(search.origin)
 
 
 def any_other(search: Search) -> Table:
+    """Yield the sources of a module that no team shares."""
     yield _source(search.neighbours_in_an_outage)
     yield _source(search.running_search)
     yield _source(search.kept_for_peers, is_hasty=True, head_start=search.limits.upstream)
@@ -72,7 +95,7 @@ def any_other(search: Search) -> Table:
     yield _source(search.upstream, is_hasty=True, head_start=search.limits.upstream)
     yield _source(search.providers, is_hasty=True)
     yield _source(search.neighbours)
-    if search.forget_silence():  # nobody has it, and the line may only be slow
+    if search.forget_silence():  # no peer has the file, and the connection may only be slow
         yield _source(search.home)
         yield _source(search.upstream, head_start=search.limits.upstream)
         yield _source(search.providers)
@@ -82,7 +105,11 @@ def any_other(search: Search) -> Table:
 def _source(
     ask: Callable[[], Awaitable[Served | None]], *, is_hasty: bool = False, head_start: float = math.inf
 ) -> Attempt[Served]:
-    """`is_hasty`: an upstream that is silent has failed. A policy refusal ends the search."""
+    """Turn a method of `Search` into an attempt for `race`.
+
+    With `is_fail_fast`, an unresponsive upstream counts as failed. The next source starts in parallel after
+    `head_start` seconds. A policy refusal ends the race.
+    """
 
     async def call() -> Served:
         with in_haste() if is_hasty else nullcontext():
@@ -94,7 +121,7 @@ def _source(
 
 
 def _not_allowed(key: FileKey, error: Poisoned | Tombstoned) -> FetchFailed:
-    """The failure for a file that the store has marked."""
+    """Return the error for a file that the store has marked as poisoned, withdrawn or blocked."""
     if not isinstance(error, Withdrawn):
         advice = error.advice if isinstance(error, Tombstoned) else f"run `{hint('alarms')}` for details"
         return FetchFailed(str(key), FailureVerdict.REFUSED, [Refused("cache", str(error))], str(error), advice)
@@ -103,12 +130,12 @@ def _not_allowed(key: FileKey, error: Poisoned | Tombstoned) -> FetchFailed:
 
 
 class Fetcher:
-    """Gets one immutable file (`.info`, `.mod` or zip) of one module version."""
+    """Gets the immutable files (`.info`, `.mod` and zip) of module versions from the store or from `sources`."""
 
     def __init__(self, sources: Sources, holdings: HeldVersions, failures: Failures) -> None:
         self.held = sources.held
         self.get_uncommitted = sources.get_uncommitted
-        self.attach_proof = sources.proofs.attach_proof  # a proof that was fetched for others
+        self.attach_proof = sources.proofs.attach_proof  # for a proof that was fetched on behalf of a peer
         self._sources = sources
         self._store = sources.store
         self._upstream = sources.upstream
@@ -119,33 +146,37 @@ class Fetcher:
         self._policy_check = sources.policy_check
         self._holdings = holdings
         self._failures = failures
-        self._unasked: set[FileKey] = set()  # under way though no client has asked for them
-        # What came before a client asked: from where, and from which peer.
+        self._unasked: set[FileKey] = set()  # fetches in flight that began without a waiting client
+        # The source and provider of each prefetched file that no client has requested yet.
         self._unserved: BoundedDict[FileKey, tuple[SourceKind, str]] = BoundedDict(UNSERVED)
         self._singleflight: Singleflight[Served] = Singleflight(sources.nursery, (FetchFailed, StoreError))
 
     async def get(self, key: FileKey, *, only_held: bool = False, h1: str | None = None) -> Served:
-        """The file, from the first source that has it. Raises FetchFailed, and StoreError when the index is gone.
+        """Return the file from the first source that has it.
 
-        `only_held`: look only into the store and the module cache. `h1` is the hash that the asker's go.sum names: a
-        file that nothing else vouches for is good enough if it has that, and one with another hash is the answer only
-        if it is proven or nobody has the right one. The first client to get a file that came unasked is told from
-        where.
+        With `cached_only`, look only in the store and in Go's module cache.
+
+        `h1` is the hash in the client's go.sum. A file with that hash is accepted even if there is no other evidence
+        for it. A file with a different hash is returned only if it is verified, or if no source has the matching one.
+
+        The first client to request a prefetched file sees the source that it came from, not the store.
+
+        Raises FetchFailed, and StoreError if the index is unavailable.
         """
         try:
             if not only_held and (fresh := await self._bypass_withdrawal(key)) is not None:
                 return fresh
-            served = await self._find(key, only_held=only_held, h1=h1)
+            result = await self._find(key, only_held=only_held, h1=h1)
             if not only_held:
-                await self._policy_check.enforce(served)
+                await self._policy_check.enforce(result)
         except (Poisoned, Tombstoned) as error:
             raise _not_allowed(key, error) from error
-        return served
+        return result
 
     async def _bypass_withdrawal(self, key: FileKey) -> Served | None:
-        """Treat a client's request for a withdrawn version as `go` alone would: ask the upstream again.
+        """Handle a client's request for a withdrawn version as `go` alone would, by asking the upstream again.
 
-        Returns an `.info` or `.mod` if the upstream still serves it. For a zip, this may reinstate the version.
+        Returns an `.info` or `.mod` file if the upstream still serves it. For a zip, this may reinstate the version.
         """
         if not any(mark.state in UPSTREAM_STATES for mark in self._store.marks(key)) or not is_awaited():
             return None
@@ -153,33 +184,35 @@ class Fetcher:
             await self._policy_check.reconsider(key.module)
             return None
         with suppress(SourceError), in_haste():
-            if (served := await Search(self._sources, key, None).upstream()) is not None:
-                return replace(served, lasting=False)
+            if (result := await Search(self._sources, key, None).upstream()) is not None:
+                return replace(result, lasting=False)
         return None
 
     async def _find(self, key: FileKey, *, only_held: bool, h1: str | None) -> Served:
-        was_unasked = is_awaited() and key in self._unasked
+        joined_prefetch = is_awaited() and key in self._unasked
         try:
-            served = await self._get(key, only_held=only_held, h1=h1)
+            result = await self._get(key, only_held=only_held, h1=h1)
         except FetchFailed as failure:
-            self._store.check_allowed(key)  # the search may have led to a withdrawal, which explains it best
-            if not was_unasked or failure.verdict is not FailureVerdict.UNAVAILABLE:
+            self._store.check_allowed(key)  # if the search led to a withdrawal, that is the better error
+            if not joined_prefetch or failure.verdict is not FailureVerdict.UNAVAILABLE:
                 raise
-            served = await self._get(key, only_held=only_held, h1=h1)  # it failed among many that nobody waited for
-        if is_awaited() and (came := self._unserved.pop(key, None)) is not None:
-            served = replace(served, source=came[0], giver=came[1])
-        if h1 is None or served.h1 in (None, h1) or served.proven:
-            return served
-        shared = "named", key, only_held, h1, shell_for(key.module.path)
-        return await self._singleflight.get(shared, partial(self._named, served, h1, only_held))
+            # We joined a prefetch that was already running. It ran at low priority among many others, so its failure
+            # says little. Retry once, now that a client is waiting.
+            result = await self._get(key, only_held=only_held, h1=h1)
+        if is_awaited() and (prefetched_from := self._unserved.pop(key, None)) is not None:
+            result = replace(result, source=prefetched_from[0], giver=prefetched_from[1])
+        if h1 is None or result.h1 in (None, h1) or result.proven:
+            return result
+        flight_key = "named", key, only_held, h1, shell_for(key.module.path)
+        return await self._singleflight.get(flight_key, partial(self._named, result, h1, only_held))
 
     async def _get(self, key: FileKey, *, only_held: bool, h1: str | None) -> Served:
         try:
             self._store.check_allowed(key)
             pending = self._pending(key)
-            if pending is not None:  # if it has only just come, its fetch still has to tell from where
+            if pending is not None:  # if its prefetch is just finishing, join it to learn the file's source
                 return await self._join_fetch(key, only_held, h1) if key in self._unasked else pending
-            with border("a cache read", expected=P2pmodsError, file=str(key)):  # a fault is a miss too
+            with border("a cache read", expected=P2pmodsError, file=str(key)):  # an internal error is a cache miss
                 stored = await self._store.get(key)
                 if stored is not None and self._store.still_counts(stored):
                     if stored.source.kind is SourceKind.PEER and not only_held:
@@ -190,11 +223,15 @@ class Fetcher:
         return await self._join_fetch(key, only_held, h1)
 
     async def _join_fetch(self, key: FileKey, only_held: bool, h1: str | None) -> Served:
-        shared = key, only_held, h1, shell_for(key.module.path)  # no command gets another one's "access denied"
-        return await self._singleflight.get(shared, partial(self._fetch, key, only_held, h1))
+        # The key includes the client's environment, so that no command gets another command's "access denied".
+        flight_key = key, only_held, h1, shell_for(key.module.path)
+        return await self._singleflight.get(flight_key, partial(self._fetch, key, only_held, h1))
 
     async def _named(self, other: Served, h1: str, only_held: bool) -> Served:
-        """What a go.sum names, for its commands alone, from anybody who has it; else `other`, which is here."""
+        """Return the file with the hash `h1` from any source, or else `other`, the local file with a different hash.
+
+        The result is only for commands whose go.sum has that hash, so it is not cacheable.
+        """
         key, found = other.key, None
         if not any(proof.h1 != h1 for proof in self._proofs.known(key)):
             found = await self.held.find(key, h1)
@@ -204,29 +241,31 @@ class Fetcher:
         return other if found is None else replace(found, lasting=False)
 
     async def get_for_peer(self, key: FileKey) -> Served:
-        """An `.info` or `.mod` that another node asks this home for, see SmallFilesForPeers. Raises FetchFailed.
+        """Return an `.info` or `.mod` file that a peer requests from this node as its home. Raises FetchFailed.
 
-        A file that is already held is not fetched again, even if its proof is still missing.
+        A cached file is not fetched again, even if it is still unverified. See PeerMetadataCache.
         """
         assert self._peers is not None
-        if (download := self._sources.downloads.get(key)) is not None:  # for a client of this node
+        if (download := self._sources.downloads.get(key)) is not None:  # this node is downloading it for a client
             await download.wait()
         pending = self._pending(key)
         if pending is not None:
             return pending
-        held = None
+        cached = None
         with suppress(StoreError, Poisoned, Tombstoned):
             stored = await self._store.get(key)
             body = None if stored is None else self._intake.from_store(stored).body
             if stored is not None and body is not None:
-                held = (body, stored.source)
-        return await self._peers.metadata_cache.fetch(key, held)
+                cached = (body, stored.source)
+        return await self._peers.metadata_cache.fetch(key, cached)
 
     def _pending(self, key: FileKey) -> Served | None:
+        """Return the file if it is waiting to be written to the store."""
         pending = self._write_behind.get(key)
         return None if pending is None else replace(pending, source=SourceKind.STORE)
 
     async def _fetch(self, key: FileKey, only_held: bool, h1: str | None) -> Served:
+        """Try all sources of a file that is not in the store. Raises FetchFailed."""
         pending = self._pending(key)
         if pending is not None:
             return pending  # it arrived during this request's store lookup
@@ -244,7 +283,7 @@ class Fetcher:
             except SourceError as error:
                 if self._peers is not None:
                     tried.append(self._peers.fetcher.explain_miss(key))
-                tried.append(error)  # last, as `verdict_of` goes by the last error
+                tried.append(error)  # must be last, because the last error decides the verdict
         if key.kind is FileKind.INFO:
             await self._write_behind.wait_empty()
             if self._holdings.has_any(key.module):
@@ -252,37 +291,42 @@ class Fetcher:
         raise self._failed(key, tried, self._advice(key, h1))
 
     async def _from_outside(self, key: FileKey, h1: str | None) -> Served:
-        """From peers or upstream; in an outage from any neighbour that has what go.sum names. Raises SourceError."""
+        """Fetch the file from peers or the upstream, and remember its source if it is a prefetch. Raises
+        SourceError.
+        """
         if is_awaited():
             return await self._search_outside(key, h1)
         self._unasked.add(key)
         try:
-            served = await self._search_outside(key, h1)
+            result = await self._search_outside(key, h1)
         finally:
             self._unasked.discard(key)
         if not is_awaited():
-            self._unserved[key] = served.source, served.giver
-        return served
+            self._unserved[key] = result.source, result.giver
+        return result
 
     async def _search_outside(self, key: FileKey, h1: str | None) -> Served:
         is_shared = self._peers is not None and self._peers.private_modules.mesh_for(key.module.path) is not None
         table = shared_in_a_swarm if is_shared else any_other
-        search, served = Search(self._sources, key, h1), None
+        search, result = Search(self._sources, key, h1), None
         try:
-            served = await race(table(search), losing=SourceError)
+            result = await race(table(search), losing=SourceError)
         finally:
-            search.finish(served)
-        return served
+            search.finish(result)
+        return result
 
     def _advice(self, key: FileKey, h1: str | None) -> str:
-        """What opens colleagues' caches, where only they could still have the file that a go.sum names."""
+        """Return the advice to create a team if only a peer's cache could still have the file, or else ""."""
         peers = self._peers
         if h1 is None or peers is None or not self._upstream.is_offline or not peers.fetcher.lacks_colleagues(key):
             return ""
         return f"to get it from a peer's cache, run `{hint('swarm create NAME')}` and have the peer join the team"
 
     def with_run_advice(self, key: FileKey, failure: FetchFailed) -> FetchFailed:
-        """`failure` for a client without a go.sum; where colleagues could help, with the command that brings it."""
+        """Add the advice to use `p2pmods run` to `failure`, if teammates might have the file.
+
+        This is for a client whose go.sum is unknown. Without it, the node cannot request the file by hash.
+        """
         peers, is_unavailable = self._peers, failure.verdict is FailureVerdict.UNAVAILABLE
         if peers is None or not (is_unavailable and self._upstream.is_offline and peers.fetcher.has_colleagues(key)):
             return failure
@@ -291,6 +335,6 @@ class Fetcher:
 
     def _failed(self, key: FileKey, tried: list[SourceError], advice: str) -> FetchFailed:
         failure = FetchFailed(str(key), verdict_of(tried), tried, advice=advice)
-        if is_awaited():  # nobody misses what was fetched ahead
+        if is_awaited():  # a failed prefetch is not worth reporting
             self._failures.add(failure)
         return failure

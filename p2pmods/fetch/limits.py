@@ -1,4 +1,4 @@
-"""The limits of fetching and keeping files. Times are in seconds."""
+"""The timeouts and limits for finding files and for the policy check. Times are in seconds."""
 
 from __future__ import annotations
 
@@ -7,29 +7,40 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SearchLimits:
-    """How long the search for a file waits for whom. Longer spares the uplink, shorter the build."""
+    """How long a search waits for each source. Longer waits save upstream traffic; shorter ones speed up builds."""
 
-    home: float = 0.05  # for a home's first response: the upstream's usual time, but at least this …
-    home_at_most: float = 0.3  # … and at most this; a dead home adds it to each small file until it is struck
-    home_unhurried: float = 2.0  # the same for what no client waits for, so that a busy line carries it once
-    upstream: float = 10.0  # its head start for a small file, before providers are asked too
-    another: float = 5.0  # for another node to begin a zip that our upstream lacks; a build fails so much later
-    outage: float = 30.0  # for which what one search learnt in an outage counts for the next ones
-    lease_proof: float = 20.0  # for the proof of a zip fetched under a lease; without it the zip is not advertised
-    listing: float = 5.0  # for the proofs or manifests of a list that peers gave
-    listed: int = 32  # the highest versions of such a list, each of which costs a look-up
-    age: float = 10.0  # for the age of one version under a cooldown: the database may have to fetch it first
+    home: float = 0.05  # The timeout for a home's first response is the upstream's usual latency, but at least this.
+    # The upper bound of the home timeout. A dead home adds this delay to each metadata file until it is banned.
+    home_at_most: float = 0.3
+    # The home timeout when no client is waiting. It is long, so that a busy uplink carries each file only once.
+    home_unhurried: float = 2.0
+    upstream: float = 10.0  # The upstream's head start for a metadata file, before providers are asked too.
+    # How long to wait for a peer to start downloading a zip that this node's upstream failed to deliver. A failing
+    # build fails this much later.
+    another: float = 5.0
+    outage: float = 30.0  # How long the outcome of one search during an outage influences later searches.
+    # The timeout for verifying a zip that was downloaded under a lease. An unverified zip is not advertised.
+    lease_proof: float = 20.0
+    listing: float = 5.0  # The timeout for checking a version list from peers against checksum records or manifests.
+    listed: int = 32  # How many of the highest versions in a list from peers are checked. Each costs a lookup.
+    # The timeout for finding the age of one version for the cooldown. The checksum database may have to fetch it
+    # first.
+    age: float = 10.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PolicyLimits:
-    """How long a zip waits for the upstream's verdict, and how many reports from peers cause a probe."""
+    """How long a zip waits for the upstream's verdict, and how many withdrawal reports from peers cause a probe."""
 
-    wait: float = 2.0  # from the start of a probe until the zip is served without a verdict
-    probe_timeout: float = 15.0  # for the probe itself, so that a late refusal still takes effect
-    # An upstream that answers no probe at all must not delay every zip. After so many consecutive waits …
+    wait: float = 2.0  # The time from the start of a probe until the zip is served without a verdict.
+    # The timeout of the probe itself. It is longer than the wait, so that a late refusal still takes effect.
+    probe_timeout: float = 15.0
+    # The number of consecutive waits that must time out before the upstream counts as unresponsive. An upstream that
+    # answers no probes must not delay every zip.
     max_timeouts: int = 3
-    short_wait: float = 0.1  # … a zip waits only this long …
-    unresponsive: float = 30.0  # … for this time, or until any probe is answered
-    reports_of_peer: tuple[float, float] = (1 / 10, 20)  # reports a second, and at once
-    reports: tuple[float, float] = (1.0, 200)  # the same for all peers together
+    short_wait: float = 0.1  # How long a zip waits for a verdict while the upstream is unresponsive.
+    unresponsive: float = 30.0  # How long the upstream counts as unresponsive, unless it answers a probe sooner.
+    # The rate limit for withdrawal reports from one peer: reports per second, and burst size.
+    reports_of_peer: tuple[float, float] = (1 / 10, 20)
+    # The rate limit for withdrawal reports from all peers together: reports per second, and burst size.
+    reports: tuple[float, float] = (1.0, 200)

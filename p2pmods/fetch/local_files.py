@@ -1,4 +1,4 @@
-"""Which files and versions of a module are held here, in the store and the module cache together."""
+"""Tells which files and versions of a module are cached on this machine."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ if TYPE_CHECKING:
 
 
 class HeldVersions:
-    """Looks into the store and the module cache, and nowhere else."""
+    """A combined view of the store and Go's module cache. A file is "held" if either of them has it."""
 
     def __init__(self, store: Store, module_cache: ModuleCache | None) -> None:
         self._store = store
         self._module_cache = module_cache
 
     def kinds(self, path: str) -> dict[str, set[FileKind]]:
-        """The held versions of module `path`, with the held files of each. Blocks, as `deliverable` does."""
+        """Return the cached versions of the module `path`, with the kinds of file cached for each. Blocks."""
         found: dict[str, set[FileKind]] = {}
         cached = [] if self._module_cache is None else self._module_cache.versions(path)
         for held in (*self._store.versions(path), *cached):
@@ -36,15 +36,15 @@ class HeldVersions:
         }
 
     def kinds_of(self, module: ModuleVersion) -> set[FileKind]:
-        """Which files of one version are held. The cost does not grow with the number of versions."""
+        """Return the kinds of file cached for one version. The cost does not grow with the number of versions."""
         return {key.kind for key in self.which_held([FileKey(module, kind) for kind in FileKind])}
 
     def is_held(self, key: FileKey) -> bool:
-        """Whether the file is held."""
+        """Return whether the file is in the store or in Go's module cache."""
         return bool(self.which_held([key]))
 
     def which_held(self, keys: Collection[FileKey]) -> set[FileKey]:
-        """Those of `keys` that are held. Blocks for a time that grows with their number."""
+        """Return those of `keys` that are cached. Blocks for a time that grows with the number of keys."""
         held = self._store.which_held(keys)
         if self._module_cache is not None:
             for key in keys:
@@ -53,20 +53,23 @@ class HeldVersions:
         return held
 
     def deliverable(self, path: str) -> list[str]:
-        """Versions of which all `needed` files are held; an `.info` can be synthesised."""
+        """Return the versions whose `required_kinds` are all cached. Blocks.
+
+        An `.info` file is not required, because it can be synthesized.
+        """
         return deliverable(path, self.kinds(path))
 
     def in_module_cache(self) -> Amount:
-        """What the module cache has and the store has not. Raises StoreError."""
+        """Return the amount that is in Go's module cache but not in the store. Raises StoreError."""
         return Amount() if self._module_cache is None else self._store.in_module_cache()
 
     def has_any(self, module: ModuleVersion) -> bool:
-        """Whether the `.mod` or zip is held, so that an `.info` can be synthesised."""
+        """Return whether the `.mod` file or the zip is cached, in which case an `.info` file can be synthesized."""
         return any(self.is_held(FileKey(module, kind)) for kind in (FileKind.MOD, FileKind.ZIP))
 
 
 def settled_file(store: Store, key: FileKey) -> StoredFile | None:
-    """The file, if it is in the store and nothing remains to be proven."""
+    """Return the file if it is in the store, needs no further verification and can be looked up without blocking."""
     try:
         stored = store.get_nowait(key)
     except (trio.WouldBlock, Poisoned, Tombstoned):
@@ -75,10 +78,10 @@ def settled_file(store: Store, key: FileKey) -> StoredFile | None:
 
 
 def needed(path: str) -> set[FileKind]:
-    """The files of a version of module `path` that go cannot do without: of a toolchain it asks only for the zip."""
+    """Return the kinds of file that `go` needs for a version of the module `path`. A toolchain needs only its zip."""
     return {FileKind.ZIP} if is_toolchain(path) else {FileKind.MOD, FileKind.ZIP}
 
 
 def deliverable(path: str, kinds: Mapping[str, set[FileKind]]) -> list[str]:
-    """The versions in `kinds`, the result of `HeldVersions.kinds`, of which all `needed` files are held."""
+    """Return the versions that have all `required_kinds`, given the result of `LocalFiles.kinds`."""
     return [version for version, held in kinds.items() if held >= needed(path)]

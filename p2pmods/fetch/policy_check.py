@@ -1,12 +1,12 @@
-"""Makes sure that `go` gets no zip from a peer or the cache that the upstream would have refused.
+"""Ensures that `go` gets no zip from a peer or the cache that the upstream would have refused.
 
 The checksum database proves that a zip is authentic, not that it is harmless: it keeps listing a version that the
 public mirror has withdrawn as malware, or that a corporate proxy blocks. So before a zip is served, the node needs a
-verdict of the upstream that is less than a day old. Downloading the zip from the upstream is such a verdict.
-Otherwise the node sends a probe, as soon as a peer begins to send the zip or the prefetcher expects a request.
+verdict from the upstream that is less than a day old. A successful download from the upstream counts as a verdict.
+Otherwise the node sends a probe, as soon as a peer starts to send the zip or the prefetcher expects a request for it.
 
-The check fails open. Offline, after an error, or without an answer in time, the zip is served, because builds must
-survive an outage. A refusal that arrives late still withdraws the version and raises the alarm.
+The check fails open. If the node is offline, or the probe fails or is too slow, the zip is served, because builds
+must survive an outage. A refusal that arrives late still withdraws the version and raises an alarm.
 """
 
 from __future__ import annotations
@@ -38,12 +38,14 @@ if TYPE_CHECKING:
     from p2pmods.store.store import Store
     from p2pmods.upstream.goproxy_list import Upstream
 
-MAX_PROBES: Final = 10_000  # probes that are remembered until a client has waited for them
+MAX_PROBES: Final = 10_000  # The maximum number of probes to remember until a client has waited for them.
 
 
 @dataclass(slots=True)
 class _Probe:
-    """One probe. It is `done` a moment after it was `answered`, when the result has taken effect."""
+    """The state of one probe. `answered` is set when the request ends, and `done` when its result has taken
+    effect.
+    """
 
     started: float
     answered: trio.Event = field(default_factory=trio.Event)
@@ -75,9 +77,9 @@ class PolicyCheck:
         self._last_timeout = -math.inf
 
     def is_due(self, key: FileKey) -> bool:
-        """Whether `key` is a zip that needs a probe before it is served from the cache. May be called in any thread.
+        """Return whether `key` is a zip that needs a probe before it is served from the cache. Thread-safe.
 
-        The upstream is never asked about a private module in the cache, nor about one that was published here.
+        The upstream is never asked about a cached private module, or about one that was published to this node.
         """
         return (
             key.kind is FileKind.ZIP
@@ -88,12 +90,12 @@ class PolicyCheck:
         )
 
     def start(self, key: FileKey) -> None:
-        """Start the probe for a zip that peers are about to send, so that the verdict is there when the zip is."""
+        """Start the probe for a zip that peers are about to send, so that it runs in parallel with the download."""
         if key.kind is FileKind.ZIP and not self._store.verdicts.is_fresh(key.module, self._upstream_id):
             self._probe(key.module)
 
     async def refresh(self, key: FileKey) -> None:
-        """Probe for a cached zip that a client will probably request."""
+        """Renew the verdict on a cached zip that a client will probably request."""
         await self._wait(key.module)
 
     async def enforce(self, served: Served) -> None:
@@ -136,7 +138,9 @@ class PolicyCheck:
         await self._withdrawals.withdraw(key, refusal)
 
     def _probe(self, module: ModuleVersion) -> _Probe:
-        """The current probe for `module`, or a new one. An inconclusive one is kept until a client has used it."""
+        """Return the current probe for `module`, or start one. An inconclusive probe is kept until a client has used
+        it.
+        """
         probe, now = self._probes.get(module), trio.current_time()
         if probe is None or now > probe.started + self._limits.probe_timeout:
             probe = self._probes[module] = _Probe(now)

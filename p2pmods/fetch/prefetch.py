@@ -1,15 +1,17 @@
-"""Fetches what a command is about to ask for, so that go finds it here instead of waiting for each file in turn.
+"""Downloads the files that a `go` command is about to request, many at a time.
 
-go asks for as many files at a time as there are processors, and waits a round trip for each. The go.sum and go.mod of
-its project list nearly all of them. The others follow from go's order (cmd/go/internal/modload and modcmd):
+The `go` command requests only as many files at a time as the machine has cores, and waits a round trip for each. Its
+project's go.sum and go.mod list nearly all of these files. The rest can be predicted from the order in which `go`
+works (cmd/go/internal/modload and modcmd):
 
-- It reads the go.mod of all that a module of before Go 1.17 requires, and of what these require.
-- A build asks for a zip, and then for the `.mod` and `.info` of that version.
-- `go mod download` asks for all `.mod`s, then for the `.info` of the newest version of each path, then for their
-  zips. `go list -m all` ends before the zips.
+- For a module older than Go 1.17, it reads the go.mod files of all requirements, transitively.
+- A build requests a zip, and then the `.mod` and `.info` files of that version.
+- `go mod download` requests all `.mod` files, then the `.info` file of the newest version of each path, then their
+  zips. `go list -m all` stops before the zips.
 
-Files come in step with what the command asks for: one that needs little wastes little, and one that builds from
-vendor/ nothing. For a zip that is already cached, only an expired verdict of the upstream is fetched.
+Each command has a `PrefetchPlan`, and `Prefetcher` works through it after the command's first cache miss. Every real
+request earns the plan a budget of prefetches, so a command that needs little wastes little, and one that builds from
+vendor/ wastes nothing. For a zip that is already cached, prefetching only renews an expired policy verdict.
 """
 
 from __future__ import annotations
@@ -48,18 +50,25 @@ if TYPE_CHECKING:
 
     Fetch = Callable[[FileKey], Awaitable[None]]
 
-MAX_AHEAD: Final = 32  # files under way for one command; it halves when the upstream cannot bear them
-# Files that may be fetched for each file of that kind that the command asked for. Small ones come first.
+# The maximum number of prefetches in flight for one command. It is halved when the upstream is overloaded.
+MAX_AHEAD: Final = 32
+# How many files of a kind may be prefetched for each request of that kind. Metadata is fetched first.
 PER_REQUEST: Final = {FileKind.MOD: 64, FileKind.INFO: 64, FileKind.ZIP: 16}
-PER_GUESS: Final = 4  # the same for zips that no project lists, for each of these that it asked for
-HEAD_START: Final = 0.1  # seconds for a command's first missing file, before many handshakes delay it
-MAX_PLANNED: Final = 100_000  # files
-MAX_PARSED: Final = 64 << 10  # bytes of a dependency's go.mod
-UNKNOWN_ENDS: Final = 30.0  # seconds without a request after which clients without a session count as other ones
+# How many guessed zips, which no project lists, may be prefetched for each guess that the command confirms.
+PER_GUESS: Final = 4
+# Seconds for which a command's first missing file downloads alone, so that many handshakes do not delay it.
+HEAD_START: Final = 0.1
+MAX_PLANNED: Final = 100_000  # The maximum number of files in a plan.
+# The size in bytes of the largest dependency go.mod that is parsed for further requirements.
+MAX_PARSED: Final = 64 << 10
+UNKNOWN_ENDS: Final = 30.0  # Seconds without a request after which clients without a session get a new plan.
 
 
 def files_of(pins: GoSum, required: Sequence[ModuleVersion]) -> list[FileKey]:
-    """What a project takes that has this go.sum. Of what is listed there without a zip, no package is imported."""
+    """Return the files that a project with this go.sum and these requirements will need.
+
+    A module that go.sum lists without a zip hash provides no imported package, so its zip is left out.
+    """
     mods = [*required, *(module for module, _ in pins.modules if pins.mod_h1(module))]
     zips = [module for module in required if pins.zip_h1(module) or not pins.mod_h1(module)]
     kinds = {FileKind.MOD: mods, FileKind.INFO: required, FileKind.ZIP: zips}
@@ -68,14 +77,17 @@ def files_of(pins: GoSum, required: Sequence[ModuleVersion]) -> list[FileKey]:
 
 @dataclass(slots=True)
 class _Queue:
-    """Files to fetch, and how many of them may be before the command asks for more."""
+    """A queue of files to prefetch. `budget` is how many of them may be fetched before the command requests more."""
 
     allowed: float = 0
     keys: deque[FileKey] = field(default_factory=deque)
 
 
 class Plan:
-    """What one command will probably ask for; empty until `expect`. `on_fetched` is told what came ahead."""
+    """The files that one command will probably request, in the order in which to prefetch them.
+
+    A plan is empty until `expect` is called. `on_fetched` is called with each prefetched file.
+    """
 
     def __init__(self, pins: GoSum | None = None, on_fetched: Callable[[Served], None] = lambda _: None) -> None:
         self.h1_to_ask_by = (pins or GoSum({})).h1_to_ask_by
@@ -83,43 +95,47 @@ class Plan:
         self.at_once = MAX_AHEAD
         self.running = 0
         self.wakeups = 0  # how often a request or a downloaded go.mod has restarted its workers
-        self.has_missed = False  # it asked for something that was not here, or whose verdict had expired
-        self.is_wanted = trio.Event()  # that file has come, or had its HEAD_START
+        self.has_missed = False  # whether the command has requested a file that was not cached or needed a probe
+        self.is_wanted = trio.Event()  # set when the first missing file has arrived or had its HEAD_START
         self.is_ready = trio.Event()
         self.is_begun = False
         self.asked: set[FileKey] = set()
-        self._unread: deque[FileKey] = deque()  # asked for, and not yet thought about
+        self._unread: deque[FileKey] = deque()  # requests whose consequences are not in the queues yet
         self._certain, self._guessed = _Queue(math.inf), _Queue()
         self._likely = {kind: _Queue() for kind in PER_REQUEST}
         self._planned: dict[FileKey, _Queue] = {}
-        self._newest: dict[str, ModuleVersion] = {}  # of each path whose go.mod it has read
-        self._below_old: set[FileKey] = set()  # go.mods whose requirements it reads, pruned or not
+        self._newest: dict[str, ModuleVersion] = {}  # for each path, the newest version whose go.mod was requested
+        self._below_old: set[FileKey] = set()  # go.mod files whose requirements `go` reads even if they are pruned
 
     def expect(self, keys: Iterable[FileKey], *, is_certain: bool = False) -> None:
-        """These are what its project takes, or (`is_certain`) all to be fetched without a request."""
+        """Add the files that the command's project needs. With `is_certain`, fetch them all regardless of budget."""
         for key in keys:
             self._add(key, self._certain if is_certain else self._likely[key.kind])
         self.is_ready.set()
 
     def note_asked(self, key: FileKey) -> None:
+        """Record that the command has requested `key`."""
         if key not in self.asked and len(self.asked) < MAX_PLANNED:
             self.asked.add(key)
             self._unread.append(key)
 
     def note_go_mod(self, served: Served) -> None:
-        """This go.mod came from outside. What follows from one in go.sum is listed there too."""
+        """Add the requirements of a downloaded go.mod to the plan, if `go` will read them.
+
+        A go.mod that is listed in go.sum is skipped, because go.sum then lists its requirements too.
+        """
         key, body = served.key, served.body or b""
         if self.h1_to_ask_by(key) or len(body) > MAX_PARSED or FileKey(key.module, FileKind.ZIP) in self.asked:
             return
         with suppress(MalformedData):
             mod = parse_go_mod(body)
             if (key in self._below_old or not mod.is_pruned) and len(self._planned) < MAX_PLANNED:
-                for below in (FileKey(module, FileKind.MOD) for module in mod.requires):
-                    self._below_old.add(below)
-                    self._add(below, self._likely[FileKind.MOD])
+                for required in (FileKey(module, FileKind.MOD) for module in mod.requires):
+                    self._below_old.add(required)
+                    self._add(required, self._likely[FileKind.MOD])
 
     def next(self) -> FileKey | None:
-        """The next file to fetch; None when there is none, or the command must ask for more first."""
+        """Return the next file to prefetch, or None if there is none or the budget is used up."""
         while self._unread:
             self._conclude(self._unread.popleft())
         for queue in (self._certain, *self._likely.values(), self._guessed):
@@ -130,17 +146,17 @@ class Plan:
         return None
 
     def give_back(self, key: FileKey, *, again: bool = False) -> None:
-        """It was not fetched, so another may be. `again`: or itself, when the command asks for more."""
+        """Return the budget of a file that was not fetched. With `retry`, also put the file back in its queue."""
         self._planned[key].allowed += 1
         if again:
             self._planned[key].keys.appendleft(key)
 
     def stop(self) -> None:
-        """Begin nothing more for it."""
+        """Start no more prefetches for this plan."""
         self.at_once = 0
 
     def _conclude(self, key: FileKey) -> None:
-        """What follows from a request for `key`."""
+        """Update the budgets and predictions after the command has requested `key`."""
         self._likely[key.kind].allowed += PER_REQUEST[key.kind]
         module = key.module
         info, mod, file = (FileKey(module, kind) for kind in FileKind)
@@ -150,12 +166,12 @@ class Plan:
             self._add(info, self._certain)
         elif key == mod:
             before = self._newest.get(module.path, module)
-            self._newest[module.path] = max(before, module, key=lambda one: sort_key(one.version))
+            self._newest[module.path] = max(before, module, key=lambda version: sort_key(version.version))
         elif mod in self.asked and file not in self.asked:
             self._add(file, self._guessed)
             if key not in self._planned:
                 newest, self._newest = self._newest, {}
-                self.expect(FileKey(one, FileKind.INFO) for _, one in sorted(newest.items()))
+                self.expect(FileKey(version, FileKind.INFO) for _, version in sorted(newest.items()))
 
     def _add(self, key: FileKey, queue: _Queue) -> None:
         if key not in self._planned and len(self._planned) < MAX_PLANNED:
@@ -164,8 +180,11 @@ class Plan:
 
 
 class LookAhead:
-    """The workers for all plans. `is_public` tells for a module path whether it may be asked for unasked;
-    `may_fetch`, once that is known, whether this is the time: not on a metered line, or with a disk nearly full."""
+    """Runs the workers that carry out the prefetch plans of all commands.
+
+    `is_public` returns whether a module path may be sent out without a client requesting it. `may_fetch` returns
+    whether prefetching is allowed now; it is not on a metered connection or with a nearly full disk.
+    """
 
     def __init__(
         self,
@@ -185,20 +204,21 @@ class LookAhead:
         self._nursery = nursery
         self._is_public = is_public
         self._may_fetch = may_fetch
-        self._places = trio.CapacityLimiter(2 * MAX_AHEAD)  # so that one command's slow files keep no other waiting
+        # Twice the limit for one command, so that one command's slow files do not block another's.
+        self._places = trio.CapacityLimiter(2 * MAX_AHEAD)
         self._unknown, self._unknown_until = Plan(), -math.inf
 
     def plan_of_unknown(self) -> Plan:
-        """One for all clients without a session."""
+        """Return the plan that all clients without a session share."""
         if trio.current_time() > self._unknown_until or len(self._unknown.asked) >= MAX_PLANNED:
             self._unknown = Plan()
             self._unknown.expect(())
-            self._unknown.is_wanted.set()  # without a project little follows from a first file
+            self._unknown.is_wanted.set()  # without a project, the first file triggers few prefetches
         self._unknown_until = trio.current_time() + UNKNOWN_ENDS
         return self._unknown
 
     async def get(self, plan: Plan, key: FileKey) -> Served:
-        """As Fetcher.get, for a command that asks for `key` now. From its first miss on, its plan is fetched."""
+        """Return a file that the command is requesting now, like `Fetcher.get`. Its first miss starts prefetching."""
         if not is_toolchain(key.module.path):
             plan.note_asked(key)
             with suppress(StoreError):
@@ -207,16 +227,16 @@ class LookAhead:
                     self._nursery.start_soon(self._begin, plan)
         h1 = plan.h1_to_ask_by(key)
         if h1 is not None:
-            self._burst.note(now=trio.current_time())  # the build goes on, though nothing may have to be fetched now
+            self._burst.note(now=trio.current_time())  # the build is still going, even if this file is cached
         self._go_on(plan)
-        served = await self._fetcher.get(key, h1=h1)
+        result = await self._fetcher.get(key, h1=h1)
         if plan.has_missed:
             plan.is_wanted.set()
-        self._learn(plan, served)
-        return served
+        self._learn(plan, result)
+        return result
 
     async def fetch_all(self, keys: Iterable[FileKey], fetch: Fetch) -> None:
-        """Call `fetch` for each of these, many at a time."""
+        """Call `fetch` for each of `keys`, many at a time, and wait for all of them."""
         plan = Plan()
         plan.expect(keys, is_certain=True)
         async with open_tasks() as tasks:
@@ -246,10 +266,10 @@ class LookAhead:
             tasks.start_soon(self._work, plan, key, fetch)
 
     async def _work(self, plan: Plan, key: FileKey | None, fetch: Fetch) -> None:
-        """Fetch one file after the other, until the plan has no more for now.
+        """Fetch files one after another until the plan has no more for now.
 
-        A worker that finds the upstream unreachable stops until the next wake-up. If one came while it was still
-        waiting for its connection, it tries again, because that may have been the last.
+        A worker that finds the upstream unresponsive stops until the next wake-up. If a wake-up came while it was
+        still waiting for its connection, it tries again, because that wake-up may have been the last.
         """
         try:
             while key is not None:
@@ -268,8 +288,8 @@ class LookAhead:
             plan.running -= 1
 
     async def _fetch_ahead(self, plan: Plan, key: FileKey) -> None:
-        """Raises Silent, StoreError."""
-        Demand().begin()  # no client waits for this, until one asks for the same file
+        """Prefetch one file. Raises Unresponsive and StoreError."""
+        Demand().begin()  # no client waits for this fetch unless one requests the same file
         if not plan.at_once or key in plan.asked or not self._is_public(key.module.path):
             plan.give_back(key)
             return
@@ -280,12 +300,12 @@ class LookAhead:
                 plan.give_back(key)
             return
         try:
-            served = await self._fetcher.get(key, h1=plan.h1_to_ask_by(key))
+            result = await self._fetcher.get(key, h1=plan.h1_to_ask_by(key))
         except FetchFailed as failure:
             if any(isinstance(error, Silent) for error in failure.tried):
                 raise Silent("upstream", "no response yet") from failure
             if failure.verdict is FailureVerdict.UNAVAILABLE:
                 plan.at_once -= plan.at_once // 2
         else:
-            plan.on_fetched(served)
-            self._learn(plan, served)
+            plan.on_fetched(result)
+            self._learn(plan, result)

@@ -1,4 +1,4 @@
-"""Recognize the failed requests that were only probes, so that failure lists can leave them out.
+"""Recognizes the failed requests that were only probes, so that failure lists can leave them out.
 
 To find the module that provides the package a/b/c, `go` requests a/b/c, a/b and a with the same version or query.
 Most of these requests fail even when the command succeeds, and the user never named those paths.
@@ -69,7 +69,10 @@ def find_probes(
 
 
 def _is_probe_for_target(name: str, cause: str, targets: Collection[str], failed_paths: set[str]) -> bool:
-    """`go` probes the prefixes of a target even if it gets the target itself from its cache or from Git."""
+    """Return whether a failed request was a probe for a prefix of one of the command's `targets`.
+
+    `go` probes the prefixes of a target even if it gets the target itself from its cache or from Git.
+    """
     path, _ = _parse(name)
     longer = {target for target in targets if target.startswith(f"{path}/")}
     if not longer or path in targets:

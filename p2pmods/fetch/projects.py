@@ -1,4 +1,4 @@
-"""The projects that commands built through this node, and what of each is missing here."""
+"""Remembers the projects that were built through this node, and reports which of their files are not cached."""
 
 from __future__ import annotations
 
@@ -24,18 +24,20 @@ if TYPE_CHECKING:
     from p2pmods.store.limits import StoreLimits
 
 FILE_NAME: Final = "projects.json"
+# The maximum size of projects.json, in bytes.
 MAX_FILE: Final = 32 << 20
-MAX_NAMED: Final = 5  # missing files that a report names
+MAX_NAMED: Final = 5  # The maximum number of missing files that a report names for one project.
 
 log = structlog.get_logger()
 
 
 @dataclass(frozen=True, slots=True)
 class Project:
-    """`needs` are the files that a build takes and its go.sum lists. `at`: Unix time of its last use.
+    """A project directory and the module files that its last build needed.
 
-    A project that has not been built for a while keeps only `zips`: its PATH@VERSION names as one string, which is
-    cheap to load.
+    `needs` are the files that the build uses and go.sum lists, and `at` is the Unix time of that build. For a project
+    that has not been built for a while, only `zips` is kept: the PATH@VERSION names of its zips as one string, which
+    is cheap to load.
     """
 
     directory: str
@@ -47,6 +49,7 @@ class Project:
         return FileKey(module, FileKind.ZIP) in self.needs or f" {module} " in f" {self.zips or ''} "
 
     def compacted(self) -> Project:
+        """Return this project with `zips` in place of `needs`."""
         zips = " ".join(str(key.module) for key in self.needs if key.kind is FileKind.ZIP)
         return self if self.zips is not None else Project(self.directory, self.at, (), zips)
 
@@ -56,7 +59,7 @@ class Project:
 
 
 class Projects:
-    """Kept in DATA/projects.json, newest last."""
+    """The list of known projects, newest last. It is saved in DATA/projects.json."""
 
     def __init__(self, data: Path, holdings: HeldVersions, clock: Callable[[], float], limits: StoreLimits) -> None:
         self._limits = limits
@@ -65,11 +68,14 @@ class Projects:
         self._clock = clock
         self._writing = threading.Lock()
         self._projects = {project.directory: project for project in _read(self._file)}
-        # Called in a worker thread with the versions that a project has begun to use.
+        # Called in a worker thread with a project's module versions whenever they have changed.
         self.on_changed: Callable[[Iterable[ModuleVersion]], None] = lambda _modules: None
 
     def note(self, directory: str, pins: GoSum, selected: Iterable[ModuleVersion]) -> None:
-        """A command works in this project, whose build takes `selected`. Blocks when something is new about it."""
+        """Record that a command is building the project in `directory` with the module versions `selected`.
+
+        Blocks if the project is new or has changed.
+        """
         keys = [FileKey(module, kind) for module in selected for kind in (FileKind.MOD, FileKind.ZIP)]
         needs = tuple(key for key in keys if pins.h1(key) is not None)
         if len(needs) > self._limits.project_files:
@@ -84,20 +90,20 @@ class Projects:
                     del self._projects[older]
             if before is None or before.needs != project.needs:
                 try:
-                    write_own(self._file, [one.to_json() for one in self._projects.values()])
+                    write_own(self._file, [known.to_json() for known in self._projects.values()])
                 except OSError as error:
                     log.warning("failed to save the project list; changes will be lost on restart", reason=str(error))
                 self.on_changed(key.module for key in needs if key.kind is FileKind.ZIP)
 
     def using(self, module: ModuleVersion) -> list[str]:
-        """The directories of the projects whose last build used `module`, sorted. For any thread."""
+        """Return the sorted directories of the projects whose last build used `module`. Thread-safe."""
         return sorted(project.directory for project in self._projects.copy().values() if project.uses(module))
 
     def report(self) -> dict[str, Any]:
-        """`projects`, the newest first, without those whose directory is gone. Blocks. Raises StoreError."""
-        recent = [one for one in self._projects.copy().values() if one.zips is None]
-        there = [one for one in reversed(recent) if _is_directory(one.directory)]
-        return {"projects": list(map(self._report, there))}
+        """Return the `projects` report, newest first, without deleted directories. Blocks. Raises StoreError."""
+        recent = [known for known in self._projects.copy().values() if known.zips is None]
+        existing = [known for known in reversed(recent) if _is_directory(known.directory)]
+        return {"projects": list(map(self._report, existing))}
 
     def _report(self, project: Project) -> dict[str, Any]:
         held = self._holdings.which_held(project.needs)
@@ -114,16 +120,16 @@ class Projects:
 def _is_directory(name: str) -> bool:
     try:
         return Path(name).is_dir()
-    except OSError:  # no permission to look, or a name too long
+    except OSError:  # permission denied, or the name is too long
         return False
 
 
 def _read(file: Path) -> list[Project]:
-    """What an earlier start kept; nothing when the file is damaged."""
+    """Return the saved projects, or an empty list if the file is missing or damaged."""
     with suppress(OSError, ValueError, KeyError, TypeError, RecursionError, P2pmodsError):
         with reading(file) as opened:
-            kept = json.loads(opened.read(MAX_FILE))
-        return list(map(_project, kept))
+            saved = json.loads(opened.read(MAX_FILE))
+        return list(map(_project, saved))
     return []
 
 

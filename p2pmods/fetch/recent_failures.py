@@ -1,6 +1,7 @@
-"""The last failed requests, for `status`. With a `|` in GOPROXY go prints only the last proxy's error, not ours.
+"""Remembers the most recent failed requests, for `p2pmods status`.
 
-A request that succeeds later is removed.
+If GOPROXY contains a `|`, `go` prints only the last proxy's error, so the user may never see this node's. A failure
+is forgotten when the same request succeeds.
 """
 
 from __future__ import annotations
@@ -19,8 +20,10 @@ if TYPE_CHECKING:
 
     from p2pmods.ingest.outcome import FetchFailed
 
+# The maximum number of failures to remember.
 MAX_KEPT: Final = 50
-MAX_FOUND: Final = 200  # successes that are remembered to recognize probes, see `Failures.recent`
+# The maximum number of successes to remember. `RecentFailures.recent` needs them to recognize probes.
+MAX_FOUND: Final = 200
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +51,7 @@ class Failure:
 
 
 class Failures:
-    """A short memory of failures, newest last."""
+    """The most recent failed requests, newest last, and the total counts for metrics."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
@@ -64,7 +67,7 @@ class Failures:
             self._log.failed(failed.hint or "; ".join(map(str, failed.tried)), request=failed.name)
 
     def add(self, failed: FetchFailed) -> None:
-        """Record a failure. Only the newest of each name is kept, as go repeats its requests."""
+        """Record a failure. Only the newest for each name is kept, because `go` repeats its requests."""
         tried = tuple((error.source, error.reason) for error in failed.tried)
         for old in [failure for failure in self._kept if failure.name == failed.name]:
             self._kept.remove(old)
@@ -79,7 +82,7 @@ class Failures:
                 self._kept[index] = replace(failure, targets=targets, is_package=is_package)
 
     def note_success(self, name: str) -> None:
-        """The request of that name succeeded: forget its failure."""
+        """Record that the request `name` succeeded, and forget its earlier failure."""
         if may_be_probe(name):
             self._found[name] = None
         if self._kept:
@@ -87,16 +90,20 @@ class Failures:
                 self._kept.remove(old)
 
     def recent(self, is_cached: Callable[[str], bool]) -> tuple[Failure, ...]:
-        """Return the failures, without mere probes and without the files that are cached by now."""
-        kept = {one.name: one for one in self._kept}
-        causes = {name: one.hint or one.verdict for name, one in kept.items()}
-        probes = find_probes(causes, self._found, lambda name: kept[name].targets)
+        """Return the failures, leaving out prefix probes and files that have been cached since."""
+        by_name = {failure.name: failure for failure in self._kept}
+        causes = {name: failure.hint or failure.verdict for name, failure in by_name.items()}
+        probes = find_probes(causes, self._found, lambda name: by_name[name].targets)
 
-        def is_in_cached_module(one: Failure) -> bool:
-            """`go` may find the package's module in its own cache, without a request to this node."""
-            is_not_found = causes[one.name] == FailureVerdict.NOT_FOUND
-            return one.is_package or (is_not_found and any(map(is_cached, enclosing_infos(one.name))))
+        def is_in_cached_module(failure: Failure) -> bool:
+            """Return whether the path is a package in a cached module, which `go` may have found without this
+            node.
+            """
+            is_not_found = causes[failure.name] == FailureVerdict.NOT_FOUND
+            return failure.is_package or (is_not_found and any(map(is_cached, enclosing_infos(failure.name))))
 
         return tuple(
-            one for name, one in kept.items() if not (name in probes or is_cached(name) or is_in_cached_module(one))
+            failure
+            for name, failure in by_name.items()
+            if not (name in probes or is_cached(name) or is_in_cached_module(failure))
         )

@@ -1,11 +1,14 @@
-"""Answers `list`, `@latest` and queries such as a branch name.
+"""Answers `@v/list`, `@latest` and version queries such as a branch name.
 
-Online the upstream is asked each time, as go does, so a tag that was just pushed is there. If it fails, its last
-answer may be used. Offline a list is made of the versions that this node or its neighbours can deliver. If the
-highest version ever seen is not among them, the request fails with an error that names both that one and the newest
-that can be delivered: with a shorter list, `go get x@latest` would downgrade and exit 0.
+These responses can change, so the node requests them from the upstream every time, as `go` does, and a tag that was
+just pushed shows up at once. If the request fails while the upstream still counts as online, the node uses the last
+response.
 
-Of a list and of `@latest` go gets only what is old enough for the setting `cooldown`.
+Offline, the node builds a list from the versions that it or its neighbors can deliver. If the highest version that it
+has ever seen is not among them, the request fails with an error that names both that version and the newest available
+one. With a shortened list, `go get x@latest` would silently downgrade.
+
+Lists and `@latest` include only the versions that are old enough for the `cooldown` setting.
 """
 
 from __future__ import annotations
@@ -48,9 +51,10 @@ if TYPE_CHECKING:
     from p2pmods.fetch.sources import Sources
     from p2pmods.trust.evidence import Source
 
-SHORT: Final = 4 << 10  # bytes of an answer that is parsed without a thread: some ten milliseconds
-# Seconds for each answer that a silent upstream has before the versions that are held are listed. A connection by
-# satellite takes three.
+# The size in bytes of the largest response that is parsed without a thread, which takes tens of milliseconds.
+SHORT: Final = 4 << 10
+# Seconds that an unresponsive upstream gets for each step of a request before the node lists cached versions instead.
+# Connecting over a satellite link takes three.
 SLOW_LINE: Final = 4.0
 _LIST: Final = "list"
 _LATEST: Final = "@latest"
@@ -60,9 +64,9 @@ log = structlog.get_logger()
 
 @dataclass(frozen=True, slots=True)
 class Listing:
-    """The body of an answer, and where it was found.
+    """The response to a version list or query, and its source.
 
-    `held_back`: the module's newest version and until when the cooldown hides it, "" if it does not.
+    If the cooldown hides the module's newest version, `withheld` names it and says until when.
     """
 
     body: bytes
@@ -72,21 +76,22 @@ class Listing:
 
 @dataclass(frozen=True, slots=True)
 class _Deliverable:
-    """Versions of one module that this node or its neighbours can deliver, and `list`, the answer that names them.
+    """The versions of one module that this node or its neighbors can deliver."""
 
-    `highest` is the highest of the `known` versions, whether it can be delivered or not.
-    """
-
+    # All versions that are known to exist, whether or not they can be delivered.
     known: Collection[str]
     versions: Collection[str]
+    # The latest of `versions`.
     newest: str | None
+    # The latest of `known`.
     highest: str | None
     is_newest_here: bool
+    # The `@v/list` response for `versions`.
     list: bytes
 
 
 class Listings:
-    """Answers the requests of the module proxy protocol that name no exact version."""
+    """Answers the requests of the module proxy protocol that do not name an exact version."""
 
     def __init__(
         self, sources: Sources, holdings: HeldVersions, fetcher: Fetcher, failures: Failures, cooldown: Cooldown
@@ -102,12 +107,15 @@ class Listings:
         self._singleflight: Singleflight[Listing] = Singleflight(sources.nursery, (FetchFailed, StoreError))
 
     async def versions(self, path: str, *, only_held: bool = False) -> Listing:
-        """`@v/list`. Raises FetchFailed, and StoreError when the index is gone and no upstream has an answer."""
+        """Answer `@v/list`.
+
+        Raises FetchFailed, and StoreError if the index is unavailable and the upstream has no answer.
+        """
         try:
             return await self._list(path, only_held=only_held)
         except FetchFailed as failure:
-            is_unknown = failure.verdict is FailureVerdict.NOT_FOUND and not isinstance(failure, AllTooYoung)
-            if is_unknown and not only_held and self._cooldown.covers(path):
+            is_not_found = failure.verdict is FailureVerdict.NOT_FOUND and not isinstance(failure, AllTooYoung)
+            if is_not_found and not only_held and self._cooldown.covers(path):
                 await self._blame_cooldown(path, failure)
             raise
 
@@ -115,9 +123,9 @@ class Listings:
         return await self._get(path, _LIST, partial(self._upstream.fetch_list, path), only_held=only_held)
 
     async def _blame_cooldown(self, path: str, failure: FetchFailed) -> None:
-        """Raise AllTooYoung if `path` seems to be a package of a module that the cooldown hides.
+        """Raise AllTooYoung if `path` seems to be a package in a module that the cooldown hides.
 
-        go asks for a list at every prefix of an import path, at once, and shows the error of the longest one only.
+        `go` requests a list for every prefix of an import path in parallel, but shows only the error for the longest.
         """
         for parent in paths_above(path):
             try:
@@ -129,25 +137,27 @@ class Listings:
             return
 
     async def query(self, path: str, query: str | None, *, only_held: bool = False) -> Listing:
-        """`@latest` (`query` None) or `@v/<query>.info`. Raises as `versions` does."""
+        """Answer `@v/<query>.info`, or `@latest` if `query` is None. Raises the same errors as `versions`."""
         if query is None:
             return await self._get(path, _LATEST, partial(self._upstream.fetch_latest, path), only_held=only_held)
-        ask = partial(self._upstream.fetch_query, path, query)
-        return await self._get(path, _key_of(query), ask, only_held=only_held)
+        request = partial(self._upstream.fetch_query, path, query)
+        return await self._get(path, _key_of(query), request, only_held=only_held)
 
     async def lies_in_held_module(self, path: str, version: str | None) -> bool:
-        """Whether `path` is a directory in a held module, at this version or its newest one, so not a module itself.
+        """Return whether `path` is a directory in a cached module, and so is not a module itself.
 
-        go asks for a module at every prefix of an import path, and any failure but "not found" ends its search.
+        The enclosing module is checked at `version`, or at its newest cached version if that is None. This matters
+        because `go` requests a module for every prefix of an import path, and any failure other than "not found" ends
+        its search.
         """
         above = await trio.to_thread.run_sync(self._held_above, path, version)
         if above is None:
             return False
-        served = await self._fetcher.get(FileKey(above, FileKind.ZIP), only_held=True)
-        return await trio.to_thread.run_sync(_has_directory, served, path)
+        result = await self._fetcher.get(FileKey(above, FileKind.ZIP), only_held=True)
+        return await trio.to_thread.run_sync(_has_directory, result, path)
 
     def _held_above(self, path: str, version: str | None) -> ModuleVersion | None:
-        """Blocks for a time that grows with the length of the path."""
+        """Return the innermost cached module above `path`. Blocks for a time that grows with the path's length."""
         for parent in paths_above(path):
             held = self._holdings.deliverable(parent)
             newest = version if version in held else None if version else latest_of(held)
@@ -166,6 +176,7 @@ class Listings:
     async def _ask(
         self, path: str, what: str, ask: Callable[[], Awaitable[tuple[bytes, Source]]], patience: float = SLOW_LINE
     ) -> Listing:
+        """Request a list or query from the upstream and save the response, or fall back to cached data."""
         try:
             with in_haste(patience):
                 body, source = await ask()
@@ -179,23 +190,24 @@ class Listings:
             except FetchFailed:
                 if not isinstance(error, Silent) or patience == math.inf:
                     raise
-            return await self._ask(path, what, ask, math.inf)  # nobody knows, and the line may be slower yet
-        shown, held_back = await self._old_enough(path, what, checked), ""
+            # There is no cached answer, and the connection may be even slower, so retry without a timeout.
+            return await self._ask(path, what, ask, math.inf)
+        shown, withheld = await self._old_enough(path, what, checked), ""
         if shown is not checked:
             highest = newest
             _, newest = await _read(path, what, shown)
             if highest != newest:
-                held_back = await self._cooldown.describe(ModuleVersion(path, highest[0]))
+                withheld = await self._cooldown.describe(ModuleVersion(path, highest[0]))
         try:
             await trio.to_thread.run_sync(self._keep, path, what, answer, newest)
         except StoreError as error:
             log.warning(
                 "served a version query but failed to cache the response", of=_name(path, what), error=str(error)
             )
-        return Listing(shown, source.kind, held_back)
+        return Listing(shown, source.kind, withheld)
 
     def _keep(self, path: str, what: str, answer: RememberedAnswer, newest: list[str]) -> None:
-        """Blocks, and long for a module of many versions: its list for file:// may have to be rewritten."""
+        """Save a response. Blocks, and for long if the module has many versions and its file:// list is rewritten."""
         self._store.remember(path, what, answer)
         self._store.saw(path, newest)
 
@@ -207,21 +219,27 @@ class Listings:
             return None
 
     async def _instead(self, path: str, what: str, tried: list[SourceError]) -> Listing:
-        """The upstream failed. While it still counts as online use its last answer; else answer from what is held."""
+        """Answer after the upstream has failed.
+
+        Uses the upstream's last response if it still counts as online, and otherwise the cached versions.
+        """
         known = self._recall(path, what)
-        in_trouble = isinstance(tried[-1], Unavailable) and self._upstream.statistics().state == "online"
-        if known is not None and in_trouble:
+        is_transient = isinstance(tried[-1], Unavailable) and self._upstream.statistics().state == "online"
+        if known is not None and is_transient:
             return Listing(await self._old_enough(path, what, known.body), SourceKind.STORE)
         try:
-            others = await self._others(path, tried[-1])
-            return await self._from_held(path, what, tried, others=others)
+            peer_versions = await self._others(path, tried[-1])
+            return await self._from_held(path, what, tried, others=peer_versions)
         except FetchFailed as failure:
             self._failures.add(failure)
             raise
 
     async def _others(self, path: str, failure: SourceError) -> list[str]:
-        """The versions that neighbours can deliver. An origin may call a private module "not found" for want of a
-        password, so colleagues are asked in any case."""
+        """Return the versions that neighbors can deliver.
+
+        Teammates are asked even after a "not found", because an origin may answer that for a private module when
+        credentials are missing.
+        """
         if self._peers is None:
             return []
         if (shared := await self._peers.private_modules.versions(path)) is not None:
@@ -229,7 +247,9 @@ class Listings:
         return await self._peers.fetcher.versions(path) if isinstance(failure, Unavailable) else []
 
     async def _old_enough(self, path: str, what: str, body: bytes) -> bytes:
-        """The answer `body` without what the cooldown hides. Raises AllTooYoung when nothing is left."""
+        """Return the response `body` without the versions that the cooldown hides. Raises AllTooYoung if none is
+        left.
+        """
         if what not in (_LIST, _LATEST) or not self._cooldown.covers(path):
             return body
         if what == _LATEST:
@@ -238,10 +258,10 @@ class Listings:
         if not lines:
             await self._check_untagged(path)
             return body
-        left = await self._cooldown.old_enough(path, list(lines))
-        if not left:
+        visible = await self._cooldown.old_enough(path, list(lines))
+        if not visible:
             raise await self._all_hidden(path, _LIST, latest_of(lines))
-        return body if len(left) == len(lines) else "".join(f"{lines[version]}\n" for version in left).encode()
+        return body if len(visible) == len(lines) else "".join(f"{lines[version]}\n" for version in visible).encode()
 
     async def _latest_old_enough(self, path: str, body: bytes) -> bytes:
         version = parse_info(body).version
@@ -249,16 +269,16 @@ class Listings:
             return body
         try:
             newest = await latest_of_list(path, (await self._list(path)).body, self._cooldown.read_mod)
-        except MalformedData:  # it names no version, or only retracted ones
+        except MalformedData:  # the list is empty, or has only retracted versions
             raise await self._all_hidden(path, _LATEST, version) from None
-        served = await self._fetcher.get(FileKey(ModuleVersion(path, newest), FileKind.INFO))
-        assert served.body is not None
-        return served.body
+        result = await self._fetcher.get(FileKey(ModuleVersion(path, newest), FileKind.INFO))
+        assert result.body is not None
+        return result.body
 
     async def _check_untagged(self, path: str) -> None:
         """Raise AllTooYoung if the newest commit of a module without tags is too young.
 
-        go asks for `@latest` next, but shows nobody why that fails.
+        `go` would request `@latest` next, but it does not show the user why that fails.
         """
         with suppress(SourceError, MalformedData):
             _, (version,) = _checked(path, _LATEST, (await self._upstream.fetch_latest(path))[0])
@@ -274,9 +294,9 @@ class Listings:
     async def _from_held(
         self, path: str, what: str, tried: list[SourceError], *, others: list[str] | None
     ) -> Listing:
-        """Answer from what is held here and from `others`, the versions that neighbours can deliver.
+        """Answer from the versions that are cached here and from `peer_versions`, which neighbors can deliver.
 
-        Without `others` the question is what is held, whatever its age.
+        If `peer_versions` is None, the client wants to know only what is cached, so the cooldown does not apply.
         """
         await self._write_behind.wait_empty()
         found = await trio.to_thread.run_sync(self._look, path, others or [])
@@ -284,10 +304,10 @@ class Listings:
             return self._held_query(path, what, found.versions, tried)
         if others is not None and found.newest is not None and self._cooldown.covers(path):
             known = await trio.to_thread.run_sync(in_order, found.known)
-            left = await self._cooldown.old_enough(path, known)
-            if not left:
+            visible = await self._cooldown.old_enough(path, known)
+            if not visible:
                 raise await self._all_hidden(path, what, found.newest)
-            hidden = set(known).difference(left)
+            hidden = set(known).difference(visible)
             found = await trio.to_thread.run_sync(self._look, path, others, hidden)
         if found.newest is None:
             raise FetchFailed(_name(path, what), verdict_of(tried), tried)
@@ -298,23 +318,23 @@ class Listings:
         if what == _LIST:
             return Listing(found.list, SourceKind.STORE)
         info = FileKey(ModuleVersion(path, found.newest), FileKind.INFO)
-        served = await self._fetcher.get(info, only_held=found.is_newest_here)
-        assert served.body is not None
-        return Listing(served.body, SourceKind.STORE)
+        result = await self._fetcher.get(info, only_held=found.is_newest_here)
+        assert result.body is not None
+        return Listing(result.body, SourceKind.STORE)
 
     def _look(self, path: str, others: list[str], hidden: Collection[str] = ()) -> _Deliverable:
-        """Blocks for a time that grows with the number of versions."""
+        """Collect the versions that can be delivered. Blocks for a time that grows with the number of versions."""
         kinds = self._holdings.kinds(path)
-        own = deliverable(path, kinds)
-        versions = {*own, *others}.difference(hidden)
+        cached = deliverable(path, kinds)
+        versions = {*cached, *others}.difference(hidden)
         newest = latest_of(versions)
-        # A version of which only the go.mod is held counts as seen too: a build may require it already.
-        named = self._store.highest(path)
-        known = {*kinds, *others, *([named] if named else [])}.difference(hidden)
-        return _Deliverable(known, versions, newest, latest_of(known), newest in own, format_list(versions))
+        # A version counts as known even if only its go.mod is cached, because a build may already require it.
+        highest_seen = self._store.highest(path)
+        known = {*kinds, *others, *([highest_seen] if highest_seen else [])}.difference(hidden)
+        return _Deliverable(known, versions, newest, latest_of(known), newest in cached, format_list(versions))
 
     def _held_query(self, path: str, what: str, held: Collection[str], tried: list[SourceError]) -> Listing:
-        """The version that the query last resolved to, if it can be delivered."""
+        """Answer a query with the version that it last resolved to, if that version can be delivered."""
         known = self._store.recall(path, what)
         if known is None:
             raise FetchFailed(_name(path, what), verdict_of(tried), tried)
@@ -326,10 +346,12 @@ class Listings:
 
 
 def _has_directory(served: Served, path: str) -> bool:
-    """Whether the zip has the directory of that import path. Raises OSError, StoreError and ZipRefused."""
+    """Return whether the zip has a directory for the import path `path`. Raises OSError, StoreError and
+    ZipRefused.
+    """
     module = served.key.module
     if served.open is None:
-        return False  # it arrived just now and is still in memory
+        return False  # the zip has just arrived and is still in memory
     descriptor = served.open()
     try:
         entries = read_directory(served.size, lambda offset, length: fs.pread(descriptor, offset, length)).data
@@ -339,25 +361,27 @@ def _has_directory(served: Served, path: str) -> bool:
 
 
 def _without_the_newest(tried: list[SourceError]) -> FailureVerdict:
-    """The verdict when the newest known version cannot be delivered.
+    """Return the verdict for a request whose newest known version cannot be delivered.
 
-    If the upstream said "not found", so does this node: go then keeps the version that it has.
+    If the upstream answered "not found", so does this node, and `go` keeps the version that it has.
     """
     return FailureVerdict.NOT_FOUND if verdict_of(tried) is FailureVerdict.NOT_FOUND else FailureVerdict.UNAVAILABLE
 
 
 def _key_of(query: str) -> str:
-    """The key under which the answer to a query is stored. A branch may be called `list`, so that gets a prefix."""
+    """Return the key under which a query's response is stored. A branch may be named `list`, so that gets a
+    prefix.
+    """
     return f"?{query}" if query in (_LIST, _LATEST) else query
 
 
 def list_name(path: str) -> str:
-    """The name of a module's list in failures and reports."""
+    """Return the name of a module's version list in failures and reports."""
     return f"{path}/@v/list"
 
 
 def query_name(path: str, query: str | None) -> str:
-    """The name of a query in failures and reports; None is `@latest`."""
+    """Return the name of a query in failures and reports. None stands for `@latest`."""
     return f"{path}@{query or 'latest'}"
 
 
@@ -370,14 +394,14 @@ def _bare(what: str) -> str:
 
 
 async def _read(path: str, what: str, body: bytes) -> tuple[bytes, list[str]]:
-    """`_checked`, in a thread unless the body is short: the longest list takes seconds."""
+    """Call `_canonicalize`, in a thread unless the body is short, because the longest lists take seconds."""
     if len(body) <= SHORT:
         return _checked(path, what, body)
     return await trio.to_thread.run_sync(_checked, path, what, body)
 
 
 def _checked(path: str, what: str, body: bytes) -> tuple[bytes, list[str]]:
-    """The answer in canonical form, and the newest version that it names, if any.
+    """Return the response in canonical form, and a list with the newest version that it names, if any.
 
     Raises MalformedData.
     """

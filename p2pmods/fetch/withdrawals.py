@@ -1,4 +1,4 @@
-"""Takes a version out of service when the upstream refuses it, and back into service when the upstream relents."""
+"""Stops serving a version when the upstream refuses it, and resumes when the upstream allows it again."""
 
 from __future__ import annotations
 
@@ -29,9 +29,9 @@ log = structlog.get_logger()
 
 
 class Withdrawals:
-    """Marks refused versions in the store, raises their alarms, and calls `report` so that peers are told.
+    """Marks refused versions in the store, raises their alarms, and calls `report` to notify peers.
 
-    `report` receives the version and the peers that sent files of it.
+    `report` receives the version and the IDs of the peers that sent its files.
     """
 
     def __init__(self, store: Store, write_behind: WriteBehind, alarms: Alarms, projects: Projects) -> None:
@@ -44,14 +44,17 @@ class Withdrawals:
         projects.on_changed = self._update_alarms
 
     def has_file(self, key: FileKey) -> bool:
-        """Whether the file is cached or about to be, and has not been withdrawn already. Raises StoreError."""
+        """Return whether the file is cached or about to be, and is not withdrawn already. Raises StoreError."""
         if self._store.marks(key):
             return False
         pinned = (file for file in self._store.pinned.of(key.module) if file.key == key)
         return bool(self._write_behind.get(key) or self._store.held(key) or any(pinned))
 
     async def withdraw(self, key: FileKey, refusal: PolicyRefusal) -> None:
-        """Act on the refusal of the file `key`. Malware aside, only the refusal of a zip withdraws a version."""
+        """Withdraw a version after the upstream has refused its file `key`.
+
+        A malware notice counts for any file. Any other refusal counts only for the zip.
+        """
         state = WithdrawnState.MALWARE if isinstance(refusal, MalwareRefusal) else WithdrawnState.BLOCKED
         if key.kind not in state.kinds:
             return
@@ -61,16 +64,18 @@ class Withdrawals:
                 self.report(key.module, await trio.to_thread.run_sync(self._withdraw, key.module, state, reason))
 
     async def reinstate(self, marks: Iterable[Mark], *, is_served: bool) -> None:
-        """Lift these marks, as the upstream no longer refuses the zip. Malware is lifted only if it is served."""
+        """Lift `marks`, because the upstream no longer refuses the zip. A malware mark is lifted only if
+        `is_served`.
+        """
         for mark in marks:
             if mark.state is WithdrawnState.BLOCKED or (mark.state is WithdrawnState.MALWARE and is_served):
                 async with self._lock:
                     await trio.to_thread.run_sync(self._reinstate, mark)
 
     def _withdraw(self, module: ModuleVersion, state: WithdrawnState, reason: str) -> set[str]:
-        """Blocks. Returns the peers that sent files of the version."""
+        """Mark the version and raise its alarm. Return the peers that sent its files. Blocks."""
         keys = [FileKey(module, kind) for kind in FileKind]
-        senders = {served.giver for key in keys if (served := self._write_behind.get(key)) and served.giver}
+        senders = {pending.giver for key in keys if (pending := self._write_behind.get(key)) and pending.giver}
         with suppress(StoreError):
             files = [*self._store.pinned.of(module), *(held for key in keys for held in self._store.held(key))]
             senders.update(file.source.id for file in files if file.source.kind is SourceKind.PEER)
@@ -91,7 +96,7 @@ class Withdrawals:
             log.warning("failed to reinstate a withdrawn version", module=str(mark.module), error=str(error))
 
     def _update_alarms(self, modules: Iterable[ModuleVersion]) -> None:
-        """A project was seen to use these versions, perhaps only after one of them was withdrawn. Blocks."""
+        """Update the alarms for `modules`, which a project may have started to use after their withdrawal. Blocks."""
         for module in modules:
             for mark in self._store.marks(module):
                 if mark.state in UPSTREAM_STATES:

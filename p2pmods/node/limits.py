@@ -1,4 +1,4 @@
-"""The limits of a node's parts, as one value. Tests pass smaller ones."""
+"""The limits of all of a node's components, collected in one value."""
 
 from __future__ import annotations
 
@@ -18,6 +18,8 @@ from p2pmods.upstream.vcs.client import VcsLimits
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeLimits:
+    """The timeouts and size limits of every component. The defaults are for production; tests pass smaller ones."""
+
     api: ApiLimits = field(default_factory=ApiLimits)
     store: StoreLimits = field(default_factory=StoreLimits)
     search: SearchLimits = field(default_factory=SearchLimits)

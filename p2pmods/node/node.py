@@ -1,4 +1,4 @@
-"""A running node, as its callers see it."""
+"""The handle that `run_node` gives to its caller."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Node:
-    """`url` is the value for GOPROXY."""
+    """A running node. `url` is the value for GOPROXY."""
 
     config: Config
     url: str
@@ -37,10 +37,10 @@ class Node:
 
     @property
     def node_id(self) -> str:
-        """It changes when another running node turns out to have the same key."""
+        """The current node ID. It changes if another running node turns out to have the same key."""
         return self.key.node_id
 
     @property
     def mesh(self) -> Mesh | None:
-        """None for a node in no swarm."""
+        """The mesh of the node's first swarm, or None if the node is in no swarm."""
         return self.swarms.first

@@ -1,4 +1,4 @@
-"""node.json: the addresses of the node that runs on a data directory, and the token of its control API."""
+"""Writes node.json, which tells commands the addresses of the running node and the token of its control API."""
 
 from __future__ import annotations
 
@@ -18,30 +18,33 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class NodeFile:
-    """The content of the file, without the process id. `peer` is `host:port`, None for a node in no swarm."""
+    """The content of node.json, apart from the process ID and the version."""
 
+    # The URL of the module proxy and the control API.
     api: str
+    # The `host:port` for peers, or None if the node is in no swarm.
     peer: str | None
     node_id: str
     token: str
 
 
 def write_node_file(data: Path, facts: NodeFile) -> None:
-    """Write it atomically, readable by its owner only; outside `data` when that disk takes no writes.
+    """Write node.json atomically, readable only by its owner.
 
-    Raises OSError when neither place can be written.
+    If the disk of `data` is full or read-only, write it to a fallback directory, where commands also look. Raises
+    OSError if neither location can be written.
     """
-    other = fs.elsewhere(data)
+    fallback = fs.elsewhere(data)
     try:
         _write(data, facts)
     except OSError as error:
         if not fs.takes_no_writes(error):
             raise
         with suppress(FileExistsError):
-            other.mkdir(mode=0o700)
-        if not fs.is_ours(other):
+            fallback.mkdir(mode=0o700)
+        if not fs.is_ours(fallback):
             raise
-        _write(other, facts)
+        _write(fallback, facts)
     else:
         _remove_elsewhere(data)
 
@@ -52,13 +55,14 @@ def _write(data: Path, facts: NodeFile) -> None:
 
 
 def remove_node_file(data: Path) -> None:
+    """Remove node.json from the data directory and from the fallback directory."""
     fs.remove(data / NODE_FILE)
     _remove_elsewhere(data)
 
 
 def _remove_elsewhere(data: Path) -> None:
-    other = fs.elsewhere(data)
-    if fs.is_ours(other):
-        fs.remove(other / NODE_FILE)
+    fallback = fs.elsewhere(data)
+    if fs.is_ours(fallback):
+        fs.remove(fallback / NODE_FILE)
         with suppress(OSError):
-            other.rmdir()
+            fallback.rmdir()

@@ -1,4 +1,4 @@
-"""Raises the limit of open files, and derives from it how many connections and temporary files there may be."""
+"""Raises the limit on open files, and divides the file descriptors between connections and temporary files."""
 
 from __future__ import annotations
 
@@ -7,21 +7,23 @@ from typing import Final
 
 from p2pmods.httpd.parser import ServerLimits
 
-ENOUGH: Final = 65_536  # more is useless, and some child processes close every possible descriptor one by one
-APART: Final = 64  # reserved for the index, the mesh, listening sockets and the log
-A_REQUEST: Final = 3  # its connection, the one to the source, and the file that receives the bytes
-A_COMMIT: Final = 2  # descriptors of a temporary file that waits for its commit
+# The highest limit to request. More is useless, and some child processes close every possible descriptor in turn.
+ENOUGH: Final = 65_536
+APART: Final = 64  # Descriptors reserved for the index, the mesh, listening sockets and the log.
+# Descriptors for one request: the client's connection, the connection to the source, and the temporary file.
+A_REQUEST: Final = 3
+A_COMMIT: Final = 2  # Descriptors for one temporary file that is waiting to be committed.
 
 
 def raise_limit() -> int:
-    """Raise the soft limit as far as the hard one allows, and return it."""
+    """Raise the soft limit on open files as far as the hard limit allows, and return the new limit."""
     if sys.platform == "win32":
         return ENOUGH
     import resource
 
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = ENOUGH if hard == resource.RLIM_INFINITY else min(ENOUGH, hard)
-    for number in (wanted, 10_240):  # macOS accepts no more than this, whatever the hard limit
+    for number in (wanted, 10_240):  # macOS may reject anything above 10,240, whatever the hard limit
         if soft != resource.RLIM_INFINITY and soft < number <= wanted:
             try:
                 resource.setrlimit(resource.RLIMIT_NOFILE, (number, hard))
@@ -32,12 +34,12 @@ def raise_limit() -> int:
 
 
 def limits_for(files: int) -> ServerLimits:
-    """The server's limits for a process that may open `files` files."""
-    most = ServerLimits()
-    connections = min(most.connections, (files - APART) // A_REQUEST)
-    return ServerLimits(connections=max(8, connections), leaving=max(4, min(most.leaving, files // 16)))
+    """Return the HTTP server's limits for a process that may open `max_files` files."""
+    defaults = ServerLimits()
+    connections = min(defaults.connections, (files - APART) // A_REQUEST)
+    return ServerLimits(connections=max(8, connections), leaving=max(4, min(defaults.leaving, files // 16)))
 
 
 def commits_for(files: int, most: int) -> int:
-    """How many temporary files may wait for their commit: they get a sixteenth of all descriptors."""
+    """Return how many temporary files may wait to be committed: at most `ceiling`, using 1/16 of all descriptors."""
     return max(2, min(most, files // 16 // A_COMMIT))

@@ -1,4 +1,4 @@
-"""Runs one node from start to stop, and closes its parts in reverse order."""
+"""The entry point of a node: opens the store and the listening sockets, runs the node, and closes everything."""
 
 from __future__ import annotations
 
@@ -33,20 +33,21 @@ async def run_node(
     limits: NodeLimits | None = None,
     task_status: trio.TaskStatus[Node] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Run a node until cancelled; started with the Node once it answers and node.json is written.
+    """Run a node until canceled.
 
-    Raises StoreError and CannotListen, whose texts say what to do.
+    Passes the Node to `task_status` once it accepts requests and node.json is written. Raises StoreError or
+    CannotListen, with a message that tells the user what to do.
     """
     environ = os.environ if environ is None else environ
     limits = limits or NodeLimits()
     look_up_names_apart()
     store = await trio.to_thread.run_sync(partial(Store.open, config.data, limits=limits.store))
-    with ExitStack() as held:
-        held.callback(store.close)
+    with ExitStack() as cleanup:
+        cleanup.callback(store.close)
         async with trio.open_nursery() as nursery, _background(nursery) as background:
             listeners = await listen(config.listen.host, config.listen.port)
             for listener in listeners:
-                held.enter_context(listener)
+                cleanup.enter_context(listener)
             host, port = listeners[0].getsockname()[:2]
             context = NodeContext(
                 config=effective_config(config),
@@ -58,12 +59,15 @@ async def run_node(
                 host=host,
                 port=port,
             )
-            await serve(build_node(context, held), listeners, task_status)
+            await serve(build_node(context, cleanup), listeners, task_status)
 
 
 @asynccontextmanager
 async def _background(nursery: trio.Nursery) -> AsyncIterator[Tasks]:
-    """The tasks of shared fetches. They outlive the server, so that responses under way can finish."""
+    """Open the task group for shared downloads and other background work.
+
+    It is shielded from the node's cancellation until the block exits, so that responses in progress can finish.
+    """
     background: Tasks = await nursery.start(_hold)
     try:
         yield background

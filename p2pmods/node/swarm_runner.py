@@ -1,4 +1,4 @@
-"""One swarm under one secret: builds its mesh, connects it with the node, and restarts it after a fault."""
+"""Runs the node's membership in one swarm: builds the mesh, and rebuilds it after an internal error or key change."""
 
 from __future__ import annotations
 
@@ -50,18 +50,18 @@ if TYPE_CHECKING:
     from p2pmods.sumdb_client.interface import Checksums
     from p2pmods.upstream.goproxy_list import Upstream
 
-BEGAN: Final = time.monotonic()  # about when the process started
+BEGAN: Final = time.monotonic()  # The approximate time at which the process started, on the monotonic clock.
 
 log = structlog.get_logger()
 
 
 def is_for_own_swarms_only(config: Config) -> bool:
-    """Whether its checksum database is another one than that of the public swarm."""
+    """Return whether the node uses a different checksum database than the public swarm, and so cannot join it."""
     return config.sumdb is not None and not config.sumdb.is_public
 
 
 def why_no_mesh(config: Config) -> str | None:
-    """Why this node is in no swarm; None when it is in one."""
+    """Return the reason why the node can join no swarm, or None if it can."""
     if not config.mesh:
         return MESH_OFF
     if config.sumdb is None:
@@ -75,13 +75,13 @@ def why_no_mesh(config: Config) -> str | None:
 
 
 def swarm_of(config: Config) -> Swarm:
-    """The swarm that the settings name."""
+    """Return the swarm that the `swarm` setting names."""
     setting = config.swarm
     return PUBLIC if setting.secret is None else Swarm(setting.name, setting.secret)
 
 
 class NodeKey:
-    """The node's private key in the directory `data`, the same in all its swarms."""
+    """The node's private key, which is stored in the data directory and is the same in all swarms."""
 
     def __init__(self, data: Path, key: Ed25519PrivateKey) -> None:
         self.private = key
@@ -92,7 +92,10 @@ class NodeKey:
         return id_of_key(self.private)
 
     def replace(self, was: str) -> None:
-        """Another running node has the key of the id `was`: take a new one, unless another swarm noticed before."""
+        """Switch to a new key, because another running node also has the ID `old_id`.
+
+        Does nothing if the mesh of another swarm noticed the duplicate first and has already replaced the key.
+        """
         if self.node_id != was:
             return
         seed = secrets.token_bytes(SEED_SIZE)
@@ -117,15 +120,17 @@ class MeshParts:
     checksums_for_peers: ChecksumsForPeers
     peer_files: Callable[[SharingPolicy], PeerFiles]  # returns the files that a swarm with this policy may download
     services: Sequence[Callable[[Mesh], None]]  # each is called with every new mesh, to register its request handlers
-    rate_cap: UploadRate = field(
-        default_factory=lambda: UploadRate(None)
-    )  # limits the uploads of all meshes together
+    # The upload rate limit that all meshes share.
+    rate_cap: UploadRate = field(default_factory=lambda: UploadRate(None))
 
 
 class SwarmEntry:
-    """The node in the swarm of `config`. Raises CannotListenForPeers, OSError.
+    """Runs the node's mesh in the swarm that `config` names, and replaces the mesh when it has to restart.
 
-    `ports`: see `open_sockets`. `on_new_mesh` is called when another one has replaced `mesh`, perhaps with a new id.
+    The constructor binds the peer sockets, trying `ports` as `open_sockets` describes. `on_new_mesh` is called each
+    time `mesh` has been replaced, possibly with a new node ID.
+
+    Raises CannotListenForPeers if no port can be bound, and OSError if the mesh's files cannot be written.
     """
 
     def __init__(
@@ -144,22 +149,22 @@ class SwarmEntry:
         self._parts = parts
         self._ports = ports
         self._on_new_mesh = on_new_mesh
-        self._scope = trio.CancelScope()  # of `run`, until it has
+        self._scope = trio.CancelScope()  # cancels `run`, even if it has not started yet
         self._ended = trio.Event()
-        checksums, checksums_for_peers, upstream = parts.checksums, parts.checksums_for_peers, parts.upstream
+        sumdb, peer_sumdb, upstream = parts.checksums, parts.checksums_for_peers, parts.upstream
 
-        def on_given(peer: str, key: FileKey, size: int, files: int) -> None:
+        def on_uploaded(peer: str, key: FileKey, size: int, files: int) -> None:
             parts.store.count_given(size, files)
             if policy.owns(key.module.path):
                 parts.store.log_given(key, peer)
 
         self._context = MeshContext(
             peer_files=parts.peer_files(policy),
-            ability=lambda: ability_of(config, policy, checksums, upstream),
-            tree=checksums.tree_state,
-            reply=checksums_for_peers.reply,
-            note_head=checksums.note_peer_head,
-            on_given=on_given,
+            ability=lambda: ability_of(config, policy, sumdb, upstream),
+            tree=sumdb.tree_state,
+            reply=peer_sumdb.reply,
+            note_head=sumdb.note_peer_head,
+            on_given=on_uploaded,
             rate_cap=parts.rate_cap,
             names=parts.names,
             limits=limits,
@@ -176,7 +181,11 @@ class SwarmEntry:
         return mesh
 
     async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
-        """Until `end`. After a fault start a new mesh; if another running node has the same key, with a new key."""
+        """Run the mesh until `stop` is called.
+
+        After an internal error, start a new mesh with backoff. If another running node has the same key, start a new
+        mesh with a new key.
+        """
         status = Started(task_status)
         restarts = Restarts("mesh", self._backoff)
         try:
@@ -196,13 +205,14 @@ class SwarmEntry:
             self._ended.set()
 
     async def say_farewell(self) -> None:
-        """Give back the leases, and tell the peers that are reading from this node."""
+        """Release this node's leases, and notify the peers that are downloading from it."""
         with trio.move_on_after(self._limits.swarms.farewell):
             await self.mesh.zip_claims.leave()
         self.mesh.incoming_files.close()
         self.mesh.piece_lists.piece_sources.close()
 
     async def end(self) -> None:
+        """Leave the swarm gracefully, and wait for `run` to return."""
         await self.say_farewell()
         self._scope.cancel()
         await self._ended.wait()
@@ -213,6 +223,7 @@ class SwarmEntry:
         return Backoff(limits.again_after, limits.max_restart_delay)
 
     async def _begin_anew(self) -> None:
+        """Replace the mesh with a new one, retrying with backoff until that succeeds."""
         retry = Retry("restart the mesh", self._backoff)
         while True:
             reason = "internal error"
@@ -228,6 +239,7 @@ class SwarmEntry:
 
 
 async def _run_until_cloned(mesh: Mesh, status: Started) -> None:
+    """Run `mesh` until it finds another running node with the same key."""
     async with trio.open_nursery() as nursery:
         await nursery.start(mesh.run)
         status.started()
@@ -236,7 +248,7 @@ async def _run_until_cloned(mesh: Mesh, status: Started) -> None:
 
 
 def ability_of(config: Config, policy: SharingPolicy, checksums: Checksums, upstream: Upstream) -> Ability:
-    """What this node can do for other nodes now."""
+    """Return what this node can currently do for its peers."""
     statistics = upstream.statistics()
     steps = {step.kind for step in config.upstream}
     kind = NO_UPSTREAM

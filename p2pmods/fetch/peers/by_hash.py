@@ -1,5 +1,4 @@
-"""Finds the file that has a certain `h1:` hash: here, at any member of a swarm, the next one after a lie, or
-upstream."""
+"""Finds a file by its `h1:` hash: on this machine, on a peer or at the upstream."""
 
 from __future__ import annotations
 
@@ -37,13 +36,16 @@ if TYPE_CHECKING:
     from p2pmods.store.store import Store
     from p2pmods.upstream.goproxy_list import Upstream
 
-WRONG_AT_MOST: Final = 3  # neighbours that may send other bytes than were asked for before none is asked any more
+WRONG_AT_MOST: Final = 3  # How many peers may send the wrong content for one hash before the node stops asking.
 
 log = structlog.get_logger()
 
 
 class HeldByHash:
-    """The `.mod`s and zips that this node has, whatever vouches for them. `uncommitted` has those not stored yet."""
+    """Finds local `.mod` files and zips by hash, whether or not they are verified.
+
+    `uncommitted` returns a file that is not in the store yet.
+    """
 
     def __init__(
         self,
@@ -62,7 +64,7 @@ class HeldByHash:
         self._uncommitted = uncommitted
 
     async def find(self, key: FileKey, h1: str) -> Served | None:
-        """The file with this hash, if it lies in the store or the module cache; proven or not."""
+        """Return the file with this hash from the store or Go's module cache, or None."""
         with suppress(StoreError, Poisoned, Tombstoned):
             self._store.check_allowed(key)
             pending = self._uncommitted(key)
@@ -75,13 +77,14 @@ class HeldByHash:
             if (pinned := await self.find_pinned(key, h1)) is not None:
                 return pinned
             path = None if self._module_cache is None else self._module_cache.find(key)
-            if path is not None and self._noted(key) in (None, h1):  # else others could have all of the cache read
+            # Check the hash that `go` recorded first, or peers could make this node read its whole module cache.
+            if path is not None and self._noted(key) in (None, h1):
                 found = await trio.to_thread.run_sync(self._store.pinned.verify, key, h1, path)
                 return None if found is None else self._intake.from_store(found)
         return None
 
     def has(self, key: FileKey, h1: str) -> bool:
-        """Whether `find` would probably find it: no zip is read for that. Blocks a little."""
+        """Return whether `find` would probably succeed, without reading a zip. Blocks briefly."""
         with suppress(StoreError, Poisoned, Tombstoned):
             self._store.check_allowed(key)
             if self._store.pinned.has(key, h1) or any(held.h1 == h1 for held in self._store.held(key)):
@@ -90,15 +93,17 @@ class HeldByHash:
         return False
 
     def _noted(self, key: FileKey) -> str | None:
-        """What go says that the file in its module cache has."""
+        """Return the hash that `go` has recorded for the file in its module cache."""
         return None if self._module_cache is None else self._module_cache.h1_of(key)
 
     async def find_pinned(self, key: FileKey, h1: str) -> Served | None:
-        """What was kept for this hash earlier, unless a proof states another one now. Raises StoreError."""
+        """Return the file that was pinned with this hash, unless a checksum record contradicts it. Raises
+        StoreError.
+        """
         if not self._store.pinned.has(key, h1):
             return None
-        proofs = self._proofs.known(key) if self._upstream.is_offline else await self._proofs.statements(key)
-        if any(proof.h1 != h1 for proof in proofs):
+        expected_hashes = self._proofs.known(key) if self._upstream.is_offline else await self._proofs.statements(key)
+        if any(expected.h1 != h1 for expected in expected_hashes):
             return None
         found = await trio.to_thread.run_sync(self._store.pinned.find, key, h1)
         return None if found is None else replace(self._intake.from_store(found), lasting=False)
@@ -113,24 +118,26 @@ async def receive_by_hash(
     *,
     through_others: bool = True,
 ) -> Served | None:
-    """Receive the file, and return what `accept` makes of it; None if nobody delivers it.
+    """Download the file with this hash from a peer, and return the result of `accept`, or None if no peer delivers
+    it.
 
-    `accept` uses up its Spool unless it raises. `through_others`: see HashClient.
+    A peer whose file is refused is banned, and the next one is tried. `accept` takes ownership of the spool unless it
+    raises. With `allow_relay`, directors in a team may fetch the file from nodes that this one cannot reach.
     """
     digest = h1_digest(h1)
-    wrong: list[str] = []
+    rejected_peers: list[str] = []
     spool, found = intake.spool(), None
     try:
-        while found is None and digest is not None and len(wrong) < WRONG_AT_MOST:
+        while found is None and digest is not None and len(rejected_peers) < WRONG_AT_MOST:
             try:
-                spool.restart()  # somebody may have broken off, or sent something else
-                node = await mesh.by_hash.fetch(key, digest, spool, but=wrong, through_others=through_others)
+                spool.restart()  # the previous peer may have sent a partial or wrong file
+                node = await mesh.by_hash.fetch(key, digest, spool, but=rejected_peers, through_others=through_others)
                 found = await accept(spool, Source(SourceKind.PEER, node, time.time()))
             except (PeerError, StoreError, Unavailable):
                 break
             except Refused as error:
                 blame(mesh, error.source, error.reason)
-                wrong.append(error.source)
+                rejected_peers.append(error.source)
     finally:
         if found is None:
             spool.discard()
@@ -138,7 +145,9 @@ async def receive_by_hash(
 
 
 async def named_from_upstream(intake: Intake, upstream: Upstream, key: FileKey, h1: str) -> Served | None:
-    """The file with this hash from upstream, for commands whose go.sum names it; None if that has another one."""
+    """Download the file from the upstream for commands whose go.sum has `h1`. Return None on a mismatch or
+    failure.
+    """
     spool, found = intake.spool(), None
     try:
         with suppress(SourceError, StoreError):
@@ -152,6 +161,6 @@ async def named_from_upstream(intake: Intake, upstream: Upstream, key: FileKey, 
 
 
 def blame(mesh: Mesh, node: str, reason: str) -> None:
-    """Give `node` a strike: it sent wrong bytes."""
+    """Log and ban a peer that sent wrong data."""
     log.info("rejected a file from a peer", peer=node, reason=reason)
     mesh.blame.strike(node)

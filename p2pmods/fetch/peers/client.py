@@ -1,7 +1,8 @@
-"""Gets files from peers: an `.info` or `.mod` from the home of its version, a zip by a claim at the directory.
+"""Downloads files from peers: metadata from the version's home, and zips through a claim at the directory.
 
-A peer's bytes are stored and served only with a proof from the checksum database. The peer sends the proof along, or
-it is fetched from any source that reaches the database.
+A peer's data is stored and served only if it matches a record in the checksum database. The peer sends that record
+along, or the node gets it from any source that can reach the database. The one exception is a teammate's file that
+matches the hash in the client's go.sum.
 """
 
 from __future__ import annotations
@@ -63,13 +64,16 @@ if TYPE_CHECKING:
 
 
 PEERS: Final = "peers"
-NAMED: Final = 3  # nodes in an error text
+NAMED: Final = 3  # The maximum number of peers that an error message names.
 
 log = structlog.get_logger()
 
 
 class RelayFetching:
-    """Fetches zips that other nodes ask this one to relay."""
+    """Downloads files on behalf of peers that cannot reach the provider themselves.
+
+    Peers choose these files, so `peer_sumdb` looks up their records anonymously.
+    """
 
     def __init__(
         self,
@@ -81,7 +85,6 @@ class RelayFetching:
         nursery: Tasks,
         limits: ProofLimits,
     ) -> None:
-        """`checksums` looks up their records anonymously, as other nodes choose the zips."""
         self._store = store
         self._intake = Intake(store, checksums, alarms, write_behind)
         self._gate_proofs = GateProofs(checksums, nursery, limits=limits)
@@ -90,12 +93,12 @@ class RelayFetching:
         self._allowance = TokenBucket(*checksums.limits.relayed)
 
     def serve(self, mesh: Mesh) -> None:
-        """Relay for the nodes of this mesh."""
+        """Offer relaying to the peers in `mesh`."""
         mesh.relay.bring = partial(self._bring, mesh)
         mesh.relay.find = partial(self._find, mesh)
 
     async def _find(self, mesh: Mesh, key: FileKey, h1: str) -> None:
-        """See ZipRelay. The file makes room before those that this machine's builds use."""
+        """Fetch a file by hash for a teammate. It is evicted before the files that this machine's builds use."""
         if self._disk_limiter.why_full() is not None or not self._allowance.is_left(now=trio.current_time()):
             return
         accept = partial(self._take_pinned, key, h1)
@@ -103,12 +106,14 @@ class RelayFetching:
             self._allowance.take(now=trio.current_time())
 
     async def _take_pinned(self, key: FileKey, h1: str, spool: Spool, source: Source) -> Served:
-        served = await self._intake.take_pinned(key, spool.content(), source, h1)
+        result = await self._intake.take_pinned(key, spool.content(), source, h1)
         self._store.pinned.give_way(key, h1)
-        return served
+        return result
 
     async def _bring(self, mesh: Mesh, key: FileKey, source: Holder | BeingFetched, job: RelayJob) -> None:
-        """See `Bring`. Raises PeerError, SourceError, StoreError."""
+        """Download a zip and stream it to the peer that asked for it. Raises PeerError, SourceError and
+        StoreError.
+        """
         if self._disk_limiter.why_full() is not None or not self._allowance.take(now=trio.current_time()):
             raise PeerError(mesh.node_id, "this node has reached its limit for relayed downloads")
         await self._disk_limiter.make_room_for_peers()
@@ -131,7 +136,10 @@ class RelayFetching:
 
 
 class PeerFetching:
-    """The Fetcher's client of the node's `meshes`. One is replaced after a fault and when the node gets a new key."""
+    """Downloads files and version lists from the peers in the node's swarms.
+
+    `meshes` is a function because a mesh is replaced after an internal error or a change of the node key.
+    """
 
     def __init__(
         self,
@@ -154,37 +162,42 @@ class PeerFetching:
 
     @property
     def mesh(self) -> Mesh:
-        """The first, which has the directory."""
+        """The mesh of the first swarm, which has the directory."""
         return self._meshes()[0]
 
     def may_ask(self, key: FileKey) -> bool:
-        """Whether any peer is known and the module path is not private, also not to the mesh's own members."""
+        """Return whether there are peers, and the module path may be sent to the directory.
+
+        A private path never may, even if the mesh's own members share it.
+        """
         return not self.mesh.peers.is_alone and self.mesh.policy.may_look_up(key.module.path)
 
     def meshes(self) -> list[Mesh]:
-        """All meshes, the public one last: what colleagues can give is not asked of strangers."""
+        """Return all meshes with the public one last, so that teammates are asked before public peers."""
         return sorted(self._meshes(), key=lambda mesh: mesh.policy.is_public)
 
     async def may_ask_by_hash(self, path: str) -> bool:
-        """Whether there is anybody in any swarm who may see this module path; waits until the node had time to meet
-        others."""
+        """Return whether any swarm has a peer that may see this module path.
+
+        A node that has just started first waits to discover its peers.
+        """
         for mesh in self.meshes():
             await mesh.zip_claims.settled()
         return any(_may_ask(mesh, path) for mesh in self.meshes())
 
     def lacks_colleagues(self, key: FileKey) -> bool:
-        """Whether others are there who might be asked for `key`, if they were in a swarm of the user's own."""
+        """Return whether the node is in no team, but has public peers that could be asked for `key` in one."""
         meshes = self.meshes()
         return all(mesh.policy.is_public for mesh in meshes) and any(
             _may_ask(mesh, key.module.path) for mesh in meshes
         )
 
     def has_colleagues(self, key: FileKey) -> bool:
-        """Whether somebody is known in a swarm of the user's own who may be asked for `key`."""
+        """Return whether there is a teammate that may be asked for `key`."""
         return any(not mesh.policy.is_public and _may_ask(mesh, key.module.path) for mesh in self.meshes())
 
     def explain_miss(self, key: FileKey) -> SourceError:
-        """The error line that says what peers know of `key`: who held it last, or which nodes are known."""
+        """Return the "peers" line of the error for `key`: which peers are online, and which one had the file last."""
         asked = [mesh for mesh in self.meshes() if mesh.policy.may_ask(key.module.path)]
         if not asked:
             return Unavailable(PEERS, "skipped because the module is private")
@@ -193,57 +206,59 @@ class PeerFetching:
         linked = (mesh.peers.known if mesh is self.mesh else mesh.links.linked() for mesh in asked)
         known = sorted(frozenset[str]().union(*linked))
         names = self.mesh.context.names.shown([*known, *([seen.node] if seen else [])])
-        first = [names.get(node, short_id(node)) for node in known[:NAMED]] + [f"and {len(known) - NAMED} more"] * (
+        shown = [names.get(node, short_id(node)) for node in known[:NAMED]] + [f"and {len(known) - NAMED} more"] * (
             len(known) > NAMED
         )
-        there = f"not available from {', '.join(first)}" if known else "none online"
+        summary = f"not available from {', '.join(shown)}" if known else "none online"
         if seen is None:
-            return Unavailable(PEERS, there)
+            return Unavailable(PEERS, summary)
         at = time.strftime("%Y-%m-%d %H:%M", time.localtime(seen.at))
-        return Unavailable(PEERS, f"{there} (last seen on {names.get(seen.node, short_id(seen.node))} at {at})")
+        return Unavailable(PEERS, f"{summary} (last seen on {names.get(seen.node, short_id(seen.node))} at {at})")
 
     async def small(self, key: FileKey, elsewhere: float) -> Served | None:
-        """An `.info` or `.mod` from the home of its version; None when this node should go upstream itself.
+        """Request an `.info` or `.mod` file from the version's home. Return None if the caller should try the
+        upstream.
 
-        `elsewhere`: seconds that this node's upstream usually takes for one.
+        `upstream_latency` is the number of seconds that this node's upstream usually takes for such a file.
         """
-        patience = (
+        timeout = (
             min(max(self._limits.home, elsewhere), self._limits.home_at_most)
             if is_awaited()
             else self._limits.home_unhurried
         )
-        found = await self.mesh.peers.small(key, patience)
+        found = await self.mesh.peers.small(key, timeout)
         return None if found is None else await self._take_small(key, *found)
 
     def blame(self, node: str, reason: str) -> None:
-        """Give `node` a strike: it sent wrong bytes."""
+        """Log and ban a peer in the first swarm that sent wrong data."""
         blame(self.mesh, node, reason)
 
     async def small_from_anyone(self, key: FileKey) -> Served:
-        """An `.info` or `.mod` from any peer that has it or can fetch it. Raises SourceError."""
+        """Request an `.info` or `.mod` file from any peer that has it or can fetch it. Raises SourceError."""
         found = await self.mesh.peers.small_from_anyone(key)
-        served = None if found is None else await self._take_small(key, *found)
-        if served is None:
+        result = None if found is None else await self._take_small(key, *found)
+        if result is None:
             raise Unavailable(PEERS, "no reachable peer has a verified copy")
-        return served
+        return result
 
     async def by_hash(self, key: FileKey, h1: str, *, is_offline: bool) -> Served | None:
-        """The `.mod` or zip whose hash a go.sum names, from any neighbour in any swarm; None if none delivers it.
+        """Request the `.mod` file or zip with the go.sum hash `h1` from neighbors in all swarms, or return None.
 
-        `is_offline`: look up no proof for what colleagues give. Strangers are asked only for what a proof states too,
-        which they may bring, for anybody can write a go.sum.
+        With `is_offline`, a teammate's file is accepted without looking up its checksum record. Public peers are
+        asked only if a checksum record, which they may supply, has the same hash, because anybody can write a go.sum.
         """
-        if any(statement.h1 != h1 for statement in self._proofs.known(key)):
+        if any(expected.h1 != h1 for expected in self._proofs.known(key)):
             return None
         asked: list[Mesh] = []
-        # A swarm that changes its secret has another mesh by the time that the old one fails.
-        while (mesh := next((one for one in self.meshes() if one not in asked), None)) is not None:
+        # Read the list again each time: if a team is rotating its secret, a new mesh exists by the time the old one
+        # fails.
+        while (mesh := next((other for other in self.meshes() if other not in asked), None)) is not None:
             asked.append(mesh)
             if not _may_ask(mesh, key.module.path):
                 continue
             accept = partial(self._take_by_hash, key, h1, is_offline)
             if mesh.policy.is_public:
-                if h1 not in [statement.h1 for statement in await self._proofs.statements(key, is_needed=True)]:
+                if h1 not in [expected.h1 for expected in await self._proofs.statements(key, is_needed=True)]:
                     continue
                 accept = partial(self._take_proven, key)
             found = await receive_by_hash(self._intake, mesh, key, h1, accept)
@@ -259,18 +274,18 @@ class PeerFetching:
     async def _take_proven(self, key: FileKey, spool: Spool, source: Source) -> Served:
         if key.kind is FileKind.ZIP:
             return await self._intake.take_zip(key, spool.content(), source)
-        served = await self._intake.take_small(key, spool.read(0, spool.size), source)
+        result = await self._intake.take_small(key, spool.read(0, spool.size), source)
         spool.discard()
-        return served
+        return result
 
     async def versions(self, path: str) -> list[str]:
-        """The versions of a module that neighbours can deliver and the checksum database has a record of."""
+        """Return the versions of a module that neighbors can deliver and that are in the checksum database."""
         if self.mesh.peers.is_alone or not self.mesh.policy.may_look_up(path):
             return []
-        named = []
+        listed = []
         for version in await self.mesh.version_lists.ask(path):
             with suppress(InvalidPath, InvalidVersion):
-                named.append(ModuleVersion(path, version))
+                listed.append(ModuleVersion(path, version))
         proven: list[str] = []
 
         async def prove(module: ModuleVersion) -> None:
@@ -281,7 +296,7 @@ class PeerFetching:
 
         with trio.move_on_after(self._limits.listing):
             async with trio.open_nursery() as nursery:
-                for module in named[: self._limits.listed]:
+                for module in listed[: self._limits.listed]:
                     nursery.start_soon(prove, module)
         return proven
 
@@ -295,16 +310,18 @@ class PeerFetching:
             return None
 
     def new_buffer(self, key: FileKey, spool: Spool) -> PieceBuffer:
-        """For `receive_zip`: keeps in `spool` what one source gave before it failed, for the next."""
+        """Return a buffer for `receive_zip`. If a source fails, `spool` keeps the pieces it sent for the next
+        attempt.
+        """
         return PieceBuffer(spool, self._gate_proofs.shut(self.mesh, key))
 
     async def receive_zip(
         self, key: FileKey, source: FetchFrom | Relay, claim: ClaimDriver, buffer: PieceBuffer
     ) -> Served:
-        """The zip from peers, verified. On success `buffer` is used up. Raises PeerError."""
+        """Download a zip from peers and verify it. On success, `buffer` is consumed. Raises PeerError."""
         receiving = self.mesh.receiving
-        giver = source.holders[0].node if isinstance(source, FetchFrom) else source.growing.fetcher
-        record = GiversRecord(self._checksums, self.mesh, key.module, giver)
+        provider = source.holders[0].node if isinstance(source, FetchFrom) else source.growing.fetcher
+        record = GiversRecord(self._checksums, self.mesh, key.module, provider)
 
         def received(count: int) -> None:
             record.given()
@@ -316,21 +333,26 @@ class PeerFetching:
                     self.mesh.know(source.records)
                     self.mesh.peers.last_seen.note(key, source.holders)
                     holders = [holder for holder in source.holders if not self.mesh.blame.is_struck(holder.node)]
-                    holders.sort(key=lambda holder: not self.mesh.is_near(holder.node))  # spares lines between sites
-                    givers = await receiving.from_holders(key, holders, buffer, received)
+                    # Prefer nearby peers, to save bandwidth between sites.
+                    holders.sort(key=lambda holder: not self.mesh.is_near(holder.node))
+                    providers = await receiving.from_holders(key, holders, buffer, received)
                 else:
                     self.mesh.know([source.record] if source.record is not None else [])
-                    givers = await receiving.from_fetcher(key, source.growing, buffer, received)
+                    providers = await receiving.from_fetcher(key, source.growing, buffer, received)
                 claim.complete()
                 await record.wait()
-                return await self._take_zip(key, buffer, givers)
+                return await self._take_zip(key, buffer, providers)
         except StoreError as error:
             raise PeerError("", f"cannot store the download: {error}") from error
         finally:
             record.given()
 
     async def _take_zip(self, key: FileKey, buffer: PieceBuffer, givers: list[str]) -> Served:
-        """Blames the first of several givers: so nobody can get another node struck by breaking off."""
+        """Verify and store a downloaded zip.
+
+        On a mismatch, the first of several providers is banned. Otherwise a peer could get another one banned by
+        sending bad data and then disconnecting.
+        """
         content, at = buffer.storage.content(), self._clock()
         try:
             return await take_peer_zip(
@@ -346,9 +368,10 @@ class PeerFetching:
     def sharing(
         self, key: FileKey, held_lease: HeldLease | None, claim: ClaimDriver, spool: Spool
     ) -> Iterator[IncomingFile | None]:
-        """Peers can read a zip from upstream along, as far as its gate lets them, until the block ends.
+        """Let peers stream a zip while this node downloads it from the upstream, until the block exits.
 
-        The block receives the zip into the IncomingFile, which writes to `spool`. It gets None without a lease.
+        The block must write the zip to the IncomingFile, which passes it on to `spool`. Peers can read as much as its
+        gate allows. Yields None if the node has no lease.
         """
         if held_lease is None:
             yield None
@@ -364,10 +387,10 @@ class PeerFetching:
                 gate.close("the download failed or could not be verified")
 
     async def advertise(self, served: Served, incoming: IncomingFile, claim: ClaimDriver) -> None:
-        """Advertise a zip that was fetched under a lease, once it is proven. Until then the lease stands.
+        """Advertise a zip that was downloaded under a lease, once it is verified. The lease is held until then.
 
-        The proof of a small zip waits for the end of a burst. That of a large one does not: until it is there, peers
-        get the file only under the lease.
+        Verification of a small zip waits for the current burst of downloads to end. That of a large zip does not,
+        because until it is verified, peers can get it only under the lease.
         """
         gate, holding = incoming.gate, None
         gate.verified(served.h1)
@@ -386,7 +409,11 @@ def _may_ask(mesh: Mesh, path: str) -> bool:
 
 
 async def unharmed(call: Awaitable[Served | None]) -> Served | None:
-    """What peers give; None when a fault came of it: what they send is to stop no build."""
+    """Await a fetch from peers; log an unexpected exception and return None.
+
+    A peer's input may trigger a bug here, and that must not fail the build: the caller tries the next source.
+    P2pmodsError propagates.
+    """
     with border("a download from peers", expected=P2pmodsError):
         return await call
     return None

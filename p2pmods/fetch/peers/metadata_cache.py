@@ -1,7 +1,7 @@
-"""The `.info` and `.mod` files that this node, as their home, fetches for other nodes. They are kept in memory only.
+"""An in-memory cache of the `.info` and `.mod` files that this node, as their home, fetches on behalf of peers.
 
-Other nodes choose what is fetched here, and there are millions of versions. So nothing of it reaches the store, its
-index or its logs until a client of this node asks for the same file.
+Peers choose what is fetched here, and there are millions of versions. So none of these files reaches the store, its
+index or its logs until a client of this node requests it too.
 """
 
 from __future__ import annotations
@@ -48,13 +48,17 @@ if TYPE_CHECKING:
     from p2pmods.store.module_cache import ModuleCache
     from p2pmods.upstream.goproxy_list import Upstream
 
-OVERHEAD: Final = 1 << 10  # bytes of memory that a file costs beside its content
+OVERHEAD: Final = 1 << 10  # The estimated bytes of memory that a cached file takes in addition to its content.
 
 log = structlog.get_logger()
 
 
 class SmallFilesForPeers:
-    """An LRU cache that returns a file only once the checksum database proves it."""
+    """Fetches metadata for peers, and keeps it in an LRU cache.
+
+    `get` and `find` return a file only once it has been verified against the checksum database. `peer_fetcher` is
+    used to get files from peers that have advertised them to this node.
+    """
 
     def __init__(
         self,
@@ -67,7 +71,6 @@ class SmallFilesForPeers:
         clock: Callable[[], float],
         monotonic: Callable[[], float],
     ) -> None:
-        """`peer_fetching` gets files from nodes that advertised them here."""
         self._limits = checksums.limits
         self._module_cache = module_cache
         self._upstream = upstream
@@ -84,24 +87,26 @@ class SmallFilesForPeers:
         return len(self._files)
 
     def get(self, key: FileKey) -> Served | None:
-        """The file, if it is still here and proven. For an `.info` a record of its version is enough."""
+        """Return the file if it is cached and verified. An `.info` file has no hash, so a record of its version
+        suffices.
+        """
         found = self._files.get(key)
         proof = None if found is None else self._checksums.held_proof(key.module)
         if found is None or proof is None:
             return None
-        statement = statement_for(key, proof)
-        if key.kind is not FileKind.INFO and (statement is None or statement.h1 != found[0].h1):
+        expected = statement_for(key, proof)
+        if key.kind is not FileKind.INFO and (expected is None or expected.h1 != found[0].h1):
             return None
         self._files.move_to_end(key)
         return found[0]
 
     def find(self, key: FileKey) -> tuple[bytes, Source] | None:
-        """The same file's bytes, and their source."""
-        served = self.get(key)
-        return None if served is None or served.body is None else (served.body, self._files[key][1])
+        """Return the content and the source of the file, under the same conditions as `get`."""
+        result = self.get(key)
+        return None if result is None or result.body is None else (result.body, self._files[key][1])
 
     async def wait_for(self, key: FileKey) -> None:
-        """If the file is being fetched for other nodes, wait for it and for its checksum record."""
+        """If the file is being fetched for a peer, wait for it and for its checksum record."""
         with suppress(FetchFailed, SourceError, SumdbError, StoreError), in_haste(math.inf):
             if (work := self._singleflight.running(key)) is not None:
                 await work.wait()
@@ -109,9 +114,9 @@ class SmallFilesForPeers:
                 await self._checksums.start(key.module).wait()
 
     async def fetch(self, key: FileKey, held: tuple[bytes, Source] | None = None) -> Served:
-        """The file from `held`, the module cache, a node that advertised it, or an anonymous fetch from upstream.
+        """Return the file from `stored`, Go's module cache, a provider, or an anonymous request to the upstream.
 
-        It may not be proven yet. Raises FetchFailed.
+        The result may not be verified yet. Raises FetchFailed.
         """
         not_found = self._not_found.get(key)
         if not_found is not None and self._monotonic() < not_found[0] + self._limits.not_found:
@@ -121,7 +126,7 @@ class SmallFilesForPeers:
             raise FetchFailed(str(key), FailureVerdict.UNAVAILABLE, [busy])
         found = self._files.get(key)
         if found is not None and (self._checksums.held_proof(key.module) is None or self.get(key) is not None):
-            return found[0]  # its proof may still come
+            return found[0]  # its checksum record may still arrive
         return await self._singleflight.get(key, partial(self._fetch, key, held))
 
     async def _fetch(self, key: FileKey, held: tuple[bytes, Source] | None) -> Served:
@@ -154,21 +159,21 @@ class SmallFilesForPeers:
         return data, Source(SourceKind.MODULE_CACHE, str(path), self._clock())
 
     async def _from_holder(self, key: FileKey) -> tuple[bytes, Source] | None:
-        """The file from a node that advertised it here, once there is a record to verify it with."""
+        """Get the file from a peer that has advertised it to this node, along with a record to verify it against."""
         found = await self._peer_fetching.mesh.peers.small_of_own_key(key)
         if found is None:
             return None
-        node, small = found
-        data = small.files.info if key.kind is FileKind.INFO else small.files.mod
+        node, body = found
+        data = body.files.info if key.kind is FileKind.INFO else body.files.mod
         if data is None:
             return None
         try:
             if key.kind is FileKind.INFO:
                 data = format_info(version_and_time(parse_info(data)))
-            if small.record is not None:
-                await self._checksums.receive(key.module, small.record, node)
+            if body.record is not None:
+                await self._checksums.receive(key.module, body.record, node)
         except (PeerSilent, SourceError, SumdbError):
-            pass  # the record is looked up elsewhere below
+            pass  # the record is requested from another source below
         except (PeerError, MalformedData) as error:
             self._peer_fetching.blame(node, str(error))
             return None
@@ -182,17 +187,21 @@ class SmallFilesForPeers:
         async def accept(source: Source) -> tuple[bytes, Source]:
             return sink.getvalue(), source
 
-        with in_haste():  # who asks for it can ask others, or the upstream itself
+        with in_haste():  # the requester can try other peers or its own upstream
             return await self._upstream.fetch_file(key, sink, accept, anonymous=True)
 
     def _keep(self, key: FileKey, data: bytes, source: Source) -> Served:
-        """Raises MalformedData; Refused when the database contradicts it; UpstreamUnavailable when it is too long."""
+        """Check a file and add it to the cache, evicting others if necessary.
+
+        Raises MalformedData, Refused if the checksum database contradicts the file, and UpstreamUnavailable if it is
+        too large.
+        """
         if len(data) > MAX_SMALL:
             raise _too_long()
         checked = check_info(key, data) if key.kind is FileKind.INFO else check_mod(key, data)
-        served = Served(key, source.kind, len(data), checked.sha256, checked.h1, False, True, data, None)
+        result = Served(key, source.kind, len(data), checked.sha256, checked.h1, False, True, data, None)
         self._drop(key)
-        self._files[key] = served, source
+        self._files[key] = result, source
         self.bytes += len(data) + OVERHEAD
         while self.bytes > self._limits.memory:
             self._drop(next(iter(self._files)))
@@ -201,7 +210,7 @@ class SmallFilesForPeers:
             if source.kind is SourceKind.PEER:
                 self._peer_fetching.blame(source.id, "its go.mod file does not match the checksum database")
             raise Refused(source.id, "checksum mismatch: the checksum database has a different hash")
-        return served
+        return result
 
     def _drop(self, key: FileKey) -> None:
         found = self._files.pop(key, None)
@@ -210,7 +219,7 @@ class SmallFilesForPeers:
 
 
 class _ShortSink(BytesSink):
-    """Takes MAX_SMALL bytes, as much as fits into an answer to a peer."""
+    """A sink that accepts only as many bytes as fit in a metadata response to a peer."""
 
     def write(self, data: bytes, /) -> None:
         super().write(data)

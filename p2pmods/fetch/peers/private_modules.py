@@ -1,6 +1,7 @@
-"""Gets private modules from the members of the swarm that shares their paths.
+"""Downloads private modules from the members of the team that shares their paths.
 
-A go.sum that names the hash decides; else the manifests that members signed.
+Private modules are not in the checksum database. A file is accepted if it matches the hash in the client's go.sum or,
+without one, the manifests that teammates have signed.
 """
 
 from __future__ import annotations
@@ -29,7 +30,9 @@ if TYPE_CHECKING:
 
 
 class Colleagues:
-    """`meshes` returns those of all swarms that the node is in."""
+    """Downloads private modules and their version lists from teammates. `meshes` returns the node's current
+    meshes.
+    """
 
     def __init__(
         self,
@@ -44,34 +47,38 @@ class Colleagues:
         self._meshes = meshes
 
     def mesh_for(self, path: str) -> Mesh | None:
-        """The mesh of the swarm whose members share this private module path."""
+        """Return the mesh of the team that shares this private module path, or None."""
         return next((mesh for mesh in self._meshes() if mesh.policy.owns(path)), None)
 
     async def fetch(self, mesh: Mesh, key: FileKey, h1: str | None) -> Served | None:
-        """The file from a member of `mesh`; None if nobody delivers it. `h1` is what the asker's go.sum names.
+        """Return the file from a member of `mesh`, or None if no member delivers it.
 
-        Raises Refused when manifests forbid to take it.
+        `h1` is the hash in the client's go.sum, if that is known. Raises Refused if the manifests rule the file out.
         """
         asked = [mesh]
         while (found := await self._fetch(asked[-1], key, h1)) is None:
-            # A swarm that changes its secret has two meshes for a while, and members leave the old one in turn.
-            others = (one for one in self._meshes() if one not in asked and one.policy.owns(key.module.path))
+            # A team that is rotating its secret has two meshes for a while, and members leave the old one gradually.
+            others = (
+                candidate
+                for candidate in self._meshes()
+                if candidate not in asked and candidate.policy.owns(key.module.path)
+            )
             if (other := next(others, None)) is None:
                 break
             asked.append(other)
         return found
 
     async def _fetch(self, mesh: Mesh, key: FileKey, h1: str | None) -> Served | None:
-        await mesh.zip_claims.settled()  # a node that has just started must meet them first
+        await mesh.zip_claims.settled()  # a node that has just started must discover its teammates first
         if key.kind is FileKind.INFO:
             return await self._info(mesh, key)
-        statement = None
+        expected = None
         try:
-            statement = await self._manifests.statement(mesh, key)
+            expected = await self._manifests.statement(mesh, key)
         except Refused:
             if h1 is None:
                 raise
-        signed = statement if statement is not None and h1 in (None, statement.h1) else None
+        signed = expected if expected is not None and h1 in (None, expected.h1) else None
         wanted = h1 if signed is None else signed.h1
 
         async def accept(spool: Spool, source: Source) -> Served:
@@ -85,35 +92,35 @@ class Colleagues:
         return found
 
     def took_from_origin(self, key: FileKey) -> None:
-        """Nobody gave a file of a version that members of a swarm share, and it came from where it was made."""
+        """Record that a file of a shared module was downloaded from its origin, because no teammate had it."""
         if key.kind is not FileKind.INFO:
             self._manifests.took_from_origin(key.module)
 
     async def _info(self, mesh: Mesh, key: FileKey) -> Served | None:
         mod = FileKey(key.module, FileKind.MOD)
-        if (statement := await self._manifests.statement(mesh, mod)) is None:
+        if (expected := await self._manifests.statement(mesh, mod)) is None:
             return None
         node, data = await self._manifests.info(mesh, key.module)
         try:
             body = format_info(version_and_time(parse_info(data)))
-            served = await self._intake.take_small(key, body, Source(SourceKind.PEER, node, time.time()))
+            result = await self._intake.take_small(key, body, Source(SourceKind.PEER, node, time.time()))
         except (MalformedData, SourceError):
             return None
-        await self._manifests.took(mod, statement.h1)
-        return served
+        await self._manifests.took(mod, expected.h1)
+        return result
 
     async def versions(self, path: str) -> list[str] | None:
-        """The versions of a private module that members can deliver and have signed; None if no swarm shares it."""
+        """Return the versions that teammates can deliver and have signed, or None if no team shares this path."""
         mesh = self.mesh_for(path)
         if mesh is None:
             return None
-        named = []
+        listed = []
         for version in await mesh.version_lists.ask(path):
             with suppress(InvalidPath, InvalidVersion):
-                named.append(ModuleVersion(path, version).version)
+                listed.append(ModuleVersion(path, version).version)
         signed: list[str] = []
 
-        async def look(version: str) -> None:
+        async def check_signed(version: str) -> None:
             with suppress(Refused):
                 key = FileKey(ModuleVersion(path, version), FileKind.ZIP)
                 if await self._manifests.statement(mesh, key, is_wanted=False) is not None:
@@ -121,6 +128,6 @@ class Colleagues:
 
         with trio.move_on_after(self._limits.listing):
             async with trio.open_nursery() as nursery:
-                for version in named[: self._limits.listed]:
-                    nursery.start_soon(look, version)
+                for version in listed[: self._limits.listed]:
+                    nursery.start_soon(check_signed, version)
         return signed
