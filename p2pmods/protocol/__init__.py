@@ -1,4 +1,18 @@
-"""The protocol between nodes, as state machines without I/O: they get bytes and the time, and return what to do.
+"""The peer-to-peer protocol, as sans-I/O state machines.
 
-From the bottom up: `wire`, `identity`, `membership`, `directory`, `pieces`. The drivers are in `p2pmods/mesh`.
+Each state machine takes bytes or messages, the time and a source of randomness, and returns actions. The drivers in
+`p2pmods/mesh` carry those out on real sockets; tests and simulations run the same code without any.
+
+Start with `directory/home.py`, which explains how a swarm downloads each zip only once. The parts, from the bottom
+up, are:
+
+- `wire`: message encoding, framing and multiplexing on a link.
+- `identity`: node keys, certificates, signed node records and swarm secrets.
+- `membership`: failure detection among the directors.
+- `roles`: whether a node is a director or a leaf.
+- `directory`: who has which zip, and who may download it from the upstream.
+- `transfer`: moving files between nodes, whole or in pieces.
+- `buildcache.py`: the messages of the shared build cache.
+
+`docs/protocol/index.md` is the specification, and defines the terms.
 """

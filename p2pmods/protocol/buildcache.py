@@ -1,4 +1,7 @@
-"""What members of a swarm say of the packages that they compiled. docs/protocol/compiled.md has the rules."""
+"""The messages of the shared build cache, with which teammates attest to and exchange compiled packages.
+
+`docs/protocol/compiled.md` is the specification.
+"""
 
 from __future__ import annotations
 
@@ -24,16 +27,17 @@ if TYPE_CHECKING:
 
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-STANDARD: Final = "std"  # in the place of a module version
-HASH: Final = 32  # bytes of go's action and output ids: SHA-256
-TAG: Final = 16  # bytes that stand for a variant or a module version
-MAX_MODULES: Final = 4000  # in one question, which has 64 KiB
-MAX_NAME: Final = 1000
+STANDARD: Final = "std"  # the module name of standard library packages
+HASH: Final = 32  # bytes in the `go` command's action and output IDs (SHA-256)
+TAG: Final = 16  # bytes in a tag, which identifies a variant or a module version
+MAX_MODULES: Final = 4000  # tags in one ListCompiled, so that it fits in 64 KiB
+MAX_NAME: Final = 1000  # characters in a module or package name
 _DOMAIN: Final = "compiled package"
 _LENGTH: Final = struct.Struct(">H")
 
 
 def tag_of(text: str) -> bytes:
+    """Return the tag of `text`: a prefix of its SHA-256."""
     return hashlib.sha256(text.encode(errors="replace")).digest()[:TAG]
 
 
@@ -47,9 +51,10 @@ def source_tag(node: str, module: str, h1: str) -> bytes:
 
 @part
 class Compiled:
-    """go compiled `package` of `module` (PATH@VERSION or STANDARD) to `size` bytes whose hash is `output`.
+    """A build cache entry: `package` of `module` compiles to `size` bytes with the hash `output`.
 
-    `action` is go's hash of all that went into it. `variant` is the tag of go's version, system and flags.
+    `module` is PATH@VERSION or STDLIB. `action` is the `go` command's hash of all inputs to the compilation.
+    `variant` is the tag of the Go version, the platform and the build flags.
     """
 
     variant: bytes = attrs.field(validator=size(TAG))
@@ -62,24 +67,31 @@ class Compiled:
 
 @message(100)
 class WhatCompiled:
-    """Request: what did you compile of these modules, whose tags follow each other? Answered by CompiledFollows."""
+    """Request: which packages of these modules has the peer compiled? The response is CompiledFollows.
+
+    `modules` is a concatenation of tags.
+    """
 
     variant: bytes = attrs.field(validator=size(TAG))
     modules: bytes = attrs.field(validator=at_most(MAX_MODULES * TAG))
 
     @property
     def tags(self) -> frozenset[bytes]:
-        return frozenset(self.modules[at : at + TAG] for at in range(0, len(self.modules), TAG))
+        return frozenset(self.modules[offset : offset + TAG] for offset in range(0, len(self.modules), TAG))
 
 
 @message(101)
 class CompiledFollows:
-    """Answer with a body: to WhatCompiled see `join_words`; to GetCompiled the package, as a raw deflate stream."""
+    """Response with a body.
+
+    For ListCompiled the body is a list of attestations (see `pack_attestations`). For GetCompiled it is the package,
+    as a raw deflate stream.
+    """
 
 
 @message(102)
 class Word:
-    """In a body: `node` says that it compiled this itself."""
+    """A signed statement that `node` compiled a package itself. It is sent in the body of a response."""
 
     compiled: Compiled
     node: str = attrs.field(validator=size(NODE_ID_SIZE))
@@ -95,7 +107,7 @@ class Word:
 
 @message(103)
 class GetCompiled:
-    """Request: the package that you compiled so."""
+    """Request: send the package with this action ID and output ID. The response is CompiledFollows."""
 
     action: bytes = attrs.field(validator=size(HASH))
     output: bytes = attrs.field(validator=size(HASH))
@@ -103,33 +115,34 @@ class GetCompiled:
 
 @message(104)
 class WordsDiffer:
-    """Notice: two nodes have other results of one action."""
+    """Notice: two nodes have attested to different outputs for the same action."""
 
     first: Word
     second: Word
 
     def is_true(self) -> bool:
-        one, other = self.first.compiled, self.second.compiled
-        differs = (one.variant, one.action) == (other.variant, other.action) and one.output != other.output
+        """Return whether the two attestations really conflict and both signatures are valid."""
+        first, second = self.first.compiled, self.second.compiled
+        differs = (first.variant, first.action) == (second.variant, second.action) and first.output != second.output
         return differs and self.first.is_genuine() and self.second.is_genuine()
 
 
 def word_of(key: Ed25519PrivateKey, compiled: Iterable[Compiled]) -> list[Word]:
-    """The words of the node with this key."""
+    """Return an attestation for each entry, signed with `key`."""
     node = node_id(key)
-    return [Word(one, node, sign(key, _DOMAIN, encode_part(one))) for one in compiled]
+    return [Word(entry, node, sign(key, _DOMAIN, encode_part(entry))) for entry in compiled]
 
 
 def join_words(words: Iterable[Word]) -> bytes:
-    """Each with its length before it."""
+    """Encode attestations for a response body, each with a 2-byte length prefix."""
     return b"".join(_LENGTH.pack(len(data)) + data for data in map(encode, words))
 
 
 def split_words(body: bytes) -> list[Word]:
-    """The inverse of `join_words`; signatures are not checked. Raises MalformedData."""
-    words, at = [], 0
-    while at < len(body):
-        start = at + _LENGTH.size
-        at = start + int.from_bytes(body[at:start])
-        words.append(decode_as(Word, body[start:at]))
-    return words
+    """Decode the output of `pack_attestations` without checking the signatures. Raises MalformedData."""
+    attestations, offset = [], 0
+    while offset < len(body):
+        start = offset + _LENGTH.size
+        offset = start + int.from_bytes(body[offset:start])
+        attestations.append(decode_as(Word, body[start:offset]))
+    return attestations

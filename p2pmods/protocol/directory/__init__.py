@@ -1,5 +1,16 @@
-"""The directory: who holds or fetches each module version. Protocol machines without I/O.
+"""The directory: a distributed index of which nodes have, or are downloading, each module version.
 
-Each key has three directors as its homes (`rendezvous.py`). Of the nodes that claim a zip, a home gives one the lease
-to fetch it, and sends the others there. Read `messages.py` first, then `claimant.py` and `home.py`, the two sides.
+Start with `home.py`, which explains leases and claims. `claimant.py` is the other side of that exchange, and
+`messages.py` defines what the two send each other. The remaining files are:
+
+- `rendezvous.py`: assigns each key to three directors, its homes.
+- `lease.py`, `key_state.py`, `renewals.py`, `claim_pacing.py`: a home's state for the leases that it tracks.
+- `home_query.py`, `slow_peer.py`, `bans.py`: which home a claimant asks, and when it gives up on a peer.
+- `adverts.py`, `advert_log.py`: how a node advertises its files to their homes.
+- `providers.py`, `leaves.py`: how homes and directors store those advertisements.
+- `lookup.py`: finds the providers of many zips at once, without claiming them.
+- `copy_queue.py`: the files that a seed has been asked to replicate.
+- `actions.py`, `limits.py`: the outputs of the state machines, and their limits.
+
+Nothing here does I/O; the drivers are in `p2pmods/mesh/directory`. `docs/protocol/directory.md` is the specification.
 """

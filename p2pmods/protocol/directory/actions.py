@@ -1,6 +1,6 @@
-"""What the directory's protocol machines return; a driver carries it out over its links.
+"""The actions that the directory's state machines return for a driver to carry out over its links.
 
-A message to the node's own id goes to the node's own machine, without a link.
+The driver delivers a message addressed to the local node directly to the local state machine.
 """
 
 from __future__ import annotations
@@ -11,8 +11,12 @@ from typing import Any
 
 @dataclass(frozen=True, slots=True)
 class Ask:
-    """Send the request `message` to `node`, and report on `ask` once: `answered`, or `unanswered` when there is no
-    link, the request is refused, or `timeout` seconds have passed since the link was up."""
+    """Send the request `message` to `node`.
+
+    The driver reports the outcome exactly once, passing `ask_id` back to the state machine. It calls `answered` with
+    the response, or `unanswered` if there is no link, the request is refused, or `timeout` seconds have passed since
+    the link came up.
+    """
 
     ask: int
     node: str
@@ -22,7 +26,7 @@ class Ask:
 
 @dataclass(frozen=True, slots=True)
 class Tell:
-    """Send the notice `message` to `node`. It may get lost."""
+    """Send the notice `message` to `node`. Delivery is not guaranteed."""
 
     node: str
     message: Any
@@ -30,7 +34,7 @@ class Tell:
 
 @dataclass(frozen=True, slots=True)
 class Reply:
-    """Answer the request that was given to the machine as `call`."""
+    """Respond to the incoming request `call_id` with `message`."""
 
     call: int
     message: Any
@@ -38,7 +42,7 @@ class Reply:
 
 @dataclass(frozen=True, slots=True)
 class Refuse:
-    """Refuse the request that was given to the machine as `call`."""
+    """Refuse the incoming request `call_id`."""
 
     call: int
     reason: str

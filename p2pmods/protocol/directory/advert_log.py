@@ -1,4 +1,4 @@
-"""What one home is told of a node's holdings: a numbered log, in batches, each sent until it is acknowledged."""
+"""The sequenced log in which a node sends changes to its cached files to one home."""
 
 from __future__ import annotations
 
@@ -23,28 +23,32 @@ if TYPE_CHECKING:
 
     from p2pmods.protocol.directory.limits import DirectoryLimits
 
-_PAUSE: Final = 0.1  # seconds between an answer and the next advert, so that changes are batched
+_PAUSE: Final = 0.1  # seconds between an acknowledgment and the next advert, so that changes are batched
 
 
 @part
 class OfLeaf(Holding):
-    """Not this node holds it, but its leaf with this signed record."""
+    """A file that one of this director's leaves has. `record` is the leaf's signed record."""
 
     record: bytes
 
 
 class AdvertLog:
-    """What is advertised to one home, one advert at a time. Changes meanwhile wait, only the latest of each key."""
+    """The sending side of the advertisements to one home.
+
+    Only one advert is in flight at a time, and it is retransmitted until the home acknowledges it. Changes that occur
+    in the meantime are queued, keeping only the latest for each key.
+    """
 
     def __init__(self, home: str, limits: DirectoryLimits, *, is_through: bool = False) -> None:
-        """`is_through`: it is no home, but a director that tells the homes."""
+        """Set `is_via_director` if `home` is really a leaf's director, which passes the adverts on to the homes."""
         self._limits = limits
         self._kind, self._most = (AdvertThrough, limits.keys_of_leaf) if is_through else (Advert, limits.keys_of_peer)
         self.home = home
-        self.is_unanswered = False  # the home did not answer the last advert
-        self._waiting: dict[bytes, Holding | None] = {}
-        self._advertised: set[bytes] = set()  # keys that the home knows as held, or will once all is sent
-        self._unacknowledged: dict[bytes, Holding | None] | None = None  # sent, or to be sent again
+        self.is_unanswered = False  # the home did not respond to the last advert
+        self._waiting: dict[bytes, Holding | None] = {}  # queued changes by key; None means removed
+        self._advertised: set[bytes] = set()  # keys that the home will list for this node once the queue is sent
+        self._unacknowledged: dict[bytes, Holding | None] | None = None  # the batch to send or retransmit
         self._is_waiting_for_answer = False
         self._sequence = 0
         self._begun = False
@@ -52,7 +56,11 @@ class AdvertLog:
         self._retry = self._limits.first_retry
 
     def put(self, key: bytes, holding: Holding | None) -> None:
-        """Queue that `key` is held, or is not (None). Dropped if the home did not know, or would not keep it."""
+        """Queue a change: `key` was added, or removed if `holding` is None.
+
+        A removal is dropped if the key was never advertised. An addition is dropped if it would exceed the number of
+        keys that the home accepts from one node.
+        """
         if holding is None and key in self._advertised:
             self._advertised.remove(key)
         elif holding is None or (key not in self._advertised and len(self._advertised) >= self._most):
@@ -62,48 +70,52 @@ class AdvertLog:
         self._waiting[key] = holding
 
     def begin_again(self, holdings: Iterable[Holding]) -> None:
-        """The home needs a new log: queue everything."""
-        self._waiting = {one.key: one for one in itertools.islice(holdings, self._most)}
+        """Start a new log that contains all of `holdings`."""
+        self._waiting = {holding.key: holding for holding in itertools.islice(holdings, self._most)}
         self._advertised = set(self._waiting)
         self._unacknowledged = None
         self._begun = False
 
     def check(self) -> None:
-        """Send an advert even without a change: the answer tells whether the log is still known."""
+        """Schedule an advert even if nothing has changed, to find out whether the home still has this log."""
         if self._unacknowledged is None:
             self._unacknowledged = {}
 
     @property
     def size(self) -> int:
-        """The changes of the next advert, at most."""
+        """An upper bound on the number of changes in the next advert."""
         return min(len(self._waiting if self._unacknowledged is None else self._unacknowledged), MAX_DELTAS)
 
     def advert(self, session: bytes, record: bytes) -> Advert:
-        """The next advert to send; the same again until it is acknowledged."""
+        """Return the next advert to send. The same advert is returned until it has been acknowledged."""
         if self._unacknowledged is None:
             self._unacknowledged = self._next_batch()
         self._is_waiting_for_answer = True
         by_holder: dict[bytes, list[Holding]] = {}
-        for held in filter(None, self._unacknowledged.values()):
-            holder = held.record if isinstance(held, OfLeaf) else b""
-            by_holder.setdefault(holder, []).append(Holding(held.key, held.sha256, held.size) if holder else held)
-        removed = tuple([key for key, held in self._unacknowledged.items() if held is None])
-        own = session, self._sequence, not self._begun, record, tuple(by_holder.pop(b"", ())), removed
+        for holding in filter(None, self._unacknowledged.values()):
+            holder = holding.record if isinstance(holding, OfLeaf) else b""
+            by_holder.setdefault(holder, []).append(
+                Holding(holding.key, holding.sha256, holding.size) if holder else holding
+            )
+        removed = tuple([key for key, holding in self._unacknowledged.items() if holding is None])
+        common = session, self._sequence, not self._begun, record, tuple(by_holder.pop(b"", ())), removed
         leaves = tuple([HeldBy(leaf, tuple(holdings)) for leaf, holdings in by_holder.items()])
-        return AdvertFor(*own, leaves) if leaves else self._kind(*own)
+        return AdvertFor(*common, leaves) if leaves else self._kind(*common)
 
     def _next_batch(self) -> dict[bytes, Holding | None]:
         batch, leaves = {}, set()
-        for key, held in list(itertools.islice(self._waiting.items(), MAX_DELTAS)):
+        for key, holding in list(itertools.islice(self._waiting.items(), MAX_DELTAS)):
             batch[key] = self._waiting.pop(key)
-            if isinstance(held, OfLeaf):
-                leaves.add(held.record)
+            if isinstance(holding, OfLeaf):
+                leaves.add(holding.record)
                 if len(leaves) == MAX_LEAVES:
                     break
         return batch
 
     def acknowledge(self, answer: Advertised, *, now: float) -> bool:
-        """The home answered. False when it did not accept the advert: call `begin_again`."""
+        """Process the home's response. Return False if it rejected the advert; the caller must then call
+        `restart`.
+        """
         self._is_waiting_for_answer = self.is_unanswered = False
         if answer.wanted != self._sequence + 1:
             self._delay(now)
@@ -114,12 +126,12 @@ class AdvertLog:
         return True
 
     def failed(self, *, now: float) -> None:
-        """No answer came: retry later."""
+        """Schedule a retransmission because the home did not respond."""
         self._is_waiting_for_answer, self.is_unanswered = False, True
         self._delay(now)
 
     def next_timer(self) -> float:
-        """When the next advert may go; math.inf while there is none to send."""
+        """Return the earliest time for the next advert, or math.inf if there is nothing to send."""
         if self._is_waiting_for_answer or (not self._waiting and self._unacknowledged is None):
             return math.inf
         return self._not_before

@@ -1,6 +1,7 @@
-"""A provider's side of advertising: it tells every home, in batches and at a limited rate, what this node holds.
+"""The provider's side of advertising: tells each home, in rate-limited batches, which files this node has.
 
-A leaf in a crowd tells two of its directors instead, and these tell the homes along with their own.
+In crowd mode a leaf advertises to two of its directors instead. They include the leaf's files in their own
+advertisements to the homes.
 """
 
 from __future__ import annotations
@@ -24,18 +25,21 @@ if TYPE_CHECKING:
 
     from p2pmods.protocol.directory.rendezvous import Rendezvous
 
-TIMEOUT: Final = 5.0  # seconds; no build waits for an advert
-PER_SECOND: Final = 20.0  # adverts of at most 256 changes: 300 KB/s while a full list is sent
-BURST: Final = 8.0  # adverts
-LEAST_SHARE: Final = 0.1  # what an advert of few changes counts as: all homes of a crowd hear within a second
-THROUGH: Final = 2  # directors that a leaf tells, so that it stays known when one goes
-KEYS_PER_TURN: Final = 250  # keys whose homes are computed in one call: some 5 ms
+TIMEOUT: Final = 5.0  # seconds; can be generous, because no build waits for an advert
+PER_SECOND: Final = 20.0  # full adverts (256 changes) per second: 300 KB/s while a whole list is being sent
+BURST: Final = 8.0  # full adverts that may be sent back to back
+# The fraction of a full advert that a small one costs against the rate limit. It is low enough to reach every home of
+# a large cluster within a second.
+LEAST_SHARE: Final = 0.1
+THROUGH: Final = 2  # directors that a leaf advertises to, so that its files stay listed if one fails
+KEYS_PER_TURN: Final = 250  # keys whose homes are recomputed in one call to `due`: about 5 ms of work
 
 
 class Advertiser:
-    """Advertises every key that this node holds to the key's homes. `record` is the node's own signed record.
+    """Advertises each of this node's files to the homes of its key.
 
-    `on_back` is called with a home that answers again after it did not.
+    `record` is the node's own signed record. `on_home_recovered` is called with the ID of a home that responds again
+    after a failure.
     """
 
     def __init__(
@@ -46,23 +50,25 @@ class Advertiser:
         self.on_back: Callable[[str], None] = lambda _home: None
         self._session = session
         self._rendezvous = rendezvous
-        self._holdings: dict[bytes, Holding] = {}  # the node's own, or else that of a leaf
+        self._holdings: dict[bytes, Holding] = {}  # this node's own file for each key, or else a leaf's
         self._of_leaves: dict[bytes, OfLeaf] = {}
-        self._through: tuple[str, ...] | None = None  # as of the last `directors_changed`, and so are these:
+        # `_via_directors` and `_legacy_directors` reflect the view at the last call to `directors_changed`.
+        self._through: tuple[str, ...] | None = None
         self._older: frozenset[str] = frozenset()
-        self._homes: dict[bytes, tuple[str, ...]] = {}  # that know of the key, or will
-        self._directors = rendezvous.directors  # who may be told anything
-        self._unplaced: dict[bytes, Holding] = {}  # keys whose homes may have changed and are to be computed again
-        self._joined: frozenset[str] = frozenset()  # directors that came since `_unplaced` was last empty
-        self._left: frozenset[str] = frozenset()  # directors that went since; one that is back has forgotten all
+        self._homes: dict[bytes, tuple[str, ...]] = {}  # for each key, the nodes to which it is advertised
+        self._directors = rendezvous.directors  # the nodes that may be sent adverts
+        self._unplaced: dict[bytes, Holding] = {}  # keys whose homes may have changed and must be recomputed
+        self._joined: frozenset[str] = frozenset()  # directors that joined since `_unplaced` was last empty
+        # Directors that left since `_unplaced` was last empty. One that has returned has lost all our entries.
+        self._left: frozenset[str] = frozenset()
         self._logs: dict[str, AdvertLog] = {}  # by home
-        self._busy: dict[str, AdvertLog] = {}  # those of them that may have something to send
+        self._busy: dict[str, AdvertLog] = {}  # the logs that may have something to send
         self._asks: dict[int, AdvertLog] = {}
         self._numbers = itertools.count(1)
         self._rate = TokenBucket(PER_SECOND, BURST)
 
     def hold(self, holding: Holding) -> None:
-        """This node holds it, verified. Advertised once; another holding of the same key replaces it."""
+        """Advertise a verified file, replacing any earlier entry for its key. Repeated calls have no effect."""
         if self._holdings.get(holding.key) == holding:
             return
         self._holdings[holding.key] = holding
@@ -73,14 +79,16 @@ class Advertiser:
         self._withdraw_from(before, holding.key, but=homes)
 
     def withdraw(self, key: bytes) -> None:
-        """This node no longer holds it."""
+        """Stop advertising this node's copy of `key`. If a leaf has the file, advertise the leaf instead."""
         if key in self._of_leaves:
             self.hold(self._of_leaves[key])
         elif self._holdings.pop(key, None) is not None:
             self._withdraw_from(self._homes.pop(key), key)
 
     def hold_for_leaf(self, key: bytes, holding: OfLeaf | None) -> None:
-        """Name this leaf for `key` unless this node holds it itself; None when no leaf does."""
+        """Set the leaf to advertise for `key` when this node lacks the file itself. None means that no leaf has
+        it.
+        """
         if holding is None:
             self._of_leaves.pop(key, None)
         else:
@@ -89,19 +97,22 @@ class Advertiser:
             self.withdraw(key)
 
     def linked(self, node: str) -> None:
-        """There is a new link. A director forgets a leaf with its last link, so it is asked whether it has."""
+        """Handle a new link to `node`.
+
+        A director forgets a leaf's files when their last link closes, so a leaf checks whether its log still exists.
+        """
         if node in (self._through or ()) and node in self._logs:
             self._log_of(node).check()
 
     def directors_changed(self) -> None:
-        """The view changed: `due` will advertise the keys whose homes changed, and no others."""
+        """Handle a change of directors. Later calls to `due` re-advertise only the keys whose homes changed."""
         view = self._rendezvous.view
-        through = None if view.through is None else view.through[:THROUGH]
-        directors = view.directors if through is None else view.older.union(through)
-        if (through is None) != (self._through is None):
+        via_directors = None if view.through is None else view.through[:THROUGH]
+        directors = view.directors if via_directors is None else view.older.union(via_directors)
+        if (via_directors is None) != (self._through is None):
             self._directors, self._logs, self._busy = frozenset(), {}, {}
             self._homes = dict.fromkeys(self._homes, ())
-        elif (directors, view.older) == (self._directors, self._older) and not (through and view.older):
+        elif (directors, view.older) == (self._directors, self._older) and not (via_directors and view.older):
             return
         for home in self._logs.keys() - directors:
             del self._logs[home]
@@ -110,13 +121,17 @@ class Advertiser:
             self._joined = self._left = frozenset()
         self._joined |= directors - self._directors
         self._left |= self._directors - directors
-        self._directors, self._through, self._older = directors, through, view.older
+        self._directors, self._through, self._older = directors, via_directors, view.older
         self._unplaced = self._holdings.copy()
 
     def _told_of(
         self, key: bytes, before: tuple[str, ...] = (), joined: frozenset[str] = frozenset()
     ) -> tuple[str, ...]:
-        """Who is to know of `key`. Older homes take no word of a director about its leaves, so these tell them."""
+        """Return the nodes to which `key` should be advertised.
+
+        Legacy homes do not accept a director's advertisements on behalf of its leaves, so leaves contact them
+        directly.
+        """
         if self._through is not None:
             homes = self._rendezvous.homes(key) if self._older else ()
             return *self._through, *(home for home in homes if home in self._older)
@@ -148,7 +163,7 @@ class Advertiser:
         self._withdraw_from(informed, key, but=after)
 
     def answered(self, ask: int, answer: Advertised, *, now: float) -> None:
-        """A home accepted an advert, or wants a new log."""
+        """Process a home's response, which either acknowledges the advert or asks for a new log."""
         log = self._asks.pop(ask, None)
         if log is None:
             return
@@ -160,13 +175,13 @@ class Advertiser:
             del self._busy[log.home]
 
     def unanswered(self, ask: int, *, now: float) -> None:
-        """A home did not answer: the advert is sent again later."""
+        """Schedule a retransmission of an advert that got no response."""
         log = self._asks.pop(ask, None)
         if log is not None:
             log.failed(now=now)
 
     def due(self, *, now: float) -> list[Ask]:
-        """The adverts to send now. Each call handles a part of the keys that a change of directors affects."""
+        """Return the adverts to send now. After a change of directors, also reassign the next batch of keys."""
         self._place_some()
         asks = []
         for log in self._busy.values():
@@ -174,13 +189,13 @@ class Advertiser:
                 continue
             if not self._rate.take(now=now, share=max(log.size / MAX_DELTAS, LEAST_SHARE)):
                 break
-            ask = next(self._numbers)
-            self._asks[ask] = log
-            asks.append(Ask(ask, log.home, log.advert(self._session, self.record), TIMEOUT))
+            ask_id = next(self._numbers)
+            self._asks[ask_id] = log
+            asks.append(Ask(ask_id, log.home, log.advert(self._session, self.record), TIMEOUT))
         return asks
 
     def next_timer(self) -> float:
-        """When to call `due`; math.inf while there is nothing to send."""
+        """Return the time at which to call `due`, or math.inf if there is nothing to send."""
         if self._unplaced:
             return -math.inf
         soonest = min((log.next_timer() for log in self._busy.values()), default=math.inf)

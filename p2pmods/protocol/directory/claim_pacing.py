@@ -1,6 +1,7 @@
-"""How fast a home sends the claimants of a crowd to the few who give a zip. The others are told when to ask again.
+"""Limits the rate at which a home refers claimants to the few providers of a zip in crowd mode.
 
-All at once they would find every giver busy, or not get a link to it, and go upstream.
+If they all arrived at once, most would find the providers busy or fail to connect, and would go to the upstream. The
+home therefore tells the excess claimants when to retry.
 """
 
 from __future__ import annotations
@@ -11,27 +12,30 @@ from typing import Final
 
 from p2pmods.protocol.directory.messages import MAX_LATER
 
-OF_GIVER: Final = 8  # claimants at once for each giver, and each second: a quarter of its uploads under way
-ASKING: Final = 500.0  # claims a second of those who were put off, for one key: a sixth of a processor
+# The claimants referred to each provider, both as a burst and per second. This is a quarter of a provider's
+# concurrent uploads.
+OF_GIVER: Final = 8
+ASKING: Final = 500.0  # retried claims per second for one key: about a sixth of a CPU core
 SOONEST: Final = 0.25  # seconds
 
 
 @dataclass(slots=True)
 class Turns:
-    """Of one key."""
+    """A leaky bucket that paces the claimants of one key."""
 
-    _sent: float = 0.0  # claimants that are thought to be with the givers
+    _sent: float = 0.0  # estimated number of claimants that the providers are serving
     _at: float = -math.inf
     _last_turn: float = -math.inf
 
     def delay(self, givers: int, *, is_draining: bool, now: float) -> int:
-        """Milliseconds after which a claimant is to ask again, 0 if it is its turn.
+        """Return the milliseconds after which a claimant should retry, or 0 if it may proceed now.
 
-        `is_draining`: those who were sent make room for others, as they do not while they wait for a fetcher.
+        `is_draining` says whether earlier claimants are finishing and freeing capacity. They are not while they wait
+        for a fetcher.
         """
-        room = givers * OF_GIVER
-        self._sent, self._at = max(0.0, self._sent - room * (now - self._at)) if is_draining else self._sent, now
-        if self._sent + 1 <= room:
+        capacity = givers * OF_GIVER
+        self._sent, self._at = max(0.0, self._sent - capacity * (now - self._at)) if is_draining else self._sent, now
+        if self._sent + 1 <= capacity:
             self._sent += 1
             return 0
         self._last_turn = min(max(self._last_turn + 1 / ASKING, now + SOONEST), now + MAX_LATER / 1000)

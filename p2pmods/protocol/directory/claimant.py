@@ -1,17 +1,30 @@
-"""A node's claim to a zip: it leads to bytes from peers, or to a fetch from upstream, for everyone or alone.
+"""The claimant's side of the lease protocol: one node's attempt to get one zip. `home.py` explains the protocol.
 
-A claimant trusts the bytes that it receives, not what homes say: `patience.py` tells when a source is too slow. Of a
-fetcher it then asks a home, and complains if there is no excuse. At its deadline it goes upstream.
+A claim ends with the zip arriving from peers, or with a download from the upstream, either under a lease or for this
+node alone. The usual paths through `ClaimState` are:
+
+    WARMING_UP --> ASKING --+-- Providers, Wait --> RECEIVING --(source lost or too slow)--> ask a home again
+                            +-- Grant ------------> FETCHING  --(Stop)--> RECEIVING or ALONE
+                            +-- RetryAfter -------> QUEUED --> ASKING
+                            +-- FetchYourself ----> DELAYED --> ALONE
+                            +-- no home helps ----> ALONE
+
+Homes and fetchers may be slow, dead or malicious, so a claimant judges a source by the bytes that actually arrive
+(see `slow_peer.py`). If providers are too slow, it asks a home for others. If a fetcher is too slow, it first asks a
+home whether the lease is still good. If that gives it no reason to wait longer, it complains, and enough complaints
+make the home grant a new lease.
+
+Whatever its peers do, a claim tries a limited number of sources and goes to the upstream at its deadline.
 """
 
 from __future__ import annotations
 
 import math
 from dataclasses import dataclass
+from enum import Enum, auto
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.protocol.directory.actions import Ask, Tell
-from p2pmods.protocol.directory.claim_states import TRANSITIONS, UNDECIDED, Change, ClaimState
 from p2pmods.protocol.directory.home_query import ClaimContext, HomeQuery, WantedZip
 from p2pmods.protocol.directory.lease import RENEWED_EVERY, is_genuine
 from p2pmods.protocol.directory.messages import (
@@ -40,11 +53,57 @@ if TYPE_CHECKING:
     from p2pmods.protocol.directory.rendezvous import Rendezvous
 
 
+class ClaimState(Enum):
+    """The state of a claim."""
+
+    WARMING_UP = auto()  # waiting to discover peers, after startup or a network change
+    ASKING = auto()  # asking a home for a source
+    QUEUED = auto()  # waiting to retry, in crowd mode
+    RECEIVING = auto()  # downloading from providers or from a fetcher
+    FETCHING = auto()  # downloading from the upstream under a lease
+    DELAYED = auto()  # waiting out a random delay, which spreads the load, before going to the upstream
+    ALONE = auto()  # downloading from the upstream without a lease
+    ENDED = auto()
+
+
+class ClaimEvent(Enum):
+    """An event that may change the state of a claim."""
+
+    READY = auto()  # the warm-up period or the retry delay is over
+    SOURCE_NAMED = auto()  # a home named a source
+    DEFERRED = auto()  # a home responded with RetryAfter
+    GRANTED = auto()  # a home granted the lease
+    LEASE_DENIED = auto()  # a home responded with FetchYourself and a delay
+    GAVE_UP = auto()  # no home helped, the deadline passed, or the lease ended
+    WOKE = auto()  # the node woke from sleep
+    NETWORK_CHANGED = auto()  # the node's network changed
+    FINISHED = auto()  # the claim finished, failed or was abandoned
+
+
+WARMING_UP, ASKING, QUEUED, RECEIVING, FETCHING, DELAYED, ALONE, ENDED = ClaimState
+# The states in which the claim has neither gone to the upstream nor ended.
+UNDECIDED: Final = (WARMING_UP, ASKING, QUEUED, RECEIVING, DELAYED)
+
+# For each event, the new state by old state. A state that is not listed for an event does not change.
+TRANSITIONS: Final[dict[ClaimEvent, dict[ClaimState, ClaimState]]] = {
+    ClaimEvent.READY: dict.fromkeys((WARMING_UP, QUEUED), ASKING),
+    ClaimEvent.DEFERRED: dict.fromkeys((ASKING, RECEIVING), QUEUED),
+    ClaimEvent.SOURCE_NAMED: dict.fromkeys((ASKING, RECEIVING, FETCHING), RECEIVING),
+    ClaimEvent.GRANTED: dict.fromkeys((ASKING, RECEIVING), FETCHING),
+    ClaimEvent.LEASE_DENIED: dict.fromkeys((ASKING, RECEIVING), DELAYED),
+    ClaimEvent.GAVE_UP: dict.fromkeys((*UNDECIDED, FETCHING), ALONE),
+    ClaimEvent.WOKE: {QUEUED: ASKING, RECEIVING: ASKING, FETCHING: ALONE},
+    ClaimEvent.NETWORK_CHANGED: dict.fromkeys((*UNDECIDED, FETCHING, ALONE), WARMING_UP),
+    ClaimEvent.FINISHED: dict.fromkeys(ClaimState, ENDED),
+}
+
+
 @dataclass(frozen=True, slots=True)
 class FetchFrom:
-    """Download the object from any of these. Earlier transfers of this claim may stop once this one does better.
+    """Download the zip from any of these providers.
 
-    `records` are signed node records with the holders' addresses.
+    The claim's earlier transfers may be stopped once this one outperforms them. `records` are signed node records
+    that contain the providers' addresses.
     """
 
     holders: tuple[Holder, ...]
@@ -53,7 +112,7 @@ class FetchFrom:
 
 @dataclass(frozen=True, slots=True)
 class Relay:
-    """Stream the object from its fetcher, which is still downloading it."""
+    """Stream the zip from a fetcher that is still downloading it."""
 
     growing: BeingFetched
     record: bytes | None
@@ -61,26 +120,28 @@ class Relay:
 
 @dataclass(frozen=True, slots=True)
 class GoUpstream:
-    """Fetch it from upstream: for everyone under `held_lease`, or for this node alone when that is None."""
+    """Download the zip from the upstream: for all nodes under `owned_lease`, or for this node alone if it is None."""
 
     held_lease: HeldLease | None
 
 
 @dataclass(frozen=True, slots=True)
 class Settle:
-    """Give up the transfers of this claim; what to do instead follows in a later action."""
+    """Cancel the claim's transfers. A later action says what to do instead."""
 
 
 ClaimAction = Ask | Tell | FetchFrom | Relay | GoUpstream | Settle
 
 
 class HeldLease:
-    """The lease `terms` of `key`, which its fetcher renews and releases. `record` is its own signed record."""
+    """A lease that was granted to this node, which must renew and release it. `record` is the node's signed
+    record.
+    """
 
     def __init__(self, key: bytes, terms: Terms, record: bytes, rendezvous: Rendezvous, *, now: float) -> None:
         self.key = key
         self.terms = terms
-        self.is_over = False  # it no longer fetches for everyone; others may still download what it has
+        self.is_over = False  # the lease has ended, though peers may still download what this node has
         self._record = record
         self._rendezvous = rendezvous
         self._received = 0
@@ -88,12 +149,16 @@ class HeldLease:
         self._renew_at = now
 
     def progress(self, received: int, limited: float = 0.0, *, now: float) -> None:
-        """Peers may know of `received` bytes. For `limited` seconds they need expect no more, and yet wait:
-        the upstream said to slow down, or the zip will be passed on as a whole."""
+        """Set the progress that the next renewal reports.
+
+        `received` is the number of bytes that peers may be told about. For the next `limited` seconds, peers should
+        keep waiting even if they get no data: either the upstream is throttling this node, or the zip cannot be
+        shared until it is complete.
+        """
         self._received, self._limited_until = min(received, MAX_SIZE), now + limited
 
     def renewals(self, *, now: float) -> list[Tell]:
-        """The renewals to send now; none before the next is due."""
+        """Return a renewal for each home if one is due."""
         if self.is_over or now < self._renew_at:
             return []
         self._renew_at = now + RENEWED_EVERY
@@ -101,7 +166,10 @@ class HeldLease:
         return [Tell(home, renew) for home in self.homes()]
 
     def release(self, how: int, holding: Holding | None = None) -> list[Tell]:
-        """End the lease (DONE, FAILED, LEFT or STOPPED); `holding` is the verified object, if there is one."""
+        """End the lease, and return the notices for the homes.
+
+        `reason` is DONE, FAILED, LEFT or STOPPED. `holding` describes the verified zip, if there is one.
+        """
         if self.is_over:
             return []
         self.is_over = True
@@ -109,70 +177,75 @@ class HeldLease:
         return [Tell(home, release) for home in self.homes()]
 
     def next_timer(self) -> float:
-        """When to ask for `renewals`; math.inf when it is over."""
+        """Return the time at which to call `renewals`, or math.inf if the lease has ended."""
         return math.inf if self.is_over else self._renew_at
 
     def homes(self) -> tuple[str, ...]:
-        """The present homes of the key, and the one that granted the lease."""
+        """Return the key's current homes and the home that granted the lease."""
         return tuple(dict.fromkeys([*self._rendezvous.homes(self.key), self.terms.home]))
 
 
 MAX_SOURCES: Final = 6  # fetchers and sets of providers that one claim tries
-INSIST: Final = 2  # times that a complaint is repeated: other waiters may find the fetcher too slow a second later
-BACKING_OFF: Final = 0.25  # of the time for which a claim has been put off, until it asks again at least
-UNNOTICED: Final = 3.0  # seconds that a node may take to notice a change of network
+INSIST: Final = 2  # A complaint is repeated because other waiting nodes may find the fetcher too slow a second later.
+BACKING_OFF: Final = 0.25  # minimum retry delay, as a fraction of the time since the first RetryAfter
+UNNOTICED: Final = 3.0  # seconds that a node may take to notice a network change
 
 
 class Claimant:
-    """One claim. Of the actions FetchFrom, Relay and GoUpstream the latest counts; received bytes are kept."""
+    """The state machine of one claim.
+
+    Each FetchFrom, StreamFromFetcher or GoUpstream action supersedes the previous one. The bytes received so far are
+    kept.
+    """
 
     def __init__(self, wanted: WantedZip, context: ClaimContext, *, now: float) -> None:
-        self.state = ClaimState.SETTLING
+        self.state = ClaimState.WARMING_UP
         self.held_lease: HeldLease | None = None
         self._wanted = wanted
         self._context = context
         self._deadline = Deadline(context.receive_rate.limits, now=now)
         self._query = HomeQuery(wanted, context)
         self._patience = Patience(context.receive_rate, now=now)
-        self._source: BeingFetched | tuple[str, ...] = ()  # a fetcher, or providers
+        self._source: BeingFetched | tuple[str, ...] = ()  # a fetcher, or the IDs of providers
         self._sources = 0
-        self._losses = 0  # how often the present source was lost
-        self._insisted = 0  # how often the complaint about it was repeated
-        self._fetched = 0  # bytes from upstream
-        self._lost: set[bytes] = set()  # tokens of fetchers that were given up
-        self._vouchers: list[str] = []  # homes that named the present fetcher
+        self._losses = 0  # times that the current source was lost
+        self._insisted = 0  # times that the complaint about the current source was repeated
+        self._fetched = 0  # bytes received from the upstream
+        self._lost: set[bytes] = set()  # lease tokens of the fetchers that this claim gave up on
+        self._vouchers: list[str] = []  # homes that named the current fetcher
         self._alone_at = math.inf
-        self._turn_at = math.inf  # when to ask again, after a Later
-        self._first_later = self._later_of_home = math.inf  # when the first came, and the first of the present home
+        self._turn_at = math.inf  # when to claim again after a RetryAfter
+        # When the first RetryAfter arrived from any home, and from the current home.
+        self._first_later = self._later_of_home = math.inf
         self._upstream_since = -math.inf
-        self._has_returned = False  # from upstream, after a change of network
+        self._has_returned = False  # a network change has already canceled an upstream download once
 
     @property
     def is_asking(self) -> bool:
-        """Whether a home has yet to answer."""
+        """Whether a request to a home is in flight."""
         return self._query.ask is not None
 
     @property
     def deadline(self) -> float:
-        """When it goes upstream unless more bytes come, or a good reason why they do not."""
+        """The time at which the claim goes to the upstream, unless data or a valid reason to wait extends it."""
         return self._deadline.at
 
     def answered(self, ask: int, answer: object, *, now: float) -> list[ClaimAction]:
-        """A home answered. A useless answer counts against it."""
+        """Process a home's response. A home that sends an unusable response is banned."""
         if not self._query.is_current(ask):
             return []
         match answer:
             case Providers(holders) if holders:
                 return self._providers_named(answer, now)
-            case Wait(growing) if growing.fetcher != self._context.node:
-                is_same = not isinstance(self._source, tuple) and self._source.token == growing.token
-                is_present = is_same and self.state is ClaimState.RECEIVING
-                return self._fetcher_confirmed(answer, now) if is_present else self._fetcher_named(answer, now)
+            case Wait(download) if download.fetcher != self._context.node:
+                is_same = not isinstance(self._source, tuple) and self._source.token == download.token
+                is_current = is_same and self.state is ClaimState.RECEIVING
+                return self._fetcher_confirmed(answer, now) if is_current else self._fetcher_named(answer, now)
             case Grant(terms) if terms.fetcher == self._context.node and is_genuine(terms, self._wanted.key):
                 if self.held_lease is not None and self.held_lease.terms.token == terms.token:
                     return self._refuse(terms.token, now)
                 self._strike_vouchers(now)
-                self._change(Change.GRANTED)
+                self._change(ClaimEvent.GRANTED)
                 self._upstream_since = now
                 self.held_lease = HeldLease(
                     self._wanted.key, terms, self._wanted.record, self._context.rendezvous, now=now
@@ -187,76 +260,82 @@ class Claimant:
         return self._no_help(now, is_silence=False)
 
     def unanswered(self, ask: int, *, now: float) -> list[ClaimAction]:
-        """A home did not answer in time, or refused."""
+        """Handle a request that the home refused or did not answer in time."""
         return self._no_help(now) if self._query.is_current(ask) else []
 
     def received(self, count: int, *, now: float) -> None:
-        """`count` bytes of the zip came from peers."""
+        """Record that `count` bytes of the zip arrived from peers."""
         self._deadline.put_off(math.inf if self._context.receive_rate.is_line_slow(now=now) else count, now=now)
         self._patience.received(count, now=now)
 
     def complete(self, *, now: float) -> None:
-        """The present source has sent all its bytes; they are being verified until `finished` or `lost`."""
+        """Record that the source has sent the whole zip. The driver verifies it, then calls `finished` or `lost`."""
         self._patience.complete(now=now)
 
     def progress(self, received: int, shown: int, limited: float = 0.0, *, now: float) -> None:
-        """The fetch from upstream has `received` bytes; homes are told `shown` and `limited`, see `HeldLease`."""
+        """Record that `received` bytes have arrived from the upstream so far.
+
+        The homes are told `reported` and `limited`; see `OwnedLease.progress`.
+        """
         if self.held_lease is None:
             return
         self.held_lease.progress(shown, limited, now=now)
-        count, self._fetched = received - self._fetched, received  # less than 0 if it began again
+        count, self._fetched = received - self._fetched, received  # negative if the download restarted
         if count > 0:
             self._context.receive_rate.fetched(count, is_first=count == received, now=now)
 
     def lost(self, *, now: float) -> list[ClaimAction]:
-        """The present source cannot be reached, ended early or sent wrong data."""
+        """Handle a source that is unreachable, ended its transfer early or sent bad data."""
         if self.state is not ClaimState.RECEIVING or (self.is_asking and self._query.urgent):
-            return []  # a home has been told; if the open question is not a complaint, the one below replaces it
+            return []  # A complaint is already in flight. Any other request in flight is replaced below.
         self._losses += 1
         return [*self._query.best(self._drop_source(now), now=now)] or self._go_alone(now)
 
     def stopped(self, peer: str, stop: Stop, *, now: float) -> list[ClaimAction]:
-        """The home `peer` ended this node's lease: another fetcher goes on, or no other node waits."""
-        held_lease = self.held_lease
-        if self.state is not ClaimState.FETCHING or held_lease is None or stop.token != held_lease.terms.token:
+        """Handle a Stop from the home `peer`: another fetcher takes over, or this node continues without a lease."""
+        owned_lease = self.held_lease
+        if self.state is not ClaimState.FETCHING or owned_lease is None or stop.token != owned_lease.terms.token:
             return []
         other = stop.instead
-        if peer not in held_lease.homes() or (other is not None and other.token in self._lost):
-            return []  # this node gave that fetcher up, and the home does not know yet
+        if peer not in owned_lease.homes() or (other is not None and other.token in self._lost):
+            return []  # the home does not know yet that this node gave up on that fetcher
         if other is None or other.fetcher in {self._context.node, *self._context.givers.struck(now=now)}:
-            held_lease.is_over = True
-            self._change(Change.GAVE_UP)
+            owned_lease.is_over = True
+            self._change(ClaimEvent.GAVE_UP)
             return []
         self._query.reset()
         self._query.home = peer
         self._vouchers = [peer]
-        return [*held_lease.release(STOPPED), *self._receive(other, Relay(other, stop.record), now)]
+        return [*owned_lease.release(STOPPED), *self._receive(other, Relay(other, stop.record), now)]
 
     def finished(self, holding: Holding | None = None) -> list[ClaimAction]:
-        """The zip is here; `holding` if it is verified as well."""
+        """End the claim because the zip has arrived. Pass `holding` if it has also been verified."""
         return self._end(DONE, holding)
 
     def failed(self, *, out_of_reach: bool = False) -> list[ClaimAction]:
-        """Upstream did not deliver. `out_of_reach`: it could not be reached, which is not the fetcher's fault."""
+        """End the claim because the upstream download failed.
+
+        If the upstream was `unreachable`, the lease is released without counting against this node.
+        """
         return self._end(STOPPED if out_of_reach else FAILED)
 
     def leave(self) -> list[ClaimAction]:
-        """The node leaves the swarm."""
+        """End the claim because the node is leaving the swarm."""
         return self._end(LEFT)
 
     def wake(self, *, now: float) -> list[ClaimAction]:
-        """The node slept: its lease has expired, and the homes' answers are old."""
+        """Recover from sleep, during which the lease has expired and the homes' responses have become stale."""
         self._query.drop()
         self._query.reset()
         if self.state is ClaimState.FETCHING and self.held_lease is not None:
             self.held_lease.is_over = True
-        self._change(Change.WOKE)
+        self._change(ClaimEvent.WOKE)
         if self.state is not ClaimState.ASKING:
             return []
         return [*self._query.next(now=now)] or self._go_alone(now)
 
     def moved(self, *, now: float) -> list[ClaimAction]:
-        """The node's network changed: drop the open question, and a fetch from upstream that has just begun."""
+        """Restart the claim after a network change. An upstream download is canceled only if it has just begun."""
         if self.state not in UNDECIDED and not self._returns(now):
             return []
         released = (
@@ -267,25 +346,28 @@ class Claimant:
         self._query.drop()
         self._query.reset()
         self._sources, self._vouchers, self._alone_at = 0, [], math.inf
-        self._change(Change.MOVED)
+        self._change(ClaimEvent.NETWORK_CHANGED)
         return [*released, Settle()]
 
     def _returns(self, now: float) -> bool:
-        """Whether to give up the fetch from upstream: only once, or frequent changes would keep it from ending."""
-        returns = (
+        """Decide whether to cancel the upstream download after a network change.
+
+        This happens at most once per claim, so that frequent changes cannot keep the download from finishing.
+        """
+        should_cancel = (
             self.state is not ClaimState.ENDED and now <= self._upstream_since + UNNOTICED and not self._has_returned
         )
-        self._has_returned = self._has_returned or returns
-        return returns
+        self._has_returned = self._has_returned or should_cancel
+        return should_cancel
 
     def next_timer(self, *, now: float) -> float:
-        """When to call `handle_timer`; math.inf for never."""
+        """Return the time at which to call `handle_timer`, or math.inf if no timer is set."""
         if self.state is ClaimState.FETCHING and self.held_lease is not None:
             return self.held_lease.next_timer()
         if self.state not in UNDECIDED:
             return math.inf
         soonest = self._deadline.at
-        if self.state is ClaimState.SETTLING:
+        if self.state is ClaimState.WARMING_UP:
             soonest = min(soonest, self._context.cold_start.settled_at())
         elif self.state is ClaimState.QUEUED:
             soonest = min(soonest, self._turn_at)
@@ -294,15 +376,15 @@ class Claimant:
         return min(soonest, self._alone_at)
 
     def handle_timer(self, *, now: float) -> list[ClaimAction]:
-        """Start the claim, renew the lease, ask another home, or go upstream. Called first when the claim begins."""
+        """Do whatever is due: ask a home, renew the lease or go to the upstream. The first call starts the claim."""
         if self.state is ClaimState.FETCHING and self.held_lease is not None:
             return [*self.held_lease.renewals(now=now)]
         if self.state not in UNDECIDED:
             return []
         if now >= self._deadline.at or now >= self._alone_at:
             return self._upstream(now)
-        if self.state is ClaimState.SETTLING and now >= self._context.cold_start.settled_at():
-            self._change(Change.SETTLED)
+        if self.state is ClaimState.WARMING_UP and now >= self._context.cold_start.settled_at():
+            self._change(ClaimEvent.READY)
             return [*self._query.next(now=now)] or self._go_alone(now)
         if self.state is ClaimState.QUEUED and now >= self._turn_at:
             return self._ask_again(now)
@@ -310,12 +392,15 @@ class Claimant:
             return self._too_slow(now)
         return []
 
-    def _change(self, change: Change) -> None:
+    def _change(self, change: ClaimEvent) -> None:
         self.state = TRANSITIONS[change].get(self.state, self.state)
 
     def _ask_again(self, now: float) -> list[ClaimAction]:
-        """The same home; after a while the next, which knows the same givers, or else finds that there are none."""
-        self._change(Change.SETTLED)
+        """Retry the claim with the same home or, after a while, with the next one.
+
+        The next home either knows the same providers or finds that there are none.
+        """
+        self._change(ClaimEvent.READY)
         query = self._query
         if now < self._later_of_home + self._context.receive_rate.limits.excuse:
             return [*query.same(None, urgent=query.urgent, now=now)]
@@ -326,115 +411,122 @@ class Claimant:
     def _providers_named(self, answer: Providers, now: float) -> list[ClaimAction]:
         fetcher = None if isinstance(self._source, tuple) else self._source.fetcher
         if finished := next((holder for holder in answer.holders if holder.node == fetcher), None):
-            self._vouchers = []  # they were right
+            self._vouchers = []  # the fetcher has finished, so its referrers were right
             is_in_pieces = finished.size >= LARGE and self.state is ClaimState.RECEIVING and not self._query.urgent
             if is_in_pieces and self._patience.bear(now=now):
-                return []  # all who wait give pieces of the fetcher's object; the provider would be one for all
+                # Stay with the current download: all waiting nodes exchange its pieces, whereas after a switch they
+                # would all depend on the one provider.
+                return []
         self._strike_vouchers(now)
         nodes = tuple([holder.node for holder in answer.holders])
         return self._receive(nodes, FetchFrom(answer.holders, answer.records), now)
 
     def _fetcher_confirmed(self, answer: Wait, now: float) -> list[ClaimAction]:
-        """A home stands by the present fetcher."""
+        """Handle a Wait that names the current fetcher again."""
         self._vouchers.append(self._query.home)
-        has_complained, is_promised = self._query.urgent, self._hear(answer, now)
-        match min(self._losses, 2), has_complained, is_promised:
-            case (1, _, _):  # lost once, and others may still reach it: try it once more
+        has_complained, is_limited = self._query.urgent, self._hear(answer, now)
+        match min(self._losses, 2), has_complained, is_limited:
+            case (1, _, _):  # lost once, but others may still reach it: try one more time
                 self._losses += 1
                 return [Relay(answer.growing, answer.record)]
-            case (2, True, _) | (0, True, False):  # lost again, or too slow without an excuse
+            case (2, True, _) | (0, True, False):  # lost again, or too slow for no accepted reason
                 return self._insist(answer.growing, now, may_repeat=self._patience.has_begun or answer.limited)
-            case (_, False, False):  # only asked about
+            case (_, False, False):  # this node only asked, without complaining
                 return [] if self._is_excused(answer.growing, now) else self._give_up(now)
         return []
 
     def _fetcher_named(self, answer: Wait, now: float) -> list[ClaimAction]:
-        growing = answer.growing
+        download = answer.growing
         self._strike_vouchers(now)
         self._vouchers = [self._query.home]
-        if growing.fetcher in self._context.givers.struck(now=now):
-            return [*self._query.next(growing.token, urgent=True, now=now)] or self._go_alone(now)
-        actions = self._receive(growing, Relay(growing, answer.record), now)
+        if download.fetcher in self._context.givers.struck(now=now):
+            return [*self._query.next(download.token, urgent=True, now=now)] or self._go_alone(now)
+        actions = self._receive(download, Relay(download, answer.record), now)
         self._hear(answer, now)
         return actions
 
     def _hear(self, answer: Wait, now: float) -> bool:
-        """Whether the home says that the fetcher makes progress though it passes nothing on now, and is believed."""
-        is_promised = answer.limited and self._patience.promise(answer.growing.received, now=now)
-        if is_promised:
+        """Extend the deadline and return True if the home credibly says that the fetcher is limited."""
+        is_limited = answer.limited and self._patience.promise(answer.growing.received, now=now)
+        if is_limited:
             self._deadline.put_off(now=now)
-        return is_promised
+        return is_limited
 
     def _is_excused(self, growing: BeingFetched, now: float) -> bool:
-        is_excused = now < self._patience.due(now=now) or self._patience.excuse(growing.received, now=now)
-        if is_excused and self._patience.was_promised:
+        is_extended = now < self._patience.due(now=now) or self._patience.excuse(growing.received, now=now)
+        if is_extended and self._patience.was_promised:
             self._deadline.put_off(now=now)
-        return is_excused
+        return is_extended
 
     def _insist(self, growing: BeingFetched, now: float, *, may_repeat: bool) -> list[ClaimAction]:
-        """The home still trusts the fetcher: repeat the complaint, as other waiters may complain only now."""
+        """Repeat a complaint that did not end the lease, since other waiting nodes may only now be complaining."""
         if may_repeat and self._insisted < INSIST:
             self._insisted += 1
             return [*self._query.same(growing.token, urgent=True, now=now)]
-        self._context.givers.strike(growing.fetcher, now=now)  # the homes agree on it, so it is to blame, not they
+        # The homes agree on this fetcher, so ban the fetcher and not the homes.
+        self._context.givers.strike(growing.fetcher, now=now)
         return self._go_alone(now)
 
     def _receive(self, source: BeingFetched | tuple[str, ...], action: ClaimAction, now: float) -> list[ClaimAction]:
         self._sources += 1
         if self._sources > MAX_SOURCES:
             return self._go_alone(now)
-        self._change(Change.NAMED)
+        self._change(ClaimEvent.SOURCE_NAMED)
         self._source, self._losses, self._insisted = source, 0, 0
         self._patience = Patience(self._context.receive_rate, before=self._patience, now=now)
         return [action]
 
     def _too_slow(self, now: float) -> list[ClaimAction]:
-        """Ask a home about a fetcher. Nothing excuses providers."""
+        """Handle a slow source: ask a home about a fetcher, but give up on providers immediately."""
         if isinstance(self._source, tuple) or self._patience.is_complete:
             return self._give_up(now)
         token, asks = self._source.token, []
-        if self._patience.was_promised:  # the best home hears first how such a fetch ends
+        if self._patience.was_promised:  # the first home is the first to learn how a limited download ends
             asks = self._query.best(token, urgent=False, now=now)
-        elif len(self._vouchers) < 2:  # a second home is to confirm it; the third is kept for the complaint
+        elif len(self._vouchers) < 2:  # get a second home's confirmation; save the third for the complaint
             asks = self._query.confirm(token, now=now)
         return [*(asks or self._query.same(token, urgent=False, now=now))]
 
     def _give_up(self, now: float) -> list[ClaimAction]:
-        """Complain about the present source, and ask for another."""
+        """Complain about the current source, and ask for another."""
         stalled = self._drop_source(now)
-        if self._patience.got or self._patience.was_promised:  # so the homes' answers were right
+        if self._patience.got or self._patience.was_promised:  # the homes' responses were correct
             return [*self._query.best(stalled, now=now)] or self._go_alone(now)
         return [*self._query.next(stalled, urgent=True, now=now)] or self._go_alone(now)
 
     def _drop_source(self, now: float) -> bytes | None:
-        """Give up the present source. Returns the token to complain about if it is a fetcher."""
+        """Abandon the current source. If it is a fetcher, return the lease token to complain about."""
         if isinstance(self._source, tuple):
-            liars = [node for node in self._source if self._context.givers.has(node, now=now)]
-            self._query.useless(liars or list(self._source), are_providers=True)  # the others may not have been tried
+            banned = [node for node in self._source if self._context.givers.has(node, now=now)]
+            # If some providers are banned, list only those: the others may not have been tried.
+            self._query.useless(banned or list(self._source), are_providers=True)
             return None
         self._query.useless([self._source.fetcher])
         self._lost.add(self._source.token)
         return self._source.token
 
     def _refuse(self, token: bytes, now: float) -> list[ClaimAction]:
-        """The home granted a lease that this node has given up: tell it, and ask for another."""
+        """Reject a Grant for a lease that this node has already given up, and ask for a new one."""
         if self._query.stalled == token:
             return self._no_help(now, is_silence=False)
         return [*self._query.same(token, urgent=False, now=now)]
 
     def _no_help(self, now: float, *, is_silence: bool = True) -> list[ClaimAction]:
-        """The home did not answer, or not usefully: count that against it, and ask another."""
+        """Ban a home that gave no usable response, and ask the next one."""
         if self._context.strikes.is_apart(self._query.home):
             self._query.not_reached()
         else:
             self._context.strikes.strike(self._query.home, now=now, is_silence=is_silence)
         actions: list[ClaimAction] = [*self._query.repeat(now=now)]
         if not actions and self.state is ClaimState.RECEIVING and self._patience.has_begun and not self._query.urgent:
-            actions = [*self._query.best(self._drop_source(now), now=now)]  # bytes came, so homes can help
+            actions = [*self._query.best(self._drop_source(now), now=now)]  # data did arrive, so the homes can help
         return actions or self._go_alone(now)
 
     def _strike_vouchers(self, now: float) -> None:
-        """Another home corrects those that named the present source: strike these, unless it sent any bytes."""
+        """Ban the homes that named the current source, now that another home has contradicted them.
+
+        They are spared if the source sent any data or was reported as limited.
+        """
         for home in self._vouchers:
             if home != self._query.home and not (self._patience.has_begun or self._patience.was_promised):
                 self._context.strikes.strike(home, now=now)
@@ -443,13 +535,16 @@ class Claimant:
     def _send_away(self, now: float, after: float) -> list[ClaimAction]:
         if after <= 0:
             return self._upstream(now)
-        self._change(Change.SENT_AWAY)
+        self._change(ClaimEvent.LEASE_DENIED)
         self._alone_at = now + after
         return []
 
     def _go_alone(self, now: float) -> list[ClaimAction]:
-        """Nothing has helped. In a crowd, where thousands would go upstream for the same reason, a zip that is known
-        to be there is asked for again until the deadline."""
+        """Go to the upstream because no home or peer has helped.
+
+        In crowd mode, thousands of nodes would do so for the same reason. If the swarm is known to have the zip, the
+        claim is therefore retried until its deadline instead.
+        """
         view = self._context.rendezvous.view
         if not (view.is_crowded and view.directors and (self._sources or self._first_later < math.inf)):
             return self._upstream(now)
@@ -459,18 +554,18 @@ class Claimant:
         return self._queue(now, self._context.receive_rate.limits.excuse)
 
     def _queue(self, now: float, least: float) -> list[ClaimAction]:
-        self._change(Change.PUT_OFF)
+        self._change(ClaimEvent.DEFERRED)
         self._first_later = min(self._first_later, now)
         self._turn_at = now + max(least, (now - self._first_later) * BACKING_OFF)
         return [Settle()]
 
     def _upstream(self, now: float) -> list[ClaimAction]:
         self._query.drop()
-        self._change(Change.GAVE_UP)
+        self._change(ClaimEvent.GAVE_UP)
         self._upstream_since = now
         return [GoUpstream(None)]
 
     def _end(self, how: int, holding: Holding | None = None) -> list[ClaimAction]:
         self._query.drop()
-        self._change(Change.OVER)
+        self._change(ClaimEvent.FINISHED)
         return [*self.held_lease.release(how, holding)] if self.held_lease is not None else []

@@ -1,4 +1,4 @@
-"""The module versions that a seed was asked to copy and does not have yet: a bounded queue that survives restarts."""
+"""A seed's queue of the module versions that it has been asked to replicate."""
 
 from __future__ import annotations
 
@@ -18,33 +18,38 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Copy:
-    """A module version to copy: its small files, and the zip when it is wanted too."""
+    """A module version to copy: always its metadata, and its zip if `with_zip` is set."""
 
     module: ModuleVersion
     with_zip: bool
 
     @property
     def names(self) -> tuple[FileKey, ...]:
-        """The files whose providers have what is wanted."""
+        """The files to look up in the directory in order to find providers."""
         mod, archive = FileKey(self.module, FileKind.MOD), FileKey(self.module, FileKind.ZIP)
         return (mod, archive) if self.with_zip else (mod,)
 
 
 @dataclass(slots=True)
 class _Waiting:
+    """A queued module version."""
+
     with_zip: bool
     peer: str
-    since: float  # Unix time
-    retry: float
+    since: float  # when it was queued, in Unix time
+    retry: float  # seconds to wait after the next failure
 
 
 class CopyQueue:
-    """`now` is monotonic; `at` is Unix time, which is still valid after a restart."""
+    """A bounded queue of copies, with retries, that can be saved and restored.
+
+    In all methods, `now` is monotonic time and `unix_time` is wall-clock time, which stays valid across a restart.
+    """
 
     def __init__(self, limits: SeedLimits | None = None) -> None:
         self._limits = limits or SeedLimits()
         self._waiting: dict[ModuleVersion, _Waiting] = {}
-        self._due: list[tuple[float, int, ModuleVersion]] = []  # a heap of those that are not being copied
+        self._due: list[tuple[float, int, ModuleVersion]] = []  # a heap of the entries that are not in progress
         self._of_peer: Counter[str] = Counter()
         self._numbers = itertools.count()
 
@@ -52,7 +57,9 @@ class CopyQueue:
         return len(self._waiting)
 
     def put(self, key: FileKey, peer: str, *, now: float, at: float) -> bool:
-        """`peer` asks for a copy of a `.mod` or zip. False when there is no room for it."""
+        """Queue a `.mod` file or zip at the request of `peer`. Return False if the queue or the peer's quota is
+        full.
+        """
         with_zip = key.kind is FileKind.ZIP
         known = self._waiting.get(key.module)
         if known is not None:
@@ -66,45 +73,47 @@ class CopyQueue:
         return True
 
     def next(self, *, now: float) -> Copy | None:
-        """One that is due. It is not returned again until `done` or `failed`."""
+        """Return a copy that is due, or None. It is not returned again before a call to `done` or `failed`."""
         if not self._due or self._due[0][0] > now:
             return None
         _, _, module = heapq.heappop(self._due)
         return Copy(module, self._waiting[module].with_zip)
 
     def done(self, copy: Copy, *, now: float) -> None:
-        """It is here, or not wanted. It leaves the queue, unless its zip was asked for meanwhile."""
-        waiting = self._waiting[copy.module]
-        if waiting.with_zip and not copy.with_zip:
+        """Remove a copy that succeeded or is not wanted, unless its zip has been requested in the meantime."""
+        entry = self._waiting[copy.module]
+        if entry.with_zip and not copy.with_zip:
             self._push(copy.module, now)
             return
         del self._waiting[copy.module]
-        self._of_peer[waiting.peer] -= 1
-        self._of_peer += Counter()  # drops counters that are zero
+        self._of_peer[entry.peer] -= 1
+        self._of_peer += Counter()  # drops the counts that are zero
 
     def failed(self, copy: Copy, *, now: float, at: float) -> None:
-        """No node provided it: retry later, or drop it in the end."""
-        waiting = self._waiting[copy.module]
-        if at - waiting.since > self._limits.kept:
+        """Schedule a retry of a copy that no peer provided, or drop it if it has been queued for too long."""
+        entry = self._waiting[copy.module]
+        if at - entry.since > self._limits.kept:
             self.done(Copy(copy.module, with_zip=True), now=now)
             return
-        self._push(copy.module, now + waiting.retry)
-        waiting.retry = min(waiting.retry * 2, self._limits.last_retry)
+        self._push(copy.module, now + entry.retry)
+        entry.retry = min(entry.retry * 2, self._limits.last_retry)
 
     def next_timer(self) -> float:
-        """When one is due; math.inf when none is."""
+        """Return the time at which the next copy is due, or math.inf if none is scheduled."""
         return self._due[0][0] if self._due else math.inf
 
     def entries(self) -> list[tuple[FileKey, float]]:
-        """All that wait, each with the Unix time since when: the input of `restore`."""
+        """Return every queued file with the Unix time at which it was queued, in the form that `restore` accepts."""
         kinds = {True: FileKind.ZIP, False: FileKind.MOD}
-        return [(FileKey(module, kinds[one.with_zip]), one.since) for module, one in self._waiting.items()]
+        return [(FileKey(module, kinds[entry.with_zip]), entry.since) for module, entry in self._waiting.items()]
 
     def restore(self, entries: Iterable[tuple[FileKey, float]], *, now: float) -> None:
-        """Queue again what waited when the node stopped; it counts for no peer."""
-        for key, since in itertools.islice(entries, self._limits.waiting):
+        """Queue the entries that were saved when the node stopped. They do not count toward any peer's quota."""
+        for key, queued_at in itertools.islice(entries, self._limits.waiting):
             if key.module not in self._waiting:
-                self._waiting[key.module] = _Waiting(key.kind is FileKind.ZIP, "", since, self._limits.first_retry)
+                self._waiting[key.module] = _Waiting(
+                    key.kind is FileKind.ZIP, "", queued_at, self._limits.first_retry
+                )
                 self._push(key.module, now + self._limits.first_try)
 
     def _push(self, module: ModuleVersion, at: float) -> None:

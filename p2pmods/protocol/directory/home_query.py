@@ -1,4 +1,4 @@
-"""Which home a claimant asks next, and how long it waits for the answer."""
+"""Chooses which home a claimant asks next and with what timeout, and delays claims until peers are known."""
 
 from __future__ import annotations
 
@@ -18,19 +18,22 @@ if TYPE_CHECKING:
     from p2pmods.protocol.directory.slow_peer import ReceiveRate
 
 
-LEAST_TIMEOUT: Final = 1.0  # seconds for an answer once the link is up, or
-ROUND_TRIPS: Final = 4  # round trips, if these take longer
-LINK_UP: Final = 1.0  # seconds for opening the link
+LEAST_TIMEOUT: Final = 1.0  # seconds to wait for a response once the link is up
+ROUND_TRIPS: Final = 4  # the timeout in round trips, if that is longer than the minimum
+LINK_UP: Final = 1.0  # additional seconds for opening the link
 
 
 @dataclass(frozen=True, slots=True)
 class ClaimContext:
-    """What all claims of a node share. `round_trip` gives the seconds to a node, 0 if unknown."""
+    """The state that all of a node's claims share.
+
+    `round_trip` returns the round-trip time to a node in seconds, or 0 if it is unknown.
+    """
 
     node: str
     rendezvous: Rendezvous
-    strikes: Strikes  # against homes
-    givers: Strikes  # against fetchers; a node may be a poor home and a good fetcher
+    strikes: Strikes
+    givers: Strikes  # separate, because a poor home may be a good provider or fetcher
     receive_rate: ReceiveRate
     cold_start: ColdStart
     round_trip: Callable[[str], float]
@@ -38,7 +41,7 @@ class ClaimContext:
 
 @dataclass(frozen=True, slots=True)
 class WantedZip:
-    """A zip: its key and its path@version; and of this node: its ability and its signed record."""
+    """The zip to claim (its key and path@version), and this node's capabilities and signed record."""
 
     key: bytes
     module: str
@@ -47,7 +50,7 @@ class WantedZip:
 
 
 class HomeQuery:
-    """Asks one home at a time; `home` is the one asked last."""
+    """Builds one claim's requests to homes, one at a time. `home` is the home that was asked last."""
 
     def __init__(self, wanted: WantedZip, context: ClaimContext) -> None:
         self.home = ""
@@ -56,110 +59,123 @@ class HomeQuery:
         self._context = context
         self._tried: list[str] = []
         self._useless: list[str] = []  # providers and fetchers that did not deliver
-        self._providers: set[str] = set()  # the providers among them
+        self._providers: set[str] = set()  # the providers among `_failed_sources`
         self._stalled: bytes | None = None
         self._numbers = itertools.count(1)
         self._ask: int | None = None
 
     def is_current(self, ask: int) -> bool:
-        """Whether `ask` is the open question; if so it is closed."""
+        """Return whether `ask_id` is the request in flight, and if so mark it as completed."""
         if ask != self._ask:
             return False
         self.drop()
         return True
 
     def drop(self) -> None:
-        """Close the open question: no answer is wanted."""
+        """Abandon the request in flight, so that its response is ignored."""
         self._ask = None
 
     @property
     def ask(self) -> int | None:
-        """The number of the open question, if there is one."""
+        """The ID of the request in flight, if any."""
         return self._ask
 
     @property
     def stalled(self) -> bytes | None:
-        """The token that the last question complained about."""
+        """The lease token that the last request reported as stalled."""
         return self._stalled
 
     def useless(self, nodes: list[str], *, are_providers: bool = False) -> None:
-        """These did not deliver. A provider is named even to itself as a home, or it would offer itself again."""
+        """Add sources that did not deliver to the nodes to avoid.
+
+        A provider is listed even in a request to that same node as a home, which would otherwise offer itself again.
+        """
         self._useless += nodes
         self._providers.update(nodes if are_providers else ())
 
     def not_reached(self) -> None:
-        """The question did not reach the home asked last: another home, which may reach it, can pass it on."""
+        """Leave the last home out of the nodes to avoid: this node cannot reach it, but another home may forward to
+        it.
+        """
         if self.home in self._tried:
             self._tried.remove(self.home)
 
     def reset(self) -> None:
-        """Every home may be asked again."""
+        """Forget the homes that were tried and the sources that failed."""
         self._tried.clear()
         self._useless.clear()
         self._providers.clear()
 
     def next(self, stalled: bytes | None = None, *, urgent: bool = False, now: float) -> list[Ask]:
-        """Ask the best home not asked yet; empty when there is none. `stalled`, `urgent`: see Claim."""
-        struck = self._context.strikes.struck(now=now)
+        """Ask the best home that has not been tried. Return an empty list if none is left.
+
+        `stalled` and `urgent` are the fields of Claim.
+        """
+        avoided = self._context.strikes.struck(now=now)
         rendezvous, key = self._context.rendezvous, self._wanted.key
-        if rendezvous.view.is_crowded:  # where no fourth stands in, unless it knows that the three are gone
-            homes = tuple(sorted(rendezvous.homes(key), key=struck.__contains__))
-            if struck.issuperset(homes):
-                homes += tuple([home for home in rendezvous.homes(key, frozenset(homes))[:1] if home not in struck])
+        # In crowd mode, the fourth-ranked director decides a claim only if it knows that the three homes are gone.
+        if rendezvous.view.is_crowded:
+            homes = tuple(sorted(rendezvous.homes(key), key=avoided.__contains__))
+            if avoided.issuperset(homes):
+                homes += tuple([home for home in rendezvous.homes(key, frozenset(homes))[:1] if home not in avoided])
         else:
-            homes = rendezvous.homes(key, struck)
-        fresh = [home for home in homes if home not in self._tried]
-        if not fresh:
+            homes = rendezvous.homes(key, avoided)
+        untried = [home for home in homes if home not in self._tried]
+        if not untried:
             return []
-        self.home = fresh[0]
+        self.home = untried[0]
         return self._question(stalled, urgent, now)
 
     def confirm(self, token: bytes, *, now: float) -> list[Ask]:
-        """Ask another home about a fetcher, but no fourth that stands in: it hears no renewals, and would grant."""
-        struck = self._context.strikes.struck(now=now)
+        """Ask another of the key's three homes about a fetcher.
+
+        The fourth-ranked director is never asked: it receives no renewals, so it would grant a second lease.
+        """
+        avoided = self._context.strikes.struck(now=now)
         homes = self._context.rendezvous.homes(self._wanted.key)
-        has_other = any(home not in struck and home not in self._tried for home in homes)
+        has_other = any(home not in avoided and home not in self._tried for home in homes)
         return self.next(token, now=now) if has_other else []
 
     def best(self, stalled: bytes | None, *, urgent: bool = True, now: float) -> list[Ask]:
-        """Ask the best home, even if it was asked before: all who gave up on the same source meet there."""
+        """Ask the first home even if it was tried before, so that all complaints about a source meet in one place."""
         self._tried.clear()
         return self.next(stalled, urgent=urgent, now=now)
 
     def same(self, stalled: bytes | None, *, urgent: bool, now: float) -> list[Ask]:
-        """Ask the home that was asked last once more."""
+        """Ask the last home again."""
         if self.home in self._tried:
             self._tried.remove(self.home)
         return self._question(stalled, urgent, now)
 
     def repeat(self, *, now: float) -> list[Ask]:
-        """Ask the next home the same question."""
+        """Send the last request to the next home."""
         return self.next(self._stalled, urgent=self.urgent, now=now)
 
     def _question(self, stalled: bytes | None, urgent: bool, now: float) -> list[Ask]:
         self._stalled, self.urgent = stalled, urgent
         timeout = max(LEAST_TIMEOUT, ROUND_TRIPS * self._context.round_trip(self.home))
         self._ask = next(self._numbers)
-        wanted, ability = self._wanted, self._wanted.ability
+        wanted, capabilities = self._wanted, self._wanted.ability
         if self._context.rendezvous.view.is_crowded:
-            ability = Ability(ability.upstream, ability.flags | IN_A_CROWD, ability.success)
-        claim = Claim(wanted.module, ability, wanted.record, self._avoid(now), stalled, urgent)
+            capabilities = Ability(capabilities.upstream, capabilities.flags | IN_A_CROWD, capabilities.success)
+        claim = Claim(wanted.module, capabilities, wanted.record, self._avoid(now), stalled, urgent)
         self._tried.append(self.home)
         return [Ask(self._ask, self.home, claim, timeout)]
 
     def _avoid(self, now: float) -> tuple[str, ...]:
-        blamed = self._context.strikes.blamed(now=now)
-        homes = [home for home in self._context.rendezvous.homes(self._wanted.key) if home in blamed]
+        banned = self._context.strikes.blamed(now=now)
+        homes = [home for home in self._context.rendezvous.homes(self._wanted.key) if home in banned]
         avoid = dict.fromkeys([*self._tried, *homes, *self._useless])
         return tuple([node for node in avoid if node != self.home or node in self._providers][:MAX_AVOIDED])
 
 
 class ColdStart:
-    """The wait after a start or a change of network, until a node knows the directors and so agrees on homes.
+    """The warm-up period after startup or a network change, during which a node discovers the directors.
 
-    `may_meet` is False where there is nobody to wait for: no mesh, or `CI`.
+    Until it knows them, it would compute different homes than its peers do.
 
-    `started` is when the process started, `began` when other nodes could first reach it.
+    `expects_peers` is False if there is nobody to wait for: the mesh is off, or `CI` is set. `started` is when the
+    process started, and `listening_since` is when other nodes could first reach it.
     """
 
     def __init__(
@@ -174,22 +190,22 @@ class ColdStart:
         self._quiet_since = started if began is None else began
         self._may_meet = may_meet
         self._latest = started + self._limits.settling if may_meet else started
-        self._has_lost_all = False  # it had links before its network changed, and has none yet
+        self._has_lost_all = False  # the node had links before its network changed, and has none yet
 
     def newcomer(self, *, now: float) -> None:
-        """A new member was found."""
+        """Extend the warm-up because a new member was discovered."""
         self._quiet_since = max(self._quiet_since, now)
 
     def linked(self) -> None:
-        """A link to some node is up."""
+        """Record that a link is up."""
         self._has_lost_all = False
 
     def moved(self, *, now: float, was_alone: bool) -> None:
-        """The node's network changed: it has to find everybody again, which may take a second try."""
+        """Restart the warm-up after a network change. Finding the peers again may take a second attempt."""
         self._quiet_since = now
         self._latest = now + self._limits.settling if self._may_meet else now
         self._has_lost_all = not was_alone
 
     def settled_at(self) -> float:
-        """When claims and fetches from upstream may begin."""
+        """Return the time at which claims and upstream downloads may begin."""
         return self._latest if self._has_lost_all else min(self._quiet_since + self._limits.quiet, self._latest)

@@ -1,4 +1,4 @@
-"""What the leaves of a director hold. It names one of them for each key to the homes, in its own adverts."""
+"""A director's index of its leaves' files, which it advertises to the homes on their behalf in crowd mode."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ if TYPE_CHECKING:
 
 
 class LeafHoldings:
-    """A leaf's entries last as long as its link."""
+    """Receives the adverts of a director's leaves, and picks one leaf per key for the director to advertise.
+
+    A leaf's entries last as long as its link.
+    """
 
     def __init__(self, advertiser: Advertiser, book: AddressBook, entropy: Entropy, limits: DirectoryLimits) -> None:
         self._advertiser = advertiser
@@ -29,11 +32,11 @@ class LeafHoldings:
         self._intake = AdvertIntake(self._table, book, limits)
 
     def __len__(self) -> int:
-        """The number of keys."""
+        """Return the number of keys that the leaves have."""
         return len(self._table)
 
     def receive(self, leaf: str, advert: AdvertThrough, *, now: float) -> Advertised:
-        """Raises MalformedData for another node's record."""
+        """Apply a leaf's advert, and return the acknowledgment. Raises MalformedData for another node's record."""
         answer = self._intake.receive(leaf, advert, now=now)
         self._pass_on(now)
         return answer
@@ -43,7 +46,11 @@ class LeafHoldings:
         self._pass_on(now)
 
     def _pass_on(self, now: float) -> None:
-        """Each key has its own order of leaves: so they share the work, and few newcomers change what homes know."""
+        """Choose the leaf to advertise for each key that changed.
+
+        Rendezvous hashing ranks the leaves differently for each key. That spreads the uploads among them, and a new
+        leaf rarely changes what the homes have been told.
+        """
         for key in self._changed:
             holders = self._table.holders(key, None, now=now)
             chosen = min(holders, key=lambda holder: score(key, holder.node), default=None)

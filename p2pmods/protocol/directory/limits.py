@@ -1,4 +1,4 @@
-"""What a node keeps for others as a home and as a seed, and how long it waits for them. Times are in seconds."""
+"""The limits and timeouts of the directory and of seeds. Times are in seconds."""
 
 from __future__ import annotations
 
@@ -9,41 +9,57 @@ from p2pmods.protocol.directory.messages import MAX_HOLDERS
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DirectoryLimits:
-    """The times of a lease are not here: all nodes must agree on them. See `lease.py`."""
+    """Limits on the state that a home keeps for other nodes, and the timing of adverts and of the warm-up.
 
-    keys: int = 32_768  # with known providers; the least recently used goes first, and costs a copy from upstream
-    keys_of_peer: int = 8_192  # it takes keys / keys_of_peer floods to displace all others; a node advertises no more
-    holders: int = MAX_HOLDERS  # of one key: the most recent quarter, and a random choice
-    nodes: int = 16_384  # whose records (10 MB at worst) and adverts are kept; the longest silent has to begin again
-    keys_of_leaves: int = 65_536  # that a director knows its leaves to hold; with `leaves` 60 MB at worst
-    keys_of_leaf: int = 16_384  # a leaf in a crowd advertises no more
-    leaves: int = 4  # of one key, that a director can name in turn; a key with more has many other directors
-    dead_for: float = 60.0  # that a dead provider's keys are kept, in case it comes back
-    leases: int = 4096  # keys that have or just had one; who claims one more fetches alone
-    claims: int = 4096  # that wait for an answer, a task each; more are refused
-    complaints: int = 1024  # about one fetcher that wait together; more are answered at once
-    first_retry: float = 1.0  # of an advert without an answer; it doubles …
-    last_retry: float = 60.0  # … up to how long a home that is back may know nothing
-    quiet: float = 0.5  # without a new member, after which a starting node fetches: each cold build waits so long
-    settling: float = 2.0  # since its start, after which it does in any case
+    The timing of leases is not configurable, because all nodes must agree on it. See `lease.py`.
+    """
+
+    # Keys with known providers. The least recently used key is evicted first, which costs an upstream download.
+    keys: int = 32_768
+    # Keys that a home accepts from one node, and that a node advertises to one home. It takes `max_keys /
+    # max_keys_per_peer` flooding nodes to displace all other entries.
+    keys_of_peer: int = 8_192
+    # Providers per key. The most recent quarter are always kept; of the others, a random one is evicted.
+    holders: int = MAX_HOLDERS
+    # Nodes whose records (10 MB at worst) and log positions are kept. The node that has been inactive the longest is
+    # evicted, and must start a new log.
+    nodes: int = 16_384
+    # Keys that a director tracks for all its leaves. With `max_leaves_per_key`, this is 60 MB at worst.
+    keys_of_leaves: int = 65_536
+    keys_of_leaf: int = 16_384  # keys that a leaf advertises in crowd mode
+    # Leaves that a director remembers for one key. A key with more is also advertised by many other directors.
+    leaves: int = 4
+    dead_for: float = 60.0  # how long a dead provider's keys are kept, in case it comes back
+    leases: int = 4096  # Keys that have a lease or recently had one. A claim for any further key gets FetchYourself.
+    claims: int = 4096  # claims that await a response, each in its own task; more are refused
+    complaints: int = 1024  # complaints about one fetcher that wait together; more are answered immediately
+    first_retry: float = 1.0  # delay before an unanswered advert is resent; doubles with each failure
+    last_retry: float = 60.0  # also bounds how long a home that has recovered stays uninformed
+    # The warm-up ends once no new member has been discovered for this long. Every cold build waits at least this
+    # long.
+    quiet: float = 0.5
+    settling: float = 2.0  # the warm-up ends this long after startup in any case
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SeedLimits:
-    """Of a seed, and of who names files to one."""
+    """Limits for a seed, and for the nodes that ask seeds to replicate files."""
 
-    waiting: int = 16_384  # module versions that are to be copied; more are refused for now
-    waiting_of_peer: int = 4_096  # it takes waiting / waiting_of_peer nodes to fill the queue
-    first_try: float = 1.0  # running builds go first, and related files arrive together
-    first_retry: float = 5.0  # of a copy that nobody provides; it doubles …
-    last_retry: float = 900.0  # … up to how long a provider that is back goes unnoticed
-    kept: float = 7 * 86400.0  # until such a copy is dropped: its owner may be on leave
-    copies: int = 2  # module versions under way
-    copy: float = 600.0  # for one
-    busy: int = 4  # uploads under way at which no copy begins, …
-    busy_for: float = 20.0  # … but only for so long
-    look: float = 60.0  # between two looks at whether a seed that may not copy now may
-    save: float = 1.0  # between two writes of the queue: peers do not repeat a request, so a kill loses this much
-    free: int = 10 * 10**9  # bytes that stay free on the disk, or a tenth of it if that is less
+    waiting: int = 16_384  # module versions in the copy queue; more are refused until there is space
+    # Entries from one peer. It takes `max_queued / max_queued_per_peer` nodes to fill the queue.
+    waiting_of_peer: int = 4_096
+    # Delay before the first attempt, so that running builds go first and related files arrive together.
+    first_try: float = 1.0
+    first_retry: float = 5.0  # delay after a copy found no provider; doubles with each failure
+    last_retry: float = 900.0  # also bounds how long a provider that has returned goes unnoticed
+    kept: float = 7 * 86400.0  # when a failing copy is dropped; its provider's owner may be on vacation
+    copies: int = 2  # module versions that are copied at once
+    copy: float = 600.0  # for copying one module version
+    busy: int = 4  # with this many uploads in flight, new copies are postponed
+    busy_for: float = 20.0  # how long uploads can postpone a copy
+    look: float = 60.0  # how often a seed that may not copy checks whether that has changed
+    # Minimum time between writes of the queue. Peers do not repeat their requests, so a crash loses this much.
+    save: float = 1.0
+    free: int = 10 * 10**9  # disk space to leave free, or a tenth of the disk if that is less
     named: int = 8_192  # files that a node remembers for seeds that join later
-    recent: float = 86400.0  # before its start: what it fetched since then is named too
+    recent: float = 86400.0  # files downloaded up to this long before startup are also offered to seeds

@@ -1,4 +1,8 @@
-"""Look up who holds some keys, in one round trip: one request per home, and a second home when the first is slow."""
+"""Looks up the providers of many keys in one round trip.
+
+Each home gets the keys that it is responsible for in one batch. If a key's first home is slow, a hedged request goes
+to its second home.
+"""
 
 from __future__ import annotations
 
@@ -15,14 +19,15 @@ if TYPE_CHECKING:
     from p2pmods.protocol.directory.bans import Strikes
     from p2pmods.protocol.directory.rendezvous import Rendezvous
 
-TIMEOUT: Final = 1.0  # seconds; a key without an answer by then counts as not found
+TIMEOUT: Final = 1.0  # seconds; a key without a response by then counts as not found
 HEDGE: Final = 0.15  # seconds until the second home is asked
 
 
 class LookupRound:
-    """One lookup of the keys of `modules` (key → path@version). It fills `found` until `is_done`.
+    """The state machine of one lookup. Results accumulate in `found` until `is_done`.
 
-    Its times are `stretch` times as long, while all answers are late.
+    `modules` maps each key to its path@version. The timeouts are multiplied by `timeout_scale`, which exceeds 1 while
+    the network is slow.
     """
 
     def __init__(
@@ -38,8 +43,8 @@ class LookupRound:
         self.records: list[bytes] = []
         self._modules = modules
         self._strikes = strikes
-        struck = strikes.struck(now=now)
-        self._homes = {key: list(rendezvous.homes(key, struck)) for key in modules}
+        avoided = strikes.struck(now=now)
+        self._homes = {key: list(rendezvous.homes(key, avoided)) for key in modules}
         self._hedge_at = now + HEDGE * stretch
         self._ends = now + TIMEOUT * stretch
         self._asks: dict[int, tuple[str, tuple[bytes, ...]]] = {}
@@ -48,16 +53,16 @@ class LookupRound:
 
     @property
     def is_done(self) -> bool:
-        """Whether all is found, or no more answers can come."""
+        """Whether every key has a result, or no more responses can arrive."""
         is_exhausted = not self._asks and not any(self._homes[key] for key in self._open())
         return self._over or is_exhausted or len(self.found) == len(self._modules)
 
     def start(self) -> list[Ask]:
-        """Ask the first home of every key."""
+        """Return the requests to the first home of every key."""
         return self._ask(self._modules)
 
     def answered(self, ask: int, message: Found, *, now: float) -> list[Ask]:
-        """A home answered; one whose answer does not fit the question gets a strike."""
+        """Process a home's response. A home whose response does not match the request is banned."""
         node, keys = self._asks.pop(ask, ("", ()))
         if not keys:
             return []
@@ -69,16 +74,16 @@ class LookupRound:
         return []
 
     def unanswered(self, ask: int, *, now: float) -> list[Ask]:
-        """A home did not answer."""
+        """Ban a home that did not respond, and return the requests to the next homes of its keys."""
         node, keys = self._asks.pop(ask, ("", ()))
         return self._failed(node, keys, now, is_silence=True) if keys else []
 
     def next_timer(self) -> float:
-        """When to call `handle_timer`; math.inf when it is done."""
+        """Return the time at which to call `handle_timer`, or math.inf if the lookup is done."""
         return math.inf if self.is_done else min(self._hedge_at, self._ends)
 
     def handle_timer(self, *, now: float) -> list[Ask]:
-        """Ask the second home for what the first has not answered, or end the lookup."""
+        """Send the hedged requests for the keys that have no result yet, or end the lookup at its deadline."""
         if now >= self._ends:
             self._over = True
         if self.is_done or now < self._hedge_at:
@@ -106,6 +111,6 @@ class LookupRound:
         ]
 
     def _request(self, home: str, keys: tuple[bytes, ...]) -> Ask:
-        ask = next(self._numbers)
-        self._asks[ask] = (home, keys)
-        return Ask(ask, home, Lookup(tuple([self._modules[key] for key in keys])), TIMEOUT)
+        ask_id = next(self._numbers)
+        self._asks[ask_id] = (home, keys)
+        return Ask(ask_id, home, Lookup(tuple([self._modules[key] for key in keys])), TIMEOUT)

@@ -1,6 +1,6 @@
-"""The directory's messages, numbers 40 to 69; docs/protocol/directory.md shows each.
+"""The directory's messages, which use the numbers 40 to 69. `docs/protocol/directory.md` has an example of each.
 
-"Request" and "Answer" mark what they are; the rest are notices. "I" is the sender. Ages are in seconds at sending.
+Ages are in seconds, measured when the message is sent.
 """
 
 from __future__ import annotations
@@ -14,26 +14,28 @@ from p2pmods.protocol.identity.records import MAX_RECORD, SESSION_SIZE
 from p2pmods.protocol.identity.swarm import OBJECT_KEY_SIZE
 from p2pmods.protocol.wire.codec import MAX_INT, at_most, between, each, message, part, size
 
-# Kinds of upstream; the higher the better.
+# Values of `Capabilities.upstream`. Higher is better.
 NO_UPSTREAM: Final = 0
 ORIGIN: Final = 1  # version control only
-PROXY: Final = 2
+PROXY: Final = 2  # a module proxy
 
-DATABASE: Final = 1  # reaches a checksum database, so it can verify what it fetches
+# The bits of `Capabilities.flags`.
+DATABASE: Final = 1  # can reach a checksum database, and so verify what it downloads
 UPLOADS: Final = 2  # serves files to other nodes
-METERED: Final = 4
+METERED: Final = 4  # on a metered connection
 CAPTIVE: Final = 8  # behind a captive portal
-FAILING: Final = 16  # its last attempt upstream failed
-IN_A_CROWD: Final = 32  # it may be answered by Later, and its claim is decided only by a home of the key
+FAILING: Final = 16  # its last upstream request failed
+IN_A_CROWD: Final = 32  # it accepts RetryAfter, and only one of the key's homes may decide its claim
 
 _NEVER: Final = 0xFFFFFFFF
 
 
 @part
 class Ability:
-    """What a node can do for others: by this a home chooses which claimant gets the lease.
+    """How well a node could act as a fetcher. A home uses this to choose which claimant gets the lease.
 
-    `success`: seconds since its upstream last delivered; None if it has not since the node started.
+    `last_success_age` is the number of seconds since the node's upstream last delivered a file, or None if it has not
+    done so since the node started.
     """
 
     upstream: int = attrs.field(validator=between(NO_UPSTREAM, PROXY))
@@ -42,54 +44,56 @@ class Ability:
 
     @property
     def is_capable(self) -> bool:
-        """Whether it can fetch, verify and share."""
-        able = self.flags & (DATABASE | UPLOADS) == DATABASE | UPLOADS
-        return self.upstream > NO_UPSTREAM and able and not self.flags & (METERED | CAPTIVE | FAILING)
+        """Whether the node can download, verify and share a zip."""
+        can_verify_and_upload = self.flags & (DATABASE | UPLOADS) == DATABASE | UPLOADS
+        return (
+            self.upstream > NO_UPSTREAM and can_verify_and_upload and not self.flags & (METERED | CAPTIVE | FAILING)
+        )
 
     @property
     def may_recover(self) -> bool:
-        """Whether it would be capable but for its last failure, and its upstream has delivered before."""
+        """Whether the node would be capable except for its last failure, and its upstream has worked before."""
         without_failure = Ability(self.upstream, self.flags & ~FAILING, self.success)
         return self.success is not None and without_failure.is_capable
 
     @property
     def rank(self) -> tuple[int, int]:
-        """A sort key, highest for the best claimant: kind of upstream, then how recently it worked."""
+        """A sort key that is highest for the best claimant: the kind of upstream, then how recently it worked."""
         return self.upstream, -(_NEVER if self.success is None else self.success)
 
 
-MAX_NAME: Final = 512  # characters of path@version: 64 of them in a lookup fit one message
-MAX_SIZE: Final = 500 << 20  # bytes of an object: x/mod/zip.MaxZipFile
+MAX_NAME: Final = 512  # characters in a path@version, so that a Lookup with 64 of them fits in one message
+MAX_SIZE: Final = 500 << 20  # bytes in a zip: x/mod/zip.MaxZipFile
 TOKEN_SIZE: Final = 16
 SHA256_SIZE: Final = 32
 MAX_AGE: Final = 0xFFFFFFFF  # seconds
-MAX_HOLDERS: Final = 32  # of one key that a home keeps, or names
-MAX_AVOIDED: Final = 8
-MAX_BATCH: Final = 64  # keys of one lookup
-MAX_FOUND: Final = 5  # holders of each key in an answer to a lookup: 64 times as many must fit one message
+MAX_HOLDERS: Final = 32  # providers that a home stores or returns for one key
+MAX_AVOIDED: Final = 8  # nodes to avoid in one Claim
+MAX_BATCH: Final = 64  # keys in one Lookup
+MAX_FOUND: Final = 5  # providers per key in a LookupReply, so that a full batch fits in one message
 MAX_FOUND_RECORDS: Final = 24
-MAX_DELTAS: Final = 256  # of one advert
-MAX_ENTRUSTED: Final = 64  # files of one message
-MAX_DELAY: Final = 2000  # milliseconds over which many nodes that go upstream are spread
-MAX_LATER: Final = 20_000  # milliseconds for which a claimant is put off
-MAX_LEAVES: Final = 48  # of one advert: their records and 256 changes must fit one message
-LARGE: Final = 1 << 20  # bytes from which a zip travels in pieces
+MAX_DELTAS: Final = 256  # additions, or removals, in one advert
+MAX_ENTRUSTED: Final = 64  # files in one Replicate
+MAX_DELAY: Final = 2000  # milliseconds over which the nodes that go to the upstream are spread
+MAX_LATER: Final = 20_000  # milliseconds
+MAX_LEAVES: Final = 48  # leaves in one advert, so that their records and 256 changes fit in one message
+LARGE: Final = 1 << 20  # bytes; a zip of at least this size is transferred in pieces
 
-# How a lease ended, in Release.
+# Values of `Release.reason`.
 DONE: Final = 0
 FAILED: Final = 1
-LEFT: Final = 2  # the node leaves the swarm
-STOPPED: Final = 3  # another fetcher goes on
+LEFT: Final = 2  # the node is leaving the swarm
+STOPPED: Final = 3  # another fetcher continues, or the download ended through no fault of this node
 
 
 def check_node(_: object, __: object, node: str) -> None:
-    """A validator: the text is a node id."""
+    """Validate that a field is a node ID (an attrs validator)."""
     public_of_id(node)
 
 
 @part
 class Holding:
-    """A verified object: `size` bytes with this SHA-256, looked up by `key`."""
+    """A verified file that a node has: its directory key, its SHA-256 and its size in bytes."""
 
     key: bytes = attrs.field(validator=size(OBJECT_KEY_SIZE))
     sha256: bytes = attrs.field(validator=size(SHA256_SIZE))
@@ -98,7 +102,7 @@ class Holding:
 
 @part
 class Holder:
-    """`node` advertised this object `age` seconds ago."""
+    """A provider of a file: `node` advertised it `age` seconds ago."""
 
     node: str = attrs.field(validator=check_node)
     sha256: bytes = attrs.field(validator=size(SHA256_SIZE))
@@ -108,7 +112,9 @@ class Holder:
 
 @part
 class BeingFetched:
-    """An object that `fetcher` is downloading. Fetcher and token name it until its hash is known."""
+    """A zip that `fetcher` is still downloading. The fetcher and the lease token identify it until its hash is
+    known.
+    """
 
     fetcher: str = attrs.field(validator=check_node)
     token: bytes = attrs.field(validator=size(TOKEN_SIZE))
@@ -117,7 +123,7 @@ class BeingFetched:
 
 @part
 class Terms:
-    """A lease as it was granted: `home` signed that `fetcher` fetches under `token` (see `grant_terms`)."""
+    """A lease that `home` granted to `fetcher`, identified by `token`. See `sign_lease`."""
 
     fetcher: str = attrs.field(validator=check_node)
     token: bytes = attrs.field(validator=size(TOKEN_SIZE))
@@ -127,10 +133,15 @@ class Terms:
 
 @message(40)
 class Claim:
-    """Request: I want the zip of `module` (path@version). Answered by Providers, Wait, Grant or Alone.
+    """Request: where can the sender get the zip of `module` (path@version)?
 
-    `avoid`: nodes that did not help. `stalled`: the token of a lease under which I received nothing, or of my own
-    lease that I gave up; `urgent`: I wait no longer. `claimant`: set when a home passes the claim on to a better one.
+    The response is Providers, Wait, Grant, FetchYourself or RetryAfter.
+
+    - `avoid` lists the nodes that did not help.
+    - `stalled` is the token of a lease whose fetcher delivers too little, or of the sender's own lease if it has
+      given that up.
+    - `urgent` means that the sender will wait no longer, which makes the claim a complaint.
+    - `claimant` is the original sender, if a home is forwarding the claim to a better one.
     """
 
     module: str = attrs.field(validator=at_most(MAX_NAME))
@@ -144,7 +155,9 @@ class Claim:
 
 @message(41)
 class Providers:
-    """Answer: these hold it. `records` are their signed records, as far as known, in no particular order."""
+    """Response: these nodes have the zip. `records` are those of their signed records that are known, in any
+    order.
+    """
 
     holders: tuple[Holder, ...] = attrs.field(validator=at_most(MAX_HOLDERS))
     records: tuple[bytes, ...] = attrs.field(validator=each(MAX_HOLDERS, at_most(MAX_RECORD)))
@@ -152,8 +165,10 @@ class Providers:
 
 @message(42)
 class Wait:
-    """Answer: `growing.fetcher` is fetching it, stream it from there. `limited`: it makes progress, but gives little
-    or nothing for now."""
+    """Response: stream the zip from `download.fetcher`.
+
+    `limited` means that the fetcher is making progress, but can upload little or nothing for now.
+    """
 
     growing: BeingFetched
     limited: bool
@@ -162,23 +177,26 @@ class Wait:
 
 @message(43)
 class Grant:
-    """Answer: you have the lease. Fetch it, share it while it arrives, and renew the lease at the homes."""
+    """Response: the claimant has the lease.
+
+    It should download the zip, share it while it arrives, and renew the lease at the homes.
+    """
 
     terms: Terms
 
 
 @message(44)
 class Alone:
-    """Answer: fetch it for yourself, after `delay` milliseconds."""
+    """Response: download the zip without a lease, after `delay` milliseconds."""
 
     delay: int = attrs.field(validator=between(0, MAX_DELAY))
 
 
 @message(45)
 class Intend:
-    """Request of a home of an earlier version: I am about to grant this lease of `key`. Answered by Intended.
+    """Request: the sending home is about to grant this lease for `key`. The response is GrantIntentReply.
 
-    `instead_of`: the token of a lease that failed.
+    Only earlier versions send this. `instead_of` is the token of a lease that failed.
     """
 
     key: bytes = attrs.field(validator=size(OBJECT_KEY_SIZE))
@@ -189,7 +207,10 @@ class Intend:
 
 @message(46)
 class Intended:
-    """Answer: go ahead. Earlier versions may name a lease that takes precedence, or nodes that hold the object."""
+    """Response: go ahead and grant the lease.
+
+    Earlier versions may instead name a lease that takes precedence, or nodes that have the zip.
+    """
 
     terms: Terms | None
     holders: tuple[Holder, ...] = attrs.field(validator=at_most(MAX_HOLDERS))
@@ -198,8 +219,10 @@ class Intended:
 
 @message(47)
 class Renew:
-    """From a fetcher to the homes, every 2 s: I renew my lease, and have `received` bytes to give. `limited`: I make
-    progress, but have no more to give for now."""
+    """Notice from a fetcher to the homes, every 2 s: it renews its lease, and can serve `received` bytes.
+
+    `limited` means that the fetcher is making progress, but has nothing more to upload for now.
+    """
 
     key: bytes = attrs.field(validator=size(OBJECT_KEY_SIZE))
     terms: Terms
@@ -210,7 +233,7 @@ class Renew:
 
 @message(48)
 class Release:
-    """From a fetcher to the homes: my lease is over, and how it ended. `holding` is the object, once verified."""
+    """Notice from a fetcher to the homes: its lease has ended. `holding` describes the zip, if it was verified."""
 
     key: bytes = attrs.field(validator=size(OBJECT_KEY_SIZE))
     token: bytes = attrs.field(validator=size(TOKEN_SIZE))
@@ -220,7 +243,10 @@ class Release:
 
 @message(49)
 class Stop:
-    """From a home to a fetcher: your lease is over. Download from `instead`; None: no other node waits for you."""
+    """Notice from a home to a fetcher: its lease is revoked.
+
+    The fetcher should switch to the download `instead`. If that is None, no other node is waiting for it.
+    """
 
     key: bytes = attrs.field(validator=size(OBJECT_KEY_SIZE))
     token: bytes = attrs.field(validator=size(TOKEN_SIZE))
@@ -230,7 +256,7 @@ class Stop:
 
 @part
 class Location:
-    """Of one key: some nodes that hold it, and the one that is fetching it."""
+    """The result for one key of a Lookup: some of its providers, and any download in progress."""
 
     holders: tuple[Holder, ...] = attrs.field(validator=at_most(MAX_FOUND))
     growing: BeingFetched | None
@@ -238,14 +264,14 @@ class Location:
 
 @message(50)
 class Lookup:
-    """Request: where are the zips of these modules (path@version)? Answered by Found."""
+    """Request: where are the zips of these modules (path@version)? The response is LookupReply."""
 
     modules: tuple[str, ...] = attrs.field(validator=each(MAX_BATCH, at_most(MAX_NAME)))
 
 
 @message(51)
 class Found:
-    """Answer: one location for each module, in the order of the question."""
+    """Response: one location for each module, in the order of the request."""
 
     locations: tuple[Location, ...] = attrs.field(validator=at_most(MAX_BATCH))
     records: tuple[bytes, ...] = attrs.field(validator=each(MAX_FOUND_RECORDS, at_most(MAX_RECORD)))
@@ -253,9 +279,9 @@ class Found:
 
 @message(52)
 class Advert:
-    """Request: entry number `sequence` of the log of what I hold, for this home. Answered by Advertised.
+    """Request: entry number `sequence` in the sender's log of changes for this home. The response is AdvertAck.
 
-    `begins`: a new log starts with this entry; forget the old one.
+    If `starts_log` is set, this entry begins a new log and the home discards the sender's earlier entries.
     """
 
     session: bytes = attrs.field(validator=size(SESSION_SIZE))
@@ -268,7 +294,7 @@ class Advert:
 
 @message(53)
 class Advertised:
-    """Answer: `wanted` is the sequence number that I expect next in this session; None: begin a new log."""
+    """Response: the sequence number that the home expects next in this session, or None to ask for a new log."""
 
     session: bytes = attrs.field(validator=size(SESSION_SIZE))
     wanted: int | None = attrs.field(validator=between(0, MAX_INT))
@@ -276,27 +302,31 @@ class Advertised:
 
 @message(54)
 class Entrust:
-    """Request to a seed: keep copies of these. path@version is a zip, path@version/go.mod the small files. I got them
-    from upstream, and provide them. Answered by Entrusted."""
+    """Request to a seed: copy these files, which the sender has downloaded from its upstream and provides.
+
+    Each is either path@version, for a zip, or path@version/go.mod, for the metadata. The response is ReplicateAck.
+    """
 
     files: tuple[str, ...] = attrs.field(validator=each(MAX_ENTRUSTED, at_most(MAX_NAME)))
 
 
 @message(55)
 class Entrusted:
-    """Answer: I have or will copy the first `taken` of them; send the others again later."""
+    """Response: the seed has, or will copy, the first `accepted` files. The others should be sent again later."""
 
     taken: int = attrs.field(validator=between(0, MAX_ENTRUSTED))
 
 
 @message(56)
 class AdvertThrough(Advert):
-    """Request of a leaf to one of its directors: as Advert, of all that I hold. Tell the homes for me."""
+    """Request from a leaf to its director: an Advert of all the leaf's files, for the director to pass on to the
+    homes.
+    """
 
 
 @part
 class HeldBy:
-    """What the node of this signed record holds."""
+    """The files of one leaf, with the leaf's signed record."""
 
     record: bytes = attrs.field(validator=at_most(MAX_RECORD))
     holdings: tuple[Holding, ...] = attrs.field(validator=at_most(MAX_DELTAS))
@@ -304,21 +334,24 @@ class HeldBy:
 
 @message(57)
 class AdvertFor(Advert):
-    """Request of a director: as Advert, but for these keys name a leaf of mine instead of me."""
+    """Request from a director: an Advert that also lists files for which the provider is one of its leaves."""
 
     leaves: tuple[HeldBy, ...] = attrs.field(validator=at_most(MAX_LEAVES))
 
 
 @message(58)
 class Later:
-    """Answer to a claim from a crowd: all who give it are busy. Claim it again after `delay` milliseconds."""
+    """Response in crowd mode: all providers are busy, so claim the zip again after `delay` milliseconds."""
 
     delay: int = attrs.field(validator=between(1, MAX_LATER))
 
 
 @message(59)
 class AskHome:
-    """Request of a leaf to one of its directors: ask `home` this Lookup or GetSmall for me. Answered as by `home`."""
+    """Request from a leaf to its director: forward this encoded Lookup or GetMetadata to `home`.
+
+    The response is the home's.
+    """
 
     home: str = attrs.field(validator=check_node)
     question: bytes = attrs.field(validator=at_most(MAX_BATCH * (MAX_NAME + 4)))

@@ -1,4 +1,4 @@
-"""What a home knows of providers: which objects they hold, and how to reach them. Adverts keep it up to date."""
+"""A home's index of providers: which files they have and how to reach them. Adverts keep it up to date."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 
 class AddressBook:
-    """The latest signed record, with the addresses, that each node gave of itself."""
+    """The latest known signed record of each node, which contains its addresses."""
 
     def __init__(self, limits: DirectoryLimits) -> None:
         self._records: BoundedDict[str, bytes] = BoundedDict(limits.nodes)
@@ -40,39 +40,47 @@ class AddressBook:
         return len(self._records)
 
     def note(self, node: str, raw: bytes) -> None:
-        """Store the record that `node` gave of itself. Raises MalformedData unless `node` signed it, about itself."""
+        """Store a record that came from `node`. Raises MalformedData unless it is that node's own, validly signed."""
         if self._records.get(node) != raw and open_record(raw).record.node_id != node:
             raise MalformedData("node record", "belongs to a different node")
         self._records[node] = raw
 
     def hear(self, record: SignedRecord) -> bool:
-        """Store a record that another node passed on, unless a newer one of its session is known. Whether it did."""
-        heard, raw = record.record, self._records.get(record.record.node_id)
-        known = heard if raw is None else open_record(raw).record
-        is_current = known.session != heard.session or known.incarnation <= heard.incarnation
+        """Store a record that a third node passed on, and return whether it was stored.
+
+        It is ignored if a newer record from the same session is known.
+        """
+        relayed, raw = record.record, self._records.get(record.record.node_id)
+        known = relayed if raw is None else open_record(raw).record
+        is_current = known.session != relayed.session or known.incarnation <= relayed.incarnation
         if is_current:
-            self._records[heard.node_id] = record.raw
+            self._records[relayed.node_id] = record.raw
         return is_current
 
     def record_of(self, node: str) -> bytes | None:
         return self._records.get(node)
 
     def records_of(self, nodes: Iterable[str], most: int) -> tuple[bytes, ...]:
-        """The known records among those of `nodes`, each once, at most `most`."""
+        """Return up to `limit` distinct records of those `nodes` whose records are known."""
         known = (self._records.get(node) for node in dict.fromkeys(nodes))
         return tuple([raw for raw in known if raw is not None][:most])
 
 
 @dataclass(frozen=True, slots=True)
 class _Held:
-    node: str  # who advertised it, or a leaf of that one
+    """One provider's entry for one key."""
+
+    node: str  # the node that advertised the file, or that node's leaf
     sha256: bytes
     size: int
-    at: float  # when it was advertised
+    at: float
 
 
 class ProviderTable:
-    """One entry per key and node that advertises it. `on_change` gets the key of each that comes or goes."""
+    """The providers of each key, with one entry per key and advertising node.
+
+    `on_change` is called with the key whenever an entry is added or removed.
+    """
 
     def __init__(
         self, entropy: Entropy, limits: DirectoryLimits, on_change: Callable[[bytes], object] = lambda _key: None
@@ -81,23 +89,23 @@ class ProviderTable:
         self._limits = limits
         self._entropy = entropy
         self._keys: OrderedDict[bytes, dict[str, _Held]] = OrderedDict()
-        self._nodes: dict[str, dict[bytes, None]] = {}  # their keys, in an order that is the same in every run
-        self._dead: dict[str, float] = {}  # until when their entries are kept
+        self._nodes: dict[str, dict[bytes, None]] = {}  # each node's keys; a dict, for a deterministic order
+        self._dead: dict[str, float] = {}  # for each dead node, until when its entries are kept
 
     def __len__(self) -> int:
         return len(self._keys)
 
     def add(self, node: str, holding: Holding, *, now: float, leaf: str | None = None) -> bool:
-        """`node` holds it, or that `leaf` of it. False when the node has too many entries already."""
+        """Record that `node`, or its `leaf`, has a file. Return False if `node` already has too many entries."""
         keys = self._nodes.setdefault(node, {})
         if holding.key not in keys and len(keys) >= self._limits.keys_of_peer:
             return False
-        held = self._keys.setdefault(holding.key, {})
-        held.pop(node, None)  # keeps the dict in order of arrival
-        if len(held) >= self._limits.holders:
-            oldest = list(held)[: self._limits.holders * 3 // 4]
+        entries = self._keys.setdefault(holding.key, {})
+        entries.pop(node, None)  # re-inserting keeps the dict in order of arrival
+        if len(entries) >= self._limits.holders:
+            oldest = list(entries)[: self._limits.holders * 3 // 4]
             self.remove(oldest[int(self._entropy.random() * len(oldest))], holding.key)
-        held[node] = _Held(leaf or node, holding.sha256, holding.size, now)
+        entries[node] = _Held(leaf or node, holding.sha256, holding.size, now)
         self._on_change(holding.key)
         keys[holding.key] = None
         self._keys.move_to_end(holding.key)
@@ -106,17 +114,17 @@ class ProviderTable:
         return True
 
     def remove(self, node: str, key: bytes) -> None:
-        """`node` does not hold it, or no longer."""
+        """Remove the entry of `node` for `key`, if there is one."""
         keys = self._nodes.get(node)
         if keys is None or key not in keys:
             return
         del keys[key]
         if not keys:
             del self._nodes[node]
-        held = self._keys[key]
-        del held[node]
+        entries = self._keys[key]
+        del entries[node]
         self._on_change(key)
-        if not held:
+        if not entries:
             del self._keys[key]
 
     def forget(self, node: str) -> None:
@@ -126,7 +134,7 @@ class ProviderTable:
             self.remove(node, key)
 
     def died(self, node: str, *, now: float) -> None:
-        """Leave `node` out of answers, and remove its entries unless it is back in time."""
+        """Leave `node` out of responses, and remove its entries unless it comes back in time."""
         if node in self._nodes:
             self._dead.setdefault(node, now + self._limits.dead_for)
 
@@ -134,34 +142,40 @@ class ProviderTable:
         return node in self._dead
 
     def is_back(self, node: str) -> None:
-        """`node` is alive after all: its entries count again."""
+        """Restore the entries of a node that was considered dead."""
         self._dead.pop(node, None)
 
     def holders(
         self, key: bytes, most: int | None, *, now: float, without: frozenset[str] = frozenset()
     ) -> tuple[Holder, ...]:
-        """At most `most` providers of `key`, in random order."""
-        held = self._keys.get(key)
-        if held is None:
+        """Return up to `limit` providers of `key`, in random order."""
+        entries = self._keys.get(key)
+        if entries is None:
             return ()
         self._keys.move_to_end(key)
-        live = {one.node: one for node, one in held.items() if one.node not in without and node not in self._dead}
+        live = {
+            entry.node: entry
+            for node, entry in entries.items()
+            if entry.node not in without and node not in self._dead
+        }
         chosen = sorted(live.values(), key=lambda _: self._entropy.random())[:most]
         return tuple(
-            [Holder(one.node, one.sha256, one.size, min(max(int(now - one.at), 0), MAX_AGE)) for one in chosen]
+            [
+                Holder(entry.node, entry.sha256, entry.size, min(max(int(now - entry.at), 0), MAX_AGE))
+                for entry in chosen
+            ]
         )
 
     def next_timer(self) -> float:
-        """When to call `handle_timer`; math.inf for never."""
+        """Return the time at which to call `handle_timer`, or math.inf if no timer is set."""
         return min(self._dead.values(), default=math.inf)
 
     def handle_timer(self, *, now: float) -> None:
-        """Remove the entries of nodes that did not come back."""
+        """Remove the entries of dead nodes that did not come back in time."""
         for node in [node for node, until in self._dead.items() if until <= now]:
             self.forget(node)
 
     def clear(self) -> None:
-        """Forget everything."""
         self._keys.clear()
         self._nodes.clear()
         self._dead.clear()
@@ -172,36 +186,38 @@ class ProviderTable:
 
 
 class AdvertIntake:
-    """The position in each provider's log."""
+    """Applies adverts to a ProviderTable in sequence, tracking the position in each provider's log."""
 
     def __init__(self, table: ProviderTable, book: AddressBook, limits: DirectoryLimits) -> None:
         self._limits = limits
         self._table = table
         self._book = book
-        self._logs: dict[str, tuple[bytes, int]] = {}  # session, and the sequence number expected next
+        self._logs: dict[str, tuple[bytes, int]] = {}  # by node: its session and the next expected sequence number
 
     def receive(self, peer: str, advert: Advert, *, now: float) -> Advertised:
-        """Apply an advert of `peer`, and answer which is expected next. Raises MalformedData for another's record."""
+        """Apply an advert from `peer`, and return the acknowledgment. Raises MalformedData for another node's
+        record.
+        """
         self._book.note(peer, advert.record)
-        leaves = [(open_record(one.record), one) for one in advert.leaves] if isinstance(advert, AdvertFor) else []
+        leaves = [(open_record(leaf.record), leaf) for leaf in advert.leaves] if isinstance(advert, AdvertFor) else []
         self._table.is_back(peer)
-        session, wanted = self._logs.pop(peer, (b"", 0))
+        session, expected = self._logs.pop(peer, (b"", 0))
         if advert.begins:
             self._table.forget(peer)
-        elif session != advert.session or advert.sequence not in (wanted - 1, wanted):
-            return Advertised(advert.session, None)  # a gap
-        if advert.begins or advert.sequence == wanted:
+        elif session != advert.session or advert.sequence not in (expected - 1, expected):
+            return Advertised(advert.session, None)  # there is a gap, so ask for a new log
+        if advert.begins or advert.sequence == expected:
             self._apply(peer, advert, leaves, now)
         self._remember(peer, advert)
         return Advertised(advert.session, advert.sequence + 1)
 
     def forget(self, peer: str) -> None:
-        """With all its entries: it has to begin a new log."""
+        """Remove the log position and all entries of `peer`, which must then start a new log."""
         self._logs.pop(peer, None)
         self._table.forget(peer)
 
     def clear(self) -> None:
-        """Forget all positions: every provider begins a new log."""
+        """Forget all log positions, so that every provider starts a new log."""
         self._logs.clear()
 
     def _apply(self, peer: str, advert: Advert, leaves: list[tuple[SignedRecord, HeldBy]], now: float) -> None:
@@ -209,9 +225,9 @@ class AdvertIntake:
             self._table.remove(peer, key)
         for holding in advert.added:
             self._table.add(peer, holding, now=now)
-        for record, held in leaves:
+        for record, files in leaves:
             self._book.hear(record)
-            for holding in held.holdings:
+            for holding in files.holdings:
                 self._table.add(peer, holding, now=now, leaf=record.record.node_id)
 
     def _remember(self, peer: str, advert: Advert) -> None:
@@ -221,7 +237,7 @@ class AdvertIntake:
 
 
 class ProviderRecords:
-    """The table of providers, the intake of adverts that fills it, and the providers' node records."""
+    """Everything that a home knows about providers: their files, their log positions and their node records."""
 
     def __init__(self, entropy: Entropy, limits: DirectoryLimits | None = None) -> None:
         limits = limits or DirectoryLimits()
@@ -230,7 +246,7 @@ class ProviderRecords:
         self.intake = AdvertIntake(self.table, self.book, limits)
 
     def follow(self, events: Iterable[Event], *, now: float) -> None:
-        """What a director has advertised goes with its seat."""
+        """Apply membership events. A director's entries are hidden once it dies or steps down."""
         for event in events:
             if isinstance(event, Joined):
                 self.table.is_back(event.node_id)
@@ -238,23 +254,27 @@ class ProviderRecords:
                 self.table.died(event.node_id, now=now)
 
     def fetched(self, node: str, holding: Holding, *, now: float) -> None:
-        """A fetcher has finished. If it has just lost its seat, that must not hide what it holds now."""
+        """Add a fetcher that has finished as a provider.
+
+        If it has just stopped being a director, its old entries are dropped so that the new one is not hidden with
+        them.
+        """
         if self.table.is_dead(node):
             self.intake.forget(node)
         self.table.add(node, holding, now=now)
 
     def records(self, holders: Iterable[Holder], most: int = MAX_HOLDERS) -> tuple[bytes, ...]:
-        """The known signed records of these holders."""
+        """Return the known signed records of these providers."""
         return self.book.records_of((holder.node for holder in holders), most)
 
     def note(self, node: str, records: Iterable[bytes]) -> None:
-        """Store the record of `node` from `records`, which another node passed on, unless one is known."""
+        """Store the record of `node` if `records` contains it and none is known yet."""
         if self.book.record_of(node) is None:
             for raw in records:
                 with contextlib.suppress(MalformedData):
                     self.book.note(node, raw)
 
     def clear(self) -> None:
-        """Forget who holds what, but keep the node records."""
+        """Forget all files and log positions, but keep the node records."""
         self.table.clear()
         self.intake.clear()

@@ -1,7 +1,8 @@
-"""Rendezvous hashing: every director has a score for every key, and the three with the lowest are the key's homes.
+"""Rendezvous hashing, which assigns each key to three directors: its homes.
 
-Nodes that know the same directors agree on the homes of every key without a message, and a director that comes or
-goes changes the homes of only those keys that it is a home of.
+Every director has a pseudorandom score for every key, and the three lowest scores win. Nodes that know the same
+directors therefore agree on the homes without exchanging any message. When a director joins or leaves, only the keys
+for which it is a home are reassigned.
 """
 
 from __future__ import annotations
@@ -17,36 +18,34 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
 HOMES: Final = 3
-_CACHED: Final = 16_384  # keys, about 3 MB
+_CACHED: Final = 16_384  # keys; about 3 MB
 
 Scored = tuple[bytes, str]
 
 
 def score(key: bytes, node_id: str) -> Scored:
-    """The rank of `node_id` for `key`, lowest first: a hash that every node computes alike."""
+    """Return the score of `node_id` for `key`. Lower is better, and every node computes the same value."""
     return hashlib.blake2b(node_id.encode(), digest_size=8, key=key).digest(), node_id
 
 
 def homes(key: bytes, directors: Iterable[str], count: int = HOMES) -> tuple[str, ...]:
-    """The first `count` of the directors for `key`, the best first."""
+    """Return the `count` best directors for `key`, best first."""
     return tuple([node for _, node in heapq.nsmallest(count, [score(key, node) for node in directors])])
 
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """The directors that a node knows, itself included if it is one. `older` are those that do not serve leaves.
+    """A node's current knowledge of the directors."""
 
-    `through` are the directors that speak for a leaf in a crowd; None for any other node.
-    """
-
-    directors: frozenset[str] = frozenset()
-    older: frozenset[str] = frozenset()
-    is_crowded: bool = False
+    directors: frozenset[str] = frozenset()  # includes this node if it is a director
+    older: frozenset[str] = frozenset()  # the directors that lack the SERVES_LEAVES flag
+    is_crowded: bool = False  # the swarm is in crowd mode
+    # For a leaf in crowd mode, the directors through which it uses the directory. None for any other node.
     through: tuple[str, ...] | None = None
 
 
 class Rendezvous:
-    """The homes of keys among the directors of a node's `view`."""
+    """Computes and caches the homes of keys among the directors in `view`."""
 
     def __init__(self, directors: Iterable[str] = ()) -> None:
         self.view = View(frozenset(directors))
@@ -57,17 +56,22 @@ class Rendezvous:
         return self.view.directors
 
     def via(self, home: str, turn: int) -> str:
-        """Whom to hand a question for `home`. Directors take turns, so that one that fails spoils one question."""
-        through = self.view.through
-        return through[turn % len(through)] if through else home
+        """Return the node to which a request for `home` should be sent.
+
+        A leaf in crowd mode rotates through its directors, so that a failed one does not affect consecutive requests.
+        """
+        via_directors = self.view.through
+        return via_directors[turn % len(via_directors)] if via_directors else home
 
     def homes(self, key: bytes, without: frozenset[str] = frozenset()) -> tuple[str, ...]:
-        """At most three node ids, the best first, as if the directors in `without` did not exist."""
+        """Return up to three homes for `key`, best first, ignoring the directors in `without`."""
         best = self._cache.get(key) or self._remember(key)
         return homes(key, self.directors - without) if without and not without.isdisjoint(best) else best
 
     def homes_after(self, key: bytes, before: tuple[str, ...], joined: frozenset[str]) -> tuple[str, ...]:
-        """`homes(key)`, computed faster from the homes `before`; `joined` has all directors that came since."""
+        """Return `homes(key)`, computed faster from the earlier homes `before` and all directors that `joined`
+        since.
+        """
         if len(before) < HOMES or not self.directors.issuperset(before):
             return homes(key, self.directors)
         return homes(key, joined.union(before))

@@ -1,10 +1,17 @@
-"""When a peer that sends a file is too slow. Only the receiver judges that, by this one rule.
+"""The one rule that decides when a peer that is sending a file is too slow. Only the receiver applies it.
 
-A source has 3 s in hand. Each 64 KiB that the node receives, of any file, put a second back, and any byte will do
-while the node's own upstream is slower than that; but a source never lasts 15 s on the bytes of others. When its time
-is used up it is too slow, unless a home has an excuse for it: see `Patience.excuse`.
+A fixed timeout per transfer would not work: a transfer may be slow only because others are filling this node's
+connection, and a malicious peer could keep one alive by trickling bytes.
 
-A transfer without a claim has no home to ask, and starts with the 15 s in hand. A claim as a whole has a `Deadline`.
+Instead, each source has a time budget of 3 s, which runs down in real time:
+
+- Every 64 KiB that the node receives, from any transfer, restores one second.
+- While the node's own upstream is slower than that, any byte restores the whole budget.
+- Other transfers cannot keep a source alive for more than 15 s after its own last byte.
+
+When the budget runs out, the source is too slow, unless a home gives a reason to keep waiting for it (see
+`SlowPeerDetector.extend_for_confirmed`). A transfer without a claim has no home to ask, so it starts with a budget of
+15 s. In addition, a claim as a whole has a `ClaimDeadline`.
 """
 
 from __future__ import annotations
@@ -17,43 +24,61 @@ from p2pmods.protocol.directory.lease import RENEWED_EVERY
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PatienceLimits:
-    """Times are in seconds, rates in bytes a second. `python -m simulations.slow_peers` shows what a change costs."""
+    """The parameters of the slow-peer rule. Times are in seconds, and rates in bytes per second.
 
-    grace: float = 3.0  # in hand: what a fetcher costs that loses its power. At a rate r: grace / (1 - r / floor)
-    floor: int = 64 << 10  # of all transfers together; below it the upstream is probably faster
-    renewal: float = RENEWED_EVERY  # until a home is asked a second time: by then it knows a dead fetcher
-    excuse: float = 5.0  # until a home is asked again: a fetcher that gives nothing costs grace + excuse
-    still: float = 15.0  # on the bytes of others, or on excuses: a slow fetcher costs grace + still
-    believed: float = 300.0  # without a byte, of a stranger that says *limited*: what that lie costs
-    slow_for: float = 60.0  # that this node's own upstream counts as slow once it was
-    claim: float = 120.0  # that a claim has in hand, however it is served
-    claim_floor: int = 16 << 10  # of one zip: what a source must give to hide behind others for longer
-    crowd: int = 8  # by which both floors are lower in a crowd, where a hundred share the air to the upstream too
-    longest: float = 3600.0  # by which a claim is put off at most: 500 MiB at 1.2 Mbit/s
+    `python -m simulations.slow_peers` shows the effect of changing them.
+    """
+
+    # A source's time budget, which is also the time lost to a fetcher that loses power. A source that sends at rate r
+    # lasts `budget / (1 - r / min_rate)`.
+    grace: float = 3.0
+    floor: int = 64 << 10  # for all transfers together; below this, the upstream is probably faster
+    # Delay before a home is asked for the second time. By then it knows whether the fetcher is dead.
+    renewal: float = RENEWED_EVERY
+    # Delay before each further request to a home. A fetcher that sends nothing costs `budget + extension`.
+    excuse: float = 5.0
+    # How long a source can last on other transfers' bytes or on extensions. A slow fetcher costs `budget +
+    # max_stall`.
+    still: float = 15.0
+    # How long to wait without a byte for an untrusted peer that claims to be limited, and thus the cost of a false
+    # claim.
+    believed: float = 300.0
+    slow_for: float = 60.0  # how long this node's upstream counts as slow after it was measured as slow
+    claim: float = 120.0  # the time budget of a whole claim, whatever its sources do
+    claim_floor: int = 16 << 10  # the rate that one zip must sustain to keep its claim's budget from running down
+    # Divides both minimum rates in crowd mode, where a hundred nodes share the Wi-Fi for upstream downloads too.
+    crowd: int = 8
+    longest: float = 3600.0  # the most by which a claim's deadline is extended: 500 MiB at 1.2 Mbit/s
 
 
 class ReceiveRate:
-    """The bytes of all transfers of a node: from peers, and from upstream under a lease, which may fill the line."""
+    """Tracks the bytes that a node receives across all of its transfers.
+
+    This includes upstream downloads under a lease, because they can saturate the node's connection too.
+    """
 
     def __init__(self, limits: PatienceLimits) -> None:
         self.limits = self._usual = limits
         self.total = 0
-        self.last = -math.inf  # when the last byte came from a peer
-        self._upstream_due = -math.inf  # until when the upstream's bytes reach at the floor
+        self.last = -math.inf  # when the last byte arrived from a peer
+        self._upstream_due = -math.inf  # when the upstream's time budget runs out
         self._slow_until = -math.inf
 
     def set_crowded(self, *, is_crowded: bool) -> None:
-        """For transfers that begin from now on."""
-        usual = self._usual
-        slower = replace(usual, floor=usual.floor // usual.crowd, claim_floor=usual.claim_floor // usual.crowd)
-        self.limits = slower if is_crowded else usual
+        """Switch the limits to or from crowd mode. This affects only transfers that begin afterward."""
+        normal = self._usual
+        slower = replace(normal, floor=normal.floor // normal.crowd, claim_floor=normal.claim_floor // normal.crowd)
+        self.limits = slower if is_crowded else normal
 
     def received(self, count: int, *, now: float) -> None:
-        """`count` bytes came from a peer."""
+        """Record that `count` bytes arrived from a peer."""
         self.total, self.last = self.total + count, now
 
     def fetched(self, count: int, *, is_first: bool, now: float) -> None:
-        """`count` bytes came from upstream, which is judged as a peer is. `is_first`: a zip begins with them."""
+        """Record that `count` bytes arrived from the upstream, whose speed is judged like a peer's.
+
+        `is_first` is True for the first bytes of a zip.
+        """
         limits, due = self.limits, max(self._upstream_due, now) if is_first else self._upstream_due
         self.total += count
         self._upstream_due = min(max(due, now - limits.grace) + count / limits.floor, now + limits.grace)
@@ -63,67 +88,74 @@ class ReceiveRate:
             self._slow_until = now + limits.slow_for
 
     def is_line_slow(self, *, now: float) -> bool:
-        """Whether this node's own upstream was lately below the floor: then to fetch here as well would not help."""
+        """Return whether this node's upstream was recently below the minimum rate, so that using it would not
+        help.
+        """
         return now < self._slow_until
 
 
 class Patience:
-    """The time of one source. `before` is that of the source that it replaces."""
+    """The time budget of one source. `previous` is the detector of the source that this one replaces."""
 
     def __init__(
         self, rate: ReceiveRate, *, before: Patience | None = None, has_claim: bool = True, now: float
     ) -> None:
-        self.got: int = before.got if before else 0  # bytes of the zip, from all its sources
+        self.got: int = before.got if before else 0  # bytes of the zip received so far, from all sources
         self.has_begun = False
         self.is_complete = False
-        self.was_promised = False  # a home said *limited*, and was believed
+        self.was_promised = False  # a home said that the fetcher is limited, and that was credible
         self._rate = rate
         self._limits = limits = rate.limits
         self._in_hand = limits.grace if has_claim else limits.still
         self._counted = rate.total
-        self._last = now  # of this source's bytes
+        self._last = now  # when this source's last byte arrived
         self._due = now + self._in_hand
         self._excused_until = -math.inf
-        self._behind_since: float | None = None  # its first excuse since it last had all its time in hand
-        self._passes_on = False  # it was once seen with little more than it gave
-        self._had = 0  # bytes that the fetcher had at its last excuse
+        self._behind_since: float | None = None  # time of the first extension since the budget was last full
+        self._passes_on = False  # the fetcher was once seen to have little more than it had sent
+        self._had = 0  # bytes that the fetcher had at the last confirmation
         self._follows_slow: bool = before is not None and before._was_slow
-        self._was_slow: bool = self._follows_slow  # this fetcher or an earlier one got on, but too slowly
+        self._was_slow: bool = self._follows_slow  # this fetcher or an earlier one made progress, but too slowly
 
     def received(self, count: int, *, now: float) -> None:
-        """`count` bytes came from this source."""
+        """Record that `count` bytes arrived from this source."""
         self._rate.received(count, now=now)
         self.got, self._last, self.has_begun = self.got + count, now, True
 
     def complete(self, *, now: float) -> None:
-        """All bytes came and are being verified: silence is expected."""
+        """Record that all bytes have arrived. No more data is expected while they are verified."""
         self.is_complete, self._excused_until = True, now + self._limits.still
 
     def due(self, *, now: float) -> float:
-        """When the source is too slow, unless more bytes come."""
+        """Return the time at which the source will be too slow, unless more bytes arrive."""
         rate, limits = self._rate, self._limits
         count, self._counted = rate.total - self._counted, rate.total
         earned = math.inf if rate.is_line_slow(now=now) else count / limits.floor
-        most = min(rate.last + self._in_hand, self._last + limits.still)
-        if self._due < rate.last + self._in_hand == most <= self._due + earned:
+        latest = min(rate.last + self._in_hand, self._last + limits.still)
+        if self._due < rate.last + self._in_hand == latest <= self._due + earned:
             self._behind_since = None
-        self._due = max(self._due, min(self._due + earned, most))
+        self._due = max(self._due, min(self._due + earned, latest))
         return max(self._due, self._excused_until)
 
     def promise(self, has: int, *, now: float) -> bool:
-        """A home says *limited* of the fetcher, which shows `has` bytes. Whether that is believed, as an excuse: not
-        if it gave nothing of what it shows, nor for ever."""
+        """Extend the wait for a fetcher that a home says is limited, and return whether it was extended.
+
+        The claim is not credible if the fetcher reports more bytes than this node has and has sent none, or if it has
+        sent nothing for `limited_timeout` seconds.
+        """
         if (has > self.got and not self.has_begun) or now >= self._last + self._limits.believed:
             return False
         self.was_promised, self._behind_since = True, None
         return self._wait(now, now + self._limits.excuse)
 
     def excuse(self, has: int, *, now: float) -> bool:
-        """A home stands by the fetcher, which has `has` bytes. Whether it gets more time.
+        """Extend the wait for a fetcher whose lease a home has confirmed, and return whether it was extended.
 
-        At first until its next renewal. Then while it gets on and passes on what it has, as another may be no faster:
-        for `still` seconds, or as if it were *limited* where this node's upstream or an earlier fetcher is as slow.
-        Else only a short silence is excused, which may pass.
+        - The first confirmation extends it until the fetcher's next renewal.
+        - After that, a fetcher that makes progress and uploads what it has gets up to `max_stall` seconds, since
+          another might be no faster. If this node's upstream or an earlier fetcher is just as slow, it is treated as
+          limited instead.
+        - Otherwise only a short stall is tolerated, in case it passes.
         """
         limits = self._limits
         if self._behind_since is None:
@@ -139,7 +171,10 @@ class Patience:
         return self._wait(now, min(now + limits.excuse, self._behind_since + limits.still))
 
     def bear(self, *, now: float) -> bool:
-        """No other source would be faster. Whether this one gets more time: while bytes of any file come."""
+        """Extend the wait while any transfer is receiving data, and return whether it was extended.
+
+        Call this when no other source would be faster.
+        """
         return self.has_begun and self._wait(now, self._rate.last + self._limits.grace + self._limits.excuse)
 
     def _wait(self, now: float, until: float) -> bool:
@@ -148,7 +183,7 @@ class Patience:
 
 
 class Deadline:
-    """`at` is when a claim goes upstream, whatever its sources and homes do."""
+    """The time, `at`, at which a claim goes to the upstream regardless of its sources and homes."""
 
     def __init__(self, limits: PatienceLimits, *, now: float) -> None:
         self.at = now + limits.claim
@@ -156,5 +191,5 @@ class Deadline:
         self._furthest = self.at + limits.longest
 
     def put_off(self, count: float = math.inf, *, now: float) -> None:
-        """`count` bytes of the zip came. Without one: there is a reason why they do not."""
+        """Extend the deadline for `count` received bytes. Omit `count` to restore the whole budget."""
         self.at = min(self.at + count / self._limits.claim_floor, now + self._limits.claim, self._furthest)

@@ -1,4 +1,6 @@
-"""Who a node is, and which swarm it belongs to: keys, certificates and signed node records.
+"""The identities of nodes and swarms.
 
-Read `key.py` first, the node id, then `records.py`, what a node tells of itself, and `swarm.py`, the shared secret.
+Start with `key.py`, which defines a node's key, ID and signatures. `records.py` has the signed record in which a node
+publishes its addresses. `swarm.py` derives a swarm's keys from its shared secret, and `certificate.py` turns both
+into the TLS certificates that authenticate links.
 """

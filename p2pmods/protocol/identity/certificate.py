@@ -1,7 +1,8 @@
-"""TLS certificates: each member of a swarm issues its own, and reads the node id from its peer's.
+"""Issues the TLS certificates that authenticate links, and reads a peer's node ID from its certificate.
 
-The key of the swarm's certificate authority is derived from the swarm's secret, so every member can sign with it, and
-standard TLS refuses everyone else. The key in the leaf certificate is the node's own, and identifies it.
+The key of a swarm's certificate authority (CA) is derived from the swarm's secret. Every member can therefore sign
+its own certificate, and standard TLS verification rejects everyone else. The leaf certificate contains the node's own
+public key, which identifies the node.
 """
 
 from __future__ import annotations
@@ -21,15 +22,16 @@ from p2pmods.protocol.identity.key import id_of_public, node_id
 if TYPE_CHECKING:
     from p2pmods.protocol.identity.swarm import Swarm
 
-# No expiry, as clocks of laptops are often wrong; a new secret replaces all. 9999-12-31 is "never" in RFC 5280.
+# Certificates never expire, because laptop clocks are often wrong and a new secret replaces them all anyway. RFC 5280
+# defines 9999-12-31 as "no expiry".
 _FROM: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _UNTIL: Final = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)
-MAX_CERTIFICATE: Final = 4 << 10  # bytes of a leaf; ours have about 400
+MAX_CERTIFICATE: Final = 4 << 10  # bytes in a leaf certificate; a normal one has about 400
 
 
 @dataclass(frozen=True, slots=True)
 class Certificate:
-    """In PEM: this node's certificate, its key, and the certificate authority that signed it and that it trusts."""
+    """A node's certificate, its private key, and the CA certificate that it is signed by and trusts, all in PEM."""
 
     chain_pem: bytes
     key_pem: bytes = field(repr=False)
@@ -37,9 +39,9 @@ class Certificate:
 
 
 def mint(swarm: Swarm, key: Ed25519PrivateKey) -> Certificate:
-    """Issue a certificate for the node of `key` in `swarm`."""
+    """Issue a certificate that makes the node with this `key` a member of `swarm`."""
     ca_key = Ed25519PrivateKey.from_private_bytes(swarm.ca_seed)
-    # The authority's name contains its public key, so that another swarm's certificates have another issuer.
+    # The CA's name contains its public key, so that the certificates of different swarms have different issuers.
     issuer = _name(f"p2pmods {node_id(ca_key)}")
     ca = (
         _builder(issuer, issuer, ca_key.public_key())
@@ -48,12 +50,12 @@ def mint(swarm: Swarm, key: Ed25519PrivateKey) -> Certificate:
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(ca_key.public_key()), critical=False)
         .sign(ca_key, None)
     )
-    both_ways = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH])
+    server_and_client = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH])
     leaf = (
         _builder(_name(node_id(key)), issuer, key.public_key())
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(_usage(signs_certificates=False), critical=True)
-        .add_extension(both_ways, critical=False)
+        .add_extension(server_and_client, critical=False)
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(ca_key.public_key()), critical=False)
         .sign(ca_key, None)
     )
@@ -62,7 +64,7 @@ def mint(swarm: Swarm, key: Ed25519PrivateKey) -> Certificate:
 
 
 def node_id_of(certificate: bytes) -> str:
-    """The node id in a peer's leaf certificate (DER) that TLS has accepted. Raises MalformedData."""
+    """Return the node ID in a peer's DER-encoded leaf certificate, which TLS has verified. Raises MalformedData."""
     if len(certificate) > MAX_CERTIFICATE:
         raise MalformedData("certificate", f"too large: {len(certificate)} bytes, more than {MAX_CERTIFICATE}")
     try:

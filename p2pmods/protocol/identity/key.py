@@ -1,6 +1,6 @@
-"""A node's Ed25519 key: its node id, the text of the key file, and signatures.
+"""A node's Ed25519 key: the node ID derived from it, the format of the key file, and signatures.
 
-What was signed for one purpose (`domain`) is not valid for another.
+Signatures are domain-separated: one that was made for one purpose (its `domain`) is not valid for another.
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ from p2pmods.errors import MalformedData, printable
 SEED_SIZE: Final = 32  # bytes, RFC 8032
 PUBLIC_SIZE: Final = 32  # bytes
 NODE_ID_SIZE: Final = 52  # characters
-REMEMBERED: Final = 4096  # ids and checked records: the same few come with nearly every message
+REMEMBERED: Final = 4096  # entries in the caches of IDs and verified records; the same few recur constantly
 _HEADER: Final = "p2pmods-ed25519-seed-v1:"
 
 
 def node_id(key: Ed25519PrivateKey) -> str:
-    """Unpadded lower-case base32 of the public key: 52 characters, which fit a DNS label."""
+    """Return the node ID of `key`: its public key in unpadded lowercase base32. The 52 characters fit a DNS label."""
     return id_of_public(public_bytes(key))
 
 
@@ -34,7 +34,7 @@ def public_bytes(key: Ed25519PrivateKey) -> bytes:
 
 @lru_cache(REMEMBERED)
 def id_of_public(public: bytes) -> str:
-    """The node id of a public key of 32 bytes."""
+    """Return the node ID of a 32-byte public key."""
     if len(public) != PUBLIC_SIZE:
         raise ValueError(f"public key must be {PUBLIC_SIZE} bytes, not {len(public)}")
     return base64.b32encode(public).decode("ascii").rstrip("=").lower()
@@ -42,7 +42,7 @@ def id_of_public(public: bytes) -> str:
 
 @lru_cache(REMEMBERED)
 def public_of_id(text: str) -> bytes:
-    """The public key of a node id. Raises MalformedData for anything but a valid node id."""
+    """Return the public key that a node ID encodes. Raises MalformedData if `text` is not a valid node ID."""
     try:
         public = base64.b32decode(f"{text.upper()}====") if len(text) == NODE_ID_SIZE else b""
     except (binascii.Error, ValueError):
@@ -53,14 +53,14 @@ def public_of_id(text: str) -> bytes:
 
 
 def format_key(seed: bytes) -> bytes:
-    """The text of `identity.key` for a secret seed of 32 random bytes."""
+    """Return the contents of `identity.key` for a secret seed of 32 random bytes."""
     if len(seed) != SEED_SIZE:
         raise ValueError(f"key seed must be {SEED_SIZE} bytes, not {len(seed)}")
     return f"{_HEADER}{seed.hex()}{_checksum(seed)}\n".encode()
 
 
 def parse_key(data: bytes) -> Ed25519PrivateKey:
-    """The key in the text of `identity.key`. Raises MalformedData when a single bit was changed."""
+    """Parse the contents of `identity.key`. Raises MalformedData if even a single bit has changed."""
     try:
         text = data.decode("ascii")
         body = bytes.fromhex(text.removeprefix(_HEADER).rstrip("\n"))
@@ -73,7 +73,7 @@ def parse_key(data: bytes) -> Ed25519PrivateKey:
 
 
 def _checksum(seed: bytes) -> str:
-    """Four bytes of the public key: without them a damaged seed would silently be another node."""
+    """Return four bytes of the public key, in hex. Without this check, a corrupt seed would become a new identity."""
     return public_bytes(Ed25519PrivateKey.from_private_bytes(seed))[:4].hex()
 
 
@@ -81,12 +81,12 @@ SIGNATURE_SIZE: Final = 64  # bytes, RFC 8032
 
 
 def sign(key: Ed25519PrivateKey, domain: str, data: bytes) -> bytes:
-    """A signature of 64 bytes. `domain` says what `data` is, such as "node record"."""
+    """Return the 64-byte signature of `data`. `domain` names the kind of data, such as "node record"."""
     return key.sign(_signed(domain, data))
 
 
 def check_signature(public_key: bytes, domain: str, data: bytes, signature: bytes) -> None:
-    """Raises MalformedData unless the owner of the 32-byte `public_key` signed `data` as a `domain`."""
+    """Raise MalformedData unless the owner of the 32-byte `public_key` signed `data` in `domain`."""
     try:
         Ed25519PublicKey.from_public_bytes(public_key).verify(signature, _signed(domain, data))
     except (InvalidSignature, ValueError) as error:

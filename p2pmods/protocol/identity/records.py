@@ -1,4 +1,4 @@
-"""Node records: a node's addresses and flags, signed by itself. Other nodes pass them on unchanged."""
+"""Node records: a node's addresses and flags, signed by that node so that others can forward them unchanged."""
 
 from __future__ import annotations
 
@@ -25,20 +25,23 @@ if TYPE_CHECKING:
 
 SESSION_SIZE: Final = 8  # bytes
 MAX_ENDPOINTS: Final = 8
-MAX_RECORD: Final = 640  # bytes of a signed record, so that one fits a datagram beside its ping
+MAX_RECORD: Final = 640  # bytes in a signed record, so that a Ping with one record fits in a datagram
 
-DIRECTOR: Final = 1  # others can reach it: a node has dialled its address
-SEED: Final = 2  # `p2pmods up --seed`: always on, with disk space
-WIRED: Final = 4
-MAINS: Final = 8  # not on battery
-LONG_UP: Final = 16  # for an hour in this network
-SERVES_LEAVES: Final = 32  # it knows how a crowd works: as a director it speaks for leaves
+DIRECTOR: Final = 1  # the node is a director: another node has reached it at its address
+SEED: Final = 2  # `p2pmods up --seed`: always on, with spare disk space
+WIRED: Final = 4  # on a wired network
+MAINS: Final = 8  # on mains power, not on battery
+LONG_UP: Final = 16  # on this network for at least an hour
+SERVES_LEAVES: Final = 32  # implements crowd mode, in which a director acts for its leaves
 
 _DOMAIN: Final = "node record"
 
 
 def _check_host(_: object, __: object, host: str) -> None:
-    """A unicast IP address in canonical form; no link-local IPv6, which differs in meaning from link to link."""
+    """Validate that `host` is a unicast IP address in canonical form.
+
+    Link-local IPv6 addresses are rejected, because their meaning depends on the interface.
+    """
     address = ipaddress.ip_address(host)
     link_local = address.version == 6 and address.is_link_local
     if str(address) != host or "%" in host or address.is_unspecified or address.is_multicast or link_local:
@@ -47,7 +50,7 @@ def _check_host(_: object, __: object, host: str) -> None:
 
 @part
 class Endpoint:
-    """Where a node listens: an IP address as text, and a port."""
+    """An IP address and port at which a node listens."""
 
     host: str = attrs.field(validator=[at_most(39), _check_host])
     port: int = attrs.field(validator=between(1, 65535))
@@ -58,7 +61,11 @@ class Endpoint:
 
 @part
 class NodeRecord:
-    """A node in one session, which begins with its process. The record with the highest incarnation is valid."""
+    """A node's description of itself.
+
+    `session` identifies one run of the node's process. `incarnation` is the record's version: the highest one is
+    current.
+    """
 
     public_key: bytes = attrs.field(validator=size(PUBLIC_SIZE))
     session: bytes = attrs.field(validator=size(SESSION_SIZE))
@@ -77,20 +84,22 @@ class NodeRecord:
 
 @part
 class _Signed:
+    """The wire form of a signed record."""
+
     record: bytes = attrs.field(validator=at_most(MAX_RECORD))
     signature: bytes = attrs.field(validator=size(SIGNATURE_SIZE))
 
 
 @attrs.frozen
 class SignedRecord:
-    """A record whose signature was checked, and its signed bytes `raw`, to pass on."""
+    """A record whose signature has been verified, with the signed bytes (`raw`) for forwarding."""
 
     raw: bytes
     record: NodeRecord
 
 
 def sign_record(record: NodeRecord, key: Ed25519PrivateKey) -> SignedRecord:
-    """Sign `record` with the key of the node that it is about."""
+    """Sign `record` with the key of the node that it describes."""
     if record.public_key != public_bytes(key):
         raise ValueError("a node record must be signed with that node's key")
     data = encode_part(record)
@@ -102,7 +111,7 @@ def sign_record(record: NodeRecord, key: Ed25519PrivateKey) -> SignedRecord:
 
 @lru_cache(REMEMBERED)
 def open_record(raw: bytes) -> SignedRecord:
-    """The record in `raw`. Raises MalformedData when it is malformed, or not signed by its own node."""
+    """Decode and verify a signed record. Raises MalformedData if it is malformed or not signed by its own node."""
     if len(raw) > MAX_RECORD:
         raise MalformedData("node record", f"too large: {len(raw)} bytes, more than {MAX_RECORD}")
     signed = decode_part(_Signed, raw)

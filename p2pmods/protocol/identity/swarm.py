@@ -1,4 +1,4 @@
-"""A swarm: its name and secret, and the keys that are derived from them."""
+"""A swarm's name and shared secret, and the keys that are derived from them."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ PUBLIC_NAME: Final = "public"
 
 @dataclass(frozen=True, slots=True)
 class Swarm:
-    """Every node that knows the secret is a member. The three derived keys are independent, of 32 bytes each.
+    """The identity of a swarm. Every node that knows the secret is a member.
 
-    `ca_seed` is the key of the certificate authority, `datagram_key` seals membership datagrams, and `naming_key`
-    turns the names of modules into lookup keys.
+    Three independent 32-byte keys are derived from the secret: `ca_seed` is the key of the certificate authority,
+    `datagram_key` encrypts membership datagrams, and `naming_key` turns module names into directory keys.
     """
 
     name: str
@@ -41,23 +41,23 @@ class Swarm:
             object.__setattr__(self, name, self._derive(name))
 
     def _derive(self, purpose: str) -> bytes:
-        # With the name in it, two swarms that have the same secret by mistake stay separate.
+        # Including the name keeps two swarms separate even if they accidentally have the same secret.
         info = f"p2pmods swarm v1 {purpose} {self.name}".encode()
         return HKDF(algorithm=SHA256(), length=32, salt=None, info=info).derive(self.secret)
 
     @property
     def discovery_tag(self) -> str:
-        """What members look for on a local network: 16 letters and digits that do not reveal the swarm's name."""
+        """The 16 characters that identify the swarm in mDNS, without revealing its name."""
         return base64.b32encode(self._derive("discovery_tag")[:_TAG_SIZE]).decode("ascii").lower()
 
     def object_key(self, module: ModuleVersion) -> bytes:
-        """The lookup key of a module version's zip, which does not reveal its name: 16 bytes."""
+        """Return the 16-byte directory key of a module version's zip. It does not reveal the module's name."""
         return self.key_of(str(module))
 
     def key_of(self, name: str) -> bytes:
-        """The lookup key of any name."""
+        """Return the directory key of any name."""
         return hmac.digest(self.naming_key, name.encode(), hashlib.sha256)[:OBJECT_KEY_SIZE]
 
 
-# Everyone knows its secret. It gives encryption and a stable name, and no trust.
+# The public swarm. Its secret is well known, so it provides encryption and a stable name but no trust.
 PUBLIC: Final = Swarm(PUBLIC_NAME, hashlib.sha256(b"p2pmods public swarm v1").digest())

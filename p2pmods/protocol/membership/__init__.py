@@ -1,4 +1,15 @@
-"""Membership: which directors of a swarm are alive. SWIM with Lifeguard, as a protocol machine without I/O.
+"""Failure detection among a swarm's directors: SWIM with the Lifeguard extensions, without I/O.
 
-Read `machine.py` first: the interface, and what follows from each message and timer.
+Start with `machine.py`, which has the public interface and dispatches each message and timer to the other files:
+
+- `probing.py`: direct and indirect probes, and local health.
+- `updates.py`, `table.py`: applying news to the table of members, including suspicions and refutations.
+- `contacts.py`: joining, pinging dead members, and checking addresses.
+- `anti_entropy.py`: repairing the differences that gossip missed.
+- `sender.py`, `source_limits.py`: building outgoing datagrams, and rate-limiting incoming ones.
+- `core.py`: the state that these parts share.
+- `seats.py`: how many directors a swarm has, and how candidates are ranked.
+- `messages.py`, `actions.py`, `timing.py`: the wire messages, the machine's outputs and its timeouts.
+
+`docs/protocol/membership.md` is the specification.
 """

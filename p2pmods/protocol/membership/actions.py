@@ -1,4 +1,4 @@
-"""What a membership machine returns: datagrams, actions for links, and events."""
+"""The outputs of the membership state machine: datagrams to send, actions on links, and events."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ if TYPE_CHECKING:
     from p2pmods.protocol.identity.records import Endpoint, SignedRecord
     from p2pmods.protocol.membership.messages import Missing, Ping, TableDigests
 
-Address = tuple[str, int]  # host and port, as a socket names them
+Address = tuple[str, int]  # host and port, as in the socket API
 
 
 @dataclass(frozen=True, slots=True)
 class Datagram:
-    """Send `data`, sealed, at most 1,200 bytes."""
+    """Send `data`, which is already encrypted and at most 1,200 bytes, to the address `to`."""
 
     data: bytes
     to: Address
@@ -22,7 +22,7 @@ class Datagram:
 
 @dataclass(frozen=True, slots=True)
 class ProbeByLink:
-    """Send `ping` over a link, opened if need be; answer by `link_probe_succeeded` with its Ack, or `…_failed`."""
+    """Send `ping` over a link, dialing if necessary. Then call `link_probe_succeeded` or `link_probe_failed`."""
 
     node_id: str
     ping: Ping
@@ -30,7 +30,7 @@ class ProbeByLink:
 
 @dataclass(frozen=True, slots=True)
 class AskByLink:
-    """Send `message` over a link; answer by `link_answered` with what came, or `link_failed`."""
+    """Send the request `message` over a link. Then call `link_answered` with the response, or `link_failed`."""
 
     node_id: str
     message: TableDigests
@@ -38,7 +38,7 @@ class AskByLink:
 
 @dataclass(frozen=True, slots=True)
 class TellByLink:
-    """Send `message` over a link; there is no answer."""
+    """Send the notice `message` over a link."""
 
     node_id: str
     message: Missing
@@ -46,7 +46,7 @@ class TellByLink:
 
 @dataclass(frozen=True, slots=True)
 class MeetByLink:
-    """No datagram gets through to `endpoint`: dial it, and call `met` with the node id found. Nothing on failure."""
+    """Dial `endpoint`, which datagrams do not reach. If that succeeds, call `met` with the ID of the node there."""
 
     endpoint: Endpoint
 
@@ -56,7 +56,7 @@ Action = ProbeByLink | AskByLink | TellByLink | MeetByLink
 
 @dataclass(frozen=True, slots=True)
 class Joined:
-    """A director that was unknown, dead or had left."""
+    """A director that was unknown, dead or had left is now a member."""
 
     node_id: str
     record: SignedRecord
@@ -64,7 +64,7 @@ class Joined:
 
 @dataclass(frozen=True, slots=True)
 class Changed:
-    """A member has a newer record, which also ends a suspicion."""
+    """A member has published a newer record. This also ends any suspicion of it."""
 
     node_id: str
     record: SignedRecord
@@ -72,35 +72,35 @@ class Changed:
 
 @dataclass(frozen=True, slots=True)
 class Suspected:
-    """It did not answer probes, and has some seconds to refute that."""
+    """A member failed to answer probes, and has a few seconds to refute the suspicion."""
 
     node_id: str
 
 
 @dataclass(frozen=True, slots=True)
 class Died:
-    """It did not refute the suspicion in time."""
+    """A suspect did not refute the suspicion in time."""
 
     node_id: str
 
 
 @dataclass(frozen=True, slots=True)
 class Left:
-    """It announced that it is no longer a director."""
+    """A member announced that it is no longer a director."""
 
     node_id: str
 
 
 @dataclass(frozen=True, slots=True)
 class Outranked:
-    """All seats are taken by better directors than this node, which has to step down."""
+    """Higher-ranked directors fill all seats, so this node must step down."""
 
     node_id: str
 
 
 @dataclass(frozen=True, slots=True)
 class ClonedIdentity:
-    """Another live node has our key: this node needs a new one."""
+    """Another running node has the same key, so this node needs a new one."""
 
     node_id: str
 

@@ -1,4 +1,8 @@
-"""Anti-entropy: two nodes whose tables differ exchange the buckets that do, over a link, in bounded messages."""
+"""Anti-entropy: repairs differences between two member tables that gossip has missed.
+
+The table is divided into buckets, each with a digest. The two nodes compare digests over a link, and exchange only
+the buckets that differ, in messages of bounded size.
+"""
 
 from __future__ import annotations
 
@@ -25,19 +29,20 @@ if TYPE_CHECKING:
     from p2pmods.protocol.membership.updates import Updates
 
 MAX_CONTENTS: Final = 32 << 10  # bytes of records and accusations in one message
-_QUIET: Final = 3.0  # seconds since our table last changed: gossip may still even out recent changes
-_PATIENCE: Final = 10.0  # seconds of differing, after which recent changes no longer delay a diff
-_PAUSE: Final = 5.0  # seconds between diffs; doubled by each that changed nothing
+# Seconds that the table must be unchanged before an exchange, since gossip may still resolve recent changes.
+_QUIET: Final = 3.0
+_PATIENCE: Final = 10.0  # seconds of differing after which an exchange starts despite recent changes
+_PAUSE: Final = 5.0  # seconds between exchanges; doubles after each one that changed nothing
 _MOST_PAUSE: Final = 300.0
 _ROUNDS: Final = BUCKETS + 1
-_MAX_ANSWERED: Final = 64
-_ABANDONED: Final = 30.0  # seconds without an answer or a failure, after which a new diff may begin
-_RATE: Final = 2.0  # questions a second that are answered, from all peers
+_MAX_ANSWERED: Final = 64  # nodes that are remembered as allowed to send a Missing
+_ABANDONED: Final = 30.0  # seconds without a response or a failure after which a new exchange may start
+_RATE: Final = 2.0  # requests answered per second, for all peers together
 _BURST: Final = 40.0
 
 
 class AntiEntropy:
-    """Starts at most one diff at a time, and answers those of others."""
+    """Runs at most one exchange of its own at a time, and responds to those of other nodes."""
 
     def __init__(self, core: MembershipCore, updates: Updates, now: float) -> None:
         self._core = core
@@ -56,44 +61,49 @@ class AntiEntropy:
         self._last_digest = b""
 
     def compare(self, node: bytes, digest: bytes, now: float, *, at_once: bool) -> None:
-        """`node` acknowledged a ping with the digest of its table: start a diff if it is time, or `at_once`."""
-        mine = self._core.table.digest()
-        if mine != self._last_digest:
-            self._last_digest, self._changed_at = mine, now
-            self._pause, self._not_before = _PAUSE, min(self._not_before, now + _PAUSE)  # it is another difference
-        if digest == mine:
+        """Compare the table digest from an Ack of `node` with ours, and start an exchange if one is due.
+
+        `immediately` skips the usual delays.
+        """
+        own_digest = self._core.table.digest()
+        if own_digest != self._last_digest:
+            self._last_digest, self._changed_at = own_digest, now
+            self._pause, self._not_before = _PAUSE, min(self._not_before, now + _PAUSE)  # this is a new difference
+        if digest == own_digest:
             self._differ_since = math.inf
             return
         self._differ_since = min(self._differ_since, now)
-        settled = now - self._changed_at >= _QUIET or now - self._differ_since >= _PATIENCE
-        if self._is_free(now) and (at_once or (settled and now >= self._not_before)):
+        is_stable = now - self._changed_at >= _QUIET or now - self._differ_since >= _PATIENCE
+        if self._is_free(now) and (at_once or (is_stable and now >= self._not_before)):
             self._core.counters.anti_entropy += 1
-            self._asked, self._rounds, self._compared, self._digest_before = id_of_public(node), 0, 0, mine
+            self._asked, self._rounds, self._compared, self._digest_before = id_of_public(node), 0, 0, own_digest
             self._ask(now)
 
     def answer(self, node_id: str, question: TableDigests, now: float) -> BucketContents | None:
-        """The contents of the buckets whose digests differ from the asker's; None when too many nodes ask."""
+        """Return the contents of the buckets whose digests differ from the requester's, or None if rate-limited."""
         if not self._answers.take(now=now):
             return None
         self._answered[node_id] = None
-        ours = self._core.table.bucket_digests()
+        own_digests = self._core.table.bucket_digests()
         differ = [
-            i for i in range(BUCKETS) if not question.skip >> i & 1 and _at(ours, i) != _at(question.digests, i)
+            i
+            for i in range(BUCKETS)
+            if not question.skip >> i & 1 and _at(own_digests, i) != _at(question.digests, i)
         ]
         covered, records, accusations = 0, list[bytes](), list["Accusation"]()
         for i in differ:
             more_records, more_accusations = self._core.table.bucket(i)
             whole = _fits(records + more_records, accusations + more_accusations)
             if not whole and covered:
-                break  # in the next answer
-            # Only keys made for the purpose overfill a bucket. Send a different random part of it each time.
+                break  # left for the next response
+            # Only keys generated for the purpose can overfill a bucket. Send a different random part of it each time.
             records += more_records if whole else sample(self._core.entropy, more_records, MAX_HELD)
             records, accusations = _cut(records, accusations + more_accusations)
             covered |= 1 << i
         return BucketContents(covered, tuple(records), tuple(accusations))
 
     def answered(self, node_id: str, contents: BucketContents, now: float) -> None:
-        """Take what we lack, send what the other lacks, and ask for the rest."""
+        """Apply the peer's buckets, send the peer what it lacks, and request the remaining buckets."""
         if node_id != self._asked:
             return
         self._updates.apply(contents.records, contents.accusations, now)
@@ -110,13 +120,13 @@ class AntiEntropy:
             self._finish(now)
 
     def told(self, node_id: str, missing: Missing, now: float) -> None:
-        """A peer sends what we lack, after it asked what we hold."""
+        """Apply the records and accusations that a peer sends after it has requested our buckets."""
         if node_id in self._answered:
             del self._answered[node_id]
             self._updates.apply(missing.records, missing.accusations, now)
 
     def drop(self) -> None:
-        """Abandon the present diff."""
+        """Abandon the exchange in progress."""
         self._asked = None
 
     def _is_free(self, now: float) -> bool:
@@ -125,18 +135,18 @@ class AntiEntropy:
     def _ask(self, now: float) -> None:
         assert self._asked is not None
         self._asked_at = now
-        question = TableDigests(self._core.table.bucket_digests(), self._compared)
-        self._core.actions.append(AskByLink(self._asked, question))
+        request = TableDigests(self._core.table.bucket_digests(), self._compared)
+        self._core.actions.append(AskByLink(self._asked, request))
 
     def _tell(self, node_id: str, contents: BucketContents) -> None:
-        theirs = set(contents.records)
-        told = set(contents.accusations)
+        their_records = set(contents.records)
+        their_accusations = set(contents.accusations)
         records, accusations = list[bytes](), list["Accusation"]()
         for i in range(BUCKETS):
             if contents.covered >> i & 1:
                 more_records, more_accusations = self._core.table.bucket(i)
-                records += [raw for raw in more_records if raw not in theirs]
-                accusations += [a for a in more_accusations if a not in told]
+                records += [raw for raw in more_records if raw not in their_records]
+                accusations += [a for a in more_accusations if a not in their_accusations]
         records, accusations = _cut(records, accusations)
         self._updates.doubt(records)
         if records or accusations:
@@ -159,15 +169,15 @@ def _fits(records: list[bytes], accusations: list[Accusation]) -> bool:
 
 
 def _cut(records: list[bytes], accusations: list[Accusation]) -> tuple[list[bytes], list[Accusation]]:
-    """As many of each as one message may hold."""
-    room = MAX_CONTENTS
+    """Return as many of the records and accusations as fit in one message."""
+    free_bytes = MAX_CONTENTS
     kept_records, kept_accusations = list[bytes](), list["Accusation"]()
     for raw in records[:MAX_HELD]:
-        room -= size_of(raw)
-        if room >= 0:
+        free_bytes -= size_of(raw)
+        if free_bytes >= 0:
             kept_records.append(raw)
     for accusation in accusations[:MAX_HELD]:
-        room -= size_of(accusation)
-        if room >= 0:
+        free_bytes -= size_of(accusation)
+        if free_bytes >= 0:
             kept_accusations.append(accusation)
     return kept_records, kept_accusations

@@ -1,4 +1,7 @@
-"""First contact with addresses, and with members held dead, which may have been unreachable only from here."""
+"""Pings to nodes that are not live members: new addresses, dead members, and addresses that need checking.
+
+Dead members are pinged because they may have been unreachable only from this node.
+"""
 
 from __future__ import annotations
 
@@ -21,21 +24,23 @@ if TYPE_CHECKING:
     from p2pmods.protocol.membership.sender import MessageSender
 
 
-MAX_CONTACTS: Final = 32
+MAX_CONTACTS: Final = 32  # addresses that are being contacted at once
 _TRIES: Final = 5
-_BY_LINK_AFTER: Final = 2  # tries
+_BY_LINK_AFTER: Final = 2  # unanswered pings after which a link is tried as well
 _RETRY: Final = 1.0  # seconds
-_REJOIN: Final = 5  # members asked at once after sleep
+_REJOIN: Final = 5  # members that are pinged after waking from sleep
 
 
 @dataclass(slots=True)
 class _Contact:
+    """An address that has not answered yet."""
+
     endpoint: Endpoint
     tries: int = 0
 
 
 class Contacts:
-    """Pings nodes that may not know us, and remembers the nonces of the latest pings."""
+    """Pings nodes that may not know this one, and remembers the nonces of recent pings to match their acks."""
 
     def __init__(self, core: MembershipCore, message_sender: MessageSender) -> None:
         self._core = core
@@ -45,7 +50,7 @@ class Contacts:
         self._next_revived: bytes | None = None
 
     def join(self, endpoints: Iterable[Endpoint], now: float) -> None:
-        """Each address is pinged until it answers, five times at most; at most 32 addresses at a time."""
+        """Ping each address until it answers, up to five times. At most 32 addresses are tried at once."""
         own = self._core.table.own
         for endpoint in endpoints:
             address = (endpoint.host, endpoint.port)
@@ -58,23 +63,24 @@ class Contacts:
             self._core.timers.set_no_later(Timer.JOIN, now + jitter(self._core.entropy, _RETRY))
 
     def retry(self, now: float) -> None:
-        """Ping again the addresses that have not answered."""
+        """Ping the addresses that have not answered yet."""
         for address, contact in list(self._contacts.items()):
             if contact.tries >= _TRIES:
                 del self._contacts[address]
                 continue
-            if contact.tries == _BY_LINK_AFTER and not self._core.is_answered:  # else datagrams do get through
+            # If any node has answered, datagrams do get through and a link would not help.
+            if contact.tries == _BY_LINK_AFTER and not self._core.is_answered:
                 self._core.actions.append(MeetByLink(contact.endpoint))
             self._try(contact)
         if self._contacts:
             self._core.timers.set(Timer.JOIN, now + jitter(self._core.entropy, _RETRY))
 
     def met(self, node: bytes) -> None:
-        """A link to `node` is up: introduce ourselves, and ask which members it knows."""
+        """Introduce this node over a new link to `node`, and find out which members it knows."""
         self._core.actions.append(ProbeByLink(id_of_public(node), self._message_sender.first_ping(node)))
 
     def revive(self, now: float) -> None:
-        """Ping one of the dead, with the accusation against it, so that one answer is enough to bring it back."""
+        """Ping one dead member. The ping includes the accusation against it, so that a single ack can refute it."""
         core = self._core
         interval = timing.REVIVE_INTERVAL if core.table.members else timing.ALONE_REVIVE_INTERVAL
         core.timers.set(Timer.REVIVE, now + jitter(core.entropy, interval))
@@ -85,19 +91,19 @@ class Contacts:
             self._ping_all(node, Member(core.table.gone[node].record))
 
     def seems_alive(self, node: bytes, now: float) -> None:
-        """A node held dead sent us something: ping it soon."""
+        """Schedule a ping to a node that is considered dead but has just sent a message."""
         if self._next_revived is None:
             self._next_revived = node
             self._core.timers.set_no_later(Timer.REVIVE, now + timing.PROBE_INTERVAL)
 
     def rejoin(self) -> None:
-        """After sleep: ping some members at their last known addresses."""
+        """Ping a few members at their last known addresses, after waking from sleep."""
         members = self._core.table.members
         for node in sample(self._core.entropy, list(members), _REJOIN):
             self._ping_all(node, members[node])
 
     def acked(self, ack: Ack, sender: Address) -> bool:
-        """Whether it answers one of these pings."""
+        """Process an ack, and return whether it answers one of these pings."""
         address = self._open.pop(ack.nonce, None)
         if address is None:
             return False
@@ -122,18 +128,18 @@ class Contacts:
         self._message_sender.send(ping, to)
 
 
-MAX_OPEN: Final = 1024  # unanswered pings; when a whole office starts, all addresses are checked at once
+MAX_OPEN: Final = 1024  # unanswered checks; when a whole office starts up, all addresses are checked at once
 
 
 def is_check(ping: Ping) -> bool:
-    """Whether `ping` only checks an address: it names no target and carries no news."""
+    """Return whether `ping` is only an address check, which has no target and no news."""
     return not (ping.target or ping.padding or ping.news.records or ping.news.accusations)
 
 
 class AddressChecks:
-    """Checks whether a node is at an address: a short ping, which every node of the swarm answers, directors or not.
+    """Checks whether a node is at an address, with a short ping that both directors and leaves answer.
 
-    Needed because anyone can make a key, and sign a record with it that names somebody else's address.
+    This is necessary because anyone can generate a key and sign a record that contains someone else's address.
     """
 
     def __init__(self, core: MembershipCore, message_sender: MessageSender) -> None:
@@ -142,20 +148,24 @@ class AddressChecks:
         self._open: BoundedDict[bytes, tuple[Address, SignedRecord | None]] = BoundedDict(MAX_OPEN)  # by nonce
 
     def ask(self, address: Address, record: SignedRecord | None = None) -> None:
-        """With a `record` only the director that it is of answers."""
+        """Send a check to `address`. If `record` is given, only the director that it describes will answer."""
         ping = self._message_sender.ping(record.record.public_key if record else b"", with_gossip=False)
         self._open[ping.nonce] = address, record
         self._message_sender.send(ping, address)
 
     def vet(self, record: SignedRecord) -> None:
+        """Check that the director in `record` is at its first address."""
         self.ask(Member(record).address(), record)
 
     def answer(self, ping: Ping, sender: Address, size: int) -> None:
-        """Answer a check; `size` is that of the ping, which the answer does not exceed."""
+        """Answer a check. The ack is no larger than the ping, which had `size` bytes."""
         self._message_sender.send(self._message_sender.ack(ping, (), size), sender)
 
     def acked(self, ack: Ack, admit: Callable[[SignedRecord, float], None], now: float) -> bool:
-        """Whether it answers one of these pings. If so the address is proved, and a vetted record admitted."""
+        """Process an ack, and return whether it answers a check.
+
+        If it does, the address counts as validated, and a record that was being vetted is passed to `admit`.
+        """
         address, record = self._open.pop(ack.nonce, (None, None))
         if address is None:
             return False

@@ -1,4 +1,4 @@
-"""What the parts of a membership machine share: table, timers, gossip, and what is to be sent and reported."""
+"""The state that the parts of the membership machine share: member table, timers, gossip queue and outputs."""
 
 from __future__ import annotations
 
@@ -23,21 +23,23 @@ if TYPE_CHECKING:
     from p2pmods.protocol.membership.source_limits import SourceLimits
     from p2pmods.protocol.wire.entropy import Entropy
 
-MAX_QUEUED: Final = 512  # items of gossip
-_HEAD: Final = 3  # bytes before a record in a message
+MAX_QUEUED: Final = 512  # items in the gossip queue
+_HEAD: Final = 3  # bytes of encoding overhead for each record in a message
 
-Key = tuple[bytes, bytes]  # the node concerned; its accuser, empty for its own record
+Key = tuple[bytes, bytes]  # the subject, and its accuser (empty for the subject's own record)
 Item = bytes | Accusation
 
 
 @dataclass(slots=True)
 class _QueuedNews:
+    """An item in the gossip queue."""
+
     item: Item
-    sent: int = 0  # times
+    sent: int = 0  # times that it has been sent
 
 
 class NewsBuilder:
-    """Collects news within `room` bytes."""
+    """Collects records and accusations into a News of at most `max_bytes`."""
 
     def __init__(self, room: int) -> None:
         self._room = room
@@ -45,7 +47,7 @@ class NewsBuilder:
         self._accusations: list[Accusation] = []
 
     def add(self, item: Item) -> bool:
-        """False when there is no room for it."""
+        """Add `item`, and return False if it does not fit."""
         items: list[bytes] | list[Accusation] = self._records if isinstance(item, bytes) else self._accusations
         if item in items:
             return True
@@ -61,14 +63,15 @@ class NewsBuilder:
 
 
 def size_of(item: Item) -> int:
-    """The bytes that it takes in a message, at most."""
+    """Return an upper bound on the bytes that `item` takes up in a message."""
     return _HEAD + len(item) if isinstance(item, bytes) else len(encode_part(item))
 
 
 class GossipQueue:
-    """News still to be sent: the least often sent first, each a limited number of times (SWIM, section 4.1).
+    """News that is waiting to be gossiped (SWIM, section 4.1).
 
-    At most MAX_QUEUED items; beyond that, the one sent most often is dropped.
+    The least often sent items go first, and each is sent a limited number of times. Beyond MAX_QUEUED items, the most
+    often sent one is dropped.
     """
 
     def __init__(self) -> None:
@@ -78,7 +81,7 @@ class GossipQueue:
         return len(self._queue)
 
     def add_record(self, record: SignedRecord) -> None:
-        """Queue a new record. It replaces all older news of the node, which it refutes."""
+        """Queue a new record. It replaces all older news about that node, which it refutes."""
         subject = record.record.public_key
         self.forget(subject)
         self._add((subject, b""), record.raw)
@@ -87,12 +90,12 @@ class GossipQueue:
         self._add((accusation.subject, accusation.accuser), accusation)
 
     def forget(self, subject: bytes) -> None:
-        """Drop all news of that node."""
+        """Drop all news about `subject`."""
         for key in [key for key in self._queue if key[0] == subject]:
             del self._queue[key]
 
     def take(self, builder: NewsBuilder, limit: int) -> None:
-        """Add as much as fits to `builder`; drop what has now been sent `limit` times."""
+        """Add as many items as fit to `builder`, and drop those that have now been sent `limit` times."""
         for key, queued in sorted(self._queue.items(), key=lambda pair: pair[1].sent):
             if builder.add(queued.item):
                 queued.sent += 1
@@ -106,7 +109,7 @@ class GossipQueue:
 
 
 def fill(room: int, first: Iterable[Item], gossip_queue: GossipQueue, limit: int) -> News:
-    """News of at most `room` bytes: `first` what this receiver needs most, then from the queue."""
+    """Return news of at most `max_bytes`: the items in `first`, which this receiver needs most, then gossip."""
     builder = NewsBuilder(room)
     for item in first:
         builder.add(item)
@@ -115,7 +118,7 @@ def fill(room: int, first: Iterable[Item], gossip_queue: GossipQueue, limit: int
 
 
 class Timers:
-    """Each name has one time; setting it again moves it."""
+    """A set of named timers. Setting a timer again reschedules it."""
 
     def __init__(self) -> None:
         self._at: dict[Hashable, float] = {}
@@ -124,7 +127,7 @@ class Timers:
         self._at[name] = when
 
     def set_no_later(self, name: Hashable, when: float) -> None:
-        """As `set`, unless it is due before that anyway."""
+        """Set a timer, unless it is already due earlier."""
         self._at[name] = min(when, self._at.get(name, math.inf))
 
     def cancel(self, name: Hashable) -> None:
@@ -137,15 +140,15 @@ class Timers:
         return name in self._at
 
     def when(self, name: Hashable) -> float:
-        """When it is due; math.inf when it is not set."""
+        """Return the time at which a timer is due, or math.inf if it is not set."""
         return self._at.get(name, math.inf)
 
     def next(self) -> float:
-        """The earliest time; math.inf when nothing is due."""
+        """Return the earliest time of any timer, or math.inf if none is set."""
         return min(self._at.values(), default=math.inf)
 
     def pop_due(self, now: float) -> Hashable | None:
-        """Remove and return the earliest timer that is due at `now`; None when there is none."""
+        """Remove and return the earliest timer that is due at `now`, or return None."""
         if not self._at:
             return None
         name = min(self._at, key=self._at.__getitem__)
@@ -160,36 +163,40 @@ class Timers:
 
 
 class Timer(Enum):
-    """The timers that exist once. Each suspicion and each relayed probe also has its own."""
+    """The names of the singleton timers. In addition, each suspicion and each relayed probe has its own timer."""
 
-    PROBE = auto()
-    DIRECT = auto()  # a probe has had no direct answer
-    END = auto()  # a probe has failed
-    GOSSIP = auto()
-    REVIVE = auto()
-    JOIN = auto()
-    REFUTE = auto()
-    SEATS = auto()  # there are more directors than seats
+    PROBE = auto()  # start the next probe
+    DIRECT = auto()  # the direct probe has timed out
+    END = auto()  # the whole probe has timed out
+    GOSSIP = auto()  # send the next round of gossip
+    REVIVE = auto()  # ping a dead member
+    JOIN = auto()  # ping the addresses that have not answered
+    REFUTE = auto()  # send a refutation that was rate-limited
+    SEATS = auto()  # there are more directors than seats: check whether to step down
 
 
 @dataclass(slots=True)
 class MembershipCounters:
-    """Counted since the machine was created."""
+    """Event counts since the machine was created."""
 
     datagrams_out: int = 0
     datagrams_in: int = 0
     over_rate: int = 0  # datagrams dropped by the rate limits
-    malformed: int = 0  # datagrams, records and accusations that do not decode or have a wrong signature
+    malformed: int = 0  # datagrams, records and accusations that cannot be decoded or have a bad signature
     probes: int = 0
     failed_probes: int = 0
     refutations: int = 0
-    anti_entropy: int = 0  # diffs begun
-    no_room: int = 0  # records of directors that the table could not take
+    anti_entropy: int = 0  # exchanges started
+    no_room: int = 0  # records of directors that did not fit in the table
 
 
 @dataclass(slots=True)
 class MembershipCore:
-    """`hearsay_only`: in a swarm of strangers an accusation by others only makes us probe the accused ourselves."""
+    """The shared state of one membership machine.
+
+    `distrust_accusations` is for swarms of untrusted peers. There, another node's accusation only makes this node
+    probe the accused itself.
+    """
 
     own: OwnIncarnations
     datagram_key: bytes = field(repr=False)
@@ -215,6 +222,7 @@ class MembershipCore:
 
     @property
     def is_answered(self) -> bool:
+        """Whether any node has answered a datagram, which shows that this network lets them through."""
         return self.sources.sizes()[1] > 0
 
     def seal(self, plain: bytes) -> bytes:
@@ -222,7 +230,7 @@ class MembershipCore:
         return seal(self.datagram_key, plain, self.entropy.randbytes(NONCE_SIZE))
 
     def unseal(self, data: bytes) -> object | None:
-        """The message in a datagram; None for anything else."""
+        """Decrypt and decode a datagram. Return None if it is not a valid message."""
         try:
             return decode(unseal(self.datagram_key, data))  # type: ignore[no-any-return]
         except MalformedData:
@@ -230,7 +238,7 @@ class MembershipCore:
             return None
 
     def activate(self, now: float) -> None:
-        """There is news: probe at the normal interval again, and gossip at once."""
+        """React to news: return to the normal probe interval, and gossip immediately."""
         if now >= self.active_until or not self.timers.is_set(Timer.PROBE):
             self.timers.set_no_later(Timer.PROBE, now + self.entropy.random() * PROBE_INTERVAL)
         self.active_until = now + IDLE_AFTER
@@ -240,5 +248,8 @@ class MembershipCore:
             self.timers.set_no_later(Timer.GOSSIP, now + self.entropy.random() * 0.05)
 
     def may_gossip_to(self, address: Address, now: float) -> bool:
-        """Strangers may name another's address as theirs: until it answers a ping it gets nothing larger."""
+        """Return whether `address` may be sent gossip.
+
+        An untrusted peer may claim someone else's address, so in such swarms an address must first answer a ping.
+        """
         return not self.hearsay_only or self.sources.has_proved(address, now)

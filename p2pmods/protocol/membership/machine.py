@@ -1,11 +1,11 @@
-"""Membership among the directors of a swarm: SWIM with Lifeguard, as one machine without I/O.
+"""The membership state machine, which tracks the live directors of a swarm with SWIM and Lifeguard.
 
-A driver hands it datagrams, link messages and the time, and carries out what comes back. A node that is no director
-has the machine too; until `set_own_record` makes it one, it only sends and answers address checks.
+A driver passes in datagrams, link messages and the time, and carries out the resulting actions. Leaves have this
+machine too, but until `set_own_record` makes the node a director it only sends and answers address checks.
 
-Unlike in SWIM, no message declares a node dead. Suspicions are gossiped, signed by their accusers; each node waits
-for the suspect to refute them, and decides for itself. The dead are pinged again from time to time, so a node that is
-alive and can be reached comes back.
+Unlike in SWIM, no message declares a node dead. Only suspicions are gossiped, each signed by its accuser. Every node
+waits for the suspect to refute the suspicion, and then decides for itself. Dead members are pinged from time to time,
+so a node that is alive and reachable rejoins.
 """
 
 from __future__ import annotations
@@ -47,13 +47,14 @@ if TYPE_CHECKING:
     from p2pmods.protocol.membership.actions import Action, Address, Datagram, Event
     from p2pmods.protocol.wire.entropy import Entropy
 
-_STALLED: Final = 1.0  # seconds by which a timer is late when this node was stalled; that time counts against nobody
-_CATCH_UP: Final = 0.3  # seconds to read what arrived during the stall
+# Seconds by which a timer must be late for this node to count as stalled. The lost time is not held against peers.
+_STALLED: Final = 1.0
+_CATCH_UP: Final = 0.3  # extra seconds to read the datagrams that arrived during a stall
 
 
 @dataclass(frozen=True, slots=True)
 class Statistics:
-    """Current numbers; `members` are live directors, this node included."""
+    """A snapshot of the machine's state. `members` counts the live directors, including this node."""
 
     members: int
     suspects: int
@@ -65,10 +66,10 @@ class Statistics:
 
 
 class Membership:
-    """One node's view of the directors of one swarm. `now` is in monotonic seconds, from any origin.
+    """One node's view of the directors of one swarm. `now` is in monotonic seconds, with any origin.
 
-    `incarnation` is where this session's records begin: see `OwnIncarnations`. `hearsay_only` is for swarms with a
-    public secret: see `MembershipCore`.
+    `incarnation` is the starting point for this session's records (see `OwnIncarnations`). Set `distrust_accusations`
+    for a swarm whose secret is public (see `MembershipCore`).
     """
 
     def __init__(
@@ -95,10 +96,10 @@ class Membership:
         self._anti_entropy = AntiEntropy(self._core, self._updates, now)
         self._last = now
 
-    # This node.
+    # This node's own state.
 
     def set_own_record(self, endpoints: tuple[Endpoint, ...], flags: int, *, now: float) -> SignedRecord:
-        """Publish a new record of this node. Without the DIRECTOR flag it leaves, if it was a member."""
+        """Publish a new record for this node. If a member clears the DIRECTOR flag, it leaves the membership."""
         self._tick(now)
         was_director = self._core.is_director
         record = self._core.own.publish(endpoints, flags)
@@ -111,59 +112,59 @@ class Membership:
         return record
 
     def begin_with(self, records: Iterable[SignedRecord], *, now: float) -> None:
-        """The directors that this node knew as a leaf."""
+        """Seed the table with the directors that this node knew as a leaf."""
         self._tick(now)
         self._updates.begin_with(records, now)
 
     def forget_members(self) -> None:
-        """This node is a leaf for long: what it knows of them would be stale when it is next a director."""
+        """Clear the table after stepping down. It would be stale by the time this node is a director again."""
         self._core.table.clear()
 
     def forget_addresses(self) -> None:
-        """The network changed: another node may be at an address that was proved in the old one."""
+        """Forget the validated addresses after a network change, since they may now belong to other machines."""
         self._core.sources.forget_proved()
 
     def has_answered(self, address: Address, *, now: float) -> bool:
-        """Whether a node of the swarm has answered at `address` within the last hour."""
+        """Return whether a node of the swarm has answered at `address` within the last hour."""
         return self._core.sources.has_proved(address, now)
 
     def ask_address(self, address: Address, *, now: float) -> None:
-        """Check whether a node of the swarm is at `address`; the result is in `has_answered`."""
+        """Check whether a node of the swarm is at `address`. `has_answered` reports the result."""
         self._tick(now)
         self._checks.ask(address)
 
     @property
     def is_answered(self) -> bool:
-        """Whether any node answered a datagram: then this network lets them through."""
+        """Whether any node has answered a datagram, which shows that this network lets them through."""
         return self._core.is_answered
 
     def leave(self, *, now: float) -> None:
-        """Tell a dozen others that this node leaves, and stop."""
+        """Announce to about a dozen members that this node is leaving, and stop."""
         if self._core.is_director:
             self.set_own_record((), 0, now=now)
 
     def join(self, endpoints: Iterable[Endpoint], *, now: float) -> None:
-        """First contact with addresses that may be directors; ignored until this node is one itself."""
+        """Contact addresses that may belong to directors. Does nothing unless this node is a director."""
         self._tick(now)
         if self._core.is_director:
             self._contacts.join(endpoints, now)
 
     def met(self, node_id: str, *, now: float) -> None:
-        """A link to a node that may be a director is up. Raises MalformedData for a malformed node id."""
+        """Handle a new link to a node that may be a director. Raises MalformedData for an invalid node ID."""
         self._tick(now)
         node = public_of_id(node_id)
         if self._core.is_director and node not in self._core.table.members:
             self._contacts.met(node)
 
     def wake(self, *, now: float) -> None:
-        """The node slept: drop all suspicions, and make this node known again."""
+        """Recover from sleep: drop all suspicions, and announce this node again."""
         self._last = now
         if not self._core.is_director:
             return
         self._prober.drop()
         self._anti_entropy.drop()
         self._updates.drop_suspicions()
-        # Others may hold us dead by now: a new incarnation refutes that.
+        # Other nodes may consider this one dead by now. A new incarnation refutes that.
         self._updates.publish(self._core.own.refute(), now)
         self._contacts.rejoin()
         self._core.timers.set(Timer.PROBE, now + timing.PROBE_INTERVAL)
@@ -172,12 +173,12 @@ class Membership:
     # Datagrams.
 
     def receive_datagram(self, data: bytes, sender: Address, *, now: float) -> None:
-        """Any bytes, from any address."""
+        """Process a datagram. Both its contents and its sender are untrusted."""
         self._tick(now)
         self._receive(data, sender, now)
 
     def datagrams_to_send(self, *, now: float) -> list[Datagram]:
-        """Each once, in order."""
+        """Remove and return the queued datagrams, in order."""
         self._tick(now)
         out, self._core.datagrams = self._core.datagrams, []
         return out
@@ -185,10 +186,10 @@ class Membership:
     # Links.
 
     def receive_request(self, node_id: str, message: object, *, now: float) -> Ack | BucketContents | None:
-        """The answer to a request that the node sent over its link; None refuses it."""
+        """Return the response to a request that arrived over a link, or None to refuse it."""
         self._tick(now)
         if not self._core.is_director:
-            own = self._core.own.record  # who probes this node has missed that it stepped down
+            own = self._core.own.record  # a node that probes this one has missed that it stepped down
             if own is None or not isinstance(message, Ping) or message.padding:
                 return None
             is_probed = message.target == own.record.public_key
@@ -202,13 +203,13 @@ class Membership:
         return self._ack(message, MAX_PLAIN, now)
 
     def receive_notice(self, node_id: str, message: object, *, now: float) -> None:
-        """A notice that the node sent over its link."""
+        """Process a notice that arrived over a link."""
         self._tick(now)
         if self._core.is_director and isinstance(message, Missing):
             self._anti_entropy.told(node_id, message, now)
 
     def link_probe_succeeded(self, node_id: str, ack: Ack, *, now: float) -> None:
-        """What the node answered to the ping of a ProbeByLink."""
+        """Process the response to a ProbeByLink."""
         self._tick(now)
         if not self._core.is_director or id_of_public(ack.sender) != node_id:
             return
@@ -216,28 +217,29 @@ class Membership:
         self._answered(ack, now, at_once=ack.sender not in self._core.table.members)
 
     def link_probe_failed(self, node_id: str, *, now: float) -> None:
-        """The ping of a ProbeByLink got no answer. The probe's own deadline decides what follows."""
+        """Note that a ProbeByLink got no response. The probe's own deadline determines the outcome."""
         self._tick(now)
 
     def link_answered(self, node_id: str, contents: BucketContents, *, now: float) -> None:
+        """Process the response to an AskByLink."""
         self._tick(now)
         if self._core.is_director:
             self._anti_entropy.answered(node_id, contents, now)
 
     def link_failed(self, node_id: str, *, now: float) -> None:
-        """An AskByLink got no answer."""
+        """Handle an AskByLink that got no response."""
         self._tick(now)
         self._anti_entropy.failed(node_id, now)
 
     def actions(self) -> list[Action]:
-        """What to do over links, each once, in order."""
+        """Remove and return the queued link actions, in order."""
         out, self._core.actions = self._core.actions, []
         return out
 
     # Time.
 
     def next_timer(self) -> float:
-        """When to call `handle_timer`; math.inf for never."""
+        """Return the time at which to call `handle_timer`, or math.inf if no timer is set."""
         return self._core.timers.next()
 
     def handle_timer(self, *, now: float) -> None:
@@ -246,15 +248,15 @@ class Membership:
         while (name := self._core.timers.pop_due(now)) is not None:
             self._due(name, now)
 
-    # What is known.
+    # Queries.
 
     def events(self) -> list[Event]:
-        """Each once, in order."""
+        """Remove and return the queued events, in order."""
         out, self._core.events = self._core.events, []
         return out
 
     def members(self) -> dict[str, SignedRecord]:
-        """The live directors by node id, suspects and this node included."""
+        """Return the records of the live directors by node ID, including suspects and this node."""
         table = self._core.table
         records = [member.record for member in table.members.values()]
         if table.own is not None:
@@ -265,7 +267,7 @@ class Membership:
         return self._core.table.state_of(public_of_id(node_id))
 
     def statistics(self) -> Statistics:
-        """Current numbers, and counters since the start."""
+        """Return the current state and the counters since the start."""
         core = self._core
         suspects = sum(member.suspicion is not None for member in core.table.members.values())
         return Statistics(
@@ -279,7 +281,7 @@ class Membership:
         )
 
     def _tick(self, now: float) -> None:
-        """Detect whether this node was stalled, or the clock went back, and move all deadlines accordingly."""
+        """Shift all deadlines if this node was stalled or the clock went backward."""
         late = now - self._core.timers.next()
         if late > _STALLED:
             self._shift(late + _CATCH_UP)
@@ -292,7 +294,7 @@ class Membership:
         self._core.timers.shift(seconds)
         self._updates.shift(seconds)
 
-    # SWIM: what follows from each message and each timer.
+    # SWIM's handlers for each message and timer.
 
     def _receive(self, data: bytes, sender: Address, now: float) -> None:
         core = self._core
@@ -380,16 +382,17 @@ class Membership:
             self._message_sender.send(ack, sender)
 
     def _ack(self, ping: Ping, limit: int, now: float) -> Ack:
-        """The answer to a ping. The ping's news are applied first, so that the answer can refute them."""
+        """Return the ack for a ping. The ping's news is applied first, so that the ack can refute it."""
         core = self._core
         self._updates.apply(ping.news.records, ping.news.accusations, now)
         first = []
         accused = any(accusation.subject == core.own.public_key for accusation in ping.news.accusations)
         if core.table.own is not None and (accused or ping.padding):
             first.append(core.table.own.raw)
-        held = core.table.record_of(ping.sender)
-        if held is not None and ping.padding and held.raw not in ping.news.records:
-            first.append(held.raw)  # the sender has restarted, and its new record is older than its last session's
+        known = core.table.record_of(ping.sender)
+        if known is not None and ping.padding and known.raw not in ping.news.records:
+            # The sender has restarted, and its new record is older than that of its last session.
+            first.append(known.raw)
         if (gone := core.table.gone.get(ping.sender)) is not None and gone.is_dead:
             self._contacts.seems_alive(ping.sender, now)
         return self._message_sender.ack(ping, first, limit)
@@ -402,7 +405,7 @@ class Membership:
         self._answered(ack, now, at_once=contacted)
 
     def _answered(self, ack: Ack, now: float, *, at_once: bool) -> None:
-        """A node answered a ping of ours."""
+        """Process the ack for one of this node's pings."""
         self._updates.apply(ack.news.records, ack.news.accusations, now)
         if ack.sender in self._core.table.members:
             self._anti_entropy.compare(ack.sender, ack.digest, now, at_once=at_once)

@@ -1,4 +1,7 @@
-"""The messages of membership: numbers 20 to 24 in sealed datagrams; 20, 21 and 25 to 27 over links."""
+"""The messages of failure detection and secret rotation.
+
+Numbers 20 to 24 are sent in encrypted datagrams. Numbers 20, 21 and 25 to 29 are sent over links.
+"""
 
 from __future__ import annotations
 
@@ -21,18 +24,18 @@ from p2pmods.protocol.wire.codec import MAX_INT, at_most, between, each, message
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-_SUSPICION: Final = "suspicion"  # what the signature of an accusation is for
-NONCE_SIZE: Final = 8  # random bytes: an answer with the same ones proves that the ping arrived
+_SUSPICION: Final = "suspicion"  # the signature domain of accusations
+NONCE_SIZE: Final = 8  # random bytes; a reply that echoes them proves that the ping arrived
 DIGEST_SIZE: Final = 8  # bytes
 BUCKETS: Final = 64
-MAX_NEWS: Final = 8  # records, and as many accusations, in one datagram
+MAX_NEWS: Final = 8  # records in one datagram, and likewise accusations
 MAX_PADDING: Final = 1100
-MAX_HELD: Final = 128  # records, and as many accusations, in one message about buckets
+MAX_HELD: Final = 128  # records in one anti-entropy message, and likewise accusations
 
 
 @part
 class Accusation:
-    """`subject`, in that session and incarnation, did not answer `accuser`, who signed this."""
+    """SWIM's suspicion message: `accuser` states that `subject`, in this session and incarnation, did not answer."""
 
     subject: bytes = attrs.field(validator=size(PUBLIC_SIZE))
     session: bytes = attrs.field(validator=size(SESSION_SIZE))
@@ -41,30 +44,30 @@ class Accusation:
     signature: bytes = attrs.field(validator=size(SIGNATURE_SIZE))
 
     def check(self) -> None:
-        """Raises MalformedData unless its accuser signed it."""
+        """Raise MalformedData unless the accuser signed this accusation."""
         signed = _accusing(self.subject, self.session, self.incarnation, self.accuser)
         check_signature(self.accuser, _SUSPICION, signed, self.signature)
 
     def is_about(self, record: NodeRecord) -> bool:
-        """Whether it names the session and incarnation of `record`: a newer record refutes older accusations."""
-        own = record.public_key, record.session, record.incarnation
-        return (self.subject, self.session, self.incarnation) == own
+        """Return whether this names the session and incarnation of `record`. A newer record refutes it."""
+        identity = record.public_key, record.session, record.incarnation
+        return (self.subject, self.session, self.incarnation) == identity
 
 
 def accuse(subject: NodeRecord, key: Ed25519PrivateKey) -> Accusation:
-    """The accusation, by the owner of `key`, that `subject` did not answer."""
+    """Return an accusation against `subject`, signed with `key`."""
     accuser, named = public_bytes(key), (subject.public_key, subject.session, subject.incarnation)
     return Accusation(*named, accuser, sign(key, _SUSPICION, _accusing(*named, accuser)))
 
 
 def _accusing(subject: bytes, session: bytes, incarnation: int, accuser: bytes) -> bytes:
-    """What is signed. All fields have fixed sizes, so that the bytes are unambiguous."""
+    """Return the bytes that an accusation's signature covers. The fields have fixed sizes, so this is unambiguous."""
     return subject + session + incarnation.to_bytes(8) + accuser
 
 
 @part
 class News:
-    """What other messages carry along: signed records of directors, and suspicions."""
+    """The gossip that is piggybacked on other messages: directors' signed records, and accusations."""
 
     records: tuple[bytes, ...] = attrs.field(default=(), validator=each(MAX_NEWS, at_most(MAX_RECORD)))
     accusations: tuple[Accusation, ...] = attrs.field(default=(), validator=at_most(MAX_NEWS))
@@ -77,10 +80,11 @@ def _check_target(_: object, attribute: attrs.Attribute[bytes], target: bytes) -
 
 @message(20)
 class Ping:
-    """Are you alive? `target` is the node that it is for; empty when the sender knows only an address.
+    """A probe of the node `target`, which is empty if the sender knows only an address.
 
-    `digest` is that of the sender's table. With `padding` the sender introduces itself, and asks for the receiver's
-    record. A first ping has much of it, as the answer to an address that is not proved is no larger than the ping.
+    `digest` is the digest of the sender's table. A ping with `padding` introduces the sender and asks for the
+    receiver's record. A first ping has a lot of padding, because the ack to an unvalidated address may be no larger
+    than the ping.
     """
 
     nonce: bytes = attrs.field(validator=size(NONCE_SIZE))
@@ -91,13 +95,13 @@ class Ping:
     padding: bytes = attrs.field(default=b"", validator=at_most(MAX_PADDING))
 
     def carrying(self, news: News, padding: bytes = b"") -> Ping:
-        """A copy with this news and padding."""
+        """Return a copy with this news and padding."""
         return Ping(self.nonce, self.sender, self.target, self.digest, news, padding)
 
 
 @message(21)
 class Ack:
-    """I am alive; `nonce` is the ping's."""
+    """The reply to a Ping, which shows that `sender` is alive. `nonce` echoes the ping's."""
 
     nonce: bytes = attrs.field(validator=size(NONCE_SIZE))
     sender: bytes = attrs.field(validator=size(PUBLIC_SIZE))
@@ -107,7 +111,7 @@ class Ack:
 
 @message(22)
 class ProbeRequest:
-    """Ping `target` for me, at the address that you know."""
+    """A request for an indirect probe: the receiver should ping `target` at the address that it knows."""
 
     nonce: bytes = attrs.field(validator=size(NONCE_SIZE))
     target: bytes = attrs.field(validator=size(PUBLIC_SIZE))
@@ -115,7 +119,10 @@ class ProbeRequest:
 
 @message(23)
 class ProbeReport:
-    """The result of the ProbeRequest with this nonce. A negative one still shows the asker that messages reach it."""
+    """The result of the ProbeRequest with this nonce.
+
+    Even a negative result shows the requester that it can still receive messages.
+    """
 
     nonce: bytes = attrs.field(validator=size(NONCE_SIZE))
     answered: bool
@@ -123,16 +130,16 @@ class ProbeReport:
 
 @message(24)
 class Gossip:
-    """News sent without waiting for the next ping."""
+    """News that is sent without waiting for the next ping."""
 
     news: News
 
 
 @message(25)
 class TableDigests:
-    """Over a link: the digests of all buckets of the sender's table, concatenated. Answered by BucketContents.
+    """Request: the concatenated digests of all buckets of the sender's table. The response is BucketContents.
 
-    Bit i of `skip`: bucket i was compared already.
+    Bit i of `skip` is set if bucket i has already been compared.
     """
 
     digests: bytes = attrs.field(validator=size(BUCKETS * DIGEST_SIZE))
@@ -141,9 +148,9 @@ class TableDigests:
 
 @message(26)
 class BucketContents:
-    """The contents of the buckets that differ, as many as fit: bit i of `covered` stands for bucket i.
+    """Response: the contents of as many differing buckets as fit. Bit i of `covered` is set if bucket i is included.
 
-    `accusations` say why the sender holds some nodes dead, which the asker may hold alive.
+    `accusations` explain why the sender considers some nodes dead that the requester may consider alive.
     """
 
     covered: int = attrs.field(validator=between(0, MAX_INT))
@@ -153,20 +160,20 @@ class BucketContents:
 
 @message(27)
 class Missing:
-    """Over a link, a notice: what the receiver's BucketContents lacked."""
+    """Notice: the records and accusations that the receiver's BucketContents lacked."""
 
     records: tuple[bytes, ...] = attrs.field(validator=each(MAX_HELD, at_most(MAX_RECORD)))
     accusations: tuple[Accusation, ...] = attrs.field(validator=at_most(MAX_HELD))
 
 
-MAX_ADDRESSES: Final = 4  # as in an invitation
+MAX_ADDRESSES: Final = 4  # the same limit as in an invite
 
 
 @message(28)
 class NewSecret:
-    """Request: the swarm of this link goes on under `secret`, without the node `out`. Answered by SecretTaken.
+    """Request: this link's swarm is moving to `secret`, without the node `revoked`. The response is NewSecretAck.
 
-    `addresses`: where the sender is under the new secret.
+    `addresses` are the sender's addresses under the new secret.
     """
 
     secret: bytes = attrs.field(validator=size(SECRET_SIZE))
@@ -176,6 +183,6 @@ class NewSecret:
 
 @message(29)
 class SecretTaken:
-    """Answer: this node is a member under the new secret, at these addresses."""
+    """Response: the sender has joined under the new secret, at these addresses."""
 
     addresses: tuple[Endpoint, ...] = attrs.field(validator=at_most(MAX_ADDRESSES))

@@ -1,4 +1,4 @@
-"""Probes of members: directly, then through relays and the link, all in one interval (SWIM, section 3.1)."""
+"""SWIM's probe cycle (section 3.1): a direct ping, then indirect probes through relays and over the link."""
 
 from __future__ import annotations
 
@@ -19,34 +19,34 @@ if TYPE_CHECKING:
     from p2pmods.protocol.membership.sender import MessageSender
 
 
-MOST: Final = 8  # the multiplier
+MOST: Final = 8  # the highest local health multiplier
 
 
 class Awareness:
-    """A node that notices that it is slow itself gives others more time (Lifeguard, section IV-A).
+    """Lifeguard's local health (section IV-A): a node that notices that it is slow gives its peers more time.
 
-    `multiplier` goes from 1, healthy, to 8, and scales the interval and the timeout of probes.
+    `multiplier` ranges from 1 (healthy) to 8, and scales the probe interval and timeout.
     """
 
     def __init__(self) -> None:
         self.multiplier = 1
 
     def worse(self, by: int = 1) -> None:
-        """A probe failed, a relay did not report, or we had to refute a suspicion."""
+        """Raise the multiplier: a probe failed, a relay did not report, or this node had to refute a suspicion."""
         self.multiplier = min(self.multiplier + by, MOST)
 
     def better(self) -> None:
         self.multiplier = max(self.multiplier - 1, 1)
 
 
-MAX_RELAYED: Final = 64  # probes for others under way
-_MAX_URGENT: Final = 16  # members
-_ROUND_TRIPS: Final = 100  # kept
+MAX_RELAYED: Final = 64  # probes in flight on behalf of other nodes
+_MAX_URGENT: Final = 16  # members that are waiting for an urgent probe
+_ROUND_TRIPS: Final = 100  # round-trip times that are kept
 
 
 @dataclass(slots=True)
 class Probe:
-    """The probe under way. `silent_relays` holds the nonces of relays that have not reported."""
+    """This node's probe in flight. `pending_relays` has the nonces of the relays that have not reported yet."""
 
     target: bytes
     ping: Ping
@@ -57,7 +57,7 @@ class Probe:
 
 @dataclass(frozen=True, slots=True)
 class Relayed:
-    """A probe that this node relays for `asker`."""
+    """A probe that this node relays for `requester`."""
 
     target: bytes
     asker: Address
@@ -65,7 +65,7 @@ class Relayed:
 
 
 class Prober:
-    """Runs one probe of our own at a time, and those that others ask for."""
+    """Runs this node's probes, one at a time, and the indirect probes that other nodes request."""
 
     def __init__(
         self, core: MembershipCore, message_sender: MessageSender, order: ProbeOrder, awareness: Awareness
@@ -80,7 +80,7 @@ class Prober:
 
     @property
     def timeout(self) -> float:
-        """Seconds that a healthy node waits for a direct answer."""
+        """The seconds that a healthy node waits for a direct ack."""
         return timing.probe_timeout(self._round_trips.p99())
 
     @property
@@ -92,7 +92,7 @@ class Prober:
         core, multiplier = self._core, self._awareness.multiplier
         deadline = timing.probe_deadline(self.timeout)
         if self._probe is not None:
-            core.timers.set(Timer.PROBE, core.timers.when(Timer.END))  # a stall has moved its deadline
+            core.timers.set(Timer.PROBE, core.timers.when(Timer.END))  # a stall has postponed its deadline
             return
         idle = now >= core.active_until
         interval = timing.IDLE_INTERVAL if idle else deadline
@@ -108,7 +108,7 @@ class Prober:
         core.timers.set(Timer.END, now + deadline * multiplier)
 
     def probe_indirectly(self, now: float) -> None:
-        """No direct answer: try its next address, three relays, and the link."""
+        """Follow up on a direct probe that timed out: try the target's next address, three relays and the link."""
         core, probe = self._core, self._probe
         if probe is None or (member := core.table.members.get(probe.target)) is None:
             return
@@ -124,7 +124,10 @@ class Prober:
         core.actions.append(ProbeByLink(id_of_public(probe.target), probe.ping))
 
     def end(self) -> bytes | None:
-        """The target that did not answer in time, if a probe is open. Silent relays count against our own health."""
+        """End the probe in flight, if any, and return its target, which failed to answer.
+
+        Relays that did not report count against this node's own health.
+        """
         probe = self._close()
         if probe is None or probe.target not in self._core.table.members:
             return None
@@ -133,7 +136,7 @@ class Prober:
         return probe.target
 
     def acked(self, ack: Ack, sender: Address, now: float) -> bytes | None:
-        """The target of the probe that the ack answers, our own or a relayed one; None when it answers none."""
+        """Process an ack. Return the target of the own or relayed probe that it answers, or None."""
         probe = self._probe
         if probe is not None and (ack.nonce, ack.sender) == (probe.ping.nonce, probe.target):
             if not probe.is_indirect:
@@ -147,7 +150,7 @@ class Prober:
         return None
 
     def reported(self, report: ProbeReport) -> None:
-        """A relay reports whether the target answered."""
+        """Process a relay's report on whether the target answered."""
         if self._probe is None or report.nonce not in self._probe.silent_relays:
             return
         self._probe.silent_relays.discard(report.nonce)
@@ -155,19 +158,19 @@ class Prober:
             self._succeed()
 
     def linked(self, node: bytes) -> None:
-        """The node answered over the link."""
+        """Record that `node` answered over the link."""
         if self._probe is not None and self._probe.target == node:
             self._succeed()
 
     def relay(self, request: ProbeRequest, sender: Address, now: float) -> None:
-        """Probe a member for another node, at the address that we know, with a ping that carries no gossip."""
+        """Probe a member on behalf of another node, at its known address and without gossip."""
         member = self._core.table.members.get(request.target)
         if member is None or len(self._relayed) >= MAX_RELAYED:
             self._message_sender.send(ProbeReport(request.nonce, answered=False), sender)
             return
         ping = self._message_sender.ping(request.target, with_gossip=False)
         self._relayed[ping.nonce] = Relayed(request.target, sender, request.nonce)
-        # Report before the asker takes our silence as a sign of its own bad health (Lifeguard's nack).
+        # Report before the requester takes the silence as a sign of its own poor health (Lifeguard's nack).
         self._core.timers.set(("relay", ping.nonce), now + 0.8 * timing.LEAST_TIMEOUT)
         self._message_sender.send(ping, member.address())
 
@@ -198,9 +201,9 @@ class Prober:
 
 
 class ProbeOrder:
-    """Which member to probe next: each once per round, in an order that is new each round (SWIM, section 4.3).
+    """Chooses the next member to probe: each once per round, in a new random order every round (SWIM, section 4.3).
 
-    Urgent members go first, but take at most every other turn.
+    Urgent members go first, but get at most every other turn.
     """
 
     def __init__(self, entropy: Entropy) -> None:
@@ -210,16 +213,16 @@ class ProbeOrder:
         self._urgent_turn = True
 
     def add(self, member: bytes) -> None:
-        """Insert a new member at a random place of the present round."""
+        """Insert a new member at a random position in the current round."""
         self._round.insert(int(self._entropy.random() * (len(self._round) + 1)), member)
 
     def urge(self, member: bytes) -> None:
-        """Probe `member` soon: it may be dead."""
+        """Probe `member` soon, because it may be dead."""
         if member not in self._urgent and len(self._urgent) < _MAX_URGENT:
             self._urgent.append(member)
 
     def next(self, members: Collection[bytes]) -> bytes | None:
-        """One of `members`; None when there are none."""
+        """Return the next of `members` to probe, or None if there are none."""
         if not members:
             return None
         self._urgent_turn = not self._urgent_turn
@@ -235,7 +238,7 @@ class ProbeOrder:
 
 
 class RoundTrips:
-    """The last hundred direct answers to probes, in seconds."""
+    """The round-trip times of the last hundred direct probes, in seconds."""
 
     def __init__(self) -> None:
         self._samples: deque[float] = deque(maxlen=_ROUND_TRIPS)
@@ -244,6 +247,8 @@ class RoundTrips:
         self._samples.append(max(0.0, seconds))
 
     def p99(self) -> float:
-        """The second slowest of a hundred, the slowest of fewer; 0 when there is none."""
+        """Return the 99th percentile: the second slowest of 100 samples, the slowest of fewer, or 0 if there are
+        none.
+        """
         ordered = sorted(self._samples)
         return ordered[max(0, -(-len(ordered) * 99 // 100) - 1)] if ordered else 0.0

@@ -1,4 +1,7 @@
-"""How many directors a swarm has, and which. All nodes rank alike, by what the records say, so none has to vote."""
+"""How many directors a swarm has, and how candidates are ranked.
+
+The ranking depends only on node records, so all nodes agree on it without an election.
+"""
 
 from __future__ import annotations
 
@@ -11,34 +14,38 @@ from p2pmods.protocol.identity.records import LONG_UP, MAINS, SEED, SERVES_LEAVE
 if TYPE_CHECKING:
     from p2pmods.protocol.identity.records import NodeRecord
 
-_MERITS: Final = (LONG_UP, MAINS, WIRED, SERVES_LEAVES, SEED)  # each outweighs all before it
+_MERITS: Final = (LONG_UP, MAINS, WIRED, SERVES_LEAVES, SEED)  # in ascending order: each outweighs all before it
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Seats:
-    """All nodes of a swarm must agree on them; tests pass smaller ones.
+    """The thresholds for the number of directors. All nodes of a swarm must agree on them; tests use smaller ones.
 
-    A director has 3 * leaves / directors links to leaves, and one to each other director: of 10,000 nodes 410 at
-    `enough`. The gap to `most` takes those who stand at the same moment.
+    A director has a link to every other director, and about 3 * leaves / directors links to leaves. With 10,000 nodes
+    and `target` directors, that is 410 links. The gap between `target` and `maximum` absorbs the leaves that become
+    directors at the same moment.
     """
 
-    unchecked: int = 40  # members among strangers from which on a new one must have answered at its address
-    crowd: int = 80  # directors from which on leaves speak to the directory only through their own
-    enough: int = 96  # a leaf stands while fewer directors are placed as well as it is, or better
-    most: int = 128  # a director steps down when so many rank before it
+    # With this many members in a swarm of untrusted peers, a new one must first answer at its address.
+    unchecked: int = 40
+    crowd: int = 80  # with this many directors, leaves use the directory only through their own
+    enough: int = 96  # a leaf becomes a candidate while fewer directors have at least its merit
+    most: int = 128  # a director steps down when this many outrank it
 
 
 def rank(record: NodeRecord) -> tuple[int, bytes]:
-    """A sort key, the best first."""
+    """Return a sort key that puts the best candidate first."""
     return -merit(record.flags), lot(record)
 
 
 @lru_cache(64)
 def merit(flags: int) -> int:
-    """How well a node with these flags is placed; the higher the better."""
+    """Return how suitable a node with these flags is as a director. Higher is better."""
     return sum(1 << weight for weight, flag in enumerate(_MERITS) if flags & flag)
 
 
 def lot(record: NodeRecord) -> bytes:
-    """What decides among equals. Not the key's first byte, by which members are put into buckets."""
+    """Return the bytes that order nodes of equal merit. They exclude the key's first byte, which selects its
+    bucket.
+    """
     return record.public_key[8:16]

@@ -1,4 +1,4 @@
-"""Builds and queues pings, acks and gossip, with as much news as each can carry."""
+"""Builds and queues pings, acks and gossip messages, each with as much news as fits."""
 
 from __future__ import annotations
 
@@ -16,14 +16,15 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
 
-FIRST_CONTACT: Final = 700  # bytes of a first ping, so that the answer can bring a few records
-_ROOM_FOR_COUNTS: Final = 8  # bytes: msgpack's heads grow for lists of more than 15 and padding of more than 255
+FIRST_CONTACT: Final = 700  # bytes in a first ping, so that the ack can carry a few records
+# Bytes reserved for msgpack's headers, which grow for lists of more than 15 items and padding of more than 255 bytes.
+_ROOM_FOR_COUNTS: Final = 8
 _NOTHING: Final = News()
 _NO_GOSSIP: Final = GossipQueue()
 
 
 class MessageSender:
-    """Adds messages to the datagrams that the core has to send."""
+    """Builds messages, and appends them to the core's queue of outgoing datagrams."""
 
     def __init__(self, core: MembershipCore) -> None:
         self._core = core
@@ -32,16 +33,18 @@ class MessageSender:
         self._core.datagrams.append(Datagram(self._core.seal(encode(message)), to))
 
     def ping(self, target: bytes, first: Iterable[Item] = (), *, with_gossip: bool) -> Ping:
-        """A ping with a new nonce. It first tells `target` why it is suspected or held dead, which it can refute."""
+        """Return a ping with a new nonce. Its news starts with any accusation against `target`, which can
+        refute it.
+        """
         core = self._core
         bare = Ping(core.entropy.randbytes(NONCE_SIZE), core.own.public_key, target, core.table.digest(), _NOTHING)
-        room = MAX_PLAIN - len(encode(bare)) - _ROOM_FOR_COUNTS
-        return bare.carrying(self._news(room, [*self.evidence_against(target), *first], with_gossip=with_gossip))
+        max_bytes = MAX_PLAIN - len(encode(bare)) - _ROOM_FOR_COUNTS
+        return bare.carrying(self._news(max_bytes, [*self.evidence_against(target), *first], with_gossip=with_gossip))
 
     def first_ping(self, target: bytes) -> Ping:
-        """A ping for a node that may not know us, with our own record, and with padding to mark it.
+        """Return a ping that introduces this node, with its record and with padding to mark it as an introduction.
 
-        Without a `target` the padding is long enough for an answer that brings records.
+        Without a `target`, the padding is long enough to allow an ack that carries records.
         """
         own = self._core.table.own
         ping = self.ping(target, [own.raw] if own else [], with_gossip=False)
@@ -49,25 +52,25 @@ class MessageSender:
         return ping.carrying(ping.news, bytes(min(max(missing, 1), MAX_PADDING)))
 
     def ack(self, ping: Ping, first: Iterable[Item], limit: int) -> Ack:
-        """An ack of at most `limit` bytes, or one without news if that is larger."""
+        """Return an ack of at most `limit` bytes, or one without news if even that exceeds the limit."""
         core = self._core
         own, digest = core.own.public_key, core.table.digest()
-        room = min(limit, MAX_PLAIN) - len(encode(Ack(ping.nonce, own, digest, _NOTHING))) - _ROOM_FOR_COUNTS
-        news = self._news(room, [*first, *self.evidence_against(ping.sender)], with_gossip=True)
+        max_bytes = min(limit, MAX_PLAIN) - len(encode(Ack(ping.nonce, own, digest, _NOTHING))) - _ROOM_FOR_COUNTS
+        news = self._news(max_bytes, [*first, *self.evidence_against(ping.sender)], with_gossip=True)
         return Ack(ping.nonce, own, digest, news)
 
     def gossip(self, addresses: Iterable[Address]) -> None:
-        """Send news, if there is any, to the first few of the addresses."""
-        room = MAX_PLAIN - len(encode(Gossip(_NOTHING))) - _ROOM_FOR_COUNTS
+        """Send any pending news to the first few of `addresses`."""
+        max_bytes = MAX_PLAIN - len(encode(Gossip(_NOTHING))) - _ROOM_FOR_COUNTS
         for address in islice(addresses, GOSSIP_FANOUT):
-            news = self._news(room, (), with_gossip=True)
+            news = self._news(max_bytes, (), with_gossip=True)
             if news != _NOTHING:
                 self.send(Gossip(news), address)
 
     def evidence_against(self, node: bytes) -> tuple[Item, ...]:
-        """Why the node is suspected or held dead here: one accusation is enough for it to refute.
+        """Return the news that tells `node` why it is suspected or considered dead. One accusation is enough.
 
-        For a dead node its record comes first: a node that has restarted has to go beyond that record instead.
+        For a dead node, its last record comes first: a node that has restarted must supersede that record instead.
         """
         member, gone = self._core.table.members.get(node), self._core.table.gone.get(node)
         if member is not None and member.suspicion is not None:

@@ -1,4 +1,4 @@
-"""Rate limits for each sender, and the addresses that are proved: a node there answered a ping of ours."""
+"""Rate limits for incoming datagrams, and the set of addresses that have been validated by answering a ping."""
 
 from __future__ import annotations
 
@@ -10,17 +10,19 @@ from p2pmods.util.token_bucket import TokenBucket
 if TYPE_CHECKING:
     from p2pmods.protocol.membership.actions import Address
 
-RATE: Final = 100.0  # datagrams a second from one host
+RATE: Final = 100.0  # datagrams per second from one host
 BURST: Final = 200.0
-CROWD_RATE: Final = 400.0  # the same for all hosts together that have no proved address
+CROWD_RATE: Final = 400.0  # datagrams per second from all unvalidated hosts together
 CROWD_BURST: Final = 800.0
 MAX_SOURCES: Final = 1024
 MAX_PROVED: Final = 2048
-PROVED_FOR: Final = 3600.0  # seconds, after which the address may belong to another node
+PROVED_FOR: Final = 3600.0  # seconds; after that, the address may belong to another machine
 
 
 class SourceLimits:
-    """Token buckets by host, and the proved addresses. A full table drops the entry that was unused for longest."""
+    """A token bucket for each host, and the validated addresses. A full table evicts its least recently used
+    entry.
+    """
 
     def __init__(self, now: float) -> None:
         self._buckets: OrderedDict[str, TokenBucket] = OrderedDict()
@@ -29,7 +31,7 @@ class SourceLimits:
         self._proved_hosts: dict[str, int] = {}
 
     def admit(self, sender: Address, now: float) -> bool:
-        """Whether to process a datagram from `sender`."""
+        """Return whether a datagram from `sender` is within the rate limits."""
         host = sender[0]
         bucket = self._buckets.get(host)
         if bucket is None:
@@ -37,11 +39,11 @@ class SourceLimits:
                 self._buckets.popitem(last=False)
             bucket = self._buckets[host] = TokenBucket(RATE, BURST)
         self._buckets.move_to_end(host)
-        # Many forged addresses can use up the share of unknown hosts, but not that of members.
+        # A flood from spoofed addresses can exhaust the quota of unknown hosts, but not that of members.
         return bucket.take(now=now) and (host in self._proved_hosts or self._crowd.take(now=now))
 
     def prove(self, address: Address, now: float) -> None:
-        """A node at `address` answered with our nonce."""
+        """Mark `address` as validated, because a node there has echoed one of this node's nonces."""
         if address not in self._proved:
             if len(self._proved) >= MAX_PROVED:
                 self._forget(next(iter(self._proved)))
@@ -61,13 +63,13 @@ class SourceLimits:
         self._proved_hosts.clear()
 
     def sizes(self) -> tuple[int, int]:
-        """The number of token buckets, and of proved addresses."""
+        """Return the number of token buckets and the number of validated addresses."""
         return len(self._buckets), len(self._proved)
 
     def _forget(self, address: Address) -> None:
         del self._proved[address]
-        left = self._proved_hosts[address[0]] - 1
-        if left:
-            self._proved_hosts[address[0]] = left
+        remaining = self._proved_hosts[address[0]] - 1
+        if remaining:
+            self._proved_hosts[address[0]] = remaining
         else:
             del self._proved_hosts[address[0]]

@@ -1,4 +1,4 @@
-"""The members of the swarm that this node knows, and those that died or left: two bounded tables."""
+"""The bounded tables of live and departed members, with suspicions and this node's own incarnations."""
 
 from __future__ import annotations
 
@@ -19,14 +19,15 @@ if TYPE_CHECKING:
     from p2pmods.protocol.membership.actions import Address
 
 
-CLONE_WINDOW: Final = 60.0  # seconds within which another session has to publish a higher incarnation twice
+# Seconds. If another session supersedes this node's record twice within this time, the key has been cloned.
+CLONE_WINDOW: Final = 60.0
 
 
 class OwnIncarnations:
-    """Makes the node's records, each with a higher incarnation than the last.
+    """Creates this node's records, each with a higher incarnation than the last.
 
-    `incarnation` is where this session begins. Any number is correct, as the node goes beyond a higher one of an
-    earlier session when it hears of it; a number that grows from start to start saves that step.
+    `incarnation` is the starting point for this session. Any value is correct, because the node supersedes a record
+    from an earlier session when it learns of one. A value that grows with each start saves that step.
     """
 
     def __init__(self, key: Ed25519PrivateKey, session: bytes, incarnation: int) -> None:
@@ -45,14 +46,15 @@ class OwnIncarnations:
         return self.record
 
     def refute(self) -> SignedRecord:
-        """The same record with a higher incarnation, which refutes all accusations against the last."""
+        """Republish the record with a higher incarnation, which refutes all accusations against the previous one."""
         assert self.record is not None
         return self.publish(self.record.record.endpoints, self.record.record.flags)
 
     def must_refute(self, other: SignedRecord, now: float) -> bool:
-        """Whether `other`, a record with this node's key that it did not make in this session, beats the present one.
+        """Return whether `other`, a record with this node's key, supersedes the current one.
 
-        A record of an earlier session can do so once. If it happens again, another live node has the same key.
+        A record from an earlier session can do so once. If it happens again, another running node has the same key,
+        and `is_cloned` is set.
         """
         if self.record is None or other.raw == self.record.raw or not supersedes(other, self.record):
             return False
@@ -64,9 +66,9 @@ class OwnIncarnations:
 
 
 class Suspicion:
-    """One suspect, since `began`. `accusations` is by accuser, the first one included.
+    """The suspicion of one member. `accusations` maps each accuser, including the first, to its accusation.
 
-    The time-out is long with one accuser, and shorter with each node that confirms it (Lifeguard, section IV-B).
+    The timeout is long with a single accuser, and shrinks with each confirmation (Lifeguard, section IV-B).
     """
 
     def __init__(self, first: Accusation, began: float) -> None:
@@ -76,36 +78,36 @@ class Suspicion:
 
     @property
     def confirmations(self) -> int:
-        """Independent confirmations after the first accusation."""
+        """The number of independent confirmations after the first accusation."""
         return len(self.accusations) - 1 + self._repeated
 
     def confirm(self, accusation: Accusation) -> bool:
-        """Add an accusation. False when it changes nothing."""
+        """Add an accusation, and return False if it is redundant."""
         if self.is_enough(accusation.accuser):
             return False
         self.accusations[accusation.accuser] = accusation
         return True
 
     def is_enough(self, accuser: bytes) -> bool:
-        """Whether an accusation by `accuser` would change nothing: it made one already, or enough others did."""
+        """Return whether an accusation by `accuser` would change nothing: it has made one, or enough others have."""
         return accuser in self.accusations or len(self.accusations) > CONFIRMATIONS
 
     def repeat(self) -> None:
-        """Another probe of our own failed. With `hearsay_only` this counts as a confirmation."""
+        """Count another failed probe by this node as a confirmation. This is used with `distrust_accusations`."""
         self._repeated = min(self._repeated + 1, CONFIRMATIONS)
 
     def deadline(self, members: int) -> float:
-        """When to declare the suspect dead, in a swarm of so many members."""
+        """Return the time at which to declare the suspect dead, in a swarm with this many members."""
         return self.began + suspicion_timeout(members, self.confirmations)
 
 
 MAX_MEMBERS: Final = 512
 MAX_GONE: Final = 512
-MAX_PER_HOST: Final = 32  # members with one first address, on a swarm of strangers
+MAX_PER_HOST: Final = 32  # members with the same first address, in a swarm of untrusted peers
 
 
 class MemberState(Enum):
-    """The state of a node in another node's view."""
+    """The state of a node, as another node sees it."""
 
     ALIVE = auto()
     SUSPECT = auto()
@@ -114,9 +116,9 @@ class MemberState(Enum):
 
 
 class Offer(Enum):
-    """What the table did with a record."""
+    """The effect that a record had on the table."""
 
-    IGNORED = auto()  # not newer, of an unknown node that is no director, or without an address
+    IGNORED = auto()  # it is not newer, has no address, or is of an unknown node that is not a director
     REFUSED = auto()  # the table is full
     JOINED = auto()
     CHANGED = auto()
@@ -125,7 +127,7 @@ class Offer(Enum):
 
 @dataclass(slots=True)
 class Member:
-    """`endpoint` is the number of the endpoint in use."""
+    """A live director. `endpoint` is the index of the endpoint in use."""
 
     record: SignedRecord
     suspicion: Suspicion | None = None
@@ -139,7 +141,7 @@ class Member:
 
 @dataclass(frozen=True, slots=True)
 class Gone:
-    """A node that is dead, with the accusations, or that left, with the record that says so."""
+    """A former member: either dead, with the accusations against it, or departed, with the record that says so."""
 
     record: SignedRecord
     accusations: tuple[Accusation, ...] = ()
@@ -150,17 +152,21 @@ class Gone:
 
 
 def supersedes(new: SignedRecord, old: SignedRecord) -> bool:
-    """Whether `new` replaces `old`, a record of the same node.
+    """Return whether `new` replaces `old`, a record of the same node.
 
-    The higher incarnation wins, across sessions too: a node that restarts and hears of its last session's record goes
-    beyond it, so no clock has to be right. Session and bytes only break ties alike on every node.
+    The higher incarnation wins, even across sessions. A node that restarts and learns of its last session's record
+    publishes a higher one, so no clock needs to be right. The session and the bytes only break ties, in the same way
+    on every node.
     """
     a, b = new.record, old.record
     return (a.incarnation, a.session, new.raw) > (b.incarnation, b.session, old.raw)
 
 
 class MemberTable:
-    """Nodes by public key. `own`, this node's record while it is a director, counts in digests, not in `members`."""
+    """The live and former members, by public key.
+
+    `own` is this node's record while it is a director. It counts in the digests, but is not in `members`.
+    """
 
     def __init__(self, *, per_host: int | None) -> None:
         self.own: SignedRecord | None = None
@@ -172,22 +178,22 @@ class MemberTable:
         self._digest: bytes | None = None
 
     def __len__(self) -> int:
-        """Live directors, this node included."""
+        """Return the number of live directors, including this node."""
         return len(self.members) + (self.own is not None)
 
     def holds(self, raw: bytes) -> bool:
-        """Whether exactly this record is known, so that it need not be checked again."""
+        """Return whether exactly this record is known, so that it need not be verified again."""
         return raw in self._raws
 
     def record_of(self, node: bytes) -> SignedRecord | None:
-        """The latest record of another node, live or gone."""
+        """Return the latest record of another node, whether it is live or gone."""
         found = self.members.get(node) or self.gone.get(node)
         return found.record if found else None
 
     def is_newcomer(self, record: SignedRecord) -> bool:
-        """Whether it would make one more member."""
-        node, held = record.record.public_key, self.record_of(record.record.public_key)
-        is_new = node not in self.members and (held is None or supersedes(record, held))
+        """Return whether applying `record` would add a member."""
+        node, known = record.record.public_key, self.record_of(record.record.public_key)
+        is_new = node not in self.members and (known is None or supersedes(record, known))
         return is_new and record.record.is_director and bool(record.record.endpoints)
 
     def state_of(self, node: bytes) -> MemberState | None:
@@ -205,10 +211,10 @@ class MemberTable:
             self._toggle(record)
 
     def offer(self, record: SignedRecord) -> Offer:
-        """Apply a record of another node whose signature was checked."""
+        """Apply the verified record of another node."""
         node = record.record.public_key
-        held = self.record_of(node)
-        if held is not None and not supersedes(record, held):
+        known = self.record_of(node)
+        if known is not None and not supersedes(record, known):
             return Offer.IGNORED
         member = self.members.get(node)
         if not record.record.is_director:
@@ -231,7 +237,7 @@ class MemberTable:
         return Offer.JOINED
 
     def mark_gone(self, node: bytes, gone: Gone) -> None:
-        """Move a member to the table of the gone, which drops its oldest entry when full."""
+        """Move a member to the table of former members, which evicts its oldest entry when it is full."""
         self._toggle(self.members.pop(node).record)
         if len(self.gone) >= MAX_GONE:
             self._drop_gone(next(iter(self.gone)))
@@ -244,17 +250,17 @@ class MemberTable:
             self._toggle(self.members.popitem()[1].record)
 
     def digest(self) -> bytes:
-        """One digest of all live records, suspects included: equal digests mean equal tables."""
+        """Return the digest of all live records, including those of suspects. Equal digests mean equal tables."""
         if self._digest is None:
             self._digest = hashlib.blake2b(self.bucket_digests(), digest_size=DIGEST_SIZE).digest()
         return self._digest
 
     def bucket_digests(self) -> bytes:
-        """The digests of all buckets, concatenated."""
+        """Return the digests of all buckets, concatenated."""
         return b"".join([total.to_bytes(DIGEST_SIZE) for total in self._sums])
 
     def bucket(self, number: int) -> tuple[list[bytes], list[Accusation]]:
-        """A bucket's contents: the records of live nodes and of those that left; an accusation for each dead one."""
+        """Return a bucket's records, of live nodes and those that left, and one accusation for each dead node."""
         own = [self.own] if self.own is not None and bucket_of(self.own.record.public_key) == number else []
         live = [member.record for node, member in self.members.items() if bucket_of(node) == number]
         gone = [gone for node, gone in self.gone.items() if bucket_of(node) == number]
@@ -274,7 +280,7 @@ class MemberTable:
             self._raws.discard(gone.record.raw)
 
     def _toggle(self, record: SignedRecord) -> None:
-        """Add a live record to the digests, or remove it."""
+        """Add a live record to the digests, or remove it if it is already included."""
         record_digest = int.from_bytes(hashlib.blake2b(record.raw, digest_size=DIGEST_SIZE).digest())
         self._sums[bucket_of(record.record.public_key)] ^= record_digest
         self._raws ^= {record.raw}

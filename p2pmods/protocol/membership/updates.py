@@ -1,4 +1,4 @@
-"""Applies news to the table: members join, change, are suspected, die and leave."""
+"""Applies news to the member table: members join, change, are suspected, die and leave."""
 
 from __future__ import annotations
 
@@ -20,15 +20,19 @@ if TYPE_CHECKING:
     from p2pmods.protocol.membership.probing import Awareness, ProbeOrder
 
 
-# Others can accuse us without limit, and each refutation goes to the whole swarm: hence this limit per second.
+# Refutations per second. They are rate-limited because peers can send any number of accusations, and each refutation
+# is gossiped to the whole swarm.
 _REFUTE_RATE = 0.2
 _REFUTE_BURST = 5.0
+# Seconds until a refutation that was rate-limited is tried again.
 _REFUTE_LATER = 1.0
 
 
 class Updates:
-    """Checks records and accusations, and keeps the suspicions. `vet` finds out whether a director is at the address
-    of its record, and then calls `admit`."""
+    """Verifies incoming records and accusations, applies them to the table, and manages suspicions.
+
+    `vet` checks whether a director is really at the address in its record, and if so calls `admit`.
+    """
 
     def __init__(
         self, core: MembershipCore, order: ProbeOrder, awareness: Awareness, vet: Callable[[SignedRecord], None]
@@ -41,7 +45,7 @@ class Updates:
         self._cloned = False
 
     def apply(self, records: Iterable[bytes], accused: Iterable[Accusation], now: float) -> None:
-        """Apply news. Records come first, as an accusation may be about one of them."""
+        """Apply news. Records go first, because an accusation may refer to one of them."""
         for raw in records:
             if not self._core.table.holds(raw):
                 self._record(raw, now)
@@ -49,33 +53,39 @@ class Updates:
             self._accusation(accusation, now)
 
     def begin_with(self, records: Iterable[SignedRecord], now: float) -> None:
-        """Take members that all others know already, so that there is nothing to gossip."""
+        """Add members that all other nodes already know, without gossiping them."""
         for record in records:
             self._offer(record)
         self._core.activate(now)
 
     def admit(self, record: SignedRecord, now: float) -> None:
-        """Take the record of another node, and pass it on if it is news."""
+        """Apply another node's record, and gossip it if it is new."""
         if self._offer(record):
             self._core.gossip_queue.add_record(record)
             self._core.activate(now)
 
     def doubt(self, records: Iterable[bytes]) -> None:
-        """Another member lacks these records of ours: probe them soon, as they may be of directors that have gone."""
+        """Probe these members soon. Another member lacks their records, so they may be gone."""
         for raw in records:
             self._order.urge(open_record(raw).record.public_key)
 
     def look_at_seats(self) -> None:
-        """Only a director itself decides that it is one too many: nobody is put out by what others say."""
+        """Report Outranked if this node should step down.
+
+        Only a director itself makes this decision, so that no node can be removed by what others say about it.
+        """
         core = self._core
         if core.table.own is not None:
             own = core.table.own.record
-            place = rank(own)
-            if sum(rank(one.record.record) < place for one in core.table.members.values()) >= core.seats.most:
+            own_rank = rank(own)
+            if (
+                sum(rank(member.record.record) < own_rank for member in core.table.members.values())
+                >= core.seats.most
+            ):
                 core.events.append(Outranked(own.node_id))
 
     def accuse(self, node: bytes, now: float) -> None:
-        """Our own probe of a member failed: suspect it."""
+        """Suspect a member because this node's probe of it failed."""
         member = self._core.table.members.get(node)
         if member is None:
             return
@@ -89,7 +99,10 @@ class Updates:
             self._order.urge(node)
 
     def expire(self, node: bytes, now: float) -> None:
-        """The suspect has not refuted in time: it is dead. No message says so; others know of the suspicion, too."""
+        """Declare a suspect dead because it has not refuted in time.
+
+        No message announces this, since the other members have their own timers for the same suspicion.
+        """
         member = self._core.table.members.get(node)
         if member is None or member.suspicion is None:
             return
@@ -105,13 +118,13 @@ class Updates:
             self._core.timers.cancel(("suspicion", node))
 
     def shift(self, seconds: float) -> None:
-        """Give suspects `seconds` more."""
+        """Postpone all suspicions by `seconds`."""
         for member in self._core.table.members.values():
             if member.suspicion is not None:
                 member.suspicion.began += seconds
 
     def refute(self, now: float) -> None:
-        """Publish a new record of our own, now or as soon as the rate limit allows."""
+        """Publish a record with a higher incarnation, now or as soon as the rate limit allows."""
         if not self._core.is_director:
             return
         if not self._refutations.take(now=now):
@@ -121,7 +134,7 @@ class Updates:
         self.publish(self._core.own.refute(), now)
 
     def publish(self, record: SignedRecord, now: float) -> None:
-        """Store our own new record, and gossip it."""
+        """Store this node's new record, and gossip it."""
         self._core.table.set_own(record if record.record.is_director else None)
         self._core.gossip_queue.add_record(record)
         self._core.activate(now)
@@ -141,12 +154,15 @@ class Updates:
             self.admit(record, now)
 
     def _is_wary(self) -> bool:
-        """Strangers can make up any number of directors. Where no datagram gets through there is no telling."""
+        """Return whether new members must answer at their address first.
+
+        Untrusted peers can invent any number of directors. The check is impossible if datagrams are blocked.
+        """
         core = self._core
         return core.hearsay_only and len(core.table) >= core.seats.unchecked and core.is_answered
 
     def _offer(self, record: SignedRecord) -> bool:
-        """Whether the table took it."""
+        """Offer a record to the table, and return whether the table accepted it."""
         core, node = self._core, record.record.public_key
         offer = core.table.offer(record)
         core.counters.no_room += offer is Offer.REFUSED
@@ -171,12 +187,13 @@ class Updates:
         if accusation.subject == core.own.public_key:
             own = core.own.record
             if own is not None and accusation.is_about(own.record) and self._is_signed(accusation):
-                if not core.hearsay_only:  # else strangers could make us wait eight times as long for every probe
+                # Otherwise untrusted peers could make this node wait eight times as long for every probe.
+                if not core.hearsay_only:
                     self._awareness.worse()
                 self.refute(now)
             return
         member = core.table.members.get(accusation.subject)
-        # Only accusations by other members count: our own are known here.
+        # Only accusations by other members count. This node already knows its own.
         if member is None or accusation.accuser not in core.table.members:
             return
         if not accusation.is_about(member.record.record):
@@ -186,12 +203,12 @@ class Updates:
                 self._order.urge(accusation.subject)
                 core.activate(now)
             return
-        is_enough = member.suspicion is not None and member.suspicion.is_enough(accusation.accuser)
-        if not is_enough and self._is_signed(accusation):
+        is_redundant = member.suspicion is not None and member.suspicion.is_enough(accusation.accuser)
+        if not is_redundant and self._is_signed(accusation):
             self._suspect(accusation.subject, member, accusation, now)
 
     def _suspect(self, node: bytes, member: Member, accusation: Accusation, now: float) -> None:
-        """Begin a suspicion, or confirm it."""
+        """Start a suspicion, or confirm an existing one."""
         core = self._core
         if member.suspicion is None:
             member.suspicion = Suspicion(accusation, now)

@@ -1,4 +1,7 @@
-"""Directors and leaves: which of the two a node is, whom it keeps links to, and whom it still looks for.
+"""Decides whether a node is a director or a leaf, and which peers it keeps links to.
 
-docs/protocol/membership.md has the rules.
+Start with `machine.py`, which explains the two roles. `director_lists.py` exchanges lists of directors, using the
+messages in `messages.py`. `discovery_effort.py` scales mDNS and dialing down as a node learns of more peers.
+
+`docs/protocol/membership.md` is the specification.
 """

@@ -1,6 +1,7 @@
-"""Lists of directors: how a node hands its own on, and puts together that of another.
+"""Both sides of the exchange in which one node learns another's list of directors.
 
-A list travels as the tags of its records, and only when it has changed. Records follow to who lacks them.
+To keep polling cheap, a list is sent only when it has changed, and only as short tags of its records. The requester
+then asks for the records that it lacks.
 """
 
 from __future__ import annotations
@@ -20,16 +21,16 @@ if TYPE_CHECKING:
 
     from p2pmods.protocol.identity.records import SignedRecord
 
-_ROUNDS: Final = 6  # of one exchange: the tags, four times records, and once more for what changed meanwhile
+_ROUNDS: Final = 6  # requests in one exchange: one for the tags, four for records, and one for later changes
 
 
 def tag_of(raw: bytes) -> bytes:
-    """A part of the record's signature, which nobody can choose."""
+    """Return the tag of a signed record: a part of its signature, which the signer cannot choose."""
     return raw[-2 * TAG : -TAG]
 
 
 def _split(tags: bytes) -> list[bytes]:
-    return [tags[at : at + TAG] for at in range(0, len(tags), TAG)]
+    return [tags[offset : offset + TAG] for offset in range(0, len(tags), TAG)]
 
 
 def _digest(tags: bytes) -> bytes:
@@ -37,45 +38,56 @@ def _digest(tags: bytes) -> bytes:
 
 
 def best(records: Iterable[SignedRecord]) -> list[SignedRecord]:
-    """As many as a list may have."""
+    """Return the highest-ranked records, as many as a list may contain."""
     records = list(records)
-    return records if len(records) <= MOST_LISTED else sorted(records, key=lambda one: rank(one.record))[:MOST_LISTED]
+    return (
+        records
+        if len(records) <= MOST_LISTED
+        else sorted(records, key=lambda signed: rank(signed.record))[:MOST_LISTED]
+    )
 
 
 class DirectorList:
-    """`records` are those of directors, by their tags. `first` is the id of the one that is named first."""
+    """A list of directors that this node can serve. `records` maps tags to records.
+
+    `first` is the ID of the node that comes first in a response to WhoDirects.
+    """
 
     def __init__(self, records: Iterable[SignedRecord] = (), first: str = "") -> None:
-        self.records = {tag_of(one.raw): one for one in best(records)}
+        self.records = {tag_of(signed.raw): signed for signed in best(records)}
         self._first = first
         self._tags = b"".join(sorted(self.records))
         self._digest = _digest(self._tags)
 
     def has(self, node: str) -> bool:
         key = public_of_id(node)
-        return any(one.record.public_key == key for one in self.records.values())
+        return any(signed.record.public_key == key for signed in self.records.values())
 
     def answer(self, question: ListDirectors | WhoDirects) -> Listed | Directors:
         if isinstance(question, WhoDirects):
-            named = sorted(self.records.values(), key=lambda one: one.record.node_id != self._first)
-            return Directors(tuple([one.raw for one in named[:MOST_NAMED]]))
+            ordered = sorted(self.records.values(), key=lambda signed: signed.record.node_id != self._first)
+            return Directors(tuple([signed.raw for signed in ordered[:MOST_NAMED]]))
         wanted = [self.records[tag].raw for tag in _split(question.wanted) if tag in self.records]
         return Listed(None if question.digest == self._digest else self._tags, tuple(wanted))
 
 
 class ListReader:
-    """What one node has listed. `is_older`: it is asked as a node that knows no ListDirectors."""
+    """The requesting side of the exchange with one peer. `list` is the last list that was received in full.
+
+    Set `is_legacy` for a peer that does not support ListDirectors.
+    """
 
     def __init__(self, *, is_older: bool) -> None:
         self.is_older = is_older
         self.list = DirectorList()
-        self._told = b""  # the record of this node that it has
+        self._told = b""  # the record of this node that the peer has been sent
         self._tags: bytes | None = None
-        self._found: dict[bytes, SignedRecord] = {}  # of the exchange under way
+        self._found: dict[bytes, SignedRecord] = {}  # records received in the current exchange
         self._lacking: list[bytes] = []
         self._rounds = 0
 
     def question(self, own: bytes) -> ListDirectors | WhoDirects:
+        """Return the next request to send. `own_record` is this node's signed record."""
         if self.is_older:
             return WhoDirects(own)
         record, self._told = None if own == self._told else own, own
@@ -83,14 +95,17 @@ class ListReader:
         return ListDirectors(record, digest, b"".join(self._lacking[:MOST_NAMED]))
 
     def take(self, answer: Listed | Directors, known: Mapping[bytes, SignedRecord]) -> bool:
-        """Whether `list` is up to date now; if not, there is another question. `known` are records by their tags."""
+        """Process a response. Return True if `list` is now current, or False if another request is needed.
+
+        `known` maps tags to the records that this node already has.
+        """
         if isinstance(answer, Directors):
             self.list = DirectorList(_of_directors(answer.records))
             return True
         if answer.tags is None and not self._lacking:
             return True
         self._tags = self._tags if answer.tags is None else answer.tags
-        self._found |= {tag_of(one.raw): one for one in _of_directors(answer.records)}
+        self._found |= {tag_of(signed.raw): signed for signed in _of_directors(answer.records)}
         self._rounds += 1
         have, tags = {**known, **self._found}, _split(self._tags or b"")
         self._lacking = [tag for tag in tags if tag not in have]
@@ -102,8 +117,9 @@ class ListReader:
 
 
 def _of_directors(records: Iterable[bytes]) -> list[SignedRecord]:
+    """Return the records that are validly signed and have the director flag."""
     found = []
     for raw in records:
         with suppress(MalformedData):
             found.append(open_record(raw))
-    return [one for one in found if one.record.is_director]
+    return [signed for signed in found if signed.record.is_director]

@@ -1,4 +1,7 @@
-"""How hard a node looks for others, and whether it answers those who look. Each network needs a few that do."""
+"""Decides how actively a node discovers peers: whether it uses mDNS, and how fast it dials.
+
+Each network needs only a few nodes that answer mDNS queries, so most nodes in a large cluster stay quiet.
+"""
 
 from __future__ import annotations
 
@@ -11,19 +14,26 @@ from p2pmods.protocol.roles.machine import LEAF_LINKS
 if TYPE_CHECKING:
     from p2pmods.protocol.directory.rendezvous import View
 
-ENOUGH_LINKS: Final = 16  # as many as are asked for what the directory does not know
-ANSWERING: Final = 8  # directors on one network that answer multicast DNS
-ANSWERING_FOR_LEAVES: Final = 2  # of whom a leaf in a crowd needs so many to keep silent, as not every network has 8
-EAGER: Final = 0.1  # seconds between the starts of two dials, …
-SATED: Final = 30.0  # … and with enough links, by which two groups on one network still find each other
-FEW_DIALS: Final = 2  # of announced nodes at once, from three links on: on a busy machine more make each slower
-MOST_HEARD: Final = 1024
+ENOUGH_LINKS: Final = 16  # as many as the neighbors that a node asks when the directory cannot help
+ANSWERING: Final = 8  # directors on one network that answer mDNS queries
+# A leaf in crowd mode goes quiet once it has heard this many directors, since not every network has 8.
+ANSWERING_FOR_LEAVES: Final = 2
+EAGER: Final = 0.1  # seconds between dials while the node has few links
+# Seconds between dials once the node has enough links. These let two separate groups on one network find each other.
+SATED: Final = 30.0
+# Concurrent dials of announced nodes, once the node has three links. On a busy machine, more would slow each other
+# down.
+FEW_DIALS: Final = 2
+MOST_HEARD: Final = 1024  # nodes that are remembered as heard through mDNS
 
 
 @dataclass(frozen=True, slots=True)
 class Looking:
-    """`pause`: seconds between two dials of addresses that nobody configured; math.inf for none. `at_once`:
-    dials of announced nodes that may be under way."""
+    """How actively a node should discover peers.
+
+    `dial_interval` is the time in seconds between dials of discovered addresses, or math.inf for no dials.
+    `max_concurrent_dials` limits the dials of announced nodes that are in flight.
+    """
 
     announces: bool = True
     listens: bool = True
@@ -31,20 +41,22 @@ class Looking:
     at_once: float = math.inf
 
     def skips(self, node: str, view: View) -> bool:
-        """Whether to leave a node undialled: with enough links a known director brings nothing new."""
+        """Return whether to skip dialing `node`. With enough links, a known director has nothing new to offer."""
         return self.pause > EAGER and node in view.directors
 
 
 class Neighbourhood:
-    """The nodes that were heard by multicast DNS on this network. Only those count that are live directors: anybody
-    can announce a name, and a laptop that is shut says no goodbye."""
+    """Tracks the nodes that were heard through mDNS on this network, and derives the discovery effort from them.
+
+    Only live directors count, because anyone can announce a name and a laptop that is closed sends no goodbye.
+    """
 
     def __init__(self, node: str) -> None:
         self._node = node
         self._heard: set[str] = set()
 
     def heard(self, node: str, view: View) -> None:
-        if len(self._heard) >= MOST_HEARD:  # of all who ever arrived
+        if len(self._heard) >= MOST_HEARD:  # the set accumulates every node that was ever heard
             self._heard &= view.directors
         self._heard.add(node)
 
@@ -52,13 +64,14 @@ class Neighbourhood:
         self._heard.clear()
 
     def looking(self, view: View, links: int) -> Looking:
-        near = view.directors & self._heard
+        """Return the effort for a node with this view of the directors and this number of links."""
+        local = view.directors & self._heard
         if view.through:
-            announces = len(near) < ANSWERING_FOR_LEAVES
+            announces = len(local) < ANSWERING_FOR_LEAVES
             return Looking(announces, listens=announces, pause=math.inf)
-        before = [node for node in near if node < self._node] if self._node in view.directors else near
-        announces = len(before) < ANSWERING or not links
+        preferred = [node for node in local if node < self._node] if self._node in view.directors else local
+        announces = len(preferred) < ANSWERING or not links
         if self._node in view.directors and view.is_crowded:
             return Looking(announces, pause=SATED if announces else math.inf)
-        pause = EAGER if links < ENOUGH_LINKS else SATED
-        return Looking(announces, pause=pause, at_once=math.inf if links < LEAF_LINKS else FEW_DIALS)
+        dial_interval = EAGER if links < ENOUGH_LINKS else SATED
+        return Looking(announces, pause=dial_interval, at_once=math.inf if links < LEAF_LINKS else FEW_DIALS)

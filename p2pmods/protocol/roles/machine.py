@@ -1,7 +1,24 @@
-"""Whether this node is a director or a leaf, as a machine without I/O.
+"""The state machine that decides whether this node is a director or a leaf.
 
-A leaf keeps links to three directors, chosen by its id, and learns the others from them. It stands while there is a
-seat for it, and is a director once another node has dialled its address back. It steps down when it is outranked.
+Not every node can help to run the swarm. A node behind NAT or a firewall accepts no connections, and in a swarm of
+thousands, links and gossip between all nodes would not scale. Nodes therefore have one of two roles:
+
+- A *director* is a supernode. It accepts connections, takes part in failure detection, and holds a part of the
+  directory.
+- A *leaf* is any other node. It keeps links to three directors, chosen by rendezvous hashing of its ID, and polls
+  them for the list of all directors. It downloads and uploads like any node, over links that it opens.
+
+Every node starts as a leaf, and becomes one again when its network changes. While one of the limited *seats* is free
+(see `membership/seats.py`), a leaf is a candidate: it asks a peer to dial it back, and promotes itself if that
+succeeds. In a small swarm, every reachable node thus becomes a director. With 80 directors the swarm enters *crowd
+mode*, in which leaves also use the directory through their three directors.
+
+There is no election, which works because of these rules:
+
+- All nodes rank directors in the same way, using only their signed records.
+- Only a node itself changes its role. A director steps down when it finds that it is outranked.
+- In crowd mode, each leaf waits for a delay derived from its key before it takes a free seat, so that they do not all
+  take it at once.
 """
 
 from __future__ import annotations
@@ -29,41 +46,47 @@ if TYPE_CHECKING:
     from p2pmods.protocol.membership.machine import Membership
     from p2pmods.protocol.wire.entropy import Entropy
 
-ASK_TIME: Final = 10.0  # seconds for a dial-back or a list of directors
-LEAF_LINKS: Final = 3
-ASKING: Final = 4  # questions under way, from which on a new peer is asked only later
-FIRST_REFRESH: Final = 1.0  # seconds until a leaf asks a node for its list again; doubles up to
-REFRESH: Final = 20.0
-CROWD_REFRESH: Final = 90.0  # the same in a crowd, where it is all that an idle link carries
-DIRECTORS_REFRESH: Final = 280.0  # the same for a director outside of a crowd: its links to those three last
-NAMED_FOR: Final = 100.0  # seconds that a list counts for
-MOST_LISTS: Final = 8
-MOST_CONTACTS: Final = 32  # nodes that were asked for a list, of which most have failed
-GREETED: Final = 8  # directors that a new one pings; gossip tells the others
-ON_TRIAL: Final = 10.0  # seconds in which a new director believes a list, which anybody can make up, that has no seat
-LONG_UP_AFTER: Final = 3600.0  # seconds in one network
-# Seconds within which the leaves of a crowd stand for a free seat, each at its time, so that most find it taken.
-# For so long a swarm that has lost directors still counts as a crowd.
+ASK_TIME: Final = 10.0  # seconds to wait for a dial-back or a list of directors
+LEAF_LINKS: Final = 3  # directors that a leaf keeps links to
+ASKING: Final = 4  # with this many requests in flight, new peers wait their turn
+FIRST_REFRESH: Final = 1.0  # seconds until a leaf first polls a peer again; doubles with each poll
+REFRESH: Final = 20.0  # seconds between polls, at most
+CROWD_REFRESH: Final = 90.0  # seconds between polls in crowd mode, where they are an idle link's only traffic
+# Seconds between a director's polls outside crowd mode. They keep its links to those three peers open.
+DIRECTORS_REFRESH: Final = 280.0
+NAMED_FOR: Final = 100.0  # seconds for which a received list is valid
+MOST_LISTS: Final = 8  # received lists that are kept
+MOST_CONTACTS: Final = 32  # peers that were asked for a list, including those that failed
+GREETED: Final = 8  # directors that a new director pings; gossip informs the others
+# Seconds during which a new director steps down if a list shows no seat for it. This is short, because anyone can
+# fabricate a list.
+ON_TRIAL: Final = 10.0
+LONG_UP_AFTER: Final = 3600.0  # seconds on one network after which a node sets the LONG_UP flag
+# Seconds over which leaves in crowd mode spread their attempts to take a free seat, so that most find it taken. A
+# swarm that has lost directors stays in crowd mode for the same time.
 FILLING: Final = 600.0
 
 
 @dataclass(slots=True)
 class _Contact:
-    """`has_answered` is None until its first exchange has ended."""
+    """A peer that is polled for its list. `has_answered` is None until the first exchange has ended."""
 
     reader: ListReader
-    due: float
+    due: float  # when to poll it next
     pause: float = FIRST_REFRESH
     has_answered: bool | None = None
     is_asked: bool = False
-    listed: float = -math.inf  # when it last gave its list
+    listed: float = -math.inf  # when it last returned its list
 
 
 class Roles:
-    """`port` is where this node listens, 0 for nowhere. `linked` gives the nodes to which it has a link.
+    """This node's role, and its view of the directors.
 
-    After each call the driver sends the `asks`, carries out what the membership has to do, and looks at `view` and
-    `held`. `on_record` gets the records that other nodes sent. Call `moved` first.
+    `port` is the port on which this node listens, or 0 if it does not. `linked` returns the nodes to which it has a
+    link. `on_record` is called with the records that other nodes send.
+
+    Call `network_changed` first. After every call, the driver must send the `asks`, carry out the membership
+    machine's actions, and check `view` and `required_links` for changes.
     """
 
     def __init__(
@@ -77,8 +100,8 @@ class Roles:
     ) -> None:
         self.record: SignedRecord
         self.view = View()
-        self.directors: dict[str, SignedRecord] = {}  # the records of those in the view
-        self.held: tuple[str, ...] = ()  # the nodes to which a leaf keeps its links
+        self.directors: dict[str, SignedRecord] = {}  # the records of the directors in `view`
+        self.held: tuple[str, ...] = ()  # the nodes to which a leaf must keep links
         self._node = node
         self._port = port
         self._membership = membership
@@ -86,27 +109,28 @@ class Roles:
         self._entropy = entropy
         self._linked = linked
         self._on_record = on_record
-        self._list = DirectorList()  # the one that this node hands on
-        self._lists: BoundedDict[str, tuple[float, DirectorList]] = BoundedDict(MOST_LISTS)  # until when they count
-        self._eligible: frozenset[str] = frozenset()  # the directors that it may ask, …
-        self._likely: tuple[str, ...] = ()  # … and those that it tries, in their order
+        self._list = DirectorList()  # the list that this node serves
+        # Received lists by sender, each with its expiry time.
+        self._lists: BoundedDict[str, tuple[float, DirectorList]] = BoundedDict(MOST_LISTS)
+        self._eligible: frozenset[str] = frozenset()  # the directors that this node may poll
+        self._likely: tuple[str, ...] = ()  # the eligible directors that it tries, in order
         self._contacts: BoundedDict[str, _Contact] = BoundedDict(MOST_CONTACTS)
-        self._witnesses: dict[str, None] = {}  # who may be asked for a dial-back; the first is being asked
-        self._may_be_reached = True  # no dial-back has failed in this network
-        self._unasked: BoundedDict[str, None] = BoundedDict(MOST_CONTACTS)  # new peers, until it is their turn
+        self._witnesses: dict[str, None] = {}  # peers to ask for a dial-back; the first is being asked
+        self._may_be_reached = True  # no dial-back has failed on this network
+        self._unasked: BoundedDict[str, None] = BoundedDict(MOST_CONTACTS)  # new peers that have yet to be asked
         self._numbers = itertools.count(1)
-        self._open: dict[int, tuple[str, _Contact | None]] = {}  # None for a dial-back
+        self._open: dict[int, tuple[str, _Contact | None]] = {}  # by ask ID; None marks a dial-back
         self._asks: list[Ask] = []
         self._timer = self._long_up_at = self._free_since = math.inf
         self._crowded_until = self._stood_at = -math.inf
-        self._was_full = False  # it knew a crowd of directors when it last looked
+        self._was_full = False  # there were enough directors for crowd mode at the last update
 
     @property
     def is_director(self) -> bool:
         return self.record.record.is_director
 
     def moved(self, endpoints: tuple[Endpoint, ...], flags: int, *, now: float) -> None:
-        """The node has these addresses now. It is a leaf until another one has dialled it back there."""
+        """Start over with these addresses. The node is a leaf until a peer has dialed it back at one of them."""
         for table in (self._lists, self._contacts, self._witnesses, self._unasked, self._open):
             table.clear()
         self._long_up_at, self._free_since, self._crowded_until = now + LONG_UP_AFTER, math.inf, -math.inf
@@ -115,30 +139,33 @@ class Roles:
         self._look(now)
 
     def met(self, node: str, *, now: float, was_sought: bool = False) -> None:
-        """There is a link to a node that is new here, and may know other directors.
+        """Handle a link to a new peer, which may know other directors.
 
-        Who is settled in a crowd meets too many to ask them, unless it `was_sought`: dialled for that purpose.
+        A node that is established in crowd mode meets too many peers to ask them all. It asks only if `was_sought`,
+        which means that it dialed the peer for that purpose.
         """
-        is_settled = self.view.is_crowded and (self.is_director or self.view.through)
-        if was_sought or not is_settled:
+        is_established = self.view.is_crowded and (self.is_director or self.view.through)
+        if was_sought or not is_established:
             self._unasked[node] = None
             self._ask_new_peers(now)
 
     def lost(self, node: str, *, now: float) -> None:
-        """The link to `node` has ended, or a question over it got no answer."""
+        """Handle a link to `node` that has closed, or on which a request got no response."""
         contact = self._contacts.get(node)
         if node in self.held and contact is not None and not contact.is_asked:
             self._failed(contact, now)
             self._hold(now)
 
     def refresh(self, *, now: float) -> None:
-        """A leaf in a crowd needs the present homes, where a list of a minute ago would do otherwise."""
+        """Poll the directors early, because a leaf in crowd mode needs the current homes and not a minute-old
+        list.
+        """
         for contact in filter(None, map(self._contacts.get, self.view.through or ())):
             contact.due = min(contact.due, contact.listed + FIRST_REFRESH)
         self._hold(now)
 
     def heard(self, events: Iterable[Event], *, now: float) -> None:
-        """What the membership reports."""
+        """Apply events from the membership machine."""
         if not self.is_director:
             return
         if Outranked(self._node) in events:
@@ -147,7 +174,7 @@ class Roles:
         self._look(now)
 
     def answer(self, peer: str, question: ListDirectors | WhoDirects, *, now: float) -> Listed | Directors:
-        """Raises MalformedData for a record that is none."""
+        """Return the response to a request for the list. Raises MalformedData if it contains an invalid record."""
         if question.record is not None and (record := open_record(question.record)).record.node_id == peer:
             self._on_record(record)
             if record.record.is_director and peer not in self.directors and not self.view.is_crowded:
@@ -155,12 +182,12 @@ class Roles:
         return self._list.answer(question)
 
     def asks(self) -> list[Ask]:
-        """Each once, in order."""
+        """Remove and return the queued requests, in order."""
         out, self._asks = self._asks, []
         return out
 
     def answered(self, ask: int, answer: object, *, now: float) -> None:
-        """`answer` is None when there is none."""
+        """Process the response to a request. `answer` is None if the request failed."""
         node, contact = self._open.pop(ask, ("", None))
         if contact is None:
             if node:
@@ -178,7 +205,7 @@ class Roles:
         self._ask_new_peers(now)
 
     def not_understood(self, ask: int, *, now: float) -> None:
-        """The node does not know the question."""
+        """Handle a request that the peer does not support, by falling back to WhoDirects if possible."""
         node, contact = self._open.get(ask, ("", None))
         if contact is None or contact.reader.is_older:
             self.answered(ask, None, now=now)
@@ -188,7 +215,7 @@ class Roles:
             self._ask(node, contact)
 
     def next_timer(self) -> float:
-        """When to call `handle_timer`."""
+        """Return the time at which to call `handle_timer`."""
         crowd_ends = self._crowded_until if self.view.is_crowded else math.inf
         return min(self._timer, self._long_up_at, crowd_ends, *(until for until, _ in self._lists.values()))
 
@@ -205,97 +232,110 @@ class Roles:
         else:
             self._hold(now)
 
-    # The directors
+    # Tracking the directors.
 
     def _take(self, node: str, listed: DirectorList, now: float) -> None:
-        """`node` names these directors."""
+        """Apply a list of directors that `node` sent."""
         is_same = node in self._lists and self._lists[node][1] is listed
         is_new_director = self.is_director and now < self._stood_at + ON_TRIAL
         if is_new_director and not self.view.is_crowded and not self._has_seat(listed.records.values()):
-            self._step_down(now)  # it stood among newcomers: to join would only put another director out
+            # It took its seat when it knew only newcomers. Staying would displace another director.
+            self._step_down(now)
         if not self.is_director:
             self._lists[node] = now + NAMED_FOR, listed
         if is_same:
             return
-        new = [one for tag, one in listed.records.items() if tag not in self._list.records]
-        for one in new:
-            self._on_record(one)
+        new = [signed for tag, signed in listed.records.items() if tag not in self._list.records]
+        for signed in new:
+            self._on_record(signed)
         if self.is_director:
             if listed.has(node):
                 self._membership.met(node, now=now)
-            self._greet([one for one in new if one.record.node_id not in self.directors], now)
+            self._greet([signed for signed in new if signed.record.node_id not in self.directors], now)
         else:
             self._look(now)
 
     def _look(self, now: float) -> None:
-        """Work out who the directors are."""
+        """Recompute the set of directors, the list that this node serves, and `view`."""
         if self.is_director:
             self.directors = self._membership.members()
             self._list = DirectorList(self.directors.values(), self._node)
         else:
             lists = {node: listed.records.values() for node, (_, listed) in self._lists.items()}
-            self.directors = {one.record.node_id: one for records in lists.values() for one in records}
+            self.directors = {signed.record.node_id: signed for records in lists.values() for signed in records}
             self.directors.pop(self._node, None)
-            self.directors = {one.record.node_id: one for one in best(self.directors.values())}
-            # Not what other leaves said: two of them would keep a dead director alive for each other.
+            self.directors = {signed.record.node_id: signed for signed in best(self.directors.values())}
+            # Never serve a list that came from another leaf: two leaves would keep a dead director alive for each
+            # other.
             first_hand = [node for node, (_, listed) in self._lists.items() if listed.has(node)]
             self._list = self._lists[first_hand[-1]][1] if first_hand else DirectorList()
-            if self._list.has(self._node):  # from before it stepped down: its leaves would stay with it
+            # The list predates this node's stepping down. Serving it would make its leaves stay with it.
+            if self._list.has(self._node):
                 self._list = DirectorList(o for o in self._list.records.values() if o.record.node_id != self._node)
         directors = frozenset(self.directors)
-        older = frozenset(node for node, one in self.directors.items() if not one.record.flags & SERVES_LEAVES)
-        if len(directors) - len(older) >= self._seats.crowd or self._was_full:
+        legacy = frozenset(node for node, signed in self.directors.items() if not signed.record.flags & SERVES_LEAVES)
+        if len(directors) - len(legacy) >= self._seats.crowd or self._was_full:
             self._crowded_until = now + FILLING
-        self._was_full = len(directors) - len(older) >= self._seats.crowd
+        self._was_full = len(directors) - len(legacy) >= self._seats.crowd
         is_crowded = now < self._crowded_until
         eligible = directors - {self._node}
         if is_crowded:
-            eligible = frozenset() if self.is_director else eligible - older
+            eligible = frozenset() if self.is_director else eligible - legacy
         if eligible != self._eligible:
             self._eligible, self._likely = eligible, homes(self._node.encode(), eligible, MOST_CONTACTS // 2)
-        self.view = View(directors, older, is_crowded, self.view.through)
+        self.view = View(directors, legacy, is_crowded, self.view.through)
         self._hold(now)
 
     def _greet(self, directors: list[SignedRecord], now: float) -> None:
         chosen = sample(self._entropy, directors, GREETED)
-        self._membership.join([endpoint for one in chosen for endpoint in one.record.endpoints], now=now)
+        self._membership.join([endpoint for signed in chosen for endpoint in signed.record.endpoints], now=now)
 
-    # The three that it asks
+    # Choosing and polling three peers.
 
     def _hold(self, now: float) -> None:
-        """Ask the first three nodes that answer, when it is time, and before them those that failed."""
-        held: list[str] = []
-        hopes, self._timer = 0, math.inf
+        """Choose the first three candidates that answer, and poll those that are due.
+
+        Higher-ranked candidates that have failed are retried too.
+        """
+        required_links: list[str] = []
+        viable, self._timer = 0, math.inf
         for node in () if self.is_director and self.view.is_crowded else self._candidates():
-            contact = self._contact(node, now) if hopes < LEAF_LINKS else self._contacts.get(node)
+            contact = self._contact(node, now) if viable < LEAF_LINKS else self._contacts.get(node)
             if contact is None:
                 continue
-            if hopes < LEAF_LINKS or contact.has_answered:
+            if viable < LEAF_LINKS or contact.has_answered:
                 if contact.due <= now:
                     self._ask(node, contact)
                 if not contact.is_asked:
                     self._timer = min(self._timer, contact.due)
-            hopes += contact.has_answered is not False
+            viable += contact.has_answered is not False
             if contact.has_answered:
-                held.append(node)
-                if len(held) == LEAF_LINKS:
+                required_links.append(node)
+                if len(required_links) == LEAF_LINKS:
                     break
-        self.held = () if self.is_director else tuple(held)
-        through = None
+        self.held = () if self.is_director else tuple(required_links)
+        via_directors = None
         if self.view.is_crowded and not self.is_director:
-            through = tuple([node for node in held if node in self._eligible])
-        if through != self.view.through:
-            self.view = View(self.view.directors, self.view.older, self.view.is_crowded, through)
+            via_directors = tuple([node for node in required_links if node in self._eligible])
+        if via_directors != self.view.through:
+            self.view = View(self.view.directors, self.view.older, self.view.is_crowded, via_directors)
 
     def _candidates(self) -> Iterable[str]:
-        """Who is or will soon be a director needs no new link for that: nobody looks for it at its three best."""
+        """Yield the peers to poll, in order of preference.
+
+        A node that is or will soon be a director prefers existing links, since nobody needs to find it through its
+        three best directors.
+        """
         linked = self._linked()
-        is_anywhere = self.is_director or (self._may_be_reached and not self.view.is_crowded)
-        yield from sorted(self._likely, key=lambda node: node not in linked) if is_anywhere else self._likely
+        prefers_linked = self.is_director or (self._may_be_reached and not self.view.is_crowded)
+        yield from sorted(self._likely, key=lambda node: node not in linked) if prefers_linked else self._likely
         yield from sorted(linked.difference(self._likely))[: MOST_CONTACTS // 2]
 
     def _ask_new_peers(self, now: float) -> None:
-        """A few at a time: in a room that arrives together, most are known directors when it is their turn."""
+        """Ask new peers for their lists, a few at a time.
+
+        When many nodes arrive together, most are already known directors by their turn, and are skipped.
+        """
         while self._unasked and len(self._open) < ASKING:
             node, _ = self._unasked.popitem()
             if not (self.is_director and node in self.directors) and node not in self.held:
@@ -323,8 +363,8 @@ class Roles:
         if self.is_director:
             contact.due = now + DIRECTORS_REFRESH
         elif self.view.is_crowded and not contact.reader.list.has(node):
-            self._failed(contact, now)  # it is no director
-        elif self.view.is_crowded:  # at any time at first, so that the three take turns
+            self._failed(contact, now)  # it is not a director
+        elif self.view.is_crowded:  # a random first interval staggers the polls of the three
             contact.due = now + CROWD_REFRESH * (max(self._entropy.random(), 0.1) if is_new else 1)
         else:
             contact.pause = FIRST_REFRESH if is_new else contact.pause
@@ -345,14 +385,18 @@ class Roles:
     def _put_off(self, contact: _Contact, most: float, now: float) -> None:
         contact.due, contact.pause = now + jitter(self._entropy, contact.pause), min(2 * contact.pause, most)
 
-    # Becoming a director
+    # Becoming a director.
 
     def _has_seat(self, directors: Iterable[SignedRecord]) -> bool:
         own = self.record.record
-        least, others = merit(own.flags), (one.record for one in directors if one.record.public_key != own.public_key)
-        return sum(merit(other.flags) >= least for other in others) < self._seats.enough
+        own_merit, others = (
+            merit(own.flags),
+            (signed.record for signed in directors if signed.record.public_key != own.public_key),
+        )
+        return sum(merit(other.flags) >= own_merit for other in others) < self._seats.enough
 
     def _stands(self, now: float) -> bool:
+        """Return whether this leaf should try to become a director now."""
         if self.is_director or not self._port:
             return False
         if not self._has_seat(self.directors.values()):
@@ -392,7 +436,7 @@ class Roles:
         self._publish(self.record.record.flags & ~DIRECTOR, now)
         self._membership.forget_members()
         for contact in self._contacts.values():
-            if contact.due < math.inf:  # else its answer is being dealt with
+            if contact.due < math.inf:  # otherwise its response is being processed
                 contact.due = now
 
     def _publish(self, flags: int, now: float) -> None:

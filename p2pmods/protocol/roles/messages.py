@@ -1,4 +1,4 @@
-"""Dial-backs, and lists of directors."""
+"""The messages for dial-backs and for lists of directors."""
 
 from __future__ import annotations
 
@@ -9,45 +9,48 @@ import attrs
 from p2pmods.protocol.identity.records import MAX_RECORD, Endpoint
 from p2pmods.protocol.wire.codec import at_most, between, each, message
 
-MOST_NAMED: Final = 64  # records in one answer
-MOST_LISTED: Final = 256  # directors in one list: twice the seats
-TAG: Final = 8  # bytes that stand for a record, or for a list
+MOST_NAMED: Final = 64  # records in one response
+MOST_LISTED: Final = 256  # directors in one list: twice the number of seats
+TAG: Final = 8  # bytes in a record's tag, and in a list's digest
 
 
 @message(10)
 class DialBack:
-    """Request: dial me at this port of the address you see me at. Answered by DialledBack."""
+    """Request: dial the sender at this port, at the address that its link comes from. The response is
+    DialBackReply.
+    """
 
     port: int = attrs.field(validator=between(1, 65535))
 
 
 @message(11)
 class DialledBack:
-    """Answer: the address where I reached you, None if I could not."""
+    """Response: the address at which the requester was reached, or None if the dial failed."""
 
     endpoint: Endpoint | None
 
 
 @message(12)
 class WhoDirects:
-    """Request of or to a node that knows no ListDirectors. `record` is the asker's own. Answered by Directors."""
+    """Request: the legacy form of ListDirectors. `record` is the requester's own. The response is Directors."""
 
     record: bytes = attrs.field(validator=at_most(MAX_RECORD))
 
 
 @message(13)
 class Directors:
-    """Answer: signed records of directors, the answering node's own first if it is one."""
+    """Response: the signed records of directors, starting with the responder's own if it is one."""
 
     records: tuple[bytes, ...] = attrs.field(validator=each(MOST_NAMED, at_most(MAX_RECORD)))
 
 
 @message(19)
 class ListDirectors:
-    """Request: which directors do you know? Answered by Listed.
+    """Request: which directors does the peer know? The response is ListDirectorsReply.
 
-    `record` is my own, None if you have it. `digest` is that of the list that I have from you, else empty. `wanted`
-    are the tags of the records on it that I lack, one after the other.
+    `record` is the requester's own, or None if the peer already has it. `digest` identifies the list that the
+    requester last received from this peer, or is empty. `wanted` is the concatenated tags of the records on that list
+    that the requester lacks.
     """
 
     record: bytes | None = attrs.field(validator=at_most(MAX_RECORD))
@@ -57,7 +60,7 @@ class ListDirectors:
 
 @message(31)
 class Listed:
-    """Answer: the tags of my list, None if you have it; and the records that you wanted."""
+    """Response: the tags of the responder's list, or None if it is unchanged, and the requested records."""
 
     tags: bytes | None = attrs.field(validator=at_most(MOST_LISTED * TAG))
     records: tuple[bytes, ...] = attrs.field(validator=each(MOST_NAMED, at_most(MAX_RECORD)))

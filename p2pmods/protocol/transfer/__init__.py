@@ -1,5 +1,13 @@
-"""The transfer of files between nodes: whole, or for large zips in pieces from every node that has some.
+"""File transfer between nodes: whole files, or large zips in pieces from every peer that has some.
 
-Read `messages.py` first. Who wants pieces has `gathering.py`, in which `download.py` chooses what to ask for. Who has
-some has `offer.py`, in which a fetcher's `distribution.py` chooses what to show to whom, and `slots.py`.
+Start with `download.py`, which explains piece transfer. `messages.py` defines the messages for both kinds of
+transfer, and `limits.py` their limits. The other files implement pieces:
+
+- `piece_list.py`, `bitfield.py`: the signed hashes of a zip's pieces, and sets of pieces.
+- `piece_picker.py`: which piece a downloader requests from which peer.
+- `offer.py`: what a node announces to its followers.
+- `distribution.py`: how a fetcher avoids uploading a piece twice.
+- `upload_slots.py`: whose request for pieces is served next.
+
+Nothing here does I/O; the drivers are in `p2pmods/mesh/transfer`. `docs/protocol/transfer.md` is the specification.
 """

@@ -1,4 +1,4 @@
-"""Sets of pieces, as the bits of an integer: bit i is piece i."""
+"""Sets of pieces, represented as integers in which bit i stands for piece i."""
 
 from __future__ import annotations
 
@@ -13,46 +13,46 @@ if TYPE_CHECKING:
 
 
 def first_bits(count: int) -> int:
-    """The pieces before `count`."""
+    """Return the set of the first `count` pieces."""
     return (1 << count) - 1
 
 
 def span(first: int, count: int) -> int:
-    """The `count` pieces from `first` on."""
+    """Return the set of `count` consecutive pieces that starts at `first`."""
     return first_bits(count) << first
 
 
 def lowest(bits: int) -> int:
-    """The first piece of a non-empty set."""
+    """Return the lowest piece in a non-empty set."""
     return (bits & -bits).bit_length() - 1
 
 
 def run_length(bits: int, first: int, most: int) -> int:
-    """How many pieces from `first` on are in the set without a gap, at most `most`."""
+    """Return how many consecutive pieces starting at `first` are in the set, up to `limit`."""
     missing = ~(bits >> first) & first_bits(most)
     return lowest(missing) if missing else most
 
 
 def some_piece(bits: int, entropy: Entropy) -> int:
-    """A random piece of a non-empty set: the first one from a random position on."""
+    """Return a random piece from a non-empty set: the first one at or after a random position."""
     start = int(entropy.random() * bits.bit_length())
     return start + lowest(rest) if (rest := bits >> start) else lowest(bits)
 
 
 def pieces_of(bits: int) -> Iterator[int]:
-    """The pieces of the set, in order."""
+    """Yield the pieces in the set, in ascending order."""
     while bits:
-        yield (one := lowest(bits))
-        bits ^= 1 << one
+        yield (piece := lowest(bits))
+        bits ^= 1 << piece
 
 
 def pack(bits: int, count: int) -> bytes:
-    """The pieces before `count` as bytes: piece 0 is the lowest bit of the first byte."""
+    """Encode the first `count` bits of a set. Piece 0 is the lowest bit of the first byte."""
     return (bits & first_bits(count)).to_bytes((count + 7) // 8, "little")
 
 
 def unpack(data: bytes, most: int) -> int:
-    """The inverse of `pack`. Raises MalformedData for a piece from `most` on."""
+    """Decode a set that `pack` encoded. Raises MalformedData if it contains a piece numbered `limit` or higher."""
     bits = int.from_bytes(data, "little")
     if bits >> most:
         raise MalformedData("piece set", f"piece index out of range (must be below {most})")

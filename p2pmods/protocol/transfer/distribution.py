@@ -1,8 +1,10 @@
-"""How a fetcher spreads the pieces that arrive: it offers each to one follower, and the others get it from there.
+"""How a fetcher distributes the pieces of a zip as they arrive, like super-seeding in BitTorrent.
 
-A machine without I/O for one object. While the fetcher's uplink is the bottleneck, it is fastest to send no piece
-twice. So a piece is dealt to one follower: only that one is told that the fetcher has it. The others are told once a
-second follower holds it and the uplink is free. A piece that its follower does not pass on is dealt again.
+While the fetcher's uplink is the bottleneck, it is fastest to upload no piece twice. So the fetcher *assigns* each
+new piece to one follower, and announces it only to that one. The other followers get the piece from there.
+
+The fetcher *opens* a piece, by announcing it to all followers, once a second follower has it and the uplink is free.
+A piece that its follower does not download or pass on is assigned again.
 """
 
 from __future__ import annotations
@@ -17,69 +19,73 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-HAND: Final = 8  # pieces dealt to a follower and not yet sent to it, at most
-LATE: Final = 4.0  # seconds without taking one of them, after which they are dealt to others too
-BUSY: Final = 1.0  # seconds that a dealt piece waits, from which on the uplink counts as busy
+HAND: Final = 8  # pieces that are assigned to one follower but not yet sent to it
+LATE: Final = 4.0  # seconds without downloading an assigned piece, after which they are reassigned
+BUSY: Final = 1.0  # the uplink counts as busy once an assigned piece has waited this many seconds
 SPREAD: Final = 3.0  # seconds that a follower has to pass a piece on
-PASSED_OVER: Final = 12  # pieces that a follower takes before one in its hand, which is then dealt to others, too
-_ROUNDS: Final = 2  # pieces sent per follower, in which each that asks has had its turn
+PASSED_OVER: Final = 12  # an assigned piece is reassigned once its follower has downloaded this many others
+_ROUNDS: Final = 2  # pieces sent per follower after which every follower that asks has had a turn
 
 
 @dataclass(slots=True)
 class _Dealt:
+    """The assignment of one piece to a follower."""
+
     at: float
-    passed_over: int = 0  # pieces that its follower took instead since
+    passed_over: int = 0  # other pieces that the follower has downloaded since
 
 
 @dataclass(slots=True)
 class _Follower:
-    has: int = 0  # pieces that it holds
-    shown: int = 0  # pieces that were ever dealt to it
-    hand: dict[int, _Dealt] = field(default_factory=dict)  # pieces dealt to it and not yet sent
-    last: float = -math.inf  # when it last took a piece, or was dealt one into an empty hand
-    sent_before: int = 0  # `_sent` at that time
-    is_late: bool = False  # the pieces in its hand were dealt to others, too
+    """The fetcher's state for one follower. The sets of pieces are bitfields."""
+
+    has: int = 0  # pieces that it has
+    shown: int = 0  # pieces that were ever assigned to it
+    hand: dict[int, _Dealt] = field(default_factory=dict)  # assigned but not yet sent
+    last: float = -math.inf  # when it last downloaded a piece, or was assigned one while it had none
+    sent_before: int = 0  # the value of `_sent` at `active_at`
+    is_late: bool = False  # its assigned pieces have also been assigned to others
 
 
 class PieceDistribution:
-    """The distribution of one object, whose piece list grows. Followers are named by node id."""
+    """Decides which pieces of one growing zip each follower is told about. Followers are identified by node ID."""
 
     def __init__(self) -> None:
         self._followers: dict[str, _Follower] = {}
-        self._pool: deque[int] = deque()  # pieces to be dealt
-        self._pooled = 0  # the same as a set
-        self._spreading: dict[int, float] = {}  # pieces that a follower holds and should pass on, and since when
-        self._spread = 0  # pieces that several followers hold, not yet open
-        self._open = 0  # pieces that all followers are told of
-        self._known = 0  # pieces that are here
-        self._sent = 0  # pieces sent to followers
+        self._pool: deque[int] = deque()  # pieces that are waiting to be assigned
+        self._pooled = 0  # `_pool` as a bitfield
+        self._spreading: dict[int, float] = {}  # pieces that a follower has and should pass on, and since when
+        self._spread = 0  # pieces that several followers have, but that are not open yet
+        self._open = 0  # pieces that are announced to all followers
+        self._known = 0  # number of pieces that have arrived
+        self._sent = 0  # number of pieces sent to followers
         self._last_sent = -math.inf
 
     def grew(self, known: int, *, now: float) -> None:
-        """The first `known` pieces have arrived here."""
+        """Record that the first `known` pieces have arrived from the upstream."""
         self._to_be_dealt(range(self._known, known))
         self._known = known
         self.advance(now=now)
 
     def joined(self, node: str, *, now: float) -> None:
-        """`node` follows this object."""
+        """Add a follower."""
         self._followers.setdefault(node, _Follower())
         self.advance(now=now)
 
     def left(self, node: str, *, now: float) -> None:
-        """`node` is gone. Pieces that no other follower holds are dealt again."""
+        """Remove a follower, and reassign the pieces that no other follower has."""
         follower = self._followers.pop(node, None)
         if follower is None:
             return
-        held = reduce(or_, [one.has for one in self._followers.values()], 0)
-        lost = [piece for piece in self._spreading if not held >> piece & 1]
+        available = reduce(or_, [peer.has for peer in self._followers.values()], 0)
+        lost = [piece for piece in self._spreading if not available >> piece & 1]
         for piece in lost:
             del self._spreading[piece]
         self._to_be_dealt([*lost, *([] if follower.is_late else follower.hand)], first=True)
         self.advance(now=now)
 
     def holds(self, node: str, pieces: int, *, now: float) -> None:
-        """`node` says that it has these pieces, from any source."""
+        """Record that `node` has these pieces, from whatever source."""
         follower = self._followers.get(node)
         if follower is None or not pieces & ~follower.has:
             return
@@ -90,6 +96,7 @@ class PieceDistribution:
         self.advance(now=now)
 
     def sent(self, node: str, piece: int, *, now: float) -> None:
+        """Record that `piece` was uploaded to `node`."""
         self._sent += 1
         self._last_sent = now
         follower = self._followers.get(node)
@@ -98,27 +105,28 @@ class PieceDistribution:
             if follower.is_late:
                 follower.is_late = False
                 follower.hand = {piece: _Dealt(now)} if piece in follower.hand else {}
-            for dealt in follower.hand.values():
-                dealt.passed_over += 1
+            for assignment in follower.hand.values():
+                assignment.passed_over += 1
             self.holds(node, 1 << piece, now=now)
 
     def shown_to(self, node: str) -> int:
+        """Return the set of pieces that may be announced to `node`."""
         follower = self._followers.get(node)
         return self._open | (follower.shown if follower is not None else 0)
 
     def next_timer(self) -> float:
-        """When to call `advance` if nothing else happens; math.inf for never."""
+        """Return the time at which to call `advance` if nothing else happens, or math.inf."""
         moments = [
-            max(min(one.last, *[dealt.at for dealt in one.hand.values()]) + LATE, self._last_sent + BUSY)
-            for one in self._followers.values()
-            if one.hand and not one.is_late
+            max(min(peer.last, *[assignment.at for assignment in peer.hand.values()]) + LATE, self._last_sent + BUSY)
+            for peer in self._followers.values()
+            if peer.hand and not peer.is_late
         ]
         if self._spreading:
             moments.append(next(iter(self._spreading.values())) + SPREAD)
         return min(moments, default=math.inf)
 
     def advance(self, *, now: float) -> None:
-        """Deal pieces, and open those that have spread."""
+        """Assign the waiting pieces, and open those that have spread."""
         for follower in self._followers.values():
             if self._became_late(follower, now):
                 follower.is_late = True
@@ -132,26 +140,28 @@ class PieceDistribution:
         self._deal(now)
 
     def _became_late(self, follower: _Follower, now: float) -> bool:
-        """Whether it takes nothing though it could: all others had their turns, or the uplink is idle."""
+        """Return whether a follower is downloading nothing even though others have had a turn or the uplink is
+        idle.
+        """
         if not follower.hand or follower.is_late or now < follower.last + LATE:
             return False
-        gone = self._sent - follower.sent_before
-        return gone >= _ROUNDS * len(self._followers) or now >= self._last_sent + BUSY
+        sent_since = self._sent - follower.sent_before
+        return sent_since >= _ROUNDS * len(self._followers) or now >= self._last_sent + BUSY
 
     def _take_back(self, follower: _Follower, now: float) -> None:
-        """Deal pieces again that it leaves in its hand while it takes others, or could: nobody else gets them."""
+        """Reassign the pieces that a follower skips although it could download them, since nobody else gets them."""
         is_idle = now >= self._last_sent + BUSY
-        left = [
+        skipped = [
             piece
-            for piece, dealt in follower.hand.items()
-            if dealt.passed_over >= PASSED_OVER or (is_idle and now >= dealt.at + LATE)
+            for piece, assignment in follower.hand.items()
+            if assignment.passed_over >= PASSED_OVER or (is_idle and now >= assignment.at + LATE)
         ]
-        for piece in left:
+        for piece in skipped:
             del follower.hand[piece]
-        self._to_be_dealt(left, first=True)
+        self._to_be_dealt(skipped, first=True)
 
     def _check_spreading(self, now: float) -> None:
-        """After SPREAD seconds a piece is to be opened if it was passed on, and dealt again if not."""
+        """After SPREAD_TIMEOUT, mark a piece for opening if it was passed on, and reassign it if not."""
         while self._spreading:
             piece, since = next(iter(self._spreading.items()))
             if now < since + SPREAD:
@@ -163,16 +173,16 @@ class PieceDistribution:
                 self._to_be_dealt([piece])
 
     def _is_busy(self, now: float) -> bool:
-        """Whether a dealt piece has waited for the uplink for too long."""
+        """Return whether an assigned piece has waited too long for the uplink."""
         return any(
-            now >= dealt.at + BUSY
-            for one in self._followers.values()
-            if not one.is_late
-            for dealt in one.hand.values()
+            now >= assignment.at + BUSY
+            for peer in self._followers.values()
+            if not peer.is_late
+            for assignment in peer.hand.values()
         )
 
     def _to_be_dealt(self, pieces: Iterable[int], *, first: bool = False) -> None:
-        """Add pieces at the end of the pool, or with `first` at its beginning."""
+        """Add pieces to the end of the pool, or to its front if `first` is set."""
         fresh = list(pieces)
         if first:
             self._pool.extendleft(reversed(fresh))
@@ -182,55 +192,57 @@ class PieceDistribution:
             self._pooled |= 1 << piece
 
     def _deal(self, now: float) -> None:
-        kept: list[int] = []
-        due = self._due()
-        while self._pooled & due:
+        deferred: list[int] = []
+        assignable = self._due()
+        while self._pooled & assignable:
             piece = self._pool.popleft()
             self._pooled &= ~(1 << piece)
             if piece in self._spreading:
                 continue
-            if not due >> piece & 1:
-                kept.append(piece)
+            if not assignable >> piece & 1:
+                deferred.append(piece)
             elif self._holders(piece) > 1:
                 self._spreading[piece] = now
             else:
                 self._give(piece, now)
-                due = self._due()
-        self._to_be_dealt(kept, first=True)
+                assignable = self._due()
+        self._to_be_dealt(deferred, first=True)
 
     def _due(self) -> int:
-        """Pieces that can be dealt or opened now, so that a long pool is not searched in vain."""
-        once, often, everybody, lacked = 0, 0, -1, 0
-        punctual, lacked_late = -1, 0  # seen by all followers that are not late; not seen by a late one
-        for one in self._followers.values():
-            seen = one.has | one.shown
-            often |= once & one.has
-            once |= one.has
-            everybody &= seen
-            not_dealt = ~seen if len(one.hand) < HAND else 0
-            if one.is_late:
-                lacked_late |= not_dealt
+        """Return the pieces that can be assigned or opened now, so that a long pool is not scanned needlessly."""
+        held_by_any, held_by_many, seen_by_all, lacked = 0, 0, -1, 0
+        # The pieces that all punctual followers have seen, and those that a late follower has not.
+        punctual, lacked_late = -1, 0
+        for peer in self._followers.values():
+            seen = peer.has | peer.shown
+            held_by_many |= held_by_any & peer.has
+            held_by_any |= peer.has
+            seen_by_all &= seen
+            unassigned = ~seen if len(peer.hand) < HAND else 0
+            if peer.is_late:
+                lacked_late |= unassigned
             else:
                 punctual &= seen
-                lacked |= not_dealt
+                lacked |= unassigned
         lacked |= lacked_late & punctual
-        return often | everybody | lacked if lacked else 0
+        return held_by_many | seen_by_all | lacked if lacked else 0
 
     def _give(self, piece: int, now: float) -> None:
-        """Deal a due piece to the follower that lacks it and has the fewest in hand, so there is room for it.
+        """Assign a piece to the follower with the fewest assigned pieces among those that lack it.
 
-        Late followers are dealt nothing. A piece that only they lack is opened.
+        The piece must be in `_assignable`, which ensures that this follower has capacity. Late followers are assigned
+        nothing, so a piece that only they lack is opened.
         """
-        followers = [one for one in self._followers.values() if not one.is_late]
-        without = [one for one in followers if not (one.has | one.shown) >> piece & 1]
-        if not without:
+        followers = [peer for peer in self._followers.values() if not peer.is_late]
+        lacking = [peer for peer in followers if not (peer.has | peer.shown) >> piece & 1]
+        if not lacking:
             self._open |= 1 << piece
             return
-        follower = min(without, key=lambda one: len(one.hand))
+        follower = min(lacking, key=lambda peer: len(peer.hand))
         if not follower.hand:
             follower.last, follower.sent_before = now, self._sent
         follower.shown |= 1 << piece
         follower.hand[piece] = _Dealt(now)
 
     def _holders(self, piece: int) -> int:
-        return sum(one.has >> piece & 1 for one in self._followers.values())
+        return sum(peer.has >> piece & 1 for peer in self._followers.values())

@@ -1,7 +1,22 @@
-"""The download of one object in pieces: whom to follow, what to believe of them, and when to give up.
+"""Downloads one large zip in pieces from many peers at once, as in BitTorrent.
 
-A machine without I/O. After each call the driver follows those in `to_follow`, sends the `requests`, and passes on
-the news of `offer` to its own followers.
+If every node streamed a large zip from the one node that has it, that node's uplink would be the bottleneck. So zips
+of 1 MiB or more are split into 64 KiB pieces, and every downloader uploads the pieces that it already has. This works
+even while the fetcher is still downloading the zip from the upstream.
+
+1. A node *follows* the fetcher or the providers that the home named. Each responds with a stream of announcements:
+   the piece list, the pieces that it has, and its other followers (`offer.py`).
+2. The node follows those other nodes too. The peers that it follows are its *neighbors* for this zip.
+3. It requests the rarest pieces first (`piece_picker.py`), and announces each piece that arrives to its own
+   followers.
+
+Peers are untrusted, and the checksum database can only verify a complete zip. The *piece list* fills the gap: it has
+the SHA-256 of every piece, and is signed by the node that created it (`piece_list.py`). This gives the following
+guarantees:
+
+- A piece is stored and passed on only if it matches the list. A mismatch counts against the peer that sent the piece.
+- One session uses one list. A neighbor that sends a conflicting list is dropped.
+- The complete zip is still verified like any other. If that fails, the list's signer is responsible.
 """
 
 from __future__ import annotations
@@ -30,16 +45,23 @@ if TYPE_CHECKING:
 
 
 class Buffer(Protocol):
-    """Keeps the pieces, also those of an earlier try."""
+    """Storage for the pieces, which may include those from an earlier attempt."""
 
-    def write_piece(self, piece: int, data: bytes, digest: bytes) -> None: ...
-    def find(self, hashes: Sequence[bytes], start: int, end: int) -> int: ...
+    def write_piece(self, piece: int, data: bytes, digest: bytes) -> None:
+        """Store a verified piece, whose SHA-256 is `digest`."""
+
+    def find(self, hashes: Sequence[bytes], start: int, end: int) -> int:
+        """Return the set of stored pieces in the range from `start` to `end` that match `hashes`."""
 
 
 class Gathering:
-    """At the node `own`. `pieces` is the empty list, with its signer if that is a fetcher.
+    """The state machine for downloading one zip in pieces, on the node `own_id`.
 
-    `received(count)` is called for correct bytes only, `on_record` for the records of those whom neighbours name.
+    After each call, the driver follows the nodes in `to_follow`, sends the `requests`, and sends the announcements of
+    `offer` to its own followers.
+
+    `pieces` is the empty piece list, with its signer set if the source is a fetcher. `received(count)` is called only
+    for bytes that match the list. `on_record` is called with the records of the nodes that neighbors announce.
     """
 
     def __init__(
@@ -60,34 +82,39 @@ class Gathering:
         self._on_record = on_record
         self._limits = limits
         self._fetcher = None if pieces.signer is None else id_of_public(pieces.signer)
-        self._has_heard_fetcher = False  # a full one only names its followers, and is not gone when it has
+        # The fetcher has sent a piece list. One with no free follower slots only names its followers and ends the
+        # response, which does not mean that it is gone.
+        self._has_heard_fetcher = False
         self._neighbours: set[str] = set()
         self._own = own
         self._left: set[str] = set()
         self._new: list[str] = []
-        self._idle_since = math.inf  # without the fetcher
-        self._list_sender = ""  # the node that first sent a list by its current signer
+        self._idle_since = math.inf  # since when no piece has been available after the fetcher left
+        self._list_sender = ""  # the node that first sent a list with the current signer
 
     def add(self, node: str) -> None:
-        """Follow the node, unless it was followed before or there are enough neighbours."""
+        """Follow `node`, unless it has been followed before or there are enough neighbors."""
         is_known = node in self._neighbours or node in self._left or node == self._own
         if not is_known and len(self._neighbours) < self._limits.neighbours:
             self._neighbours.add(node)
             self._new.append(node)
 
     def to_follow(self) -> list[str]:
-        """Each once. Report the end with `left`."""
+        """Remove and return the nodes to start following. Call `left` when following one ends."""
         new, self._new = self._new, []
         return new
 
     def left(self, node: str) -> None:
-        """It is followed no longer."""
+        """Remove a neighbor that is no longer being followed."""
         self.download.left(node)
         self._neighbours.remove(node)
         self._left.add(node)
 
     def heard(self, node: str, news: PieceNews) -> None:
-        """Raises MalformedData, and PeerError for a neighbour that is of no use."""
+        """Process an announcement from a neighbor.
+
+        Raises MalformedData if it is invalid, and PeerError if the neighbor's piece list conflicts with this one.
+        """
         if isinstance(news, ListGrew):
             self._extend(node, news)
         elif isinstance(news, Have):
@@ -98,19 +125,25 @@ class Gathering:
                 self.add(record.record.node_id)
 
     def arrived(self, node: str, piece: int, data: bytes, *, now: float) -> list[PieceRequest]:
-        """Returns the requests that this makes useless. Raises MalformedData, and what the buffer raises."""
+        """Verify and store a piece, and return the requests that it has made redundant.
+
+        Raises MalformedData if it does not match the list. Errors from the buffer propagate.
+        """
         digest = hashlib.sha256(data).digest()
         if digest != self._list.hashes[piece]:
             raise MalformedData("piece", "hash does not match the piece list")
         if not self.download.have >> piece & 1:
             self._buffer.write_piece(piece, data, digest)
             self._received(len(data))
-        useless = self.download.arrived(node, piece, now=now)
+        redundant = self.download.arrived(node, piece, now=now)
         self._publish()
-        return useless
+        return redundant
 
     def requests(self, *, now: float) -> list[PieceRequest]:
-        """Raises PeerError when nobody is left, or the fetcher is gone and nobody names another piece in time."""
+        """Return the requests to send now.
+
+        Raises PeerError if no neighbor is left, or if the fetcher is gone and nobody announces another piece in time.
+        """
         requests = self.download.next(now=now)
         is_idle = self._has_heard_fetcher and self._fetcher in self._left and self.download.is_idle
         self._idle_since = min(self._idle_since, now) if is_idle else math.inf
@@ -119,29 +152,33 @@ class Gathering:
         return requests
 
     def next_timer(self, *, now: float) -> float:
-        """When to ask for `requests` if nothing else happens; math.inf for never."""
+        """Return the time at which to call `requests` if nothing else happens, or math.inf."""
         return min(self.download.next_timer(now=now), self._idle_since + self._limits.last_pieces)
 
     def responsible(self) -> str:
-        """The list's signer, or if this node never talked to that one, the node that sent it: keys cost nothing."""
+        """Return the node to blame if the complete zip fails verification.
+
+        That is the list's signer, unless this node never dealt with it. Anyone can generate a key, so in that case it
+        is the node that sent the list.
+        """
         assert self._list.signer is not None
-        maker = id_of_public(self._list.signer)
-        return maker if maker in self._left or maker in self._neighbours else self._list_sender
+        signer = id_of_public(self._list.signer)
+        return signer if signer in self._left or signer in self._neighbours else self._list_sender
 
     def _extend(self, node: str, part: ListGrew) -> None:
-        before, maker = len(self._list.hashes), self._list.signer
+        before, signer = len(self._list.hashes), self._list.signer
         if not self._list.extend(part):
             raise PeerError(node, "sent a conflicting piece list")
         self._has_heard_fetcher |= node == self._fetcher
-        if self._list.signer != maker:
+        if self._list.signer != signer:
             self._list_sender = node
         known = len(self._list.hashes)
-        kept = self._buffer.find(self._list.hashes, before, known)
+        stored = self._buffer.find(self._list.hashes, before, known)
         self.download.known = known
-        self.download.have |= kept
+        self.download.have |= stored
         self.download.is_list_complete = self._list.is_complete
-        if kept:
-            self._received(kept.bit_count() * PIECE)
+        if stored:
+            self._received(stored.bit_count() * PIECE)
         self._publish()
 
     def _publish(self) -> None:

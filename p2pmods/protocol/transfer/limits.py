@@ -1,4 +1,4 @@
-"""How much peers may take of this node at once, and how it takes from them. Times are in seconds."""
+"""The limits and timeouts for downloading from and uploading to peers. Times are in seconds."""
 
 from __future__ import annotations
 
@@ -9,37 +9,50 @@ from p2pmods.gomod.zipdirectory import MAX_ZIP
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReceivingLimits:
-    """When a source is too slow is not said here, but in `protocol/directory/slow_peer.py`."""
+    """Limits on downloads from peers. The rule for slow peers is separate: see `protocol/directory/slow_peer.py`."""
 
-    request: float = 900.0  # for any request for a file, pieces or news of them: 500 MiB at 5 Mbit/s
-    size: int = MAX_ZIP  # bytes of a file of unknown length: what a liar can make this node write
-    holders: int = 4  # providers asked for a whole file, in turn
-    neighbours: int = 14  # followed for one zip in pieces, a request each
-    last_pieces: float = 1.0  # for neighbours to name what a fetcher gave them before it went: a take-over waits so
-    busy_tries: int = 10  # of a peer that refuses as BUSY, …
-    busy_pause: float = 0.3  # … this far apart: the product is what such a peer costs
-    finding: float = 60.0  # to begin a file that is asked for by hash, which it may hash or get first; paid once
-    relays: int = 3  # directors that are asked to get such a file from nodes that this one does not reach
-    listing: float = 5.0  # to say which files it has: what a silent member costs `check`
-    small: float = 5.0  # for small files, which a home may have to fetch: what one costs that promises and is silent
-    small_at_most: float = 20.0  # the same while other homes are slow too, as on a busy uplink
-    small_held: float = 3.0  # for the first word of a provider, when the own upstream fails
-    small_of_homes: float = 8.0  # for all homes together, after the providers
+    request: float = 900.0  # for any request for a file, pieces or announcements: 500 MiB at 5 Mbit/s
+    size: int = MAX_ZIP  # bytes in a file of unknown length; the most that a malicious peer can make this node write
+    holders: int = 4  # providers that are tried, in turn, for a whole file
+    neighbours: int = 14  # peers that are followed for one zip, each with an open request
+    # How long neighbors get to announce the last pieces that a departed fetcher sent them. A takeover is delayed by
+    # this much.
+    last_pieces: float = 1.0
+    busy_tries: int = 10  # attempts with a peer that refuses as BUSY
+    busy_pause: float = 0.3  # between those attempts; such a peer costs the product of the two
+    # For the start of a file that is requested by hash, which the peer may have to hash or download first. This cost
+    # is paid once.
+    finding: float = 60.0
+    relays: int = 3  # directors that are asked to get such a file from nodes that this one cannot reach
+    # For a peer to report which files it has. An unresponsive teammate delays `p2pmods check` by this much.
+    listing: float = 5.0
+    # For metadata, which a home may have to download. A home that promises it and then stalls costs this much.
+    small: float = 5.0
+    small_at_most: float = 20.0  # upper bound on that timeout while other homes are slow too, as on a busy uplink
+    small_held: float = 3.0  # for a provider to start responding when this node's upstream has failed
+    small_of_homes: float = 8.0  # for all homes together, after the providers have been tried
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GivingLimits:
-    """Each for all peers together, and for one: it takes all / one peers to keep the others out."""
+    """Limits on uploads to peers.
 
-    files: int = 32  # whole ones under way, a descriptor each; more are refused as BUSY
-    files_of_peer: int = 16  # it may read them slowly; go asks for ten at once
-    pieces: int = 4  # requests being answered: few, so that each piece is soon whole and passed on
+    Most come in pairs, one for all peers together and one per peer. Their ratio is the number of peers that it takes
+    to shut out all others.
+    """
+
+    files: int = 32  # whole files in flight, each with a file descriptor; more are refused as BUSY
+    files_of_peer: int = 16  # a peer may read them slowly; the `go` command requests ten at once
+    # Requests for pieces that are served at once. There are few, so that each piece completes and can be passed on
+    # soon.
+    pieces: int = 4
     pieces_of_peer: int = 2
-    waiting: int = 128  # requests for pieces; the last waits for waiting / pieces turns
+    # Requests for pieces that wait for a slot. The last one waits `max_waiting / max_piece_requests` turns.
+    waiting: int = 128
     waiting_of_peer: int = 12
-    relayed: int = 8  # zips on their way through this node, each over its line twice
+    relayed: int = 8  # zips that are being relayed, each of which crosses this node's connection twice
     relayed_of_peer: int = 2
-    followers: int = 24  # of one zip, each told of each piece; any more are only told of the others
+    followers: int = 24  # per zip, each told of every piece; further nodes are only referred to these
     sending: float = 20.0  # for one request for pieces: enough for the largest at 64 KiB/s
-    relaying: float = 300.0  # for one zip
-    fetching: float = 20.0  # to fetch small files for a peer
+    relaying: float = 300.0  # for relaying one zip
+    fetching: float = 20.0  # for downloading metadata on behalf of a peer

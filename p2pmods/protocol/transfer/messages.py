@@ -1,8 +1,7 @@
-"""The messages that transfer files, numbers 70 to 89; docs/protocol/transfer.md shows each.
+"""The messages for transferring files, which use the numbers 70 to 89.
 
-All answers are untrusted: the receiver verifies them like data from an upstream, and more strictly. A node that wants
-a large object follows others that want or have it: the body of the answer to a Follow is a stream of news about the
-piece list and the pieces that they have.
+All responses are untrusted: the receiver verifies them like data from an upstream, but more strictly. `download.py`
+explains the messages for pieces, and `docs/protocol/transfer.md` has an example of each message.
 """
 
 from __future__ import annotations
@@ -38,63 +37,65 @@ if TYPE_CHECKING:
 
 MAX_PATH: Final = 1024  # characters
 MAX_VERSION: Final = 256  # characters
-MAX_VERSIONS: Final = 200  # in one answer, which they fit at their longest
-MAX_NAMED: Final = 45  # files in one question, which they fit at their longest
-MAX_SMALL: Final = 31 << 10  # bytes of each file in a SmallFiles; larger ones are requested with GetFile
-MAX_MANIFEST: Final = 18 << 10  # bytes; one that 100 nodes signed has 17,000
-MAX_INFO: Final = 8 << 10  # bytes; with Version and Time alone it has a hundred
+MAX_VERSIONS: Final = 200  # in one response, so that it fits even if all have the maximum length
+MAX_NAMED: Final = 45  # files in one WhichByHash, so that it fits even if all names have the maximum length
+MAX_SMALL: Final = 31 << 10  # bytes for each file in a MetadataFiles; larger ones are requested with GetFile
+MAX_MANIFEST: Final = 18 << 10  # bytes; a manifest signed by 100 nodes has 17,000
+MAX_INFO: Final = 8 << 10  # bytes; an `.info` with only Version and Time has about 100
 MAX_SMALL_BODY: Final = 2 * MAX_MESSAGE + 4
 SHA256_SIZE: Final = 32
 TOKEN_SIZE: Final = 16
 
+# The wire values of the file kinds. They are indexes into KINDS.
 INFO: Final = 0
 MOD: Final = 1
 ZIP: Final = 2
 KINDS: Final = (FileKind.INFO, FileKind.MOD, FileKind.ZIP)
 
-# Why a request for a file is refused; see wire.events for codes below 64.
+# The codes with which a request for a file is refused. See `wire/events.py` for the codes below 64.
 NOT_HELD: Final = 64
 BUSY: Final = 65
-STOPPED: Final = 66  # this node gave up downloading the file
+STOPPED: Final = 66  # this node has abandoned its download of the file
 IN_PIECES: Final = 67  # the file is large: send Follow, and request pieces
 
-# The state of small files in a home's answer.
+# Values of `MetadataHead.state`.
 READY: Final = 0
-FETCHING: Final = 1  # the home is fetching them from upstream, and the body follows
-YOURSELF: Final = 2  # the home cannot get them: fetch them yourself
+FETCHING: Final = 1  # the home is downloading the files from its upstream, and the body will follow
+YOURSELF: Final = 2  # the home cannot get the files, so the requester must download them itself
 
 
 @part
 class _OfModule:
-    """The first fields of a message about one module version."""
+    """The leading fields of a message about one module version."""
 
     path: str = attrs.field(validator=at_most(MAX_PATH))
     version: str = attrs.field(validator=at_most(MAX_VERSION))
 
     @property
     def module(self) -> ModuleVersion:
-        """Raises InvalidPath, InvalidVersion."""
+        """The module version. Raises InvalidPath or InvalidVersion."""
         return ModuleVersion(self.path, self.version)
 
 
 @part
 class _OfFile(_OfModule):
-    """The same for one of its files."""
+    """The leading fields of a message about one file of a module version."""
 
     kind: int = attrs.field(validator=between(INFO, ZIP))
 
     @property
     def key(self) -> FileKey:
-        """Raises InvalidPath, InvalidVersion."""
+        """The file's key. Raises InvalidPath or InvalidVersion."""
         return FileKey(self.module, KINDS[self.kind])
 
 
 @message(70)
 class GetFile(_OfFile):
-    """Request: the bytes of one file from `offset` on. Answered by a FileHead and the bytes as its body.
+    """Request: send one file, starting at `offset`. The response is a FileHead, with the bytes as its body.
 
-    `sha256` names the wanted object, `token` one that is being downloaded under that lease; both None: any that is
-    held. `in_pieces`: if the file is large and still being downloaded, the asker prefers pieces.
+    `sha256` selects a complete file, and `token` a file that is being downloaded under that lease. If both are None,
+    any cached copy will do. `in_pieces` means that the requester prefers pieces if the file is large and still being
+    downloaded.
     """
 
     offset: int = attrs.field(validator=between(0, MAX_ZIP))
@@ -105,7 +106,7 @@ class GetFile(_OfFile):
 
 @message(71)
 class FileHead:
-    """Answer: the body follows, to the end of the file. Both are None as long as the end is not known."""
+    """Response: the rest of the file follows as the body. Both fields are None while it is still being downloaded."""
 
     length: int | None = attrs.field(validator=between(0, MAX_ZIP))
     sha256: bytes | None = attrs.field(validator=size(SHA256_SIZE))
@@ -113,10 +114,10 @@ class FileHead:
 
 @message(72)
 class GetSmall(_OfFile):
-    """Request to a home: the `.info` and `.mod` of a module version, and the record that proves the `.mod`.
+    """Request to a home: send a version's `.info` and `.mod` files, and the record that verifies the `.mod`.
 
-    `held_only`: do not fetch them. `tree` and `levels` are `size` and `levels` of an AskRecord. Answered by a
-    SmallHead and, unless that says YOURSELF, a body (see pack_small).
+    With `cached_only`, the home must not download them. `tree` and `levels` are the `size` and `levels` of an
+    AskRecord. The response is a MetadataHead, with a body (see `pack_metadata`) unless its state is FETCH_YOURSELF.
     """
 
     kind: int = attrs.field(validator=between(INFO, MOD))
@@ -127,16 +128,17 @@ class GetSmall(_OfFile):
 
 @message(73)
 class SmallHead:
-    """Answer: READY, FETCHING or YOURSELF."""
+    """Response to GetMetadata. `state` is READY, FETCHING or FETCH_YOURSELF."""
 
     state: int = attrs.field(validator=between(READY, YOURSELF))
 
 
 @message(74)
 class SmallFiles:
-    """The small files that a home has of a module version.
+    """The metadata files that a home has for a module version.
 
-    An `.info` has only Version and Time. A `.mod` is only sent when the checksum database proves it.
+    The `.info` contains only Version and Time. The `.mod` is sent only if it has been verified against the checksum
+    database.
     """
 
     info: bytes | None = attrs.field(validator=at_most(MAX_SMALL))
@@ -145,23 +147,23 @@ class SmallFiles:
 
 @message(75)
 class GetVersions:
-    """Request: the versions of a module that you hold complete and verified. Answered by Versions."""
+    """Request: which versions of a module does the peer have, complete and verified? The response is Versions."""
 
     path: str = attrs.field(validator=at_most(MAX_PATH))
 
 
 @message(76)
 class Versions:
-    """Answer: the versions, or the highest ones if there are too many, in any order."""
+    """Response: the versions, in any order. If there are too many, only the highest are listed."""
 
     versions: tuple[str, ...] = attrs.field(validator=each(MAX_VERSIONS, at_most(MAX_VERSION)))
 
 
 @message(84)
 class GetByHash(_OfFile):
-    """Request: the `.mod` or zip with this `h1:` digest, wherever you have it. Answered as GetFile.
+    """Request: send the `.mod` file or zip with this `h1:` digest, from any local cache. Answered like GetFile.
 
-    In a swarm of the user's own it need not be proven: the asker's go.sum names the hash.
+    In a team the file need not be verified, because the requester's go.sum supplies the hash.
     """
 
     kind: int = attrs.field(validator=between(MOD, ZIP))
@@ -170,12 +172,15 @@ class GetByHash(_OfFile):
 
 @message(86)
 class GetManifest(_OfModule):
-    """Request: what vouches for a private module version, in a swarm that shares its path. Answered by Vouched."""
+    """Request for the manifest of a private module version, in a team that shares its path.
+
+    The response is ManifestReply.
+    """
 
 
 @message(87)
 class Vouched:
-    """Answer: a signed manifest, and an `.info` with Version and, if it is known, Time."""
+    """Response: a signed manifest, and an `.info` with the Version and, if it is known, the Time."""
 
     manifest: bytes = attrs.field(validator=at_most(MAX_MANIFEST))
     info: bytes = attrs.field(validator=at_most(MAX_INFO))
@@ -191,28 +196,30 @@ class ManifestsDiffer(_OfModule):
 
 @message(85)
 class WhichByHash:
-    """Request: which of these could you give for their hashes? Answered by a Have with a bit for each."""
+    """Request: which of these files could the peer serve by hash? The response is a Have with one bit per file."""
 
     files: tuple[GetByHash, ...] = attrs.field(validator=at_most(MAX_NAMED))
 
 
 @dataclass(frozen=True, slots=True)
 class SmallFilesBody:
-    """The body of an answer to GetSmall: the files, and the record that proves the `.mod`, if the home has it."""
+    """The body of a response to GetMetadata: the files, and the record that verifies the `.mod` if the home has
+    it.
+    """
 
     files: SmallFiles
     record: RecordBundle | None
 
 
 def pack_small(small: SmallFilesBody) -> bytes:
-    """The length of the encoded files in four bytes, the encoded files, then the encoded record."""
+    """Encode a body as the 4-byte length of the encoded files, the encoded files, and the encoded record."""
     files = encode(small.files)
     record = encode(small.record) if small.record is not None else b""
     return len(files).to_bytes(4, "big") + files + record
 
 
 def unpack_small(data: bytes) -> SmallFilesBody:
-    """The inverse of `pack_small`. Raises MalformedData."""
+    """Decode a body that `pack_metadata` encoded. Raises MalformedData."""
     end = 4 + int.from_bytes(data[:4], "big")
     if len(data) < max(4, end):
         raise MalformedData("metadata", "truncated")
@@ -222,20 +229,20 @@ def unpack_small(data: bytes) -> SmallFilesBody:
 
 PIECE: Final = 64 << 10  # bytes
 MAX_PIECES: Final = -(-MAX_ZIP // PIECE)
-STEP: Final = 512  # hashes in one message, at most; a list is signed at every multiple of it
+STEP: Final = 512  # hashes in one message; a list is signed at every multiple of this
 MAX_SPAN: Final = 16  # pieces in one request
-MAX_OTHERS: Final = 16
+MAX_OTHERS: Final = 16  # records in one OtherFollowers
 PUBLIC_KEY_SIZE: Final = 32
 
 
 def count_of(length: int) -> int:
-    """How many pieces an object of `length` bytes has."""
+    """Return the number of pieces in a file of `length` bytes."""
     return -(-length // PIECE)
 
 
 @part
 class ObjectName(_OfModule):
-    """A zip: the one with this `sha256`, or the one that is fetched under the lease with this `token`."""
+    """Identifies a zip, either by its `sha256` or by the `token` of the lease under which it is being downloaded."""
 
     sha256: bytes | None = attrs.field(validator=size(SHA256_SIZE))
     token: bytes | None = attrs.field(validator=size(TOKEN_SIZE))
@@ -246,22 +253,23 @@ class ObjectName(_OfModule):
 
     @property
     def key(self) -> FileKey:
-        """Raises InvalidPath, InvalidVersion."""
+        """The zip's file key. Raises InvalidPath or InvalidVersion."""
         return FileKey(self.module, FileKind.ZIP)
 
     @property
     def text(self) -> bytes:
-        """The name that a piece list's signature covers."""
+        """The form of the name that a piece list's signature covers."""
         which = f"token {self.token.hex()}" if self.token is not None else f"sha256 {(self.sha256 or b'').hex()}"
         return f"{self.path}@{self.version} {which}".encode()
 
 
 @message(77)
 class Follow:
-    """Request: send me this object's piece list from hash number `known` on, and tell me which pieces you have.
+    """Request: subscribe to a zip's piece list, starting at hash number `known`, and to the peer's pieces.
 
-    `record` is the asker's own signed record, which you may pass to others. Answered by Followed, with news as its
-    body until the asker has the whole object: ListGrew, Have and Others, each preceded by its length.
+    `record` is the requester's signed record, which the peer may pass on to other followers. The response is
+    FollowAck. Its body is a stream of length-prefixed PieceHashes, Have and OtherFollowers messages, which lasts
+    until the requester has the whole zip.
     """
 
     name: ObjectName
@@ -271,15 +279,15 @@ class Follow:
 
 @message(78)
 class Followed:
-    """Answer: the news follow as the body."""
+    """Response: the announcements follow as the body."""
 
 
 @message(79)
 class ListGrew:
-    """The SHA-256s of the pieces from number `start` on, concatenated.
+    """Announcement: the concatenated SHA-256 hashes of the pieces, starting at piece `start`.
 
-    `length` is that of the object in bytes, if these are the last. `signer` is the public key of the list's maker,
-    whose `signature` covers the list up to the last of these.
+    `length` is the size of the zip in bytes if these are the last hashes, and None otherwise. `signer` is the public
+    key of the list's creator, whose `signature` covers the list up to the last of these hashes.
     """
 
     start: int = attrs.field(validator=between(0, MAX_PIECES))
@@ -295,14 +303,14 @@ class ListGrew:
 
 @message(80)
 class Have:
-    """The sender has these pieces, besides those named earlier: bit i of byte j is piece 8j + i."""
+    """Announcement: the sender has these pieces, in addition to earlier ones. Bit i of byte j is piece 8j + i."""
 
     pieces: bytes = attrs.field(validator=at_most((MAX_PIECES + 7) // 8))
 
 
 @message(81)
 class Others:
-    """Signed records of nodes that follow the sender for this object."""
+    """Announcement: the signed records of other nodes that follow the sender for this zip."""
 
     records: tuple[bytes, ...] = attrs.field(validator=each(MAX_OTHERS, at_most(MAX_RECORD)))
 
@@ -312,7 +320,7 @@ PieceNews = ListGrew | Have | Others
 
 @message(82)
 class GetPieces:
-    """Request: `count` pieces from `first` on, which you said you have. Answered by Pieces with the bytes as body."""
+    """Request: send `count` announced pieces, starting at `first`. The response is Pieces."""
 
     name: ObjectName
     first: int = attrs.field(validator=between(0, MAX_PIECES - 1))
@@ -321,33 +329,33 @@ class GetPieces:
 
 @message(83)
 class Pieces:
-    """Answer: the pieces follow as the body."""
+    """Response: the pieces follow as the body."""
 
 
 def pack_news(news: object) -> bytes:
-    """A piece of news, preceded by its length in two bytes."""
+    """Encode an announcement with a 2-byte length prefix."""
     data = encode(news)
     return len(data).to_bytes(2, "big") + data
 
 
 class NewsReader:
-    """The inverse of `pack_news`, for a body that arrives in slices of any size."""
+    """Decodes a stream of announcements from a body that arrives in chunks of any size."""
 
     def __init__(self) -> None:
         self._buffer = bytearray()
 
     def feed(self, data: bytes) -> Iterator[PieceNews]:
-        """The news that `data` completes. Raises MalformedData."""
+        """Yield the announcements that `data` completes. Raises MalformedData."""
         self._buffer += data
         while len(self._buffer) >= 2:
             end = 2 + int.from_bytes(self._buffer[:2], "big")
             if len(self._buffer) < end:
                 return
-            news = decode(bytes(self._buffer[2:end]))
+            announcement = decode(bytes(self._buffer[2:end]))
             del self._buffer[:end]
-            if not isinstance(news, PieceNews):
-                raise MalformedData("piece announcement", f"unexpected {type(news).__name__}")
-            yield news
+            if not isinstance(announcement, PieceNews):
+                raise MalformedData("piece announcement", f"unexpected {type(announcement).__name__}")
+            yield announcement
 
 
-assert MAX_MESSAGE <= 1 << 16  # so that two bytes are enough
+assert MAX_MESSAGE <= 1 << 16  # so that a 2-byte length prefix is enough

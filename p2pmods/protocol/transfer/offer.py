@@ -1,6 +1,6 @@
-"""What one node tells its followers of one object: the piece list, the pieces that each may ask for, and each other.
+"""The uploading side of piece transfer: what a node announces to its followers about one zip.
 
-A machine without I/O. Followers are named by node id.
+Followers learn the piece list, the pieces that they may request, and who the other followers are.
 """
 
 from __future__ import annotations
@@ -21,26 +21,30 @@ if TYPE_CHECKING:
     from p2pmods.protocol.transfer.messages import Follow, GetPieces, PieceNews
     from p2pmods.protocol.transfer.piece_list import PieceList
 
-TOGETHER: Final = 0.02  # seconds for which a driver collects news
+TOGETHER: Final = 0.02  # seconds for which a driver collects announcements before it sends them
 
 
 @dataclass(slots=True)
 class _Follower:
-    """Its signed record, and what it has been told and sent."""
+    """A follower's signed record, and what has been announced and sent to it."""
 
     record: bytes
-    known: int  # hashes of the list
+    known: int  # number of hashes of the list that it has
     is_list_complete: bool = False
-    have: int = 0
-    others: set[str] = field(default_factory=set)
-    given: int = 0  # bytes
+    have: int = 0  # pieces that have been announced to it
+    others: set[str] = field(default_factory=set)  # followers that have been announced to it
+    given: int = 0  # bytes uploaded to it
 
 
 class PieceOffer:
-    """`pieces` is the piece list, signed with `signing_key` if this node makes it; `have` are the pieces here.
+    """The followers of one zip, by node ID, and the announcements that each is due.
 
-    `distribution` decides which pieces each follower sees while the object arrives from upstream; without it all see
-    everything. It is to be told what each follower `holds`.
+    `pieces` is the piece list, which is signed with `signing_key` if this node creates it. `have` is the set of
+    pieces that this node has.
+
+    While the zip is arriving from the upstream, `distribution` decides which pieces each follower is told about, and
+    must be kept informed through `follower_announced`. Without a distribution, every follower is told about every
+    piece.
     """
 
     def __init__(
@@ -60,14 +64,17 @@ class PieceOffer:
         return bool(self._followers)
 
     def grew(self, *, now: float) -> None:
-        """The list has grown, and all its pieces are here."""
+        """Record that the piece list has grown, and that this node has all of its pieces."""
         known = len(self.pieces.hashes)
         self.have = first_bits(known)
         if self.distribution is not None:
             self.distribution.grew(known, now=now)
 
     def follow(self, node: str, asked: Follow, most: int, *, now: float) -> bool:
-        """False if it follows already, or `most` do: then it is only told of the `others`."""
+        """Add a follower. Return False if it already follows, or if there are already `max_followers`.
+
+        A rejected node is only sent the `referrals`.
+        """
         if len(self._followers) >= most or node in self._followers:
             return False
         self._followers[node] = _Follower(asked.record, asked.known)
@@ -76,17 +83,20 @@ class PieceOffer:
         return True
 
     def unfollow(self, node: str, *, now: float) -> int:
-        """Returns the bytes that were sent to `node` while it followed."""
+        """Remove a follower, and return the number of bytes that were sent to it."""
         if self.distribution is not None:
             self.distribution.left(node, now=now)
         return self._followers.pop(node).given
 
     def others(self, node: str) -> list[PieceNews]:
-        """The news for a node that may not follow."""
+        """Return the announcement that refers a rejected node to the existing followers."""
         return self._naming(self._latest(node, ()))
 
     def news(self, node: str, *, is_open: bool = True, now: float) -> list[PieceNews]:
-        """What this follower is to be told now; ask until there is nothing. Of the object only if it `is_open`."""
+        """Return the next announcements for a follower. Call this until it returns an empty list.
+
+        Unless `is_open`, nothing about the zip itself is announced.
+        """
         follower = self._followers[node]
         news: list[PieceNews] = []
         if (
@@ -105,24 +115,24 @@ class PieceOffer:
         return news + self._naming(others)
 
     def has_shown(self, node: str, wanted: GetPieces, *, now: float) -> bool:
-        """Whether `node` follows and may know of all these pieces."""
+        """Return whether `node` is a follower and may be told about all of the requested pieces."""
         pieces = span(wanted.first, wanted.count)
         return node in self._followers and self._shown_to(node, now) & pieces == pieces
 
     def sent(self, node: str, piece: int, size: int, *, now: float) -> None:
-        """A piece of `size` bytes was sent to `node`, which may have stopped following meanwhile."""
+        """Record that a piece of `size` bytes was sent to `node`, which may have stopped following since."""
         if node in self._followers:
             self._followers[node].given += size
         if self.distribution is not None:
             self.distribution.sent(node, piece, now=now)
 
     def holds(self, node: str, news: PieceNews, *, now: float) -> None:
-        """The news of a follower that this node follows back. Raises MalformedData."""
+        """Process an announcement from a follower that this node follows back. Raises MalformedData."""
         if self.distribution is not None and isinstance(news, Have):
             self.distribution.holds(node, unpack(news.pieces, MAX_PIECES), now=now)
 
     def next_timer(self) -> float:
-        """When there may be `news` though nothing has happened; math.inf for never."""
+        """Return the time at which new `announcements` may be due even if nothing happens, or math.inf."""
         return math.inf if self.distribution is None else self.distribution.next_timer()
 
     def _shown_to(self, node: str, now: float) -> int:

@@ -1,8 +1,10 @@
-"""The piece list of an object: the SHA-256 of each piece, signed by its maker, which extends it while it fetches.
+"""A zip's piece list: the SHA-256 of each piece, signed by the node that creates the list.
 
-Each signature covers the list so far: its length, and a hash over all of it. So every node can pass the list on, and
-only its maker can extend it. With the list a node can verify each piece by itself. Whether the object is the right
-one is verified when it is complete.
+The creator extends the list while it downloads the zip. Each signature covers the length of the list so far and a
+hash chain over all of it, so any node can forward the list but only its creator can extend it.
+
+The list lets a node verify each piece separately. Whether the zip itself is the right one is verified once it is
+complete.
 """
 
 from __future__ import annotations
@@ -19,38 +21,42 @@ if TYPE_CHECKING:
 
 
 _DOMAIN: Final = "piece list"
+# The length that is signed while the zip's size is unknown.
 _GROWING: Final = (1 << 64) - 1
 
 
 class PieceList:
-    """The list as far as it is known. `signer` is the maker's public key; None until a part has been accepted."""
+    """The known part of a piece list. `signer` is its creator's public key, or None until a part has been
+    accepted.
+    """
 
     def __init__(self, name: ObjectName, signer: bytes | None = None) -> None:
         self.name = name
         self.signer = signer
         self.hashes: list[bytes] = []
-        self.length: int | None = None  # of the object in bytes, once the list is complete
-        self._chain = [hashlib.sha256(name.text).digest()]  # over the first 0, 1, … hashes
-        self._signatures: dict[int, bytes] = {}  # by the number of hashes covered: each STEP, and the latest
+        self.length: int | None = None  # size of the zip in bytes, once the list is complete
+        self._chain = [hashlib.sha256(name.text).digest()]  # entry i is the hash chain over the first i hashes
+        # Signatures by the number of hashes that they cover: every multiple of HASHES_PER_MESSAGE, and the latest.
+        self._signatures: dict[int, bytes] = {}
 
     @property
     def is_complete(self) -> bool:
         return self.length is not None
 
     def append(self, digest: bytes) -> None:
-        """Add the SHA-256 of the next piece. For the maker; other nodes use `extend`."""
+        """Add the SHA-256 of the next piece. Only the creator calls this; other nodes use `extend`."""
         self.hashes.append(digest)
         self._chain.append(hashlib.sha256(self._chain[-1] + digest).digest())
 
     def finish(self, length: int) -> None:
-        """Complete the list. For the maker. The last signature, made without the length, is dropped."""
+        """Complete the list, as its creator. The last signature is dropped, because it does not cover the length."""
         self.length = length
         self._signatures.pop(len(self.hashes), None)
 
     def part(self, start: int, key: Ed25519PrivateKey | None) -> ListGrew | None:
-        """The hashes from number `start` on that fit one message; the maker passes its `key` to sign them.
+        """Return one message's worth of hashes, starting at `start`. The creator passes its `key` to sign them.
 
-        None when there are no more, or none with a signature.
+        Return None if there are no more hashes, or none that a signature covers.
         """
         end = self._end_of_part(start, key is not None)
         if end is None:
@@ -63,9 +69,9 @@ class PieceList:
         return ListGrew(start, hashes, length, self.signer, self._signatures[end])
 
     def extend(self, part: ListGrew) -> bool:
-        """Add a part from another node. False when it contradicts what is known.
+        """Add a part that another node sent. Return False if it contradicts the known hashes.
 
-        Raises MalformedData when it is no valid part, is not signed by the maker, or leaves a gap.
+        Raises MalformedData if it is invalid, is not signed by the list's creator, or would leave a gap.
         """
         if self.signer not in (None, part.signer) and self.name.token is not None:
             raise MalformedData("piece list", "not signed by the downloading node")
@@ -88,8 +94,8 @@ class PieceList:
 
     def _take(self, part: ListGrew, fresh: list[bytes], end: int) -> None:
         before = len(self.hashes)
-        for one in fresh:
-            self.append(one)
+        for digest in fresh:
+            self.append(digest)
         self.length = part.length
         try:
             check_signature(part.signer, _DOMAIN, self._statement(end), part.signature)

@@ -1,10 +1,12 @@
-"""Messages between nodes: attrs classes, each with a number, and their encoding.
+"""Defines and encodes the messages between nodes. Each is an attrs class with a unique number.
 
-A message is a msgpack array: its number, then its fields in the order of their declaration. A nested part is an array
-of its fields. The length is checked before anything is decoded; maps and extensions are refused; types are exact (no
-number for a text, no bool for a number); and an array with a field too many or too few is refused. So a message with
-a new field needs a new number, and a number always means the same fields. A value out of its field's bounds makes the
-codec refuse the whole message.
+A message is a msgpack array of its number followed by its fields, in declaration order. A nested part is an array of
+its fields.
+
+Decoding is strict, because the input is untrusted. The length is checked before anything is decoded, and maps and
+extension types are rejected. Types must match exactly: a number is not a string, and a bool is not a number. A value
+outside its field's bounds invalidates the whole message, as does a missing or extra field. A number therefore always
+means the same fields, and adding a field requires a new message number.
 """
 
 from __future__ import annotations
@@ -27,7 +29,7 @@ if TYPE_CHECKING:
 
 
 def size(length: int) -> Validator:
-    """Exactly `length` bytes, characters or elements. None passes, for fields that may be absent."""
+    """Return a validator that requires a length of exactly `length`. It accepts None, for optional fields."""
 
     def check(_: object, attribute: attrs.Attribute[Any], value: _Measured | None) -> None:
         if value is not None and len(value) != length:
@@ -37,7 +39,7 @@ def size(length: int) -> Validator:
 
 
 def at_most(length: int) -> Validator:
-    """At most `length` bytes, characters or elements. None passes, for fields that may be absent."""
+    """Return a validator that requires a length of at most `length`. It accepts None, for optional fields."""
 
     def check(_: object, attribute: attrs.Attribute[Any], value: _Measured | None) -> None:
         if value is not None and len(value) > length:
@@ -47,12 +49,12 @@ def at_most(length: int) -> Validator:
 
 
 def each(most: int, check: Validator) -> list[Validator]:
-    """At most `most` elements, and `check` for each of them."""
+    """Return validators that allow at most `max_length` elements, and apply `check` to each."""
     return [at_most(most), attrs.validators.deep_iterable(check)]
 
 
 def between(low: int, high: int) -> Validator:
-    """From `low` to `high`, both included. None passes, for fields that may be absent."""
+    """Return a validator that requires `low <= value <= high`. It accepts None, for optional fields."""
 
     def check(_: object, attribute: attrs.Attribute[Any], value: int | None) -> None:
         if value is not None and not low <= value <= high:
@@ -61,9 +63,10 @@ def between(low: int, high: int) -> Validator:
     return check
 
 
-MAX_MESSAGE: Final = 64 << 10  # bytes of one encoded message
-MAX_ELEMENTS: Final = 1024  # of one array: msgpack allocates as many as the head claims, before it reads them
-MAX_INT: Final = (1 << 64) - 1  # msgpack's own
+MAX_MESSAGE: Final = 64 << 10  # bytes in one encoded message
+# Elements in one array. msgpack allocates space for as many as the header declares before it reads them.
+MAX_ELEMENTS: Final = 1024
+MAX_INT: Final = (1 << 64) - 1  # the largest integer in msgpack
 
 T = TypeVar("T")
 
@@ -74,38 +77,38 @@ _numbers: dict[type, int] = {}
 
 @dataclass_transform(frozen_default=True, field_specifiers=(attrs.field,))
 def part(cls: type[T]) -> type[T]:
-    """Make `cls` a part of messages: a frozen value whose fields are typed and bounded by the validators above."""
+    """Declare a structure that can be nested in messages: a frozen class whose fields have types and validators."""
     return attrs.frozen(cls)
 
 
 @dataclass_transform(frozen_default=True, field_specifiers=(attrs.field,))
 def message(number: int) -> Callable[[type[T]], type[T]]:
-    """Register a class as the message with this number."""
+    """Return a class decorator that declares the message with this number."""
 
     def register(cls: type[T]) -> type[T]:
-        made = attrs.frozen(cls)
+        frozen = attrs.frozen(cls)
         if number in _by_number:
-            raise ValueError(f"{_by_number[number].__name__} and {made.__name__} both have message number {number}")
-        _by_number[number] = made
-        _numbers[made] = number
-        return made
+            raise ValueError(f"{_by_number[number].__name__} and {frozen.__name__} both have message number {number}")
+        _by_number[number] = frozen
+        _numbers[frozen] = number
+        return frozen
 
     return register
 
 
 def evolve(value: T, **changes: object) -> T:
-    """A copy of a message or part with some fields changed, and checked."""
-    made: Any = value  # type checkers do not see through the decorators above that it is an attrs class
-    return attrs.evolve(made, **changes)  # type: ignore[no-any-return]
+    """Return a validated copy of a message or part, with some fields changed."""
+    instance: Any = value  # type checkers cannot tell that the decorators above make attrs classes
+    return attrs.evolve(instance, **changes)  # type: ignore[no-any-return]
 
 
 def registered() -> dict[int, type]:
-    """All message classes by number."""
+    """Return all message classes, by number."""
     return dict(_by_number)
 
 
 def encode(msg: object) -> bytes:
-    """The bytes of a message. Raises ValueError for one that is too long for the other side."""
+    """Encode a message. Raises ValueError if it is too large for the peer to accept."""
     data: bytes = msgpack.packb([_numbers[type(msg)], *_fields(msg)])
     if len(data) > MAX_MESSAGE:
         raise ValueError(f"{type(msg).__name__} too large: {len(data)} bytes, more than {MAX_MESSAGE}")
@@ -113,13 +116,13 @@ def encode(msg: object) -> bytes:
 
 
 def encode_part(value: object) -> bytes:
-    """The bytes of a single part, to be signed or stored."""
+    """Encode a single part, for signing or storing."""
     data: bytes = msgpack.packb(_fields(value))
     return data
 
 
 def decode(data: bytes | memoryview) -> Any:
-    """The message in `data`. Raises MalformedData for anything that `encode` would not produce."""
+    """Decode a message. Raises MalformedData for anything that `encode` would not produce."""
     number, *values = _unpack(data)
     cls = _by_number.get(number) if type(number) is int else None
     if cls is None:
@@ -128,7 +131,7 @@ def decode(data: bytes | memoryview) -> Any:
 
 
 def decode_as(cls: type[T], data: bytes | memoryview) -> T:
-    """The message in `data`. Raises MalformedData unless it is a `cls`."""
+    """Decode a message. Raises MalformedData unless it is an instance of `cls`."""
     found = decode(data)
     if not isinstance(found, cls):
         raise MalformedData("message", f"expected {cls.__name__}, got {type(found).__name__}")
@@ -136,7 +139,7 @@ def decode_as(cls: type[T], data: bytes | memoryview) -> T:
 
 
 def decode_part(cls: type[T], data: bytes | memoryview) -> T:
-    """The inverse of `encode_part`, for a `cls`. Raises MalformedData."""
+    """Decode a part of type `cls` that `encode_part` produced. Raises MalformedData."""
     return _structure(_unpack(data), cls)
 
 

@@ -1,6 +1,6 @@
-"""The randomness that protocol machines get: `random.Random` in tests and simulations, `SystemRandom` in a node.
+"""The interface through which state machines get randomness, and helpers for using it.
 
-`sample` and `jitter` are what machines do with it most.
+A node passes `random.SystemRandom`. Tests and simulations pass `random.Random`, which makes them reproducible.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ class Entropy(Protocol):
     """The methods that `random.Random` and `random.SystemRandom` share."""
 
     def random(self) -> float:
-        """At least 0, below 1."""
+        """Return a number in the range [0, 1)."""
         ...
 
     def randbytes(self, n: int) -> bytes:
-        """`n` random bytes."""
+        """Return `n` random bytes."""
         ...
 
 
@@ -28,19 +28,19 @@ T = TypeVar("T")
 
 
 def sample(entropy: Entropy, items: Sequence[T], count: int) -> list[T]:
-    """Up to `count` of `items`, each at most once, in random order."""
+    """Return up to `count` distinct elements of `items`, in random order."""
     return list(islice(shuffled(entropy, items), count))
 
 
 def shuffled(entropy: Entropy, items: Sequence[T]) -> Iterator[T]:
-    """All `items` in random order; only those that are taken cost anything."""
+    """Yield all `items` in random order. The shuffle is lazy, so only the items that are consumed use randomness."""
     pool = list(items)
     while pool:
-        at = int(entropy.random() * len(pool))
-        pool[at], pool[-1] = pool[-1], pool[at]
+        index = int(entropy.random() * len(pool))
+        pool[index], pool[-1] = pool[-1], pool[index]
         yield pool.pop()
 
 
 def jitter(entropy: Entropy, seconds: float) -> float:
-    """`seconds`, up to a tenth more or less, so that nodes that started together do not stay in step."""
+    """Return `seconds` varied by up to 10% either way, so that nodes that started together do not stay in step."""
     return seconds * (0.9 + 0.2 * entropy.random())

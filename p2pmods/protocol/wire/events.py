@@ -1,4 +1,7 @@
-"""The events that `Mux` returns to its driver. Ids are those of the frames; texts from the peer are safe to print."""
+"""The events that `Mux` returns to its driver.
+
+Each `id` is the request ID from the frames. Text that came from the peer has been sanitized for printing.
+"""
 
 from __future__ import annotations
 
@@ -7,15 +10,17 @@ from enum import IntEnum
 
 
 class Code(IntEnum):
-    """Why a request was reset. Codes below 64 are the link's; from 64 on each message defines its own."""
+    """The reason why a request was reset. Codes below 64 belong to the link; each message defines its own from
+    64 up.
+    """
 
-    CANCELLED = 1  # the asker no longer wants it
-    UNKNOWN = 2  # the node does not know the message, or cannot decode it
-    BUSY = 3  # too many requests of this peer are under way
-    FAILED = 4  # an error in the node that was asked
+    CANCELLED = 1  # the requester no longer wants the response
+    UNKNOWN = 2  # the responder does not know the message, or cannot decode it
+    BUSY = 3  # this peer has too many requests in flight
+    FAILED = 4  # an internal error in the responder
     TOO_SLOW = 5  # a deadline or the minimum rate was missed
-    MOVED = 6  # not processed: ask again over another link
-    LOST = 7  # the link ended
+    MOVED = 6  # the request was not processed, and can be retried on another link
+    LOST = 7  # the link closed
 
 
 FIRST_OWN_CODE = 64
@@ -23,25 +28,27 @@ FIRST_OWN_CODE = 64
 
 @dataclass(frozen=True, slots=True)
 class Opened:
-    """The other side's preface has arrived."""
+    """The peer's preface has arrived, so the link is up."""
 
 
 @dataclass(frozen=True, slots=True)
 class RequestArrived:
+    """The peer has sent a request."""
+
     id: int
     message: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class RequestCancelled:
-    """The peer cancelled its request, or did not receive the answer in time. Send nothing more for it."""
+    """The peer canceled its request, or did not read the response in time. Send nothing more for it."""
 
     id: int
 
 
 @dataclass(frozen=True, slots=True)
 class AnswerArrived:
-    """The head of an answer to a request of ours; a body of `length` bytes (None: unknown) follows if `has_body`."""
+    """The response to a request has arrived. If `has_body`, a body of `length` bytes (None if unknown) follows."""
 
     id: int
     message: bytes
@@ -51,7 +58,7 @@ class AnswerArrived:
 
 @dataclass(frozen=True, slots=True)
 class DataArrived:
-    """A part of the body. It uses up the request's credit until `consumed`."""
+    """A chunk of a response body has arrived. It counts against the request's credit until `Mux.consumed`."""
 
     id: int
     data: bytes
@@ -59,14 +66,14 @@ class DataArrived:
 
 @dataclass(frozen=True, slots=True)
 class BodyEnded:
-    """The body is complete, and has the announced length."""
+    """A response body is complete, and has the announced length."""
 
     id: int
 
 
 @dataclass(frozen=True, slots=True)
 class RequestFailed:
-    """A request of ours gets no (more) answer. `code` is a Code, or one of the message's own from 64 on."""
+    """A request from this side has failed, possibly in mid-body. `code` is a Code, or a message's own from 64 up."""
 
     id: int
     code: int
@@ -75,19 +82,21 @@ class RequestFailed:
 
 @dataclass(frozen=True, slots=True)
 class NoticeArrived:
+    """The peer has sent a notice, which needs no response."""
+
     message: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class GoingAway:
-    """The other side closes the link: no new requests, but those under way are finished."""
+    """The peer is closing the link. No new requests may be sent, but those in flight will finish."""
 
     reason: str
 
 
 @dataclass(frozen=True, slots=True)
 class Broken:
-    """The last event: the other side violated the protocol or stopped answering. Send what is left, then close."""
+    """The peer violated the protocol or stopped responding. This is the last event: flush the output, then close."""
 
     reason: str
 

@@ -1,10 +1,11 @@
-"""Frames: the units in which requests, answers and bodies share one link.
+"""Encodes and decodes frames, the units in which requests, responses and bodies share a link.
 
-Each side first sends a preface: the magic and one byte of version. Then follow frames: a head of 8 bytes, a payload.
+Each side first sends a preface, which is the magic string and a version byte. After that it sends frames, each with
+an 8-byte header:
 
-    length of the payload (3 bytes) | kind (1 byte) | id of the request (4 bytes) | payload
+    payload length (3 bytes) | kind (1 byte) | request ID (4 bytes) | payload
 
-All numbers are big-endian. A frame's head is checked as soon as it arrives, before any of the payload is stored.
+All integers are big-endian. A header is validated as soon as it arrives, before any of its payload is buffered.
 """
 
 from __future__ import annotations
@@ -22,8 +23,8 @@ if TYPE_CHECKING:
 MAGIC: Final = b"p2pmods"
 VERSION: Final = 1
 PREFACE: Final = MAGIC + bytes([VERSION])
-MAX_SLICE: Final = 16 << 10  # bytes of body in one frame, which is how long a control frame may have to wait
-MAX_TEXT: Final = 200  # bytes of a reason
+MAX_SLICE: Final = 16 << 10  # body bytes in one frame; bounds how long a control frame has to wait
+MAX_TEXT: Final = 200  # bytes in the text of a RESET or GOAWAY
 UNKNOWN_LENGTH: Final = (1 << 64) - 1
 
 HEAD: Final = struct.Struct(">II")
@@ -31,26 +32,26 @@ CREDIT: Final = struct.Struct(">I")
 LENGTH: Final = struct.Struct(">Q")
 CODE: Final = struct.Struct(">H")
 LAST: Final = struct.Struct(">I")
-TOKEN_SIZE: Final = 8  # bytes of a ping
+TOKEN_SIZE: Final = 8  # bytes in the payload of a PING
 
 
 class FrameKind(IntEnum):
-    """The kinds of frames. Below, `asker` is the side that made the request of that id, `answerer` the other."""
+    """The kinds of frames. The comments give each frame's sender and payload."""
 
-    REQUEST = 1  # asker: credit for the body of the answer (4 bytes), message
-    ANSWER = 2  # answerer, last: message
-    STREAM = 3  # answerer: length of the body (8 bytes, all ones when unknown), message
-    DATA = 4  # answerer: 1 to 16384 bytes of the body
-    END = 5  # answerer, last: the body is complete
-    RESET = 6  # asker: cancels the request; answerer, last: there is no (more) answer. Code (2 bytes), text
-    CREDIT = 7  # asker: so many more bytes of the body may be sent (4 bytes)
-    NOTICE = 8  # id 0: message without an answer
-    PING = 9  # id 0: 8 bytes
-    PONG = 10  # id 0: the bytes of the ping
-    GOAWAY = 11  # id 0: highest id of the other side's requests that will be answered (4 bytes), text
+    REQUEST = 1  # requester: initial credit for the response body (4 bytes), message
+    ANSWER = 2  # responder, final: message
+    STREAM = 3  # responder: body length (8 bytes, all ones if unknown), message
+    DATA = 4  # responder: 1 to 16384 bytes of the body
+    END = 5  # responder, final: the body is complete
+    RESET = 6  # requester, to cancel; or responder, final, to fail the request: code (2 bytes), text
+    CREDIT = 7  # requester: number of additional body bytes that may be sent (4 bytes)
+    NOTICE = 8  # either, ID 0: a message that gets no response
+    PING = 9  # either, ID 0: token (8 bytes)
+    PONG = 10  # either, ID 0: the token of the PING
+    GOAWAY = 11  # either, ID 0: highest ID of the peer's requests that will be answered (4 bytes), text
 
 
-_SIZES: Final = {  # kind → minimum and maximum bytes of payload
+_SIZES: Final = {  # minimum and maximum payload bytes, by kind
     FrameKind.REQUEST: (CREDIT.size + 1, CREDIT.size + MAX_MESSAGE),
     FrameKind.ANSWER: (1, MAX_MESSAGE),
     FrameKind.STREAM: (LENGTH.size + 1, LENGTH.size + MAX_MESSAGE),
@@ -68,70 +69,72 @@ _BY_NUMBER: Final = {int(kind): (kind, *sizes) for kind, sizes in _SIZES.items()
 
 
 class Frame(NamedTuple):
+    """A decoded frame. `id` is the request ID, or 0 if the frame concerns the whole link."""
+
     kind: FrameKind
     id: int
     payload: bytes
 
 
 def encode_head(kind: FrameKind, request: int, length: int) -> bytes:
-    """The head of a frame whose payload has `length` bytes."""
+    """Return the header of a frame whose payload has `length` bytes."""
     return HEAD.pack(length << 8 | kind, request)
 
 
 def encode_frame(kind: FrameKind, request: int, payload: bytes = b"") -> bytes:
-    """A whole frame. Raises ValueError for a payload that would violate the protocol."""
-    least, most = _SIZES[kind]
-    if not least <= len(payload) <= most:
-        raise ValueError(f"{kind.name} frame has {len(payload)} bytes, expected {least} to {most}")
+    """Return a complete frame. Raises ValueError if the payload's size would violate the protocol."""
+    minimum, maximum = _SIZES[kind]
+    if not minimum <= len(payload) <= maximum:
+        raise ValueError(f"{kind.name} frame has {len(payload)} bytes, expected {minimum} to {maximum}")
     return encode_head(kind, request, len(payload)) + payload
 
 
 def encode_text(text: str) -> bytes:
-    """A reason in at most MAX_TEXT bytes, without half a character at the end."""
+    """Encode a reason in at most MAX_TEXT bytes, without splitting a character."""
     return printable(text, MAX_TEXT).encode("utf-8")[:MAX_TEXT].decode("utf-8", "ignore").encode("utf-8")
 
 
 def decode_text(data: bytes) -> str:
-    """A reason from the other side, safe to print."""
+    """Decode a reason from the peer, sanitized for printing."""
     return printable(data, MAX_TEXT)
 
 
 class FrameDecoder:
-    """Splits received bytes into frames. Buffers less than one frame."""
+    """Splits received bytes into frames. It buffers less than one frame."""
 
     def __init__(self) -> None:
         self._rest = b""
         self.is_open = False  # the preface has arrived
 
     def receive(self, data: bytes) -> Iterator[Frame]:
-        """The frames that `data` completes. Exhaust the iterator before the next call.
+        """Yield the frames that `data` completes. The iterator must be exhausted before the next call.
 
-        Raises WireError as soon as the bytes cannot be a valid frame.
+        Raises WireError as soon as the bytes cannot be the start of a valid frame.
         """
         if self._rest:
             data = self._rest + data
             self._rest = b""
-        at = 0
+        offset = 0
         if not self.is_open:
             if not _is_preface(data):
                 self._rest = data
                 return
             self.is_open = True
-            at = len(PREFACE)
+            offset = len(PREFACE)
         available = len(data)
-        while available - at >= HEAD.size:
-            first, request = HEAD.unpack_from(data, at)
+        while available - offset >= HEAD.size:
+            first, request = HEAD.unpack_from(data, offset)
             kind = _checked_kind(first, request)
-            end = at + HEAD.size + (first >> 8)
+            end = offset + HEAD.size + (first >> 8)
             if end > available:
                 break
-            yield Frame(kind, request, data[at + HEAD.size : end])
-            at = end
-        self._rest = data[at:]
+            yield Frame(kind, request, data[offset + HEAD.size : end])
+            offset = end
+        self._rest = data[offset:]
 
 
 def _is_preface(data: bytes) -> bool:
-    """Whether the whole preface is there. Raises WireError when it is wrong."""
+    """Return whether `data` contains the whole preface. Raises WireError if it starts with anything else."""
     if not PREFACE.startswith(data[: len(PREFACE)]):
         if data.startswith(MAGIC):
             raise WireError(f"unsupported protocol version {data[len(MAGIC)]} (this node uses {VERSION})")
@@ -143,9 +146,9 @@ def _checked_kind(first: int, request: int) -> FrameKind:
     known = _BY_NUMBER.get(first & 0xFF)
     if known is None:
         raise WireError(f"unknown frame kind {first & 0xFF}")
-    kind, least, most = known
-    if not least <= first >> 8 <= most:
-        raise WireError(f"{kind.name} frame has {first >> 8} bytes, expected {least} to {most}")
+    kind, minimum, maximum = known
+    if not minimum <= first >> 8 <= maximum:
+        raise WireError(f"{kind.name} frame has {first >> 8} bytes, expected {minimum} to {maximum}")
     if (request == 0) is not (kind in _OF_THE_LINK):
         raise WireError(f"{kind.name} frame has invalid request ID {request}")
     return kind

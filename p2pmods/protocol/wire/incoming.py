@@ -1,4 +1,4 @@
-"""The requests that the other side of a link makes: their answers, and the credit and cancellations that it sends."""
+"""The responder's half of a link: tracks the peer's requests, their credit and cancellation, and sends responses."""
 
 from __future__ import annotations
 
@@ -12,56 +12,60 @@ from p2pmods.protocol.wire.outbox import ROOM, Outbox
 from p2pmods.protocol.wire.outgoing import MAX_REQUESTS
 from p2pmods.util.token_bucket import TokenBucket
 
-MAX_CREDIT: Final = 16 << 20  # bytes outstanding for one request
+MAX_CREDIT: Final = 16 << 20  # bytes of outstanding credit for one request
 STALL_TIME: Final = 60.0  # seconds that a body may wait for credit
-CANCELS_BURST: Final = 512  # cancellations before the answer, each of which starts work here in vain
-CANCELS_PER_SECOND: Final = 64.0  # the same over a longer time
+# Requests that the peer may cancel in a burst before their response. Each one starts work that is wasted.
+CANCELS_BURST: Final = 512
+CANCELS_PER_SECOND: Final = 64.0  # the sustained rate of such cancellations
 
 
 @dataclass(slots=True)
 class IncomingRequest:
-    """A request that is being answered, until its last frame has been handed out."""
+    """A request from the peer. It exists until its final frame has been taken from the outbox."""
 
-    credit: int  # until the body begins; from then on the outbox counts it
+    credit: int  # valid until the body begins; after that, the outbox tracks the credit
     length: int | None = None
-    sent: int = 0  # bytes of body handed over
-    is_ended: bool = False  # nothing more to add; frames may still wait to be sent
+    sent: int = 0  # body bytes passed to the outbox
+    is_ended: bool = False  # the response is complete, though its frames may still be queued
 
 
 class IncomingRequests:
-    """Methods for answering do nothing for a request that is over, as the other side may end it at any time."""
+    """The peer's requests on one link.
+
+    The methods for responding do nothing if the request has ended, because the peer may cancel it at any time.
+    """
 
     def __init__(self, outbox: Outbox, *, first_id: int) -> None:
         self.live: dict[int, IncomingRequest] = {}
-        self.last_id = first_id - 2  # the highest that arrived
-        self.is_barred = False  # the other side sent GOAWAY, and may make no more requests
+        self.last_id = first_id - 2  # the highest request ID received
+        self.is_barred = False  # the peer has sent GOAWAY, and may not send more requests
         self._is_closed = False  # new requests are ignored
         self._outbox = outbox
         self._cancels = TokenBucket(CANCELS_PER_SECOND, CANCELS_BURST)
 
-    # What the other side does.
+    # Frames from the peer.
 
     def receive(self, frame: Frame, now: float) -> RequestArrived | RequestCancelled | None:
-        """REQUEST, CREDIT and RESET for ids of the other side. Raises WireError."""
+        """Process a REQUEST, CREDIT or RESET for one of the peer's request IDs. Raises WireError."""
         if frame.kind is FrameKind.REQUEST:
             return self._request(frame)
         if frame.id > self.last_id:
             raise WireError(f"{frame.kind.name} for unknown request {frame.id}")
-        answering = self.live.get(frame.id)
+        incoming = self.live.get(frame.id)
         if frame.kind is FrameKind.CREDIT:
-            if answering is not None:
-                self._credit(frame, answering)
+            if incoming is not None:
+                self._credit(frame, incoming)
             return None
-        if answering is None or self._is_decided(frame.id, answering):
-            return None  # our last frame for it will be sent anyway
+        if incoming is None or self._is_decided(frame.id, incoming):
+            return None  # its final frame will be sent anyway
         if not self._cancels.take(now=now):
             raise WireError("too many canceled requests")
-        was_ended = answering.is_ended
-        self._reset(frame.id, answering, Code.CANCELLED, "")
+        was_ended = incoming.is_ended
+        self._reset(frame.id, incoming, Code.CANCELLED, "")
         return None if was_ended else RequestCancelled(frame.id)
 
     def _is_decided(self, request: int, answering: IncomingRequest) -> bool:
-        """Whether its last frame is queued and needs no credit."""
+        """Return whether the request's final frame is queued and needs no credit."""
         return answering.is_ended and self._outbox.body(request) is None
 
     def _request(self, frame: Frame) -> RequestArrived | None:
@@ -71,7 +75,7 @@ class IncomingRequests:
             raise WireError("request after GOAWAY")
         self.last_id = frame.id
         if self._is_closed:
-            return None  # our GOAWAY tells it to ask elsewhere
+            return None  # this side's GOAWAY tells the peer to retry elsewhere
         if len(self.live) >= MAX_REQUESTS:
             raise WireError(f"more than {MAX_REQUESTS} concurrent requests")
         (credit,) = CREDIT.unpack_from(frame.payload)
@@ -91,77 +95,77 @@ class IncomingRequests:
         else:
             self._outbox.credit(frame.id, amount)
 
-    # What this side does.
+    # Responses from this side.
 
     def wants(self, request: int) -> IncomingRequest | None:
-        """The request, while an answer is still wanted from this side."""
-        answering = self.live.get(request)
-        return None if answering is None or answering.is_ended else answering
+        """Return the request if it still needs a response, and None otherwise."""
+        incoming = self.live.get(request)
+        return None if incoming is None or incoming.is_ended else incoming
 
     def answer(self, request: int, message: bytes) -> None:
-        """Send the whole answer."""
-        if (answering := self.wants(request)) is not None:
+        """Send a complete response without a body."""
+        if (incoming := self.wants(request)) is not None:
             self._outbox.control(FrameKind.ANSWER, request, message, is_last=True)
-            answering.is_ended = True
+            incoming.is_ended = True
 
     def stream(self, request: int, message: bytes, length: int | None) -> None:
-        """Send the head of an answer; a body follows, of `length` bytes if that is known."""
-        if (answering := self.wants(request)) is not None:
+        """Start a response with a body. `length` is the size of the body in bytes, if it is known."""
+        if (incoming := self.wants(request)) is not None:
             head = LENGTH.pack(UNKNOWN_LENGTH if length is None else length)
             self._outbox.control(FrameKind.STREAM, request, head + message)
-            answering.length = length
-            self._outbox.open(request, answering.credit)
+            incoming.length = length
+            self._outbox.open(request, incoming.credit)
 
     def send(self, request: int, data: bytes | memoryview) -> None:
-        """Send more of the body; see `room`. Raises ValueError when it is more than was announced."""
-        answering = self.wants(request)
-        if answering is None or not data:
+        """Send more of the body; see `send_capacity`. Raises ValueError if it exceeds the announced length."""
+        incoming = self.wants(request)
+        if incoming is None or not data:
             return
-        if answering.length is not None and answering.sent + len(data) > answering.length:
-            raise ValueError(f"body is longer than the declared {answering.length} bytes")
-        answering.sent += len(data)
+        if incoming.length is not None and incoming.sent + len(data) > incoming.length:
+            raise ValueError(f"body is longer than the declared {incoming.length} bytes")
+        incoming.sent += len(data)
         self._outbox.append(request, data)
 
     def end(self, request: int) -> None:
-        """The body is complete. Raises ValueError when it is less than was announced."""
-        answering = self.wants(request)
-        if answering is None:
+        """End the body. Raises ValueError if it is shorter than the announced length."""
+        incoming = self.wants(request)
+        if incoming is None:
             return
-        if answering.length not in (None, answering.sent):
-            raise ValueError(f"body has {answering.sent} of the declared {answering.length} bytes")
-        answering.is_ended = True
+        if incoming.length not in (None, incoming.sent):
+            raise ValueError(f"body has {incoming.sent} of the declared {incoming.length} bytes")
+        incoming.is_ended = True
         self._outbox.end(request)
 
     def refuse(self, request: int, code: int, text: str) -> None:
-        """Send no (more) answer. What is queued of a body is dropped."""
-        if (answering := self.wants(request)) is not None:
-            self._reset(request, answering, code, text)
+        """Fail the request, and discard any part of its body that is still queued."""
+        if (incoming := self.wants(request)) is not None:
+            self._reset(request, incoming, code, text)
 
     def room(self, request: int) -> int:
-        """Bytes of body that `send` may add now; for a request that is over, the maximum."""
+        """Return how many body bytes `send` may add now. For a request that has ended, this is the maximum."""
         body = self._outbox.body(request)
         return ROOM if body is None else max(0, ROOM - body.queued)
 
     def forget(self, requests: list[int]) -> None:
-        """Their last frames have been handed out."""
+        """Remove requests whose final frames have been taken from the outbox."""
         for request in requests:
             self.live.pop(request, None)
 
-    # Time, and the end.
+    # Timeouts and shutdown.
 
     def expire(self, now: float) -> list[RequestCancelled]:
-        """Reset requests whose body waited too long for credit."""
+        """Reset the requests whose bodies have waited too long for credit."""
         stuck: list[RequestCancelled] = []
-        for request, answering in self.live.items():
+        for request, incoming in self.live.items():
             body = self._outbox.body(request)
             if body is None or not body.is_stuck:
                 continue
             if body.stuck_since is None:
                 body.stuck_since = now
             elif now - body.stuck_since >= STALL_TIME:
-                if not answering.is_ended:
+                if not incoming.is_ended:
                     stuck.append(RequestCancelled(request))
-                self._reset(request, answering, Code.TOO_SLOW, "timed out waiting for the body to be read")
+                self._reset(request, incoming, Code.TOO_SLOW, "timed out waiting for the body to be read")
         return stuck
 
     def close(self) -> None:
@@ -169,7 +173,7 @@ class IncomingRequests:
         self._is_closed = True
 
     def lose(self) -> list[RequestCancelled]:
-        """The link is gone, and with it all requests."""
+        """Drop all requests because the link is gone."""
         self._is_closed = True
         lost = [RequestCancelled(request) for request in self.live if self.wants(request)]
         for request in self.live:

@@ -1,9 +1,11 @@
-"""The multiplexer of a link, without I/O: many requests in both directions over one stream of bytes.
+"""The link multiplexer, which carries concurrent requests in both directions over one byte stream.
 
-It gets the bytes that arrive, and the time, and returns events; `data_to_send` gives what to send. The side that
-dialled makes requests with odd ids, the other with even ones. The side that answers sends exactly one last frame for
-each request, ANSWER, END or RESET, even after a cancellation: so both sides always know which ids are under way, and
-any other id is a violation. A violation ends the link with a reason, and raises no exception here.
+`Mux` takes the received bytes and the time, and returns events. `data_to_send` returns the bytes to write.
+
+The side that dialed uses odd request IDs, and the other side even ones. The responder sends exactly one final frame
+(ANSWER, END or RESET) for every request, even a canceled one. Both sides therefore always know which IDs are in
+flight, and a frame with any other ID is a protocol violation. A violation does not raise an exception: it ends the
+link with a Broken event that gives the reason.
 """
 
 from __future__ import annotations
@@ -22,39 +24,44 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 
-IDLE: Final = 15.0  # seconds without a byte, after which a ping is sent
-PATIENCE: Final = 10.0  # seconds for the answer
-EAGER_IDLE: Final = 2.0  # the same two while this side waits for answers, which it could ask another node for
+IDLE: Final = 15.0  # seconds without a received byte after which a ping is sent
+PATIENCE: Final = 10.0  # seconds to wait for a pong
+# These replace the two values above while this side is waiting for responses, which it could request from another
+# peer instead.
+EAGER_IDLE: Final = 2.0
 EAGER_PATIENCE: Final = 5.0
 
 _TOKEN: Final = struct.Struct(">Q")
 
 
 class KeepAlive:
-    """Pings detect a peer that stopped answering. The first is due at once: it measures the round trip."""
+    """Uses pings to detect a peer that has stopped responding.
+
+    The first ping is due immediately, to measure the round-trip time.
+    """
 
     def __init__(self, now: float) -> None:
-        self.round_trip: float | None = None  # seconds, of the last ping
+        self.round_trip: float | None = None  # seconds that the last ping took
         self.idle = IDLE
-        self.stretch = 1.0  # of its patience
+        self.stretch = 1.0  # multiplies the pong timeout
         self._received_at = now
-        self._asked: float | None = None  # when the ping under way was sent
+        self._asked: float | None = None  # when the ping in flight was sent
         self._count = 0
         self._owes_pong = False
 
     def timer(self, *, is_eager: bool) -> float:
-        """When to call `due`."""
+        """Return the time at which to call `due`."""
         if self._asked is not None:
             return max(self._asked, self._received_at) + (EAGER_PATIENCE if is_eager else PATIENCE) * self.stretch
         idle = EAGER_IDLE if is_eager else self.idle
         return self._received_at + (idle if self._count else 0.0)
 
     def received(self, now: float) -> None:
-        """Any bytes arrived."""
+        """Record that bytes have arrived."""
         self._received_at = max(now, self._received_at)
 
     def due(self, now: float, *, is_eager: bool) -> bytes | None:
-        """The token of a ping to send now, if any. Raises WireError when the other side stopped answering."""
+        """Return the token of a ping that is due, or None. Raises WireError if the peer has stopped responding."""
         if now < self.timer(is_eager=is_eager):
             return None
         if self._asked is not None:
@@ -64,20 +71,20 @@ class KeepAlive:
         return _TOKEN.pack(self._count)
 
     def answered(self, token: bytes, now: float) -> None:
-        """A PONG arrived. Raises WireError when it answers no ping of ours."""
+        """Process a PONG. Raises WireError if it does not match the ping in flight."""
         if self._asked is None or token != _TOKEN.pack(self._count):
             raise WireError("PONG without PING")
         self.round_trip = now - self._asked
         self._asked = None
 
     def asked(self) -> None:
-        """A PING arrived. Raises WireError when the last one is not answered yet."""
+        """Process a PING. Raises WireError if the previous one has not been answered yet."""
         if self._owes_pong:
             raise WireError("PING before the previous PING was answered")
         self._owes_pong = True
 
     def answering(self) -> None:
-        """Our PONG has been handed out."""
+        """Record that this side's PONG has been taken from the outbox."""
         self._owes_pong = False
 
 
@@ -87,16 +94,17 @@ _OF_ASKER: Final = frozenset({FrameKind.REQUEST, FrameKind.CREDIT})
 
 
 class Mux:
-    """One side of a link. Times are monotonic seconds.
+    """One side of a link. Times are in monotonic seconds.
 
-    `on_output` is called when output appears outside a call of this machine, because the budget has room again.
+    `on_output` is called if output becomes ready outside a call to this object, which happens when another link frees
+    part of the shared `budget`.
     """
 
     def __init__(
         self, *, is_dialler: bool, budget: Budget, now: float, on_output: Callable[[], None] = lambda: None
     ) -> None:
-        self.is_going = False  # one side has sent GOAWAY
-        self.last_used = now  # when a request was last made or answered
+        self.is_going = False  # either side has sent GOAWAY
+        self.last_used = now  # when a request was last sent or answered
         self._parity = 1 if is_dialler else 0
         self._decoder = FrameDecoder()
         self._outbox = Outbox()
@@ -107,7 +115,7 @@ class Mux:
 
     @property
     def is_open(self) -> bool:
-        """The other side's preface has arrived."""
+        """Whether the peer's preface has arrived."""
         return self._decoder.is_open
 
     @property
@@ -117,7 +125,7 @@ class Mux:
 
     @property
     def is_quiet(self) -> bool:
-        """Whether no request is under way in either direction."""
+        """Whether no request is in flight in either direction."""
         return not self._asking.live and not self._answers.live
 
     @property
@@ -126,64 +134,68 @@ class Mux:
 
     @property
     def round_trip(self) -> float | None:
-        """The last measured round trip in seconds."""
+        """The last measured round-trip time, in seconds."""
         return self._keep_alive.round_trip
 
-    # Requests of this side.
+    # This side's requests.
 
     def request(self, message: bytes, *, now: float, deadline: float) -> int:
-        """Make a request, only while `is_free`; returns its id. AnswerArrived or RequestFailed follows.
+        """Send a request, and return its ID. Call this only while `can_request`.
 
-        It fails when the answer with its whole body is not there by `deadline`.
+        An AnswerArrived or RequestFailed event follows. The request fails unless the response and its whole body have
+        arrived by `deadline`.
         """
         self.last_used = now
         return self._asking.request(message, deadline=deadline)
 
     def cancel(self, request: int, *, now: float) -> None:
-        """Drop the request and what is held of its body; no event follows. Does nothing if it is over."""
+        """Cancel a request, and release its buffered body. No event follows. Does nothing if it has ended."""
         self._asking.cancel(request, now)
 
     def consumed(self, request: int, amount: int) -> None:
-        """`amount` bytes of its DataArrived are used up: the other side may send as many more."""
+        """Report that `amount` bytes of the body have been consumed, so that the peer may send as many more."""
         self._asking.consumed(request, amount)
 
     def notify(self, message: bytes) -> None:
-        """Send a message without an answer. Dropped while the other side does not read what was sent before."""
+        """Send a notice. It is dropped if the peer is not reading the frames that were sent before."""
         if self._outbox.control_size < MAX_WAITING:
             self._outbox.control(FrameKind.NOTICE, 0, message)
 
-    # Requests of the other side. These methods do nothing for a request that is over.
+    # The peer's requests. These methods do nothing if the request has ended.
 
     def answer(self, request: int, message: bytes, *, now: float) -> None:
-        """Send the whole answer."""
+        """Send a complete response without a body."""
         self.last_used = now
         self._answers.answer(request, message)
 
     def answer_stream(self, request: int, message: bytes, length: int | None, *, now: float) -> None:
-        """Send the head of an answer; `send` and `end` add its body of `length` bytes."""
+        """Start a response with a body of `length` bytes (None if unknown). Continue with `send` and `end`."""
         self.last_used = now
         self._answers.stream(request, message, length)
 
     def send(self, request: int, data: bytes | memoryview) -> None:
-        """Send more of a body; `data` must not change later. Raises ValueError when it is more than was announced."""
+        """Send more of a body. `data` must not be modified afterward.
+
+        Raises ValueError if the body exceeds the announced length.
+        """
         self._answers.send(request, data)
 
     def end(self, request: int) -> None:
-        """The body is complete. Raises ValueError when it is less than was announced."""
+        """End a body. Raises ValueError if it is shorter than the announced length."""
         self._answers.end(request)
 
     def refuse(self, request: int, code: int, text: str) -> None:
-        """Send no (more) answer; `text`, at most 200 bytes of it, says why."""
+        """Fail a request, even in mid-body. `text` gives the reason, and is truncated to 200 bytes."""
         self._answers.refuse(request, code, text)
 
     def room(self, request: int) -> int:
-        """Bytes of body that `send` may add now."""
+        """Return how many body bytes `send` may add now."""
         return self._answers.room(request)
 
-    # The link.
+    # The link as a whole.
 
     def go_away(self, reason: str) -> None:
-        """Close the link gracefully: no new requests. Once those under way are finished, it `is_quiet`."""
+        """Start a graceful shutdown: no new requests are allowed. `is_idle` becomes true once the others finish."""
         if not self.is_going:
             self.is_going = True
             self._say_go_away(reason)
@@ -191,15 +203,15 @@ class Mux:
             self._answers.close()
 
     def lost(self, reason: str) -> list[Event]:
-        """The stream of bytes has ended: returns the last events, for the requests under way."""
+        """Handle the end of the byte stream, and return the final events for the requests in flight."""
         if self._is_over:
             return []
         self._is_over = True
-        code = Code.LOST if self.is_open else Code.MOVED  # before the preface the other side processed nothing
+        code = Code.LOST if self.is_open else Code.MOVED  # before its preface, the peer processed nothing
         return [*self._asking.lose(code, reason), *self._answers.lose()]
 
     def receive_data(self, data: bytes, *, now: float) -> list[Event]:
-        """The events that follow from the bytes; none after Broken."""
+        """Process received bytes, and return the resulting events. No events follow Broken."""
         events: list[Event] = []
         if self._is_over:
             return events
@@ -215,9 +227,10 @@ class Mux:
         return events
 
     def data_to_send(self, limit: int) -> bytes:
-        """The next bytes to send, control frames first: up to `limit`, or less than a frame more; empty for none.
+        """Return the next bytes to send, control frames first, or b"" if there are none.
 
-        Control frames cannot overtake what was handed out, so a smaller limit sends them sooner.
+        The result exceeds `limit` by less than one frame. Control frames cannot overtake bytes that were already
+        returned, so a smaller limit reduces their latency.
         """
         data = self._outbox.take(limit)
         if finished := self._outbox.finished:
@@ -228,19 +241,19 @@ class Mux:
         return data
 
     def be_patient(self, stretch: float) -> None:
-        """Wait so many times as long as usual for the answer to a ping."""
+        """Multiply the time to wait for a pong by `scale`."""
         self._keep_alive.stretch = stretch
 
     def ping_after(self, seconds: float) -> None:
-        """In place of IDLE."""
+        """Set the idle time after which a ping is sent, in place of IDLE_PING_INTERVAL."""
         self._keep_alive.idle = seconds
 
     def next_timer(self) -> float:
-        """When to call `handle_timer` at the latest."""
+        """Return the latest time at which to call `handle_timer`."""
         return min(self._keep_alive.timer(is_eager=bool(self._asking.live)), self._asking.timer)
 
     def handle_timer(self, now: float) -> list[Event]:
-        """Send pings, and end what has taken too long."""
+        """Send any ping that is due, and fail whatever has timed out."""
         events: list[Event] = []
         if self._is_over:
             return events

@@ -1,4 +1,4 @@
-"""The send queue of a link: control frames first, then bodies in turn, one slice each."""
+"""The send queue of a link. Control frames go first, and then bodies in round-robin order, one chunk at a time."""
 
 from __future__ import annotations
 
@@ -8,18 +8,18 @@ from typing import Final
 
 from p2pmods.protocol.wire.frames import HEAD, MAX_SLICE, PREFACE, FrameKind, encode_frame, encode_head
 
-ROOM: Final = 128 << 10  # bytes of one body that may be queued
+ROOM: Final = 128 << 10  # bytes of one body that may be queued before backpressure applies
 
 
 @dataclass(slots=True)
 class Body:
-    """A body that is being sent. `credit` is how many more bytes the other side accepts."""
+    """A response body that is being sent. `credit` is the number of further bytes that the peer will accept."""
 
     credit: int
     queue: deque[memoryview] = field(default_factory=deque)
     queued: int = 0
     ended: bool = False
-    stuck_since: float | None = None  # when it was first found waiting for credit, after the last credit
+    stuck_since: float | None = None  # when it was first seen waiting for credit, since the last credit arrived
 
     @property
     def is_stuck(self) -> bool:
@@ -31,47 +31,48 @@ class Body:
 
 
 class Outbox:
-    """Control frames keep their order, and so do the frames of each body."""
+    """The frames that are waiting to be sent. Control frames keep their order, as do the frames of each body."""
 
     def __init__(self) -> None:
         self._control: deque[tuple[bytes, int | None]] = deque([(PREFACE, None)])
         self.control_size = len(PREFACE)  # bytes of queued control frames
         self._bodies: dict[int, Body] = {}
-        self._ready: OrderedDict[int, Body] = OrderedDict()  # bodies that can send, in the order of their turns
-        self.finished: list[int] = []  # requests whose last frame was handed out; 0: a PONG. The caller empties it
+        self._ready: OrderedDict[int, Body] = OrderedDict()  # the bodies that can send, in round-robin order
+        # Requests whose final frame has been taken; 0 stands for a PONG. The caller empties this list.
+        self.finished: list[int] = []
 
     @property
     def has_output(self) -> bool:
         return bool(self._control or self._ready)
 
     def control(self, kind: FrameKind, request: int, payload: bytes = b"", *, is_last: bool = False) -> None:
-        """Queue a frame. Raises ValueError when it is too long."""
+        """Queue a control frame. Raises ValueError if it is too large."""
         frame = encode_frame(kind, request, payload)
         self.control_size += len(frame)
         self._control.append((frame, request if is_last else None))
 
     def open(self, request: int, credit: int) -> None:
-        """Begin the body of this request's answer."""
+        """Begin the response body for `request`."""
         self._bodies[request] = Body(credit)
 
     def body(self, request: int) -> Body | None:
         return self._bodies.get(request)
 
     def append(self, request: int, data: bytes | memoryview) -> None:
-        """Add to an open body."""
+        """Append data to an open body."""
         body = self._bodies[request]
         body.queue.append(memoryview(data))
         body.queued += len(data)
         self._refresh(request, body)
 
     def end(self, request: int) -> None:
-        """The body is complete."""
+        """Mark a body as complete."""
         body = self._bodies[request]
         body.ended = True
         self._refresh(request, body)
 
     def credit(self, request: int, amount: int) -> None:
-        """The other side accepts `amount` more bytes of an open body."""
+        """Allow an open body to send `amount` more bytes."""
         body = self._bodies[request]
         body.credit += amount
         body.stuck_since = None
@@ -82,16 +83,16 @@ class Outbox:
         self._ready.pop(request, None)
 
     def take(self, limit: int) -> bytes:
-        """The next bytes to send: up to `limit`, or less than a frame more; empty for none."""
+        """Return the next bytes to send, or b"" if there are none. They exceed `limit` by less than one frame."""
         out: list[bytes | memoryview] = []
         size = 0
         while self._control and size < limit:
-            frame, last_of = self._control.popleft()
+            frame, finished_request = self._control.popleft()
             out.append(frame)
             size += len(frame)
             self.control_size -= len(frame)
-            if last_of is not None:
-                self.finished.append(last_of)
+            if finished_request is not None:
+                self.finished.append(finished_request)
         while self._ready and size < limit:
             request, body = self._ready.popitem(last=False)
             size += self._take_slice(request, body, out)

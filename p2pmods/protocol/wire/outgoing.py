@@ -1,4 +1,4 @@
-"""The requests that this side of a link makes: their answers, credit and deadlines."""
+"""The requester's half of a link: tracks this side's requests, their responses, flow control and deadlines."""
 
 from __future__ import annotations
 
@@ -30,15 +30,21 @@ TOTAL: Final = 16 << 20  # bytes
 
 
 class Budget:
-    """Memory for received bodies, over all links of this node. Bytes are taken when they are promised as credit."""
+    """The memory for received bodies, shared by all of a node's links.
+
+    Bytes are reserved when they are granted to a peer as credit, not when they arrive.
+    """
 
     def __init__(self, total: int = TOTAL) -> None:
         self.total = total
         self.free = total
-        self._waiting: dict[object, Callable[[], None]] = {}  # callbacks in order of arrival
+        self._waiting: dict[object, Callable[[], None]] = {}  # callbacks, in order of arrival
 
     def take(self, wanted: int) -> int:
-        """Take at most `wanted` bytes: less as room gets scarce, to leave some for later bodies; 0 if full."""
+        """Reserve up to `wanted` bytes, and return how many, or 0 if the budget is exhausted.
+
+        Reservations shrink as memory gets scarce, so that some is left for later bodies.
+        """
         share = min(wanted, max(MAX_SLICE, self.free // 16))
         if share > self.free:
             return 0
@@ -46,37 +52,40 @@ class Budget:
         return share
 
     def give(self, amount: int) -> None:
-        """Give back what was taken, and call those who wait for room."""
+        """Release reserved bytes, and call the waiters that can now proceed."""
         self.free += amount
         while self._waiting and self.free >= MAX_SLICE:
             self._waiting.pop(next(iter(self._waiting)))()
 
     def wait(self, who: object, callback: Callable[[], None]) -> None:
-        """Call `callback` once when there is room, in turn; it must then take some. Each `who` waits only once."""
+        """Call `callback` once, in turn, when memory is available. It must then reserve some.
+
+        Each `waiter` is queued at most once.
+        """
         self._waiting.setdefault(who, callback)
 
     def forget(self, who: object) -> None:
-        """`who` no longer waits."""
+        """Remove `waiter` from the queue."""
         self._waiting.pop(who, None)
 
 
-MAX_REQUESTS: Final = 128  # that one side may have under way; more is a violation
+MAX_REQUESTS: Final = 128  # in flight from one side; more is a protocol violation
 MAX_ID: Final = (1 << 32) - 1
-FIRST_CREDIT: Final = 64 << 10  # bytes, sent with the request: most bodies need no more
-WINDOW: Final = 512 << 10  # bytes, once a body has begun: a round trip of 4 ms at 1 Gbit/s
-CLOSING_TIME: Final = 30.0  # seconds for the other side to acknowledge a cancellation
+FIRST_CREDIT: Final = 64 << 10  # bytes granted with the request; most bodies need no more
+WINDOW: Final = 512 << 10  # bytes, once a body has begun: enough for a 4 ms round trip at 1 Gbit/s
+CLOSING_TIME: Final = 30.0  # seconds for the peer to acknowledge a cancellation
 
 
 @dataclass(slots=True)
 class OutgoingRequest:
-    """A request under way. `credit`, `held` and `spent` are taken from the budget."""
+    """A request in flight. `credit`, `buffered` and `ungranted` are all reserved from the budget."""
 
     deadline: float
-    credit: int  # bytes that the other side may send
-    held: int = 0  # bytes received and not consumed
-    spent: int = 0  # bytes to give new credit for
+    credit: int  # bytes that the peer may send
+    held: int = 0  # bytes received but not yet consumed
+    spent: int = 0  # bytes that are reserved but have yet to be granted as new credit
     has_body: bool = False
-    is_closing: bool = False  # cancelled; the other side's last frame is still to come
+    is_closing: bool = False  # canceled, and waiting for the peer's final frame
     length: int = UNKNOWN_LENGTH
     received: int = 0
 
@@ -86,31 +95,31 @@ class OutgoingRequest:
 
     @property
     def wants(self) -> int:
-        """Bytes that would still be taken from the budget."""
+        """The further bytes that this request would reserve if it could."""
         return min(WINDOW, self.length - self.received + self.held) - self.taken
 
 
 class OutgoingRequests:
-    """`on_output` is called when a frame was queued outside a call of this machine."""
+    """This side's requests on one link. `on_output` is called if a frame is queued outside a call to this object."""
 
     def __init__(self, outbox: Outbox, budget: Budget, *, first_id: int, on_output: Callable[[], None]) -> None:
         self.live: dict[int, OutgoingRequest] = {}
-        self.is_over = False  # no more requests may be made
+        self.is_over = False  # no more requests may be sent
         self.timer = math.inf  # when to call `expire`
         self._outbox = outbox
         self._budget = budget
         self._next_id = first_id
-        self._tails: dict[int, OutgoingRequest] = {}  # complete, but not all consumed
+        self._tails: dict[int, OutgoingRequest] = {}  # finished requests with bodies not yet fully consumed
         self._on_output = on_output
 
     @property
     def is_free(self) -> bool:
         return not self.is_over and len(self.live) < MAX_REQUESTS and self._next_id <= MAX_ID
 
-    # What this side does.
+    # Calls from this side.
 
     def request(self, message: bytes, *, deadline: float) -> int:
-        """Make a request; returns its id. Raises ValueError for a message that is too long."""
+        """Send a request, and return its ID. Raises ValueError if the message is too large."""
         credit = self._budget.take(FIRST_CREDIT)
         request = self._next_id
         try:
@@ -124,53 +133,53 @@ class OutgoingRequests:
         return request
 
     def cancel(self, request: int, now: float) -> None:
-        """Drop the request, and what is held of its body."""
+        """Cancel a request, and release its buffered body."""
         if (tail := self._tails.pop(request, None)) is not None:
             self._budget.give(tail.held)
-        asked = self.live.get(request)
-        if asked is not None and not asked.is_closing:
-            self._close(request, asked, Code.CANCELLED, now)
+        outgoing = self.live.get(request)
+        if outgoing is not None and not outgoing.is_closing:
+            self._close(request, outgoing, Code.CANCELLED, now)
 
     def consumed(self, request: int, amount: int) -> None:
-        """`amount` bytes of DataArrived are used up."""
+        """Record that `amount` body bytes have been consumed, and grant more credit if it is time."""
         if (tail := self._tails.get(request)) is not None:
             tail.held -= amount
             if not tail.held:
                 del self._tails[request]
             self._budget.give(amount)
             return
-        asked = self.live.get(request)
-        if asked is None or asked.is_closing:
+        outgoing = self.live.get(request)
+        if outgoing is None or outgoing.is_closing:
             return
-        asked.held -= amount
-        asked.spent += amount
-        if asked.spent >= asked.taken // 2 and asked.received + asked.credit < asked.length:
-            asked.spent += self._budget.take(max(0, asked.wants))
-            self._give_credit(request, asked)
+        outgoing.held -= amount
+        outgoing.spent += amount
+        if outgoing.spent >= outgoing.taken // 2 and outgoing.received + outgoing.credit < outgoing.length:
+            outgoing.spent += self._budget.take(max(0, outgoing.wants))
+            self._give_credit(request, outgoing)
 
-    # What the other side does.
+    # Frames from the peer.
 
     def receive(self, frame: Frame) -> AnswerArrived | DataArrived | BodyEnded | RequestFailed | None:
-        """ANSWER, STREAM, DATA, END and RESET for ids of this side. Raises WireError."""
-        asked = self.live.get(frame.id)
-        if asked is None:
+        """Process an ANSWER, STREAM, DATA, END or RESET for one of this side's request IDs. Raises WireError."""
+        outgoing = self.live.get(frame.id)
+        if outgoing is None:
             raise WireError(f"{frame.kind.name} for request {frame.id}, which is not in progress")
         if frame.kind is FrameKind.DATA:
-            return self._data(frame, asked)
+            return self._data(frame, outgoing)
         if frame.kind is FrameKind.STREAM:
-            return self._stream(frame, asked)
+            return self._stream(frame, outgoing)
         if frame.kind is FrameKind.RESET:
-            self._finish(frame.id, asked, keep=0)
-            return None if asked.is_closing else _refusal(frame)
-        if asked.has_body is not (frame.kind is FrameKind.END):
+            self._finish(frame.id, outgoing, keep=0)
+            return None if outgoing.is_closing else _refusal(frame)
+        if outgoing.has_body is not (frame.kind is FrameKind.END):
             raise WireError(f"unexpected {frame.kind.name} frame")
         if frame.kind is FrameKind.ANSWER:
-            self._finish(frame.id, asked, keep=0)
-            return None if asked.is_closing else AnswerArrived(frame.id, frame.payload)
-        if asked.length not in (asked.received, UNKNOWN_LENGTH):
-            raise WireError(f"body has {asked.received} of the declared {asked.length} bytes")
-        self._finish(frame.id, asked, keep=asked.held)
-        return None if asked.is_closing else BodyEnded(frame.id)
+            self._finish(frame.id, outgoing, keep=0)
+            return None if outgoing.is_closing else AnswerArrived(frame.id, frame.payload)
+        if outgoing.length not in (outgoing.received, UNKNOWN_LENGTH):
+            raise WireError(f"body has {outgoing.received} of the declared {outgoing.length} bytes")
+        self._finish(frame.id, outgoing, keep=outgoing.held)
+        return None if outgoing.is_closing else BodyEnded(frame.id)
 
     def _stream(self, frame: Frame, asked: OutgoingRequest) -> AnswerArrived | None:
         if asked.has_body:
@@ -199,27 +208,29 @@ class OutgoingRequests:
         return DataArrived(frame.id, frame.payload)
 
     def gone_away(self, last: int) -> list[RequestFailed]:
-        """The other side will answer no request above `last`."""
+        """Handle a GOAWAY: fail the requests with IDs above `last`, which the peer will not answer."""
         self.is_over = True
-        lost = [(request, asked) for request, asked in self.live.items() if request > last]
-        for request, asked in lost:
-            self._finish(request, asked, keep=0)
-        return [RequestFailed(request, Code.MOVED, "") for request, asked in lost if not asked.is_closing]
+        lost = [(request, outgoing) for request, outgoing in self.live.items() if request > last]
+        for request, outgoing in lost:
+            self._finish(request, outgoing, keep=0)
+        return [RequestFailed(request, Code.MOVED, "") for request, outgoing in lost if not outgoing.is_closing]
 
-    # Time, and the end.
+    # Timeouts and shutdown.
 
     def expire(self, now: float) -> list[RequestFailed]:
-        """End requests that take too long. Raises WireError when a cancellation is not acknowledged."""
+        """Fail the requests that have timed out. Raises WireError if a cancellation was not acknowledged in time."""
         failed: list[RequestFailed] = []
-        for request, asked in list(self.live.items()):
-            if asked.deadline > now:
+        for request, outgoing in list(self.live.items()):
+            if outgoing.deadline > now:
                 continue
-            if asked.is_closing:
+            if outgoing.is_closing:
                 raise WireError("timed out waiting for a cancellation to be acknowledged")
             failed.append(RequestFailed(request, Code.TOO_SLOW, "timed out"))
-            self._close(request, asked, Code.CANCELLED, now)
+            self._close(request, outgoing, Code.CANCELLED, now)
         failed += self._expire_tails(now)
-        self.timer = min((asked.deadline for asked in (*self.live.values(), *self._tails.values())), default=math.inf)
+        self.timer = min(
+            (outgoing.deadline for outgoing in (*self.live.values(), *self._tails.values())), default=math.inf
+        )
         return failed
 
     def _expire_tails(self, now: float) -> list[RequestFailed]:
@@ -231,16 +242,19 @@ class OutgoingRequests:
         ]
 
     def lose(self, code: Code, reason: str) -> list[RequestFailed]:
-        """The link is gone, and with it all requests, and what was not consumed: no deadline is checked any more."""
+        """Fail all requests because the link is gone.
+
+        Unconsumed bodies are released too, since their deadlines will no longer be checked.
+        """
         self.is_over = True
         self.timer = math.inf
         lost = list(self.live.items())
-        for request, asked in lost:
-            self._finish(request, asked, keep=0)
+        for request, outgoing in lost:
+            self._finish(request, outgoing, keep=0)
         for tail in self._tails.values():
             self._budget.give(tail.held)
         self._tails.clear()
-        return [RequestFailed(request, code, reason) for request, asked in lost if not asked.is_closing]
+        return [RequestFailed(request, code, reason) for request, outgoing in lost if not outgoing.is_closing]
 
     def _close(self, request: int, asked: OutgoingRequest, code: Code, now: float) -> None:
         self._outbox.control(FrameKind.RESET, request, CODE.pack(code) + encode_text(""))
@@ -255,17 +269,17 @@ class OutgoingRequests:
         del self.live[request]
         self._budget.forget((self, request))
         if asked.is_closing:
-            return  # its budget was given back already
+            return  # its reservation has already been released
         self._budget.give(asked.taken - keep)
         if keep:
             self._tails[request] = asked
 
     def _grow(self, request: int, asked: OutgoingRequest) -> None:
-        """Give credit up to a whole window, as far as the budget has room; if it has none, wait for it."""
-        wants = asked.wants
-        if wants <= 0:
+        """Grant credit up to a full window, as far as the budget allows. If it is exhausted, wait for it."""
+        shortfall = asked.wants
+        if shortfall <= 0:
             return
-        asked.spent += self._budget.take(wants)
+        asked.spent += self._budget.take(shortfall)
         if asked.spent:
             self._give_credit(request, asked)
         elif not asked.taken:
@@ -284,5 +298,5 @@ class OutgoingRequests:
 def _refusal(frame: Frame) -> RequestFailed:
     (code,) = CODE.unpack_from(frame.payload)
     if code in (Code.MOVED, Code.LOST):
-        code = Code.FAILED  # only this side can know those two
+        code = Code.FAILED  # these two codes are only ever generated locally
     return RequestFailed(frame.id, code, decode_text(frame.payload[CODE.size :]))

@@ -1,4 +1,4 @@
-"""Datagrams that only members of a swarm can read or write: ChaCha20-Poly1305 under the swarm's datagram key."""
+"""Encrypts and authenticates datagrams with ChaCha20-Poly1305, so that only swarm members can read or write them."""
 
 from __future__ import annotations
 
@@ -9,22 +9,22 @@ from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 
 from p2pmods.errors import MalformedData
 
-MAX_DATAGRAM: Final = 1200  # bytes once sealed: what every IPv6 path carries without fragmentation
-NONCE_SIZE: Final = 12  # bytes, random: RFC 8439
+MAX_DATAGRAM: Final = 1200  # bytes after encryption; every IPv6 path carries this without fragmentation
+NONCE_SIZE: Final = 12  # random bytes (RFC 8439)
 MAGIC: Final = b"p2p\x01"  # the last byte is the version
 OVERHEAD: Final = len(MAGIC) + NONCE_SIZE + 16
 MAX_PLAIN: Final = MAX_DATAGRAM - OVERHEAD
 
 
 def seal(key: bytes, plain: bytes, nonce: bytes) -> bytes:
-    """`plain`, at most MAX_PLAIN bytes, sealed. `nonce` is 12 random bytes, used only once."""
+    """Encrypt `plain`, which has at most MAX_PLAIN bytes. `nonce` must be 12 random bytes that are never reused."""
     if len(plain) > MAX_PLAIN:
         raise ValueError(f"datagram too large: {len(plain)} bytes, more than {MAX_PLAIN}")
     return MAGIC + nonce + ChaCha20Poly1305(key).encrypt(nonce, plain, MAGIC)
 
 
 def unseal(key: bytes, sealed: bytes) -> bytes:
-    """The inverse of `seal`. Raises MalformedData for a wrong length or version, or when no member sealed it."""
+    """Decrypt a datagram. Raises MalformedData for a wrong length or version, or if it was not sealed with `key`."""
     if not OVERHEAD <= len(sealed) <= MAX_DATAGRAM:
         raise MalformedData("datagram", f"invalid length of {len(sealed)} bytes")
     if not sealed.startswith(MAGIC):

@@ -1,6 +1,7 @@
-"""Messages 90 to 96: parts of the checksum database. docs/protocol/proofs.md says who sends what, and when.
+"""Messages 90 to 96, with which peers share checksum database records, tiles and tree heads.
 
-All of it is untrusted until the receiver has verified it up to a signed tree head.
+All of this data is untrusted until the receiver has verified it against a signed tree head. `docs/protocol/proofs.md`
+is the specification.
 """
 
 from __future__ import annotations
@@ -16,13 +17,14 @@ from p2pmods.sumdb.bundle import MAX_LEVELS
 from p2pmods.sumdb.tiles import FULL, Tile
 from p2pmods.sumdb.tlog import HASH_SIZE
 
-MAX_NAME: Final = 256  # characters of a database's name
+MAX_NAME: Final = 256  # characters in a database's name
 MAX_PATH: Final = 1024  # characters
 MAX_VERSION: Final = 256  # characters
-MAX_TEXT: Final = 8 << 10  # bytes of a record: two go.sum lines
-MAX_NOTE: Final = 16 << 10  # bytes; 200 with only the database's signature, 3,500 with others added by nodes
-MAX_TILES: Final = 3 * MAX_LEVELS  # the tile chains of a record, the asker's head and the sender's, see sumdb.bundle
-MAX_SIZE: Final = (1 << 63) - 1  # records
+MAX_TEXT: Final = 8 << 10  # bytes in a record, which is two go.sum lines
+MAX_NOTE: Final = 16 << 10  # bytes; a note has 200 with only the database's signature, and 3,500 with others added
+# the chains for the record, the requester's head and the responder's; see sumdb.bundle
+MAX_TILES: Final = 3 * MAX_LEVELS
+MAX_SIZE: Final = (1 << 63) - 1  # records in a tree
 
 _number = between(0, MAX_SIZE)
 
@@ -34,7 +36,7 @@ def _check_hashes(_: object, attribute: attrs.Attribute[bytes], value: bytes) ->
 
 @part
 class TileHashes:
-    """A tile, whose width is the number of its hashes of 32 bytes."""
+    """A tile and its contents. Its width is the number of 32-byte hashes."""
 
     level: int = attrs.field(validator=between(0, MAX_LEVELS - 1))
     index: int = attrs.field(validator=_number)
@@ -47,9 +49,10 @@ class TileHashes:
 
 @message(90)
 class AskRecord:
-    """Request for the RecordBundle of one module version. `size` is that of the asker's tree, 0 when it has none.
+    """Request for the RecordBundle of one module version.
 
-    `levels` says how many of the record's lowest tiles the asker may lack: it has all the tiles above them.
+    `size` is the size of the requester's tree, or 0 if it has none. `levels` is how many of the record's lowest tiles
+    the requester may lack; it has all the tiles above those.
     """
 
     database: str = attrs.field(validator=at_most(MAX_NAME))
@@ -71,7 +74,7 @@ class AskRecord:
 
 @message(91)
 class RecordBundle:
-    """Record number `id` with its go.sum lines, the sender's signed tree head, and as many tiles as fit."""
+    """Response: record number `id` with its go.sum lines, the sender's signed tree head, and as many tiles as fit."""
 
     id: int = attrs.field(validator=_number)
     text: bytes = attrs.field(validator=at_most(MAX_TEXT))
@@ -95,15 +98,17 @@ class AskTile:
 
 @message(93)
 class TileBytes:
-    """The hashes of the tile that was asked for."""
+    """Response: the hashes of the requested tile."""
 
     hashes: bytes = attrs.field(validator=_check_hashes)
 
 
 @message(94)
 class AskHead:
-    """Request for the HeadBundle. With a `size`: also the tiles that prove the sender's tree consistent with the
-    asker's of that size (0: it has none). Without: only the note.
+    """Request for a HeadBundle.
+
+    `size` is the size of the requester's tree (0 if it has none), and asks for the tiles that prove the two trees
+    consistent. If it is None, only the signed note is requested.
     """
 
     database: str = attrs.field(validator=at_most(MAX_NAME))
@@ -112,7 +117,7 @@ class AskHead:
 
 @message(95)
 class HeadBundle:
-    """The sender's signed tree head, and as many of the wanted tiles as fit."""
+    """Response: the sender's signed tree head, and as many of the requested tiles as fit."""
 
     note: bytes = attrs.field(validator=at_most(MAX_NOTE))
     tiles: tuple[TileHashes, ...] = attrs.field(validator=at_most(MAX_TILES))
@@ -120,7 +125,9 @@ class HeadBundle:
 
 @message(96)
 class NotHeld:
-    """The answer to any of these requests when the node has nothing; the database may still have it."""
+    """Response to any of these requests: the peer has nothing to send. The database itself may still have the
+    data.
+    """
 
 
 Question = AskRecord | AskTile | AskHead

@@ -1,7 +1,7 @@
-"""TLS without I/O: encrypted bytes from the socket go in, plain text comes out, and the other way round.
+"""Sans-I/O TLS: converts between the encrypted bytes on a socket and plaintext.
 
-The standard library's `SSLSocket` returns one record (16 KiB) at a time. Here all records of one read from the socket
-are decrypted at once.
+The standard library's `SSLSocket` returns one record (16 KiB) per call. `TlsMachine` decrypts all the records from
+one socket read at once.
 """
 
 from __future__ import annotations
@@ -9,24 +9,24 @@ from __future__ import annotations
 import ssl
 from typing import Final, cast
 
-# Python 3.10 and early releases of 3.11, as in Debian 12, set it by default with OpenSSL 3.
+# With OpenSSL 3, Python 3.10 and early 3.11 releases (as in Debian 12) set this option by default.
 _CUT_IS_END: Final = getattr(ssl, "OP_IGNORE_UNEXPECTED_EOF", 0)
 
 
 def refuse_cuts(context: ssl.SSLContext) -> None:
-    """Make a cut connection an error in `context`: else an attacker could truncate what is received."""
+    """Make an unexpected EOF an error in `context`. Otherwise an attacker could truncate the received data."""
     context.options &= ~_CUT_IS_END
 
 
 def _raise_cut(error: ssl.SSLError) -> None:
-    """Raise SSLEOFError for a cut, also in those releases of Python, which do not."""
-    reason = getattr(error, "reason", None)  # what the trust store of Windows or macOS refuses has none
+    """Raise SSLEOFError if `error` is an unexpected EOF, even on the Python releases that report it differently."""
+    reason = getattr(error, "reason", None)  # absent on errors from the Windows and macOS trust stores
     if reason == "UNEXPECTED_EOF_WHILE_READING" and not isinstance(error, ssl.SSLEOFError):
         raise ssl.SSLEOFError(*error.args) from error
 
 
 class TlsMachine:
-    """One side of a TLS connection; after the handshake, `object` has the other side's certificate."""
+    """One side of a TLS connection. After the handshake, `object` provides the peer's certificate."""
 
     def __init__(
         self, context: ssl.SSLContext, *, server_side: bool = False, server_hostname: str | None = None
@@ -36,12 +36,12 @@ class TlsMachine:
         self.object = context.wrap_bio(
             self._incoming, self._outgoing, server_side=server_side, server_hostname=server_hostname
         )
-        self.has_ended = False  # the other side said that nothing follows
+        self.has_ended = False  # the peer has signaled the end of the stream
 
     def handshake(self) -> bool:
-        """True when it is done; else more must be sent and received.
+        """Advance the handshake. Return True if it is complete, or False if more data must be exchanged.
 
-        Raises ssl.SSLError; SSLEOFError when the connection was cut.
+        Raises ssl.SSLError, which is an SSLEOFError if the connection was truncated.
         """
         try:
             self.object.do_handshake()
@@ -53,38 +53,38 @@ class TlsMachine:
         return True
 
     def receive(self, data: bytes | memoryview) -> None:
-        """Take bytes from the socket; empty when it ended."""
+        """Add bytes from the socket. Empty `data` signals EOF."""
         if data:
             self._incoming.write(data)
         else:
             self._incoming.write_eof()
 
     def decrypt_into(self, buffer: memoryview) -> int:
-        """Decrypt as much as there is and fits, and return how many bytes; 0 when more must be received.
+        """Decrypt as much as possible into `buffer`. Return the number of bytes, or 0 if more input is needed.
 
-        Raises ssl.SSLError; SSLEOFError when the connection was cut.
+        Raises ssl.SSLError, which is an SSLEOFError if the connection was truncated.
         """
         count = 0
         try:
             while count < len(buffer):
-                got = cast("int", self.object.read(len(buffer) - count, buffer[count:]))
-                if not got:
+                size = cast("int", self.object.read(len(buffer) - count, buffer[count:]))
+                if not size:
                     self.has_ended = True
                     break
-                count += got
+                count += size
         except ssl.SSLWantReadError:
             pass
         except ssl.SSLZeroReturnError:
             self.has_ended = True
         except ssl.SSLError as error:
-            if not count:  # else the next call raises it
+            if not count:  # otherwise the next call raises it
                 _raise_cut(error)
                 raise
         return count
 
     @property
     def has_input(self) -> bool:
-        """Whether received bytes are still to be decrypted."""
+        """Whether there are received bytes that have not been decrypted yet."""
         return self._incoming.pending > 0
 
     def write(self, text: bytes) -> None:
@@ -96,5 +96,5 @@ class TlsMachine:
         return self._outgoing.pending > 0
 
     def to_send(self) -> bytes:
-        """The encrypted bytes to write to the socket."""
+        """Remove and return the encrypted bytes to write to the socket."""
         return self._outgoing.read()

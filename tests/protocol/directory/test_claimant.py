@@ -10,11 +10,11 @@ import pytest
 
 from p2pmods.protocol.directory.actions import Ask, Tell
 from p2pmods.protocol.directory.bans import Strikes
-from p2pmods.protocol.directory.claim_states import ClaimState
 from p2pmods.protocol.directory.claimant import (
     INSIST,
     MAX_SOURCES,
     Claimant,
+    ClaimState,
     FetchFrom,
     GoUpstream,
     Relay,

@@ -9,8 +9,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from p2pmods.protocol.directory.claim_states import ClaimState
-from p2pmods.protocol.directory.claimant import Claimant
+from p2pmods.protocol.directory.claimant import Claimant, ClaimState
 from p2pmods.protocol.directory.key_state import Case, Cases
 from p2pmods.protocol.directory.lease import RENEWED_EVERY
 from p2pmods.protocol.directory.limits import DirectoryLimits

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from p2pmods.protocol.directory.claim_states import ClaimState
+from p2pmods.protocol.directory.claimant import ClaimState
 from simulations.virtual.directory_cluster import VirtualRoom
 from simulations.virtual.directory_node import RoomNode
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from p2pmods.protocol.directory.claim_states import ClaimState
+from p2pmods.protocol.directory.claimant import ClaimState
 from p2pmods.protocol.directory.messages import MAX_DELAY
 from p2pmods.protocol.directory.slow_peer import PatienceLimits
 from simulations.virtual.conditions import Conditions
