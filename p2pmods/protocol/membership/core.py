@@ -180,14 +180,12 @@ class MembershipCounters:
     """Event counts since the machine was created."""
 
     datagrams_out: int = 0
-    datagrams_in: int = 0
     over_rate: int = 0  # datagrams dropped by the rate limits
     malformed: int = 0  # datagrams, records and accusations that cannot be decoded or have a bad signature
     probes: int = 0
     failed_probes: int = 0
     refutations: int = 0
     anti_entropy: int = 0  # exchanges started
-    no_room: int = 0  # records of directors that did not fit in the table
 
 
 @dataclass(slots=True)

@@ -61,7 +61,6 @@ class Statistics:
     gone: int
     gossip_queue: int
     health: int
-    slowest_round_trip: float
     counters: MembershipCounters
 
 
@@ -276,7 +275,6 @@ class Membership:
             gone=len(core.table.gone),
             gossip_queue=len(core.gossip_queue),
             health=self._awareness.multiplier,
-            slowest_round_trip=self._prober.slowest_round_trip,
             counters=replace(core.counters),
         )
 
@@ -301,7 +299,6 @@ class Membership:
         if not core.sources.admit(sender, now):
             core.counters.over_rate += 1
             return
-        core.counters.datagrams_in += 1
         size = len(data) - OVERHEAD
         match core.unseal(data):
             case Ack() as ack if self._checks.acked(ack, self._updates.admit, now):

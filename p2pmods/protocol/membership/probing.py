@@ -83,10 +83,6 @@ class Prober:
         """The seconds that a healthy node waits for a direct ack."""
         return timing.probe_timeout(self._round_trips.p99())
 
-    @property
-    def slowest_round_trip(self) -> float:
-        return self._round_trips.p99()
-
     def begin(self, now: float) -> None:
         """Start the next probe, and set the timer for the one after it."""
         core, multiplier = self._core, self._awareness.multiplier

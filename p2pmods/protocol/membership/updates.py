@@ -165,7 +165,6 @@ class Updates:
         """Offer a record to the table, and return whether the table accepted it."""
         core, node = self._core, record.record.public_key
         offer = core.table.offer(record)
-        core.counters.no_room += offer is Offer.REFUSED
         if offer in (Offer.IGNORED, Offer.REFUSED):
             return False
         if offer is Offer.JOINED:
