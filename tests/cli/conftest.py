@@ -1,4 +1,4 @@
-"""Homes of their own: no test here reads or writes the settings of whoever runs it."""
+"""Fixtures that give each test its own home directory, so that none reads or writes the developer's settings."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ ROOT = Path(__file__).parents[2]
 
 @pytest.fixture(autouse=True)
 def home(tmp_path: Path, tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """An empty home directory for this test, with every variable that p2pmods and go would read cleared."""
+    """An empty home directory for this test. Every variable that p2pmods and `go` would read is cleared."""
     home = tmp_path / "home"
     home.mkdir()
     for name in list(os.environ):
@@ -26,9 +26,10 @@ def home(tmp_path: Path, tmp_path_factory: pytest.TempPathFactory, monkeypatch: 
     monkeypatch.setenv("USERPROFILE", str(home))
     monkeypatch.setenv("LOCALAPPDATA", str(home / "local"))
     monkeypatch.setenv("APPDATA", str(home / "roaming"))
-    monkeypatch.setenv("WIN_PD_OVERRIDE_LOCAL_APPDATA", str(home / "local"))  # platformdirs asks Windows otherwise
+    # Otherwise platformdirs queries Windows.
+    monkeypatch.setenv("WIN_PD_OVERRIDE_LOCAL_APPDATA", str(home / "local"))
     monkeypatch.setenv("PYTHONPATH", str(ROOT))
-    if os.name == "nt":  # the user's own task is not for tests to remove
+    if os.name == "nt":  # Keep tests from removing the developer's own scheduled task.
         schtasks = script(tmp_path_factory.getbasetemp() / "system" / "schtasks", "sys.exit(1)")
         monkeypatch.setenv("PATH", str(schtasks.parent), prepend=";")
     return home
@@ -36,7 +37,7 @@ def home(tmp_path: Path, tmp_path_factory: pytest.TempPathFactory, monkeypatch: 
 
 @pytest.fixture
 def go_command() -> Path:
-    """The real go command."""
+    """The path of the real `go` command."""
     go = find_go({"PATH": os.environ["PATH"]})
     if go is None or shutil.which(str(go)) is None:
         pytest.skip("no go command")

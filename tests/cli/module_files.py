@@ -1,4 +1,4 @@
-"""Modules on disk, laid out as a store or a module cache has them, for a real go command to load."""
+"""Modules on disk, in the layout of a store or a module cache, for the real `go` command to load."""
 
 from __future__ import annotations
 
@@ -14,19 +14,21 @@ if TYPE_CHECKING:
 
 
 class ModuleFiles:
-    """`place` is laid out like `$GOMODCACHE/cache/download`."""
+    """The module files in `root`, which is laid out like `$GOMODCACHE/cache/download`."""
 
     def __init__(self, place: Path) -> None:
         self.place = place
 
     def add(self, module: str, files: dict[str, str], *requires: str) -> str:
-        """Put a module there; its two go.sum lines."""
+        """Write a module's files and return its two go.sum lines."""
         path, _, version = module.partition("@")
-        one = ModuleVersion(path, version)
-        needs = "".join(f"require {need.replace('@', ' ')}\n" for need in requires)
-        mod = f"module {path}\n\ngo 1.21\n{needs}".encode()
-        data = make_module_zip(one, {"go.mod": mod, **{name: text.encode() for name, text in files.items()}})
-        h1 = check_module_zip(one, len(data), lambda offset, length: data[offset : offset + length]).h1
+        module_version = ModuleVersion(path, version)
+        requirements = "".join(f"require {required.replace('@', ' ')}\n" for required in requires)
+        mod = f"module {path}\n\ngo 1.21\n{requirements}".encode()
+        data = make_module_zip(
+            module_version, {"go.mod": mod, **{name: text.encode() for name, text in files.items()}}
+        )
+        h1 = check_module_zip(module_version, len(data), lambda offset, length: data[offset : offset + length]).h1
         info = f'{{"Version":"{version}","Time":"2024-01-01T00:00:00Z"}}'.encode()
         for kind, content in ((FileKind.MOD, mod), (FileKind.ZIP, data), (FileKind.INFO, info)):
             self.file(module, kind).parent.mkdir(parents=True, exist_ok=True)
@@ -41,13 +43,13 @@ class ModuleFiles:
         return self.file(module, FileKind.ZIP)
 
     def remove(self, module: str) -> None:
-        """The module is gone, all of it."""
+        """Delete all files of a module."""
         for kind in FileKind:
             self.file(module, kind).unlink()
 
 
 def contents(directory: Path) -> dict[str, bytes]:
-    """Every file below it."""
+    """Return the contents of every file below `directory`, by relative path."""
     return {
         path.relative_to(directory).as_posix(): path.read_bytes() for path in directory.rglob("*") if path.is_file()
     }

@@ -1,4 +1,4 @@
-"""Helpers for asserting on text for people without depending on its layout."""
+"""Helpers for asserting on human-readable output without depending on its layout."""
 
 from __future__ import annotations
 

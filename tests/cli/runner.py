@@ -1,4 +1,4 @@
-"""Runs `p2pmods` as a person does: in a process of its own, or, where that makes no difference, in this one."""
+"""Run `p2pmods` as a user does: in a separate process, or in this one where that makes no difference."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ DEADLINE = 60.0
 
 @dataclass(frozen=True, slots=True)
 class Ended:
-    """What a command left behind."""
+    """The exit status and output of a finished command."""
 
     status: int
     out: str
@@ -31,7 +31,7 @@ class Ended:
 
 
 def p2pmods(*arguments: str | Path, env: Mapping[str, str] | None = None, cwd: Path | None = None) -> Ended:
-    """Run `python -m p2pmods arguments…` to its end, with `env` on top of this process's environment."""
+    """Run `python -m p2pmods arguments…` to completion, with `env` added to this process's environment."""
     done = subprocess.run(
         [sys.executable, "-m", "p2pmods", *map(str, arguments)],
         env={**os.environ, **(env or {})},
@@ -46,9 +46,9 @@ def p2pmods(*arguments: str | Path, env: Mapping[str, str] | None = None, cwd: P
 
 
 def p2pmods_here(*arguments: str | Path, env: Mapping[str, str] | None = None, cwd: Path | None = None) -> Ended:
-    """The same in this process, for commands that only ask and tell: starting Python takes longer than most do.
+    """Run a command in this process, because starting Python takes longer than most commands do.
 
-    Any thread will do, but one at a time.
+    This suits commands that only query and print. Any thread may call it, but only one at a time.
     """
     out, err = (io.TextIOWrapper(io.BytesIO(), "utf-8", newline="\n", write_through=True) for _ in range(2))
     with pytest.MonkeyPatch.context() as patch, redirect_stdout(out), redirect_stderr(err):
@@ -57,11 +57,11 @@ def p2pmods_here(*arguments: str | Path, env: Mapping[str, str] | None = None, c
         if cwd is not None:
             patch.chdir(cwd)
         status = run([str(argument) for argument in arguments])
-    said, complained = (stream.buffer.getvalue().decode() for stream in (out, err))  # type: ignore[attr-defined]
-    return Ended(status, said, complained)
+    out_text, err_text = (stream.buffer.getvalue().decode() for stream in (out, err))  # type: ignore[attr-defined]
+    return Ended(status, out_text, err_text)
 
 
 def is_one_error(text: str) -> bool:
-    """Whether `text` is a single line, optionally followed by one `hint:` line."""
+    """Return whether `text` is a single line, optionally followed by one `hint:` line."""
     lines = text.splitlines()
     return len(lines) == 1 or (len(lines) == 2 and lines[1].startswith("hint: "))

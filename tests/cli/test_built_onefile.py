@@ -1,4 +1,4 @@
-"""The one file as `.ci/onefile` built it, on a system without Python."""
+"""Tests for the standalone binary that `.ci/onefile` built, run without Python on PATH."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ if TYPE_CHECKING:
 
 pytestmark = pytest.mark.onefile
 BUILT = Path(__file__).parents[2] / "dist" / "p2pmods"
-TO_START = 1.5  # seconds of processor time, as others may use the machine
+TO_START = 1.5  # Seconds of CPU time. Wall time would depend on the machine's other load.
 
 
 @pytest.fixture
 def run(tmp_path: Path) -> Callable[..., str]:
-    """Runs the file, under another name, to its end; returns what it printed."""
+    """A function that runs a renamed copy of the binary to completion and returns its output."""
     program, unpacked = tmp_path / "another name", tmp_path / "tmp"
     shutil.copy(BUILT, program)
     unpacked.mkdir()
@@ -47,26 +47,26 @@ def processor_time() -> float:
     return used.ru_utime + used.ru_stime
 
 
-def test_it_starts_quickly(run: Callable[..., str]) -> None:
+def test_binary_starts_quickly(run: Callable[..., str]) -> None:
     before = processor_time()
     assert run("--version").startswith("p2pmods ")
     assert processor_time() - before < TO_START
 
 
-def test_a_program_gets_a_node_and_none_of_its_libraries(run: Callable[..., str]) -> None:
-    said = run("run", "--no-mesh", "--offline", "--", "/usr/bin/env")
-    assert "GOPROXY=http://127.0.0.1:" in said
-    assert "LD_LIBRARY_PATH" not in said
+def test_child_program_gets_a_node_but_not_the_bundled_libraries(run: Callable[..., str]) -> None:
+    output = run("run", "--no-mesh", "--offline", "--", "/usr/bin/env")
+    assert "GOPROXY=http://127.0.0.1:" in output
+    assert "LD_LIBRARY_PATH" not in output
 
 
-def test_its_node_has_the_files_of_the_page(run: Callable[..., str]) -> None:
+def test_binary_includes_the_dashboard_files(run: Callable[..., str]) -> None:
     url = "os.environ['GOPROXY'].rpartition('/')[0] + '/-/page.js'"
-    ask = f"import os, urllib.request; print(urllib.request.urlopen({url}).status)"
-    assert run("run", "--no-mesh", "--offline", "--", sys.executable, "-c", ask) == "200\n"
+    code = f"import os, urllib.request; print(urllib.request.urlopen({url}).status)"
+    assert run("run", "--no-mesh", "--offline", "--", sys.executable, "-c", code) == "200\n"
 
 
-def test_what_a_killed_one_left_is_removed(run: Callable[..., str], tmp_path: Path) -> None:
-    left = tmp_path / "tmp" / "_MEIleft"
-    (left / "p2pmods").mkdir(parents=True)
-    os.utime(left, (time.time() - 3600,) * 2)
+def test_files_left_by_a_killed_process_are_removed(run: Callable[..., str], tmp_path: Path) -> None:
+    leftover = tmp_path / "tmp" / "_MEIleft"
+    (leftover / "p2pmods").mkdir(parents=True)
+    os.utime(leftover, (time.time() - 3600,) * 2)
     run("--version")

@@ -1,4 +1,4 @@
-"""What a shell offers at a TAB: commands, flags and files, and quickly."""
+"""Tests for shell completion of commands, flags and files."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 def offered(line: str) -> list[str]:
-    """What could stand for the last word of `line`, each with its kind."""
+    """Return the completions for the last word of `line`, each with its kind."""
     words = line.split(" ")
     env = {COMPLETE: "bash_complete", "COMP_WORDS": line, "COMP_CWORD": str(len(words) - 1)}
     done = p2pmods_here(env=env)
@@ -39,7 +39,7 @@ def offered(line: str) -> list[str]:
         ("p2pmods get --data /tm", ["file,/tm"]),
     ],
 )
-def test_a_tab_offers_what_can_come_next(line: str, found: list[str]) -> None:
+def test_completion_offers_commands_flags_and_files(line: str, found: list[str]) -> None:
     assert offered(line)[: len(found)] == found
 
 
@@ -47,7 +47,7 @@ def test_hidden_commands_are_not_offered() -> None:
     assert "plain,run" not in offered("p2pmods service ")
 
 
-def test_a_tab_loads_none_of_the_heavy_packages() -> None:
+def test_completion_imports_none_of_the_heavy_packages() -> None:
     code = (
         "import sys; from p2pmods.cli.main import run; run([]);"
         "print([m for m in ('trio', 'httpx', 'cryptography', 'attrs', 'p2pmods.config') if m in sys.modules])"
@@ -58,7 +58,7 @@ def test_a_tab_loads_none_of_the_heavy_packages() -> None:
 
 
 @pytest.mark.skipif(shutil.which("bash") is None, reason="needs bash")
-def test_the_line_for_bash_switches_it_on(tmp_path: Path) -> None:
+def test_bash_source_script_enables_completion(tmp_path: Path) -> None:
     command = tmp_path / "p2pmods"
     command.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m p2pmods "$@"\n')
     command.chmod(0o755)
@@ -72,7 +72,7 @@ def test_the_line_for_bash_switches_it_on(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("instruction", ["tcsh_source", "bash", "\x1b[m"])
-def test_another_shell_is_refused_with_those_that_will_do(instruction: str) -> None:
+def test_unsupported_shell_error_lists_the_supported_ones(instruction: str) -> None:
     done = p2pmods_here(env={COMPLETE: instruction})
     assert done.status == 2
     assert "bash_source, zsh_source, fish_source, powershell_source" in done.err

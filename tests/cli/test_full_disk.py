@@ -1,4 +1,4 @@
-"""Where the data directory takes no writes, a node is found and used all the same."""
+"""Tests that commands can find and use a node whose data directory is not writable."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def test_a_node_that_cannot_write_node_json_is_found(data: Path) -> None:
     assert not fs.elsewhere(data).exists()
 
 
-def test_once_there_is_room_node_json_is_where_it_belongs(data: Path) -> None:
+def test_node_json_returns_to_the_data_directory_once_it_is_writable(data: Path) -> None:
     write_node_file(data, FACTS)
     unseal(data)
     write_node_file(data, NodeFile("http://127.0.0.1:2", None, "id", "other"))
@@ -49,7 +49,7 @@ def test_once_there_is_room_node_json_is_where_it_belongs(data: Path) -> None:
     assert found.token == "other"
 
 
-def test_what_somebody_else_could_have_written_is_not_believed(data: Path) -> None:
+def test_node_json_in_a_world_writable_directory_is_ignored(data: Path) -> None:
     write_node_file(data, FACTS)
     fs.elsewhere(data).chmod(0o777)
     assert read_node_file(data) is None
@@ -64,6 +64,6 @@ def test_a_command_uses_a_node_whose_disk_is_full(data: Path) -> None:
     assert not is_leased(data)
 
 
-def test_a_key_that_cannot_be_kept_serves_for_this_run(data: Path) -> None:
+def test_key_that_cannot_be_saved_is_used_for_this_run(data: Path) -> None:
     assert node_id(load_or_create(data, bytes(32)))
     assert not list(data.iterdir())

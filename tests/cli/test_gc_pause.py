@@ -1,4 +1,4 @@
-"""How a node is loaded."""
+"""Tests for pausing the garbage collector during imports."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 from p2pmods.cli.gc_pause import paused_gc
 
 
-def test_garbage_is_looked_for_again_when_all_is_loaded() -> None:
+def test_garbage_collector_is_reenabled_after_the_block() -> None:
     try:
         with paused_gc():
             assert not gc.isenabled()

@@ -43,7 +43,7 @@ def help_of(path: str) -> str:
 def options_of(path: str) -> list[click.Option]:
     command = COMMANDS[path]
     context = click.Context(command, **app.context_settings)  # click caches the help option of the first context
-    return [one for one in command.get_params(context) if isinstance(one, click.Option)]
+    return [param for param in command.get_params(context) if isinstance(param, click.Option)]
 
 
 def examples_of(path: str) -> list[str]:
@@ -55,7 +55,7 @@ def parse(arguments: list[str]) -> str:
     """Parse a command line without running it, and return the path of its command. Raises click.UsageError."""
     context = app.make_context("p2pmods", list(arguments))
     while isinstance(context.command, click.Group):
-        # click keeps a subcommand's name to itself, so ask the parser again for the remaining words.
+        # click does not expose a subcommand's name, so parse again to get the remaining words.
         _, rest, _ = context.command.make_parser(context).parse_args(list(arguments))
         if not rest:
             break

@@ -1,4 +1,4 @@
-"""The pieces of the commands that need no node: what go would read, need and print."""
+"""Tests for the parts of the commands that need no node: reading projects, planning, finding nodes and formatting."""
 
 from __future__ import annotations
 
@@ -37,14 +37,13 @@ from p2pmods.gomod.modfile import parse_go_mod
 from p2pmods.gomod.module import FileKind
 from p2pmods.store.datadir.fs import remove_tree
 from p2pmods.store.datadir.node_leases import NodeLease, is_leased
-from p2pmods.store.ledger import StoreStatistics
-from p2pmods.store.store import Store
+from p2pmods.store.store import Store, StoreStatistics
 from tests.cli.runner import is_one_error
 
 H1 = "h1:" + "A" * 43 + "="
 
 
-def test_go_files_are_found_from_below(tmp_path: Path) -> None:
+def test_go_files_are_found_from_a_subdirectory(tmp_path: Path) -> None:
     (tmp_path / "go.mod").write_text("module example.com/a\n")
     (tmp_path / "go.sum").write_text("")
     (tmp_path / "x" / "y").mkdir(parents=True)
@@ -80,10 +79,10 @@ def test_a_workspace_has_the_sums_of_all_its_modules(tmp_path: Path) -> None:
     [
         ("go 1.21\ntoolchain go1.99.1\n", "go 1.21\n", "go1.99.1"),
         ("go 1.99\n", "go 1.21\n", "go1.99.0"),
-        ("go 1.21\n", "go 1.21\ntoolchain go1.99.1\n", None),  # go looks at the one in go.work
+        ("go 1.21\n", "go 1.21\ntoolchain go1.99.1\n", None),  # `go` uses only the toolchain line of go.work.
     ],
 )
-def test_in_a_workspace_go_work_says_which_toolchain(
+def test_go_work_selects_the_toolchain_in_a_workspace(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, work: str, mod: str, needed: str | None
 ) -> None:
     monkeypatch.setenv("GOTOOLCHAIN", "auto")
@@ -96,7 +95,7 @@ def test_in_a_workspace_go_work_says_which_toolchain(
     assert [key.module.path for key in plan_targets([str(tmp_path)]).files] == ["golang.org/toolchain"] * bool(needed)
 
 
-def test_modules_of_one_workspace_are_not_needed_from_anywhere(tmp_path: Path) -> None:
+def test_workspace_modules_are_not_downloaded(tmp_path: Path) -> None:
     (tmp_path / "go.work").write_text("use ./a\nuse ./b\n")
     for name, more in (("a", "require example.com/b v0.1.0\n"), ("b", "")):
         (tmp_path / name).mkdir()
@@ -111,8 +110,8 @@ def test_modules_of_one_workspace_are_not_needed_from_anywhere(tmp_path: Path) -
         needs_of(alone, {"PATH": ""})
 
 
-def test_what_go_work_replaces_is_asked_of_nobody(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Though the modules of the workspace, built alone, have it in their go.mod and go.sum."""
+def test_module_replaced_by_go_work_is_not_requested(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """This holds even though the workspace's modules list it in their own go.mod and go.sum."""
     (tmp_path / "go.work").write_text(
         "go 1.21\nuse ./a\nuse ./b\n"
         "replace corp.example/x => ./x\nreplace corp.example/y v1.0.0 => corp.example/z v1.2.0\n"
@@ -126,7 +125,7 @@ def test_what_go_work_replaces_is_asked_of_nobody(tmp_path: Path, monkeypatch: p
             f"module example.com/{name}\nrequire corp.example/x v1.0.0\nrequire corp.example/y v1.0.0\n"
             f"require c.example v1.0.0\n{more}"
         )
-        lines = [f"corp.example/{one} {H1}\n" for one in ("x v1.0.0", "y v1.0.0", "y v1.1.0/go.mod", "z v1.2.0")]
+        lines = [f"corp.example/{entry} {H1}\n" for entry in ("x v1.0.0", "y v1.0.0", "y v1.1.0/go.mod", "z v1.2.0")]
         (tmp_path / name / "go.sum").write_text("".join(lines))
     named = {str(module) for module in plan_targets([str(tmp_path)]).modules}
     assert named == {"corp.example/y@v1.1.0", "corp.example/z@v1.2.0"}
@@ -142,7 +141,7 @@ def test_what_go_work_replaces_is_asked_of_nobody(tmp_path: Path, monkeypatch: p
     ("notes", "in_module", "in_workspace"),
     [("", True, False), ("# a.example v1.0.0\n", True, False), ("## workspace\n# a.example v1.0.0\n", False, True)],
 )
-def test_a_vendor_directory_counts_where_go_uses_it(
+def test_vendor_directory_is_used_only_where_go_uses_it(
     tmp_path: Path, notes: str, in_module: bool, in_workspace: bool
 ) -> None:
     (tmp_path / "go.mod").write_text("module example.com/a\ngo 1.22\n")
@@ -168,7 +167,7 @@ def test_go_env_may_turn_a_workspace_off(tmp_path: Path) -> None:
     ("go", "selected"),
     [("go 1.17", ["a.example@v1.0.0"]), ("go 1.16", ["a.example@v1.0.0", "b.example@v1.0.0"]), ("", None)],
 )
-def test_a_build_takes_what_go_mod_names_or_before_go_1_17_go_sum(
+def test_selected_modules_come_from_go_mod_or_before_go_1_17_from_go_sum(
     tmp_path: Path, go: str, selected: list[str] | None
 ) -> None:
     (tmp_path / "go.mod").write_text(f"module m.example\n{go}\nrequire a.example v1.0.0\n")
@@ -183,7 +182,7 @@ def test_a_build_takes_what_go_mod_names_or_before_go_1_17_go_sum(
     assert project.directory is None
 
 
-def test_files_that_cannot_be_read_are_one_error(tmp_path: Path) -> None:
+def test_unreadable_go_sum_is_a_user_error(tmp_path: Path) -> None:
     (tmp_path / "go.sum").write_text("three words are not enough here\n")
     with pytest.raises(UserError, match="wrong number of fields"):
         read_sums([tmp_path / "go.sum"])
@@ -210,7 +209,7 @@ LOCAL = LocalGo("1.25.3", "linux", "amd64")
         ("", None),
     ],
 )
-def test_the_toolchain_that_go_would_switch_to(lines: str, needed: str | None) -> None:
+def test_needed_toolchain_matches_the_choice_of_go(lines: str, needed: str | None) -> None:
     mod = parse_go_mod(f"module example.com/a\n{lines}\n".encode())
     assert needed_toolchain([mod], LOCAL) == needed
 
@@ -228,7 +227,7 @@ def test_the_toolchain_that_go_would_switch_to(lines: str, needed: str | None) -
         ("go1.27.1+auto", "go1.27.1"),
     ],
 )
-def test_gotoolchain_may_name_one_or_forbid_others(setting: str, needed: str | None) -> None:
+def test_gotoolchain_can_select_or_forbid_a_toolchain(setting: str, needed: str | None) -> None:
     mod = parse_go_mod(b"module example.com/a\ngo 1.26.0\n")
     assert needed_toolchain([mod], LOCAL, setting) == needed
 
@@ -237,7 +236,7 @@ def test_a_toolchain_is_a_module_version_for_this_machine() -> None:
     assert str(toolchain_module("go1.26.0", LOCAL)) == "golang.org/toolchain@v0.0.1-go1.26.0.linux-amd64"
 
 
-def test_targets_of_get(tmp_path: Path) -> None:
+def test_plan_of_go_mod_go_sum_and_module_targets(tmp_path: Path) -> None:
     (tmp_path / "go.mod").write_text(
         "module example.com/a\nrequire (\n example.com/b v1.0.0\n example.com/c v1.0.0\n example.com/d v1.0.0\n)\n"
         "replace example.com/c => ../c\nreplace example.com/d => example.com/e v1.2.3\n"
@@ -254,14 +253,14 @@ def test_targets_of_get(tmp_path: Path) -> None:
     assert sorted(kinds.values()) == [FileKind.INFO, FileKind.MOD, FileKind.MOD, FileKind.ZIP]
 
 
-def test_a_tag_of_a_module_from_before_modules_is_looked_up_as_go_get_does() -> None:
+def test_incompatible_major_version_is_resolved_as_go_get_does() -> None:
     assert plan_targets(["example.com/old@v28.5.2"]).queries == [Query("example.com/old", "v28.5.2")]
     with pytest.raises(UsageError, match="should be v2, not v1"):
         plan_targets(["example.com/new/v2@v1.0.0"])
 
 
 @given(st.text(max_size=40))
-def test_any_target_is_a_plan_or_one_clear_error(text: str) -> None:
+def test_any_target_gives_a_plan_or_one_error(text: str) -> None:
     if "\0" in text or text in ("", ".", "..") or "/" in text:
         return
     try:
@@ -271,7 +270,7 @@ def test_any_target_is_a_plan_or_one_clear_error(text: str) -> None:
 
 
 @pytest.mark.parametrize("setting", ["", "off"])
-def test_a_go_work_is_all_modules_of_the_workspace(
+def test_go_work_target_covers_all_modules_of_the_workspace(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, setting: str
 ) -> None:
     monkeypatch.setenv("GOWORK", setting)
@@ -285,7 +284,7 @@ def test_a_go_work_is_all_modules_of_the_workspace(
         plan_targets([str(tmp_path / "a" / "go.work")])
 
 
-def test_a_target_longer_than_a_file_name_is_one_clear_error() -> None:
+def test_target_longer_than_a_file_name_is_a_usage_error() -> None:
     with pytest.raises(UsageError, match="invalid target"):
         plan_targets(["x" * 5000])
 
@@ -315,7 +314,7 @@ def test_a_data_directory_that_cannot_be_used_is_named(tmp_path: Path) -> None:
         NodeLease(tmp_path / "data")
 
 
-def test_a_command_that_is_told_to_end_while_its_node_starts_waits_for_no_deadline(
+def test_interrupt_while_the_node_starts_cancels_the_start_timer(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     start = threading.Timer.start
@@ -335,24 +334,24 @@ def test_a_command_that_is_told_to_end_while_its_node_starts_waits_for_no_deadli
     assert timers[0].finished.is_set()
 
 
-def test_what_a_dead_process_left_is_no_lease_and_is_removed(tmp_path: Path) -> None:
+def test_lease_file_of_a_dead_process_is_ignored_and_removed(tmp_path: Path) -> None:
     (tmp_path / "leases").mkdir()
-    left = tmp_path / "leases" / "123-abc"
-    left.write_text("")
-    os.utime(left, (1, 1))
+    leftover = tmp_path / "leases" / "123-abc"
+    leftover.write_text("")
+    os.utime(leftover, (1, 1))
     assert not is_leased(tmp_path)
-    assert not left.exists()
+    assert not leftover.exists()
 
 
 @pytest.mark.parametrize("text", ["", "[]", "{}", '{"pid": "x"}', "[" * 10_000, '{"pid": 1, "api": null}'])
-def test_a_damaged_node_json_is_no_node(tmp_path: Path, text: str) -> None:
+def test_damaged_node_json_is_ignored(tmp_path: Path, text: str) -> None:
     (tmp_path / NODE_FILE).write_text(text)
     assert find_node(tmp_path) is None
 
 
 def write_node(data: Path, url: str, pid: int) -> None:
-    facts = {"pid": pid, "api": url, "peer": None, "node_id": "n", "token": "t"}
-    (data / NODE_FILE).write_text(json.dumps(facts))
+    fields = {"pid": pid, "api": url, "peer": None, "node_id": "n", "token": "t"}
+    (data / NODE_FILE).write_text(json.dumps(fields))
 
 
 @pytest.mark.parametrize(
@@ -371,46 +370,46 @@ def write_node(data: Path, url: str, pid: int) -> None:
     ],
     ids=str,
 )
-def test_what_no_node_can_have_written_is_no_node(tmp_path: Path, facts: dict[str, Any]) -> None:
-    honest = {"pid": os.getpid(), "api": "http://127.0.0.1:1", "peer": None, "node_id": "n", "token": "t"}
-    (tmp_path / NODE_FILE).write_text(json.dumps(honest))
+def test_node_json_with_impossible_values_is_ignored(tmp_path: Path, facts: dict[str, Any]) -> None:
+    valid = {"pid": os.getpid(), "api": "http://127.0.0.1:1", "peer": None, "node_id": "n", "token": "t"}
+    (tmp_path / NODE_FILE).write_text(json.dumps(valid))
     assert read_node_file(tmp_path) is not None
-    (tmp_path / NODE_FILE).write_text(json.dumps({**honest, **facts}))
+    (tmp_path / NODE_FILE).write_text(json.dumps({**valid, **facts}))
     assert read_node_file(tmp_path) is None
     assert find_node(tmp_path) is None
 
 
-def test_a_node_that_died_is_no_node(tmp_path: Path) -> None:
+def test_node_json_of_a_dead_node_is_ignored(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
     write_node(tmp_path, f"http://127.0.0.1:{port}", os.getpid())
-    assert find_node(tmp_path) is None, "its process id is somebody else's now, and nobody listens"
+    assert find_node(tmp_path) is None, "the process ID was reused, and nothing listens"
     write_node(tmp_path, f"http://127.0.0.1:{port}", 0)
     assert find_node(tmp_path) is None
     assert read_node_file(tmp_path) == RunningNode(0, f"http://127.0.0.1:{port}", "t", None, "n")
 
 
 @pytest.mark.posix("POSIX pipes")
-def test_a_pipe_in_the_place_of_node_json_is_no_node_and_not_waited_for(tmp_path: Path) -> None:
+def test_node_json_that_is_a_fifo_is_ignored_without_blocking(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / NODE_FILE)
     assert find_node(tmp_path) is None
 
 
-def test_a_node_that_hangs_is_an_error_that_names_it(tmp_path: Path) -> None:
+def test_unresponsive_node_is_an_error_that_names_its_process(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         write_node(tmp_path, f"http://127.0.0.1:{server.getsockname()[1]}", os.getpid())
         with closing(Store.open(tmp_path)), pytest.raises(UserError, match=f"process {os.getpid()}"):
             find_node(tmp_path, CommandLimits(health=0.05))
 
 
-def test_a_silent_port_of_another_program_is_not_waited_for(tmp_path: Path) -> None:
+def test_unresponsive_port_of_another_program_is_not_waited_for(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         write_node(tmp_path, f"http://127.0.0.1:{server.getsockname()[1]}", os.getpid())
         assert find_node(tmp_path, CommandLimits(health=600)) is None
 
 
 class Anything(http.server.BaseHTTPRequestHandler):
-    """A server that finds everything, as those of single-page applications do."""
+    """A server that responds with 200 to every path, as those of single-page applications do."""
 
     def do_GET(self) -> None:
         self.send_response(200)
@@ -422,7 +421,7 @@ class Anything(http.server.BaseHTTPRequestHandler):
         pass
 
 
-def test_a_node_json_of_another_machine_is_no_node_though_somebody_answers(tmp_path: Path) -> None:
+def test_node_json_is_ignored_if_another_server_responds_on_its_port(tmp_path: Path) -> None:
     with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Anything) as server:
         thread = threading.Thread(target=server.serve_forever)
         thread.start()
@@ -435,7 +434,7 @@ def test_a_node_json_of_another_machine_is_no_node_though_somebody_answers(tmp_p
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="/proc")
-def test_who_listens_on_a_port_is_told(tmp_path: Path) -> None:
+def test_process_listening_on_a_port_is_identified(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
         assert (process_on("localhost", port) or "").startswith(f"process {os.getpid()} (")
@@ -444,7 +443,7 @@ def test_who_listens_on_a_port_is_told(tmp_path: Path) -> None:
     assert process_on("127.0.0.1", port) is None
 
 
-def test_a_program_is_found_and_its_end_is_told(tmp_path: Path) -> None:
+def test_find_program_and_execute_report_statuses_like_a_shell(tmp_path: Path) -> None:
     with pytest.raises(NoSuchProgram):
         find_program("no-such-command", {"PATH": str(tmp_path)})
     assert execute(sys.executable, ["python", "-c", "raise SystemExit(5)"], os.environ) == 5
@@ -460,7 +459,7 @@ def test_a_program_is_found_and_its_end_is_told(tmp_path: Path) -> None:
 
 
 @pytest.mark.posix("signals")
-def test_under_nohup_the_command_ignores_the_hangup_too() -> None:
+def test_command_inherits_an_ignored_sighup() -> None:
     code = "import signal; raise SystemExit(7 if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN else 0)"
     before = signal.signal(signal.SIGHUP, signal.SIG_IGN)
     try:
@@ -470,22 +469,22 @@ def test_under_nohup_the_command_ignores_the_hangup_too() -> None:
         signal.signal(signal.SIGHUP, before)
 
 
-def test_a_module_cache_is_removed_though_go_made_it_read_only(tmp_path: Path) -> None:
-    place = tmp_path / "cache" / "m@v1"
-    place.mkdir(parents=True)
-    (place / "f").write_text("x")
-    (place / "f").chmod(0o400)
-    place.chmod(0o500)
+def test_read_only_module_cache_can_be_removed(tmp_path: Path) -> None:
+    directory = tmp_path / "cache" / "m@v1"
+    directory.mkdir(parents=True)
+    (directory / "f").write_text("x")
+    (directory / "f").chmod(0o400)
+    directory.chmod(0o500)
     remove_tree(tmp_path / "cache")
     assert not (tmp_path / "cache").exists()
 
 
-def test_status_shows_nothing_that_a_terminal_would_obey() -> None:
+def test_status_escapes_control_characters() -> None:
     evil = "\x1b]0;owned\x07"
     counts = {"files": 1, "bytes": 10}
     failure = {"at": 0, "name": evil, "hint": "", "verdict": "not found", "tried": [[evil, evil]]}
     failure["advice"] = f"run {evil}"
-    said = status_human(
+    lines = status_human(
         {
             "api": "http://127.0.0.1:1",
             "node_id": "n",
@@ -504,24 +503,22 @@ def test_status_shows_nothing_that_a_terminal_would_obey() -> None:
         },
         Path("data"),
     )
-    assert "\x1b" not in "\n".join(said)
-    assert "Alarms (1)" in said
-    assert len([line for line in said if "hint: run \\x1b" in line]) == 1, "Repeated advice is shown once."
+    assert "\x1b" not in "\n".join(lines)
+    assert "Alarms (1)" in lines
+    assert len([line for line in lines if "hint: run \\x1b" in line]) == 1, "Repeated advice is shown once."
 
 
 @pytest.mark.parametrize(
-    ("held", "limit", "said"),
+    ("used", "limit", "expected"),
     [
         (7 * 10**9, 10**10, "7.0 GB of 10 GB (70%)"),
         (9 * 10**9, 10**10, "9.0 GB of 10 GB (90%; evicting"),
         (9 * 10**9, None, "9.0 GB"),
     ],
 )
-def test_status_says_how_much_of_the_disk_limit_is_used_and_when_that_is_too_much(
-    held: int, limit: int | None, said: str
-) -> None:
-    report = status_report(StoreStatistics(modules=1, files=3, bytes=held), None, limit)
-    assert (report["held"]["bytes"], report["held"]["limit"]) == (held, limit)
+def test_status_shows_disk_usage_and_eviction(used: int, limit: int | None, expected: str) -> None:
+    report = status_report(StoreStatistics(modules=1, files=3, bytes=used), None, limit)
+    assert (report["held"]["bytes"], report["held"]["limit"]) == (used, limit)
     [line] = [line for line in status_human(report, Path("data")) if "Disk usage" in line]
-    assert said in line
+    assert expected in line
     assert ("%" in line) == (limit is not None)

@@ -1,4 +1,4 @@
-"""A user whose default port is taken gets a port of their own and keeps it."""
+"""Tests that a user whose default port is in use gets another port and keeps it."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def env(home: Path) -> dict[str, str]:
 
 @pytest.fixture
 async def world(home: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[World]:
-    """Commands that run in this process find their default port in use."""
+    """A world in which commands that run in this process find their default port in use."""
     world = World(home)
     with socket.create_server(("127.0.0.1", 0)) as taken:
         monkeypatch.setattr("p2pmods.cli.listen_port.DEFAULT_PORT", taken.getsockname()[1])

@@ -1,4 +1,4 @@
-"""The shape of the command line: one error on stderr when it fails, and a quick answer."""
+"""Tests for the command line as a whole: help, exit statuses, error output, signals and startup time."""
 
 from __future__ import annotations
 
@@ -14,36 +14,36 @@ import click
 import pytest
 
 from p2pmods import __version__
-from p2pmods.cli import signals as ending
+from p2pmods.cli import signals
 from p2pmods.cli.app import app
 from p2pmods.cli.main import run
 from p2pmods.cli.terminal.output import duration, plural, size, table
 from tests.cli.runner import is_one_error, p2pmods, p2pmods_here
-from tests.cli.world import wait_for
+from tests.polling import wait_until_sync
 
 if TYPE_CHECKING:
     from pathlib import Path
 
 
 def test_help_lists_commands_in_groups_with_a_line_for_each() -> None:
-    said = p2pmods_here("--help").out
-    groups = re.findall(r"^(\w+):$", said, re.MULTILINE)
+    output = p2pmods_here("--help").out
+    groups = re.findall(r"^(\w+):$", output, re.MULTILINE)
     assert groups == ["Examples", "Build", "Share", "Inspect", "Manage", "Options"]
-    rows = re.findall(r"^  ([\w-]+) +\S.*$", said.partition("Build:")[2].partition("Options:")[0], re.MULTILINE)
+    rows = re.findall(r"^  ([\w-]+) +\S.*$", output.partition("Build:")[2].partition("Options:")[0], re.MULTILINE)
     assert sorted(rows) == sorted(name for name, command in app.commands.items() if not command.hidden)
-    assert max(map(len, said.splitlines())) < 80
+    assert max(map(len, output.splitlines())) < 80
 
 
 @pytest.mark.parametrize("names", [(), ("run",), ("swarm",), ("swarm", "join")])
-def test_help_of_a_command_is_what_people_type_first(names: tuple[str, ...]) -> None:
+def test_help_command_matches_the_help_flag(names: tuple[str, ...]) -> None:
     assert p2pmods_here("help", *names) == p2pmods_here(*names, "--help")
 
 
-@pytest.mark.parametrize(("names", "said"), [(("stauts",), "status"), (("run", "x"), "has no subcommands")])
-def test_help_of_what_is_no_command_says_so(names: tuple[str, ...], said: str) -> None:
+@pytest.mark.parametrize(("names", "expected"), [(("stauts",), "status"), (("run", "x"), "has no subcommands")])
+def test_help_of_an_unknown_command_is_a_usage_error(names: tuple[str, ...], expected: str) -> None:
     done = p2pmods_here("help", *names)
     assert (done.status, done.out) == (2, "")
-    assert said in done.err
+    assert expected in done.err
 
 
 def test_help_names_every_command_and_loads_no_node() -> None:
@@ -74,13 +74,13 @@ def test_help_names_every_command_and_loads_no_node() -> None:
 
 
 @pytest.mark.posix("Windows has no HOME")
-def test_without_a_home_directory_that_of_the_data_is_enough(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    """As in a container whose user has no name."""
+def test_data_directory_stands_in_for_a_missing_home(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    """This happens in a container whose user has no passwd entry."""
 
-    def nobody(_user: int) -> NoReturn:
+    def no_such_user(_user: int) -> NoReturn:
         raise KeyError
 
-    monkeypatch.setattr("pwd.getpwuid", nobody)
+    monkeypatch.setattr("pwd.getpwuid", no_such_user)
     monkeypatch.delenv("XDG_CONFIG_HOME", raising=False)
     monkeypatch.delenv("XDG_DATA_HOME", raising=False)
     for command in (["config"], ["status"], ["setup", "--print"], ["swarm", "list"], ["alarms"]):
@@ -102,7 +102,7 @@ def test_help_imports_none_of_the_heavy_packages() -> None:
     assert done.stdout.splitlines()[-1] == "[]"
 
 
-def test_the_version() -> None:
+def test_version_flag_prints_the_version() -> None:
     assert p2pmods_here("--version").out == f"p2pmods {__version__}\n"
 
 
@@ -141,7 +141,7 @@ def test_config_says_where_each_value_came_from(tmp_path: Path) -> None:
     assert "did you mean P2PMODS_OFFLINE?" in done.err
 
 
-def test_a_reader_that_goes_away_is_no_complaint(tmp_path: Path) -> None:
+def test_broken_pipe_prints_no_error(tmp_path: Path) -> None:
     read, write = os.pipe()
     os.close(read)
     done = subprocess.run(
@@ -152,7 +152,7 @@ def test_a_reader_that_goes_away_is_no_complaint(tmp_path: Path) -> None:
     assert done.returncode == 1
 
 
-def test_a_reader_that_goes_away_before_the_node_is_ready_is_no_complaint_either(tmp_path: Path) -> None:
+def test_broken_pipe_before_the_node_is_ready_prints_no_error(tmp_path: Path) -> None:
     read, write = os.pipe()
     os.close(read)
     node = [sys.executable, "-m", "p2pmods", "up", "--data", str(tmp_path), "--listen", "127.0.0.1:0", "--no-mesh"]
@@ -164,7 +164,7 @@ def test_a_reader_that_goes_away_before_the_node_is_ready_is_no_complaint_either
 @pytest.mark.skipif(not os.path.exists("/dev/full"), reason="this system has no full device")
 @pytest.mark.parametrize("command", ["config", "--help", "status"])
 @pytest.mark.posix("/dev/full")
-def test_what_stdout_does_not_take_is_one_line(command: str) -> None:
+def test_write_error_on_stdout_is_one_line(command: str) -> None:
     with open("/dev/full", "w") as full:
         done = subprocess.run(
             [sys.executable, "-m", "p2pmods", command], stdout=full, stderr=subprocess.PIPE, check=False
@@ -174,25 +174,25 @@ def test_what_stdout_does_not_take_is_one_line(command: str) -> None:
 
 @pytest.mark.posix("closes a descriptor as a Unix shell does")
 @pytest.mark.parametrize(("closed", "command"), [(1, "config"), (1, "no-such-command"), (2, "no-such-command")])
-def test_a_closed_stream_is_no_mistake_and_nothing_of_it_gets_into_the_other(closed: int, command: str) -> None:
+def test_closed_stream_is_tolerated_and_does_not_leak_into_the_other(closed: int, command: str) -> None:
     shell = f'exec "$0" -m p2pmods {command} {closed}>&-'
     done = subprocess.run(["sh", "-c", shell, sys.executable], capture_output=True, text=True, check=False)
-    complaint = p2pmods_here("no-such-command").err
+    stderr = p2pmods_here("no-such-command").err
     assert done.returncode == (0 if command == "config" else 2)
     assert done.stdout == ""
-    assert done.stderr == (complaint if (closed, command) == (1, "no-such-command") else "")
+    assert done.stderr == (stderr if (closed, command) == (1, "no-such-command") else "")
 
 
-def test_ctrl_c_while_the_command_is_still_loaded_shows_no_stack_trace(tmp_path: Path) -> None:
+def test_ctrl_c_during_imports_shows_no_traceback(tmp_path: Path) -> None:
     (tmp_path / "click.py").write_text("raise KeyboardInterrupt")
     done = p2pmods("status", env={"PYTHONPATH": f"{tmp_path}{os.pathsep}{os.environ['PYTHONPATH']}"})
     assert (done.status, done.err) == (130, "")
 
 
-@pytest.mark.parametrize(("told", "status"), [([], 130), ([int(signal.SIGTERM)], 143)])
+@pytest.mark.parametrize(("received", "status"), [([], 130), ([int(signal.SIGTERM)], 143)])
 @pytest.mark.parametrize("is_loaded", [False, True])
-def test_a_command_that_was_told_to_end_says_by_which_signal(
-    monkeypatch: pytest.MonkeyPatch, told: list[int], status: int, *, is_loaded: bool
+def test_exit_status_identifies_the_terminating_signal(
+    monkeypatch: pytest.MonkeyPatch, received: list[int], status: int, *, is_loaded: bool
 ) -> None:
     def end() -> NoReturn:
         raise KeyboardInterrupt
@@ -204,34 +204,34 @@ def test_a_command_that_was_told_to_end_says_by_which_signal(
             return super().__getattribute__(name)
 
     loaded = SimpleNamespace(app=click.Command("p2pmods", callback=end))
-    monkeypatch.setattr(ending, "_received", told)
+    monkeypatch.setattr(signals, "_received", received)
     monkeypatch.setitem(sys.modules, "p2pmods.cli.app", loaded if is_loaded else Loading("p2pmods.cli.app"))
     assert run([]) == status
 
 
-@pytest.mark.posix("no signal of Windows asks a process to end")
-@pytest.mark.parametrize("told", ["SIGTERM", "SIGHUP", "SIGINT"])
-def test_whichever_way_a_command_is_told_to_end_it_leaves_nothing_behind(told: str, tmp_path: Path) -> None:
-    number = getattr(signal, told)
+@pytest.mark.posix("Windows has no termination signals")
+@pytest.mark.parametrize("signal_name", ["SIGTERM", "SIGHUP", "SIGINT"])
+def test_terminated_command_leaves_no_temporary_files(signal_name: str, tmp_path: Path) -> None:
+    number = getattr(signal, signal_name)
     scratch = tmp_path / "scratch"
     scratch.mkdir()
     env = {**os.environ, "TMPDIR": str(scratch)}
-    # What runs the tests may ignore some of these itself, as nohup does.
+    # The test runner may itself ignore some of these signals, as under nohup.
     code = (
         "import signal, sys; from p2pmods.__main__ import main;"
         "signal.signal(signal.SIGHUP, signal.SIG_DFL); signal.signal(signal.SIGINT, signal.default_int_handler);"
         "sys.argv = ['p2pmods', 'demo']; main()"
     )
     demo = subprocess.Popen([sys.executable, "-c", code], env=env, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
-    wait_for(lambda: list(scratch.glob("p2pmods-demo-*/*")))
+    wait_until_sync(lambda: list(scratch.glob("p2pmods-demo-*/*")))
     demo.send_signal(number)
-    _, complaint = demo.communicate(timeout=30)
-    assert (complaint, demo.returncode) == (b"", 128 + number)
+    _, stderr = demo.communicate(timeout=30)
+    assert (stderr, demo.returncode) == (b"", 128 + number)
     assert list(scratch.iterdir()) == []
 
 
-@pytest.mark.posix("no signal of Windows asks a process to end")
-def test_a_background_job_for_which_ctrl_c_is_ignored_can_be_told_to_end() -> None:
+@pytest.mark.posix("Windows has no termination signals")
+def test_sigterm_ends_a_background_job_that_ignores_ctrl_c() -> None:
     code = (
         "import signal; from p2pmods.cli.signals import treat_sigterm_as_ctrl_c;"
         "signal.signal(signal.SIGINT, signal.SIG_IGN); treat_sigterm_as_ctrl_c(); signal.raise_signal(signal.SIGTERM)"
@@ -247,7 +247,7 @@ def test_text_that_the_encoding_of_stdout_lacks_is_escaped() -> None:
 
 
 @pytest.mark.posix("ENAMETOOLONG")
-def test_what_the_system_refuses_is_one_line_that_names_it() -> None:
+def test_os_error_is_one_line_that_names_the_file() -> None:
     done = p2pmods_here("check", "x" * 5000)
     assert done.status == 1
     assert re.fullmatch(r"p2pmods: .*xxx…: [Ff]ile name too long\n", done.err)
@@ -255,7 +255,7 @@ def test_what_the_system_refuses_is_one_line_that_names_it() -> None:
     assert "Traceback" in p2pmods("check", "x" * 5000, env={"P2PMODS_LOG": "debug"}).err
 
 
-def test_figures_are_short() -> None:
+def test_sizes_durations_counts_and_tables_are_formatted_compactly() -> None:
     assert [size(n) for n in (0, 812, 3400, 99_960, 999_600, 181_000_000, 2e13)] == [
         "0 B", "812 B", "3.4 kB", "100 kB", "1.0 MB", "181 MB", "20 TB",
     ]  # fmt: skip
@@ -269,8 +269,8 @@ def test_figures_are_short() -> None:
     assert table([]) == []
 
 
-def test_help_names_arguments_and_no_types_of_python() -> None:
-    said = p2pmods_here("run", "--help").out
-    assert "Usage: p2pmods run [OPTIONS] CMD..." in said
-    assert "list[" not in said
+def test_help_shows_argument_names_and_no_python_types() -> None:
+    output = p2pmods_here("run", "--help").out
+    assert "Usage: p2pmods run [OPTIONS] CMD..." in output
+    assert "list[" not in output
     assert "[MODULE@VERSION...]" in p2pmods_here("verify", "--help").out

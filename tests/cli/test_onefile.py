@@ -1,4 +1,4 @@
-"""What is different in the one file with its own Python; `test_built_onefile.py` runs the file itself."""
+"""Tests for what differs in the standalone binary. `test_built_onefile.py` runs the binary itself."""
 
 from __future__ import annotations
 
@@ -21,17 +21,17 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-on_posix = pytest.mark.posix("Windows locks what runs by itself")
+on_posix = pytest.mark.posix("Windows locks running programs itself")
 
 
-def test_it_starts_itself_and_no_python(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_binary_starts_itself_instead_of_python(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert node_command(tmp_path, {})[1:5] == ["-P", "-m", "p2pmods", "up"]
     monkeypatch.setattr(sys, "frozen", True, raising=False)
     assert node_command(tmp_path, {})[:2] == [sys.executable, "up"]
     assert node_arguments()[0] == "up"
 
 
-def test_its_node_gets_no_python_path(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_node_of_the_binary_gets_no_pythonpath(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("PYTHONPATH", raising=False)
     assert "PYTHONPATH" in _environment({})
     monkeypatch.setattr(sys, "frozen", True, raising=False)
@@ -39,20 +39,20 @@ def test_its_node_gets_no_python_path(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def unpacking(command: str) -> subprocess.Popen[bytes]:
-    """A process whose child runs `command`, as the one file runs its node."""
+    """Start a process whose child runs `command`, as the standalone binary runs its node."""
     pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
     return subprocess.Popen(["sh", "-c", f"(sleep 2; {command}) & wait"], start_new_session=True, **pipes)
 
 
 @on_posix
-def test_a_node_that_does_not_get_ready_is_killed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_node_that_does_not_become_ready_is_killed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(node_lease, "read_node_file", lambda _: pytest.fail("it lives"))
     with unpacking("echo ready http://127.0.0.1:1") as process:
         assert node_lease._wait_ready(tmp_path, process, CommandLimits(start=0.1)) is None
 
 
 @on_posix
-def test_a_node_that_does_not_end_is_killed(tmp_path: Path) -> None:
+def test_node_that_does_not_exit_is_killed(tmp_path: Path) -> None:
     with unpacking("echo it lives >&2") as process:
         node_lease._stop(tmp_path, process, CommandLimits(stop=0.1))
         assert process.stderr is not None
@@ -61,7 +61,9 @@ def test_a_node_that_does_not_end_is_killed(tmp_path: Path) -> None:
 
 @pytest.mark.skipif(sys.platform != "linux", reason="the loader's variable is Linux's")
 @pytest.mark.parametrize("before", [None, "/opt/lib"])
-def test_go_and_git_do_not_get_its_libraries(before: str | None, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_child_processes_do_not_get_the_bundled_libraries(
+    before: str | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("LD_LIBRARY_PATH", "/tmp/_MEI1")
     monkeypatch.setenv("PYINSTALLER_RESET_ENVIRONMENT", "")
     if before is not None:
@@ -76,7 +78,10 @@ def test_go_and_git_do_not_get_its_libraries(before: str | None, monkeypatch: py
 
 @pytest.fixture
 def unpacked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[str], Path]:
-    """Makes a directory as of a p2pmods that was unpacked long ago. This process runs from `_MEIown`."""
+    """A function that creates the directory of a binary that was unpacked long ago.
+
+    This process runs from `_MEIown`.
+    """
 
     def make(name: str, package: str = "p2pmods") -> Path:
         directory = tmp_path / f"_MEI{name}"
@@ -90,7 +95,7 @@ def unpacked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[str],
 
 
 @on_posix
-def test_what_killed_processes_left_is_removed(unpacked: Callable[..., Path], tmp_path: Path) -> None:
+def test_directories_of_killed_processes_are_removed(unpacked: Callable[..., Path], tmp_path: Path) -> None:
     unpacked("killed")
     kept = {tmp_path / "_MEIown", unpacked("other", "another_program"), unpacked("new")}
     os.utime(tmp_path / "_MEInew")
@@ -99,16 +104,20 @@ def test_what_killed_processes_left_is_removed(unpacked: Callable[..., Path], tm
 
 
 @on_posix
-def test_what_a_process_runs_from_is_kept(unpacked: Callable[..., Path], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_directory_of_a_running_process_is_kept(
+    unpacked: Callable[..., Path], monkeypatch: pytest.MonkeyPatch
+) -> None:
     hold_unpacked()
-    own = unpacked("another_process")
-    monkeypatch.setattr(sys, "_MEIPASS", str(own))
+    in_use = unpacked("another_process")
+    monkeypatch.setattr(sys, "_MEIPASS", str(in_use))
     hold_unpacked()
-    assert own.with_name("_MEIown").exists()
+    assert in_use.with_name("_MEIown").exists()
 
 
 @on_posix
-def test_systemd_tmpfiles_skips_what_a_process_runs_from(unpacked: Callable[..., Path], tmp_path: Path) -> None:
+def test_directory_of_a_running_process_is_locked_against_systemd_tmpfiles(
+    unpacked: Callable[..., Path], tmp_path: Path
+) -> None:
     import fcntl
 
     hold_unpacked()
@@ -117,14 +126,14 @@ def test_systemd_tmpfiles_skips_what_a_process_runs_from(unpacked: Callable[...,
 
 
 @on_posix
-def test_what_belongs_to_others_is_kept(unpacked: Callable[..., Path], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_directory_of_another_user_is_kept(unpacked: Callable[..., Path], monkeypatch: pytest.MonkeyPatch) -> None:
     theirs = unpacked("theirs")
     monkeypatch.setattr(os, "geteuid", lambda: theirs.stat().st_uid + 1)
     hold_unpacked()
     assert theirs.exists()
 
 
-def test_it_tells_the_licences_of_all_that_it_is_made_of() -> None:
-    said = p2pmods_here("--licences").out
+def test_licenses_of_all_bundled_components_are_printed() -> None:
+    output = p2pmods_here("--licences").out
     for name in ("trio", "cryptography", "Python"):
-        assert f"\n\n{name} " in said
+        assert f"\n\n{name} " in output

@@ -1,4 +1,4 @@
-"""Private modules come through `run` and `get` as go alone gets them: in the shell where the command is typed."""
+"""Tests that `run` and `get` download private modules as `go` does, with the settings of the user's shell."""
 
 from __future__ import annotations
 
@@ -22,11 +22,12 @@ if TYPE_CHECKING:
 
     from tests.cli.runner import Ended
 
-SECRET = ModuleVersion("github.com/corp/secret", "v1.0.0")  # go knows where that is without asking there
+# `go` resolves github.com paths without contacting the host.
+SECRET = ModuleVersion("github.com/corp/secret", "v1.0.0")
 
 
 class Office:
-    """A node that runs, and knows neither git's settings nor what is private; and a shell that does."""
+    """A running node that has neither the Git settings nor the private patterns, and a shell that has both."""
 
     def __init__(self, world: World) -> None:
         self.world = world
@@ -38,7 +39,7 @@ class Office:
             "P2PMODS_MESH": "on",
             "P2PMODS_PEER_LISTEN": "127.0.0.1:0",
             "P2PMODS_SWARM": f"tests:{'5a' * 32}",
-            "HTTPS_PROXY": "http://127.0.0.1:9",  # nothing leaves this machine
+            "HTTPS_PROXY": "http://127.0.0.1:9",  # Keep all requests on this machine.
         }
         self.shell = {"GOPRIVATE": SECRET.path, **self.host.extra_env}
         self.project = world.project(SECRET, sums=False)
@@ -64,20 +65,20 @@ async def office(home: Path, go_command: Path) -> AsyncIterator[Office]:
 
 
 @pytest.mark.go
-async def test_what_a_swarm_shares_comes_through_the_node_with_nothing_set(office: Office) -> None:
+async def test_module_that_a_team_shares_goes_through_the_node_without_setup(office: Office) -> None:
     download = ("run", "--fresh", "--", "go", "mod", "download", str(SECRET))
-    past = await office.types(*download)
-    assert (past.status, past.err.splitlines()[-1]) == (0, "p2pmods: no modules downloaded"), past
+    bypassed = await office.types(*download)
+    assert (bypassed.status, bypassed.err.splitlines()[-1]) == (0, "p2pmods: no modules downloaded"), bypassed
     await office.shares(SECRET.path)
     through = await office.types(*download)
     assert through.status == 0, through.err
     assert "1 module from version control" in through.err.splitlines()[-1]
-    held = await office.types(*download, GIT_CONFIG_COUNT="0", GIT_ALLOW_PROTOCOL="none")
-    assert "1 module from the local cache" in held.err.splitlines()[-1]
+    cached = await office.types(*download, GIT_CONFIG_COUNT="0", GIT_ALLOW_PROTOCOL="none")
+    assert "1 module from the local cache" in cached.err.splitlines()[-1]
 
 
 @pytest.mark.go
-async def test_who_has_no_access_reads_what_git_says(office: Office) -> None:
+async def test_user_without_access_sees_the_git_error(office: Office) -> None:
     await office.shares(SECRET.path)
     elsewhere = f"url.file://{office.world.home}/elsewhere/.insteadOf"
     denied = await office.types("run", "--", "go", "mod", "download", str(SECRET), GIT_CONFIG_KEY_0=elsewhere)
@@ -94,7 +95,7 @@ async def test_get_fetches_the_private_modules_of_a_project(office: Office) -> N
 
 
 @pytest.mark.parametrize(
-    ("shell", "then"),
+    ("shell", "expected"),
     [
         ({"GOPRIVATE": "a.example"}, "none a.example,corp.example"),
         (
@@ -105,17 +106,19 @@ async def test_get_fetches_the_private_modules_of_a_project(office: Office) -> N
         ({"GOPRIVATE": "", "GOENV": "env"}, "none d.example,corp.example"),
     ],
 )
-async def test_go_is_told_to_ask_the_node_and_no_database(office: Office, shell: dict[str, str], then: str) -> None:
+async def test_run_sets_gonoproxy_and_gonosumdb_for_team_patterns(
+    office: Office, shell: dict[str, str], expected: str
+) -> None:
     (office.project / "env").write_text("GONOSUMDB=d.example\n")
     show = "import os; print(os.environ.get('GONOPROXY'), os.environ.get('GONOSUMDB'))"
     before = await office.types("run", "--", sys.executable, "-c", show, **shell)
     assert before.out.split() == [shell.get("GONOPROXY", "None"), shell.get("GONOSUMDB", "None")]
     await office.shares("corp.example")
-    assert (await office.types("run", "--", sys.executable, "-c", show, **shell)).out == f"{then}\n"
+    assert (await office.types("run", "--", sys.executable, "-c", show, **shell)).out == f"{expected}\n"
 
 
 @pytest.mark.go
-async def test_after_setup_no_proxy_is_asked_for_what_is_private_also_when_the_node_is_off(
+async def test_private_path_reaches_no_proxy_after_setup_even_if_the_node_is_down(
     home: Path, go_command: Path
 ) -> None:
     world = World(home)
@@ -126,25 +129,25 @@ async def test_after_setup_no_proxy_is_asked_for_what_is_private_also_when_the_n
     off = {"GOENV": str(home / "goenv"), "P2PMODS_LISTEN": "127.0.0.1:9"}
     env = {**os.environ, **settings, **host.extra_env, **off}
 
-    async def types(*command: str | Path) -> None:
+    async def run(*command: str | Path) -> None:
         await trio.run_process([str(word) for word in command], env=env, cwd=home, capture_stdout=True)
 
     async with world.upstream.running():
-        await types(go_command, "env", "-w", f"GOPROXY={world.upstream.url}", f"GOPRIVATE={SECRET.path}")
-        await types(sys.executable, "-m", "p2pmods", "setup")
-        await types(go_command, "mod", "download", str(SECRET), str(GREET))
+        await run(go_command, "env", "-w", f"GOPROXY={world.upstream.url}", f"GOPRIVATE={SECRET.path}")
+        await run(sys.executable, "-m", "p2pmods", "setup")
+        await run(go_command, "mod", "download", str(SECRET), str(GREET))
         assert "GOPROXY=http://127.0.0.1:9|" in (home / "goenv").read_text()
         assert world.upstream.requests
         assert not any("secret" in path for path in world.upstream.requests)
 
 
-async def test_an_environment_with_odd_bytes_is_no_hindrance(office: Office) -> None:
-    odd = {"A\nB": "\x1b[2J", "ODD": os.fsdecode(b"\xff\xfe")}
-    assert (await office.types("run", "--", sys.executable, "-c", "", **odd)).status == 0
+async def test_environment_with_unusual_bytes_is_accepted(office: Office) -> None:
+    unusual = {"A\nB": "\x1b[2J", "ODD": os.fsdecode(b"\xff\xfe")}
+    assert (await office.types("run", "--", sys.executable, "-c", "", **unusual)).status == 0
 
 
 async def set_up(office: Office, *flags: str) -> str:
-    """From now on go's env file names the proxies; returns what is in it."""
+    """Run `setup` with GOPROXY taken from Go's env file from now on, and return that file's contents."""
     node, file = read_node_file(office.world.data), office.world.home / "goenv"
     if not file.exists():
         file.write_text(f"GOPROXY={office.world.upstream.url}\n")
@@ -155,10 +158,10 @@ async def set_up(office: Office, *flags: str) -> str:
 
 
 @pytest.mark.go
-@pytest.mark.skipif(sys.platform == "darwin", reason="it may hide the environment of go")
+@pytest.mark.skipif(sys.platform == "darwin", reason="macOS may hide the environment of `go`")
 @pytest.mark.parametrize("shared", [SECRET.path, "corp.example"], ids=["of the swarm", "of the shell alone"])
 @pytest.mark.parametrize("flags", [["--strict"], []])
-async def test_plain_go_gets_private_modules_through_the_node_where_no_proxy_follows(
+async def test_plain_go_gets_private_modules_through_the_node_only_in_strict_mode(
     office: Office, flags: list[str], shared: str
 ) -> None:
     await set_up(office, *flags)
@@ -169,9 +172,9 @@ async def test_plain_go_gets_private_modules_through_the_node_where_no_proxy_fol
 
 
 @pytest.mark.go
-@pytest.mark.skipif(sys.platform == "darwin", reason="it may hide the environment of go")
-async def test_go_asks_for_private_modules_no_longer_than_it_asks_the_node_alone(office: Office) -> None:
-    assert "GONOPROXY" not in await set_up(office, "--strict"), "no swarm shares any"
+@pytest.mark.skipif(sys.platform == "darwin", reason="macOS may hide the environment of `go`")
+async def test_gonoproxy_is_set_only_while_the_node_is_the_only_proxy(office: Office) -> None:
+    assert "GONOPROXY" not in await set_up(office, "--strict"), "no team shares a private module"
     await office.shares(SECRET.path)
     for flags in ([], ["--undo"]):
         assert "GONOPROXY=p2pmods" in await set_up(office, "--strict")
@@ -183,7 +186,7 @@ async def test_go_asks_for_private_modules_no_longer_than_it_asks_the_node_alone
 
 
 @pytest.mark.go
-async def test_what_a_script_under_run_calls_private_is_named_to_no_proxy(office: Office) -> None:
+async def test_private_pattern_set_by_a_script_under_run_leaks_to_no_proxy(office: Office) -> None:
     await office.shares("corp.example")
     script = ["env", f"GOPRIVATE={SECRET.path}", "GONOSUMDB=", "go", "mod", "download", str(SECRET)]
     done = await office.types("run", "--", *script, GOPRIVATE="")

@@ -1,4 +1,4 @@
-"""The passwords and signatures in the URLs of settings: whatever a command is asked, it shows none."""
+"""Tests that no command reveals the passwords and signatures in the URLs of settings."""
 
 from __future__ import annotations
 
@@ -49,23 +49,23 @@ def _own_settings(home: Path, go_command: Path, monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setenv("P2PMODS_DATA", str(home / "data"))
     monkeypatch.setenv("GOFLAGS", "")
     monkeypatch.setenv("HTTPS_PROXY", "http://ada:hunter2@proxy.corp.example:8080")
-    with socket.socket() as kept:  # nobody listens there, and nobody else will
-        kept.bind(("127.0.0.1", 0))
-        monkeypatch.setenv("P2PMODS_LISTEN", f"127.0.0.1:{kept.getsockname()[1]}")
+    with socket.socket() as reserved:  # Reserve a port on which nothing listens.
+        reserved.bind(("127.0.0.1", 0))
+        monkeypatch.setenv("P2PMODS_LISTEN", f"127.0.0.1:{reserved.getsockname()[1]}")
         yield
 
 
 def shown_by(*command: str, **env: str) -> str:
-    ended = p2pmods_here(*command, env=env)
-    said = ended.out + ended.err
-    assert "hunter2" not in said, command
-    assert "abc123" not in said, command
-    return said
+    result = p2pmods_here(*command, env=env)
+    output = result.out + result.err
+    assert "hunter2" not in output, command
+    assert "abc123" not in output, command
+    return output
 
 
 @pytest.mark.go
 @pytest.mark.parametrize("url", [*URLS, *REFUSED])
-def test_no_command_shows_a_password_of_gos_settings(url: str, go_command: Path) -> None:
+def test_no_command_shows_a_password_from_go_settings(url: str, go_command: Path) -> None:
     go_env(go_command, "-w", f"GOPROXY={url}", f"GOSUMDB={MIRROR}")
     for command in COMMANDS:
         shown_by(*command)
@@ -74,7 +74,7 @@ def test_no_command_shows_a_password_of_gos_settings(url: str, go_command: Path)
 
 
 @pytest.mark.go
-def test_what_go_reads_has_the_password(go_command: Path) -> None:
+def test_password_is_preserved_in_go_settings(go_command: Path) -> None:
     go_env(go_command, "-w", f"GOPROXY={URLS[0]}")
     assert "replace … with the credentials" in shown_by("setup")
     assert go_env(go_command, "GOPROXY") == f"http://{os.environ['P2PMODS_LISTEN']}|{URLS[0]}"
@@ -87,7 +87,7 @@ def test_what_go_reads_has_the_password(go_command: Path) -> None:
 
 
 @pytest.mark.go
-def test_the_token_that_opens_the_node_is_shown_by_no_command(go_command: Path) -> None:
+def test_no_command_shows_the_api_token(go_command: Path) -> None:
     for command in (
         ("setup",),
         ("setup", "--print"),
@@ -103,26 +103,26 @@ def test_a_refused_setting_is_quoted_without_its_password(value: str) -> None:
     assert "invalid value" in shown_by("config", "--upstream", f"ftp://x.example,{value}")
 
 
-async def test_a_node_keeps_the_secrets_of_its_upstream_to_itself(home: Path) -> None:
+async def test_node_neither_prints_nor_stores_the_secrets_of_its_upstream(home: Path) -> None:
     world = World(home)
     async with world.upstream.running():
-        signed, closed = (
+        signed, with_password = (
             f"{world.upstream.url}?sig=abc123",
             world.upstream.url.replace("http://", "https://ada:hunter2@"),
         )
-        env = {"P2PMODS_UPSTREAM": f"{signed}|{closed}"}
+        env = {"P2PMODS_UPSTREAM": f"{signed}|{with_password}"}
         with world.started("up", **env) as process:
-            said = await trio.to_thread.run_sync(read_until, process, "ready ")
+            output = await trio.to_thread.run_sync(read_until, process, "ready ")
             for command in (
                 *(["get", GREET], ["get", "example.com/nowhere@v1.0.0"], ["why", GREET, "--json"]),
                 *(["status"], ["status", "--json"], ["doctor", "--json"], ["config", "--json"]),
             ):
-                ended = await world.p2pmods(*map(str, command), **env)
-                said += ended.out, ended.err
+                result = await world.p2pmods(*map(str, command), **env)
+                output += result.out, result.err
             process.terminate()
-            said += process.communicate(timeout=30)
-    assert GREET.path in "".join(said)
-    assert "127.0.0.1" in "".join(said)
-    assert [text for text in said if "abc123" in text or "hunter2" in text] == []
+            output += process.communicate(timeout=30)
+    assert GREET.path in "".join(output)
+    assert "127.0.0.1" in "".join(output)
+    assert [text for text in output if "abc123" in text or "hunter2" in text] == []
     written = {path: path.read_bytes() for path in world.data.rglob("*") if path.is_file()}
     assert [path for path, data in written.items() if b"abc123" in data or b"hunter2" in data] == []

@@ -1,4 +1,4 @@
-"""A module proxy and a checksum database for the commands to talk to, in this process; the commands run in theirs."""
+"""A module proxy and a checksum database that run in the test process, for the commands to talk to."""
 
 from __future__ import annotations
 
@@ -30,7 +30,10 @@ NEWER = ModuleVersion("example.com/greet", "v1.1.0")
 
 
 class World:
-    """`env` points p2pmods and go at the proxy and the database; everything they write is below `home`."""
+    """An upstream with three modules.
+
+    `env` points p2pmods and `go` at the proxy and the checksum database. Everything that they write is below `home`.
+    """
 
     def __init__(self, home: Path) -> None:
         self.log = ForkableLog("sum.test.example")
@@ -43,7 +46,7 @@ class World:
         self.log.grow(3)
 
     def add(self, module: ModuleVersion) -> None:
-        """Publish a module of one package whose text is its own name."""
+        """Publish a module with one package, whose constant `Name` is the module's path and version."""
         mod = f"module {module.path}\n\ngo 1.21\n".encode()
         name = "colour" if module is COLOUR else "greet"
         code = f'package {name}\n\nconst Name = "{module}"\n'.encode()
@@ -71,7 +74,7 @@ class World:
         }
 
     def project(self, *modules: ModuleVersion, sums: bool = True) -> Path:
-        """A main module that requires `modules`, with its go.sum."""
+        """Create a main module that requires `modules`, with its go.sum unless `sums` is false."""
         directory = self.home / "project"
         directory.mkdir(exist_ok=True)
         requires = "".join(f"require {module.path} {module.version}\n" for module in modules)
@@ -81,14 +84,16 @@ class World:
         return directory
 
     async def p2pmods(self, *arguments: str | Path, cwd: Path | None = None, **env: str) -> Ended:
-        """Run one command to its end while the proxy here goes on answering. `up` and `run` wait for signals, and so
-        have a process of their own."""
+        """Run one command to completion while the proxy keeps serving.
+
+        `up` and `run` handle signals, so they run in a separate process.
+        """
         call = p2pmods if arguments[0] in ("up", "run") else p2pmods_here
         return await trio.to_thread.run_sync(lambda: call(*arguments, env={**self.env, **env}, cwd=cwd or self.home))
 
     @contextmanager
     def started(self, *arguments: str | Path, cwd: Path | None = None, **env: str) -> Iterator[subprocess.Popen[str]]:
-        """A command that goes on while the block lasts."""
+        """Run a command in the background for the duration of the block."""
         process = subprocess.Popen(
             [sys.executable, "-m", "p2pmods", *map(str, arguments)],
             env={**os.environ, **self.env, **env},
@@ -107,7 +112,7 @@ class World:
 
 
 def read_until(process: subprocess.Popen[str], start: str) -> list[str]:
-    """The lines of its stdout up to and with the one that begins with `start`."""
+    """Return the lines of the process's stdout, up to and including the one that begins with `start`."""
     assert process.stdout is not None
     lines = []
     for line in process.stdout:
@@ -118,9 +123,9 @@ def read_until(process: subprocess.Popen[str], start: str) -> list[str]:
 
 
 def wait_for(condition: object, seconds: float = 20) -> None:
-    """Wait until `condition()` is true: another process's doing, of which no event tells."""
+    """Poll until `condition()` is true, for changes made by another process."""
     assert callable(condition)
     deadline = time.monotonic() + seconds
     while not condition():
-        assert time.monotonic() < deadline, "waited in vain"
+        assert time.monotonic() < deadline, "timed out"
         time.sleep(0.02)

@@ -58,7 +58,7 @@ def status_of(data: Path) -> dict[str, Any]:
     with suppress(NoStore), node_of(data) as node:
         return dict(node.get("status"))
     from p2pmods.control.reports import status_report
-    from p2pmods.store.ledger import StoreStatistics
+    from p2pmods.store.store import StoreStatistics
 
     return status_report(StoreStatistics(), None, None)
 

@@ -24,24 +24,24 @@ async def test_commands_warn_once_about_an_outdated_node(home: Path, monkeypatch
         with world.started("up") as process:
             await trio.to_thread.run_sync(read_until, process, "ready ")
             assert (await world.p2pmods("status")).err == ""
-            facts = json.loads((world.data / "node.json").read_text())
-            del facts["version"]  # Version 0.1.0 did not record it.
-            (world.data / "node.json").write_text(json.dumps(facts))
+            node_file = json.loads((world.data / "node.json").read_text())
+            del node_file["version"]  # Version 0.1.0 did not record it.
+            (world.data / "node.json").write_text(json.dumps(node_file))
             monkeypatch.setattr(version_check, "installed_version", lambda: "0.1.20300101000000+g0123456789")
             for command in (["status", "--json"], ["alarms", "--json"], ["config", "--json"]):
-                done = await world.p2pmods(*command)
-                warning, hint = done.err.splitlines()
+                result = await world.p2pmods(*command)
+                warning, hint = result.err.splitlines()
                 assert "the running node (0.1.0) is older than the installed program" in warning
                 assert hint.startswith("hint: ")
                 assert "p2pmods stop`" in hint
-                json.loads(done.out)
+                json.loads(result.out)
             assert "older" in (await world.p2pmods("service", "status")).err
             assert (await world.p2pmods("stop")).err == ""
-    (world.data / "node.json").write_text(json.dumps(facts))
+    (world.data / "node.json").write_text(json.dumps(node_file))
     assert (await world.p2pmods("status")).err == "", "A node that has exited needs no restart."
 
 
-def test_a_current_node_costs_no_slow_imports(tmp_path: Path) -> None:
+def test_current_node_causes_no_slow_imports(tmp_path: Path) -> None:
     (tmp_path / "node.json").write_text(json.dumps({"version": __version__}))
     code = (
         "import pathlib, sys; from p2pmods.cli.client.version_check import warn_if_node_differs;"
@@ -55,6 +55,8 @@ def test_a_current_node_costs_no_slow_imports(tmp_path: Path) -> None:
     ("running", "relation"),
     [("0.1.20310101000000+gabcdef0123", "newer than"), ("0.1.0+src0123456789ab", "a different version from")],
 )
-def test_only_an_older_node_is_called_older(monkeypatch: pytest.MonkeyPatch, running: str, relation: str) -> None:
+def test_mismatch_describes_newer_and_unrelated_versions(
+    monkeypatch: pytest.MonkeyPatch, running: str, relation: str
+) -> None:
     monkeypatch.setattr(version_check, "installed_version", lambda: "0.1.20300101000000+g0123456789")
     assert relation in version_check.describe_mismatch(running)

@@ -1,4 +1,4 @@
-"""`p2pmods alarms` as a person meets it, mostly on the store of a node that does not run."""
+"""Tests for `p2pmods alarms`, mostly on the store of a node that is not running."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 WIDGET = ModuleVersion("example.org/acme/widget", "v1.0.0")
 OTHER = ModuleVersion("example.org/acme/other", "v2.0.0+incompatible")
 STATED, FOUND = f"h1:{'A' * 43}=", f"h1:{'B' * 43}="
-HOSTILE = "\x1b[2J\u202e/go.sum"  # clears the screen, turns the direction of writing
+HOSTILE = "\x1b[2J\u202e/go.sum"  # Clears the screen and reverses the text direction.
 
 
 @pytest.fixture
@@ -44,7 +44,7 @@ def change(data: Path, *steps: Callable[[Store], object]) -> None:
 
 
 def forged(module: ModuleVersion, source: str = "https://mirror.example", *clients: str) -> Callable[[Store], None]:
-    """The zip of `module` from `source` turns out to be forged after `clients` got it."""
+    """Return a step that raises an alarm for a tampered zip of `module` from `source` that `clients` received."""
 
     def step(store: Store) -> None:
         key = FileKey(module, FileKind.ZIP)
@@ -67,7 +67,7 @@ def listed() -> list[dict[str, Any]]:
     return found
 
 
-def test_without_alarms_one_plain_line_says_so(data: Path) -> None:
+def test_no_alarms_prints_one_line(data: Path) -> None:
     for _ in range(2):
         assert alarms() == Ended(0, "No alarms.\n", "")
         assert alarms("clear", "--all") == Ended(0, "No alarms.\n", "")
@@ -75,7 +75,7 @@ def test_without_alarms_one_plain_line_says_so(data: Path) -> None:
         change(data)
 
 
-def test_each_alarm_has_a_row_with_a_hint_and_the_newest_is_last(data: Path) -> None:
+def test_list_has_a_row_and_a_hint_per_alarm_with_the_newest_last(data: Path) -> None:
     change(data, forged(WIDGET), forged(OTHER, "https://mirror.example", "127.0.0.1"))
     head, first, first_hint, second, second_hint = squeezed(alarms().out).splitlines()
     assert head.startswith("ID ")
@@ -87,10 +87,10 @@ def test_each_alarm_has_a_row_with_a_hint_and_the_newest_is_last(data: Path) -> 
     assert "served to 127.0.0.1" in second_hint
 
 
-def test_show_tells_hashes_record_source_receivers_and_evidence(data: Path) -> None:
+def test_show_prints_hashes_record_source_clients_and_evidence(data: Path) -> None:
     change(data, forged(WIDGET, "https://mirror.example", "127.0.0.1", "/src/go.sum"))
     [alarm] = listed()
-    said = squeezed(alarms("show", alarm["short"][:4]).out)
+    output = squeezed(alarms("show", alarm["short"][:4]).out)
     for part in (
         f"Expected hash {STATED}",
         "sum.example (record 942, tree size 71,999,284)",
@@ -101,18 +101,18 @@ def test_show_tells_hashes_record_source_receivers_and_evidence(data: Path) -> N
         str(data / "evidence" / alarm["evidence"]),
         f"p2pmods alarms clear {alarm['short']}",
     ):
-        assert part in said
+        assert part in output
     assert json.loads(alarms("show", alarm["id"], "--json").out) == alarm
 
 
-def test_text_from_outside_stays_text(data: Path) -> None:
+def test_control_characters_in_untrusted_text_are_escaped(data: Path) -> None:
     change(data, forged(WIDGET, f"https://{HOSTILE}", HOSTILE), lambda store: store.raise_alarm(HOSTILE, HOSTILE))
-    ended = [alarms(), alarms("--json"), alarms("show", HOSTILE), alarms("show", f"x{HOSTILE}"), alarms(HOSTILE)]
-    ended += [alarms("show", alarm["short"]) for alarm in listed()]
-    ended.append(alarms("clear", *(alarm["short"] for alarm in listed())))
-    for one in ended:
-        assert one.out + one.err
-        assert not {"\x1b", "\u202e"} & set(one.out + one.err)
+    result = [alarms(), alarms("--json"), alarms("show", HOSTILE), alarms("show", f"x{HOSTILE}"), alarms(HOSTILE)]
+    result += [alarms("show", alarm["short"]) for alarm in listed()]
+    result.append(alarms("clear", *(alarm["short"] for alarm in listed())))
+    for each in result:
+        assert each.out + each.err
+        assert not {"\x1b", "\u202e"} & set(each.out + each.err)
 
 
 def test_damaged_evidence_does_not_hide_the_alarm(data: Path) -> None:
@@ -124,34 +124,34 @@ def test_damaged_evidence_does_not_hide_the_alarm(data: Path) -> None:
         path.unlink() if text is None else path.write_text(text)
         assert listed() == [alarm | {"facts": None, "what": ANY, "advice": ANY}]
         assert str(WIDGET) in alarms().out
-        said = alarms("show", alarm["short"]).out
-        assert STATED in said
-        assert FOUND in said
+        output = alarms("show", alarm["short"]).out
+        assert STATED in output
+        assert FOUND in output
 
 
-def test_a_disk_that_takes_no_evidence_still_gets_the_alarm(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_alarm_is_raised_even_if_the_evidence_cannot_be_saved(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def full(*_: object) -> None:
         raise StoreError("the disk is full")
 
     monkeypatch.setattr(Store, "keep_contradiction", full)
     change(data, forged(WIDGET))
     [alarm] = listed()
-    said = alarms("show", alarm["short"]).out
-    assert row(said, "Evidence") == "could not be saved"
-    assert FOUND in said
+    output = alarms("show", alarm["short"]).out
+    assert row(output, "Evidence") == "could not be saved"
+    assert FOUND in output
 
 
-def test_what_was_cleared_stays_cleared_when_the_index_is_lost(data: Path) -> None:
+def test_cleared_alarms_stay_cleared_after_the_index_is_lost(data: Path) -> None:
     change(data, forged(WIDGET), forged(OTHER), lambda store: store.poison(FileKey(WIDGET, FileKind.ZIP), "two"))
     evidence = sorted((data / "evidence").rglob("*"))
-    one = next(alarm for alarm in listed() if str(OTHER) in alarm["id"])
-    assert alarms("clear", one["short"]).status == 0
+    target = next(alarm for alarm in listed() if str(OTHER) in alarm["id"])
+    assert alarms("clear", target["short"]).status == 0
     assert len(listed()) == 2
     (data / "index.sqlite").unlink()
     assert len(listed()) == 2
-    ended = alarms("clear", "--all")
-    assert (ended.status, ended.err) == (0, "")
-    assert f"{WIDGET} can be served again" in ended.out
+    result = alarms("clear", "--all")
+    assert (result.status, result.err) == (0, "")
+    assert f"{WIDGET} can be served again" in result.out
     (data / "index.sqlite").unlink()
     assert listed() == []
     assert json.loads(p2pmods_here("status", "--json").out)["alarms"] == []
@@ -160,7 +160,7 @@ def test_what_was_cleared_stays_cleared_when_the_index_is_lost(data: Path) -> No
 
 
 def alike() -> tuple[str, str, str]:
-    """Four hex digits, and two alarms whose short ids begin so."""
+    """Return four hex digits, and the names of two alarms whose short IDs start with them."""
     seen: dict[str, str] = {}
     for name in map(str, itertools.count()):
         start = Alarm(name, 0, "", None, acknowledged=False).short[:4]
@@ -171,18 +171,18 @@ def alike() -> tuple[str, str, str]:
 
 
 def test_an_unknown_or_ambiguous_id_clears_nothing(data: Path) -> None:
-    start, one, other = alike()
-    change(data, lambda store: store.raise_alarm(one, "look"), lambda store: store.raise_alarm(other, "look"))
+    start, first, other = alike()
+    change(data, lambda store: store.raise_alarm(first, "look"), lambda store: store.raise_alarm(other, "look"))
     good = listed()[0]["short"]
-    for bad, said in (
+    for bad, output in (
         ("01234567", "no alarm with ID"),
         ("", "no alarm with ID"),
         (good[:3], "no alarm with ID"),
         (start, "matches 2 alarms"),
     ):
-        ended = alarms("clear", good, bad)
-        assert (ended.status, ended.out, is_one_error(ended.err)) == (1, "", True)
-        assert said in ended.err
+        result = alarms("clear", good, bad)
+        assert (result.status, result.out, is_one_error(result.err)) == (1, "", True)
+        assert output in result.err
         assert len(listed()) == 2
     assert alarms("clear").status == alarms("clear", good, "--all").status == alarms(good).status == 2
 
@@ -192,36 +192,36 @@ def test_an_alarm_may_be_cleared_twice(data: Path) -> None:
     ids = [alarm["short"] for alarm in listed()]
     assert "Cleared 2 alarms" in alarms("clear", *ids, *ids).out
     again = alarms("clear", *ids)
-    assert again == Ended(0, "".join(f"Alarm {one} was already cleared.\n" for one in ids), "")
+    assert again == Ended(0, "".join(f"Alarm {short_id} was already cleared.\n" for short_id in ids), "")
     assert row(shown := alarms("show", ids[0]).out, "Status") == "cleared"
     assert "hint:" not in shown
 
 
-@pytest.mark.parametrize(("answer", "left"), [("y\n", 0), ("n\n", 2), ("\n", 2), ("", 2)])
-def test_on_a_terminal_all_are_cleared_only_after_a_yes(
-    data: Path, monkeypatch: pytest.MonkeyPatch, answer: str, left: int
+@pytest.mark.parametrize(("answer", "remaining"), [("y\n", 0), ("n\n", 2), ("\n", 2), ("", 2)])
+def test_clear_all_asks_for_confirmation_on_a_terminal(
+    data: Path, monkeypatch: pytest.MonkeyPatch, answer: str, remaining: int
 ) -> None:
     change(data, forged(WIDGET), lambda store: store.poison(FileKey(WIDGET, FileKind.ZIP), "two"))
     monkeypatch.setattr(sys.stdin, "isatty", lambda: True, raising=False)
     monkeypatch.setattr(sys.stdin, "readline", lambda: answer, raising=False)
-    ended = alarms("clear", "--all")
-    assert ended.err.startswith("Clear 2 alarms and serve 1 quarantined version again? [y/N] ")
-    assert (ended.status, len(listed())) == (1 if left else 0, left)
+    result = alarms("clear", "--all")
+    assert result.err.startswith("Clear 2 alarms and serve 1 quarantined version again? [y/N] ")
+    assert (result.status, len(listed())) == (1 if remaining else 0, remaining)
 
 
-def test_a_freeze_can_be_cleared_once_a_person_has_decided(data: Path) -> None:
+def test_freeze_alarm_can_be_cleared_only_after_the_freeze_is_lifted(data: Path) -> None:
     frozen = data / "sumdb" / "sum.example" / "frozen.json"
     change(data, forged(WIDGET), lambda store: store.raise_alarm("sumdb:sum.example", "a fork", "a-ours.note, b"))
     frozen.parent.mkdir()
     frozen.write_text("{}")
-    ended = alarms("clear", "--all")
-    assert ended.status == 1
-    assert "Cleared 1 alarm." in ended.out
-    assert f"delete {frozen} and clear" in ended.err
+    result = alarms("clear", "--all")
+    assert result.status == 1
+    assert "Cleared 1 alarm." in result.out
+    assert f"delete {frozen} and clear" in result.err
     [alarm] = listed()
-    said = alarms("show", alarm["short"]).out
-    assert f"local tree, delete {frozen}" in said
-    assert f"conflicting tree, delete {frozen.parent} and {data / 'modules' / 'sumdb' / 'sum.example'}" in said
+    output = alarms("show", alarm["short"]).out
+    assert f"local tree, delete {frozen}" in output
+    assert f"conflicting tree, delete {frozen.parent} and {data / 'modules' / 'sumdb' / 'sum.example'}" in output
     frozen.unlink()
     assert alarms("clear", alarm["short"]).status == 0
     assert listed() == []
@@ -235,8 +235,8 @@ def test_a_thousand_alarms_are_listed_and_cleared(data: Path) -> None:
     assert [alarm["short"] for alarm in listed()] == ids[:1]
 
 
-def test_a_node_that_is_too_old_is_named_in_one_line(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    class Older:
+def test_node_that_is_too_old_gives_one_error(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    class OlderNode:
         pid = 4711
 
         def get(self, *_: object) -> None:
@@ -245,15 +245,15 @@ def test_a_node_that_is_too_old_is_named_in_one_line(data: Path, monkeypatch: py
         post = get
 
     change(data)
-    monkeypatch.setattr("p2pmods.cli.client.connect.find_node", lambda _: Older())
+    monkeypatch.setattr("p2pmods.cli.client.connect.find_node", lambda _: OlderNode())
     for arguments in ((), ("show", "x"), ("clear", "x"), ("clear", "--all")):
-        ended = alarms(*arguments)
-        assert (ended.status, ended.out, is_one_error(ended.err)) == (1, "", True)
-        assert "process 4711" in ended.err
-        assert "restart the node" in ended.err
+        result = alarms(*arguments)
+        assert (result.status, result.out, is_one_error(result.err)) == (1, "", True)
+        assert "process 4711" in result.err
+        assert "restart the node" in result.err
 
 
-def test_flags_may_stand_before_show_and_clear(data: Path, home: Path) -> None:
+def test_flags_may_precede_the_subcommand(data: Path, home: Path) -> None:
     change(home / "elsewhere", forged(WIDGET))
     report = json.loads(alarms("--data", str(home / "elsewhere"), "--json", "clear", "--all").out)
     assert len(report["cleared"]) == 1

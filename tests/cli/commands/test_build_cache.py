@@ -1,4 +1,4 @@
-"""`p2pmods build-cache`, and what `get`, `why`, `status` and `uninstall` make of it."""
+"""Tests for `p2pmods build-cache`, and for the shared build cache in `get`, `why`, `status` and `uninstall`."""
 
 from __future__ import annotations
 
@@ -35,14 +35,14 @@ def env(tmp_path):
         "GOFLAGS=-trimpath=false  -v",
     ],
 )
-def test_off_takes_back_the_trimpath_that_on_wrote(tmp_path, env, before):
+def test_off_removes_the_trimpath_that_on_added(tmp_path, env, before):
     (tmp_path / "env").write_text(before)
-    said = p2pmods_here("build-cache", "on", "--trimpath", env=env).out
-    assert "can run programs as you" in said
-    assert "runtime.Caller" in said
-    assert "runtime.GOROOT()" in said
+    output = p2pmods_here("build-cache", "on", "--trimpath", env=env).out
+    assert "can run programs as you" in output
+    assert "runtime.Caller" in output
+    assert "runtime.GOROOT()" in output
     subprocess.run([GO, "list", "errors"], env=os.environ | env, cwd=tmp_path, capture_output=True, check=True)
-    assert "standard library and dependencies" in said
+    assert "standard library and dependencies" in output
     assert (tmp_path / "env").read_text().rstrip().endswith("-trimpath")
     assert "runtime.Caller" not in p2pmods_here("build-cache", "on", env=env).out
     assert is_on(tmp_path / "data")
@@ -77,7 +77,7 @@ def test_nothing_changes_if_go_would_not_accept_the_new_flags(tmp_path, env):
         (["--yes"], "", True, False),
     ],
 )
-def test_on_a_terminal_only_a_yes_enables_it(tmp_path, env, monkeypatch, flags, answers, is_enabled, has_trimpath):
+def test_on_asks_for_confirmation_on_a_terminal(tmp_path, env, monkeypatch, flags, answers, is_enabled, has_trimpath):
     monkeypatch.setattr(sys, "stdin", SimpleNamespace(isatty=lambda: True, readline=io.StringIO(answers).readline))
     status = p2pmods_here("build-cache", "on", *flags, env=env).status
     assert (status == 0, is_on(tmp_path / "data"), (tmp_path / "env").exists()) == (
@@ -87,24 +87,24 @@ def test_on_a_terminal_only_a_yes_enables_it(tmp_path, env, monkeypatch, flags, 
     )
 
 
-def test_a_trimpath_of_the_user_stays(tmp_path, env):
+def test_trimpath_set_by_the_user_is_kept(tmp_path, env):
     (tmp_path / "env").write_text("GOFLAGS=-trimpath\n")
-    for way in ("on", "off"):
-        assert p2pmods_here("build-cache", way, env=env).status == 0
+    for subcommand in ("on", "off"):
+        assert p2pmods_here("build-cache", subcommand, env=env).status == 0
     assert (tmp_path / "env").read_text() == "GOFLAGS=-trimpath\n"
 
 
 @pytest.mark.parametrize(
-    ("flags", "variable", "said"), [([], "", "--trimpath"), (["--trimpath"], "-v", "your shell")]
+    ("flags", "variable", "expected"), [([], "", "--trimpath"), (["--trimpath"], "-v", "your shell")]
 )
-def test_a_hint_says_what_to_do_when_modules_are_not_shared(tmp_path, env, flags, variable, said):
+def test_hint_explains_how_to_share_dependencies(tmp_path, env, flags, variable, expected):
     *_, result, last = p2pmods_here("build-cache", "on", *flags, env=env | {"GOFLAGS": variable}).out.splitlines()
     assert "standard library only" in result
-    assert said in last
+    assert expected in last
     assert (tmp_path / "env").exists() is bool(flags)
 
 
-def test_uninstall_takes_it_back_too(tmp_path, env):
+def test_uninstall_disables_the_shared_build_cache(tmp_path, env):
     p2pmods_here("build-cache", "on", "--trimpath", env=env)
     home = {name: str(tmp_path) for name in ("HOME", "XDG_CONFIG_HOME", "XDG_DATA_HOME")}
     assert p2pmods_here("uninstall", "--yes", env=env | home).status == 0
@@ -112,33 +112,33 @@ def test_uninstall_takes_it_back_too(tmp_path, env):
     assert not (tmp_path / "data").exists()
 
 
-async def test_before_leaving_the_office(tmp_path):
+async def test_get_build_downloads_compiled_packages_and_commands_report_them(tmp_path):
     async with open_world(tmp_path) as world, open_room(world) as room:
         office = Office(room)
         ann, bob = await office.machine("ann", name="annes"), await office.machine("bob")
         await ann.compile_for_all()
 
-        async def typed(*arguments):
+        async def run_command(*arguments):
             env = bob.env | {"P2PMODS_DATA": str(bob.client.node.config.data)}
             done = await trio.to_thread.run_sync(lambda: p2pmods(*arguments, env=env, cwd=bob.project))
             assert done.status == 0, done.err
             return done.out
 
-        assert "3 compiled packages from teammates" in await typed("get", ".", "--build")
-        assert json.loads(await typed("get", "--build", "--json"))["compiled"] == {
+        assert "3 compiled packages from teammates" in await run_command("get", ".", "--build")
+        assert json.loads(await run_command("get", "--build", "--json"))["compiled"] == {
             "taken": 0,
             "bytes": 0,
         }
-        assert "0 packages compiled locally, 3 downloaded" in await typed("status")
+        assert "0 packages compiled locally, 3 downloaded" in await run_command("status")
         for name in ("unicode/utf8", HIGH.path, str(HIGH)):
-            assert re.search(r"COMPILED BY\n.* annes", await typed("why", name))
+            assert re.search(r"COMPILED BY\n.* annes", await run_command("why", name))
         assert await bob.build() == set()
-        assert "removed 3 downloaded packages" in await typed("build-cache", "off")
+        assert "removed 3 downloaded packages" in await run_command("build-cache", "off")
         assert await bob.build() == SHARED
         await ann.forge()
-        await typed("build-cache", "on")
-        await typed("get", "--build")
+        await run_command("build-cache", "on")
+        await run_command("get", "--build")
         await until(bob.alarms)
-        shown = await typed("alarms", "show", (await bob.alarms())[0]["short"])
+        shown = await run_command("alarms", "show", (await bob.alarms())[0]["short"])
         assert f"{HIGH.path} in {HIGH}" in shown
         assert "by annes" in shown

@@ -1,4 +1,4 @@
-"""`check` says what go would: whether it builds and tests this directory with everything outside gone."""
+"""Tests that `p2pmods check` agrees with the `go` command on whether a directory builds and tests offline."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from p2pmods.cli.commands import check as checkcmd
-from p2pmods.cli.go import required_files as needs
+from p2pmods.cli.commands import check as check_command
+from p2pmods.cli.go import required_files
 from p2pmods.cli.go.required_files import needs_of
 from p2pmods.errors import UserError
 from p2pmods.gocmd.project import find_go_files
@@ -28,7 +28,7 @@ USES_A = 'package main\n\nimport _ "example.com/a"\n\nfunc main() {}\n'
 
 
 class Project:
-    """A main module that uses A, which uses B on Windows alone; all of it is held."""
+    """A main module that imports A, which imports B only on Windows. All modules are cached."""
 
     def __init__(self, home: Path) -> None:
         self.data = home / "data"
@@ -56,15 +56,15 @@ class Project:
 
 @pytest.fixture(scope="module")
 def build_cache(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """go's index of its own library takes a second to make."""
+    """A GOCACHE shared by all tests, because `go` takes a second to index the standard library."""
     return tmp_path_factory.mktemp("go-build")
 
 
 @pytest.fixture
 def project(home: Path, build_cache: Path, monkeypatch: pytest.MonkeyPatch) -> Project:
-    made = Project(home)
+    project = Project(home)
     for name, value in {
-        "P2PMODS_DATA": str(made.data),
+        "P2PMODS_DATA": str(project.data),
         "P2PMODS_MODULE_CACHE": "off",
         "GOTOOLCHAIN": "local",
         "GOSUMDB": "off",
@@ -74,16 +74,16 @@ def project(home: Path, build_cache: Path, monkeypatch: pytest.MonkeyPatch) -> P
         "GOENV": "off",
     }.items():
         monkeypatch.setenv(name, value)
-    return made
+    return project
 
 
 @pytest.fixture
 def check(project: Project, capsys: pytest.CaptureFixture[str]) -> Any:
-    """The JSON of `check` for a directory of the project; the project must stay as it is."""
+    """A function that runs `check --json` on a directory of the project and asserts that the project is unchanged."""
 
     def run(directory: str = ".") -> dict[str, Any]:
         before = contents(project.root)
-        status = checkcmd.check(project.root / directory, None, as_json=True)
+        status = check_command.check(project.root / directory, None, as_json=True)
         report = json.loads(capsys.readouterr().out)
         assert contents(project.root) == before
         assert status == (0 if report["builds"] else 1)
@@ -95,34 +95,34 @@ def check(project: Project, capsys: pytest.CaptureFixture[str]) -> Any:
 pytestmark = [pytest.mark.go, pytest.mark.usefixtures("go_command")]
 
 
-def test_what_go_needs_and_has_would_build(project: Project, check: Any) -> None:
+def test_project_with_all_dependencies_cached_is_ready(project: Project, check: Any) -> None:
     report = check()
     assert report["builds"]
     assert report["decided_by"] == "go"
     assert f"{A}.zip" in report["here"]
 
 
-def test_the_report_counts_modules_apart_from_bare_go_mod_files(
+def test_report_counts_modules_separately_from_bare_go_mod_files(
     project: Project, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(checkcmd, "find_go", lambda _environ: None)
+    monkeypatch.setattr(check_command, "find_go", lambda _environ: None)
     with (project.root / "go.sum").open("a") as file:
         file.write(project.sums[C].splitlines()[1])
     project.peer_files.remove(A)
     project.peer_files.remove(C)
-    assert checkcmd.check(project.root, None, as_json=False) == 1
+    assert check_command.check(project.root, None, as_json=False) == 1
     lines = capsys.readouterr().out.splitlines()
     assert "1 of 2 modules and 1 go.mod file are missing" in lines[0]
     assert [line.strip() for line in lines[1:3]] == [A, f"{C}/go.mod"]
 
 
-def test_a_line_of_go_sum_that_no_build_uses_does_not_count(project: Project, check: Any) -> None:
+def test_unused_go_sum_line_is_ignored(project: Project, check: Any) -> None:
     with (project.root / "go.sum").open("a") as file:
         file.write(project.sums[C].replace("v1.0.0", "v0.9.0"))
     assert check()["builds"]
 
 
-def test_a_module_for_another_system_is_needed_there_alone(
+def test_platform_specific_module_is_required_only_on_that_platform(
     project: Project, check: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     project.peer_files.file(B, FileKind.ZIP).unlink()
@@ -134,7 +134,7 @@ def test_a_module_for_another_system_is_needed_there_alone(
     assert report["nowhere"] == [f"{B}.zip"]
 
 
-def test_a_build_tag_in_goflags_counts(project: Project, check: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_build_tags_in_goflags_are_honored(project: Project, check: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("GOOS", "linux")
     project.write("extra.go", '//go:build extra\n\npackage main\n\nimport _ "example.com/c"\n')
     project.require(A, B, C)
@@ -146,7 +146,7 @@ def test_a_build_tag_in_goflags_counts(project: Project, check: Any, monkeypatch
     assert f"{C}.zip" in check()["nowhere"]
 
 
-def test_what_only_a_test_imports_is_needed(project: Project, check: Any) -> None:
+def test_test_only_dependency_is_required(project: Project, check: Any) -> None:
     project.write("main_test.go", 'package main\n\nimport _ "example.com/c"\n')
     project.require(A, B, C)
     assert check()["builds"]
@@ -154,7 +154,7 @@ def test_what_only_a_test_imports_is_needed(project: Project, check: Any) -> Non
     assert check()["nowhere"] == [f"{C}.zip"]
 
 
-def test_a_directory_below_the_root_needs_only_its_own(project: Project, check: Any) -> None:
+def test_subdirectory_requires_only_its_own_dependencies(project: Project, check: Any) -> None:
     project.write("plain/plain.go", "package plain\n")
     project.peer_files.file(A, FileKind.ZIP).unlink()
     assert not check()["builds"]
@@ -162,7 +162,7 @@ def test_a_directory_below_the_root_needs_only_its_own(project: Project, check: 
 
 
 @pytest.mark.parametrize("sums", [(A, B), ()])
-def test_a_requirement_that_go_sum_lacks_is_no_build(
+def test_missing_go_sum_entry_fails_and_suggests_go_mod_tidy(
     project: Project, check: Any, capsys: pytest.CaptureFixture[str], sums: tuple[str, ...]
 ) -> None:
     project.write("c.go", 'package main\n\nimport _ "example.com/c"\n')
@@ -170,16 +170,16 @@ def test_a_requirement_that_go_sum_lacks_is_no_build(
     report = check()
     assert not report["builds"]
     assert any("missing go.sum entry" in line for line in report["complaints"])
-    checkcmd.check(project.root, None, as_json=False)
+    check_command.check(project.root, None, as_json=False)
     assert re.search("p2pmods run (--data .* )?-- go mod tidy", capsys.readouterr().out)
 
 
-def test_a_branch_in_go_mod_is_for_go_mod_tidy(
+def test_branch_in_go_mod_fails_and_suggests_go_mod_tidy(
     project: Project, check: Any, capsys: pytest.CaptureFixture[str]
 ) -> None:
     project.write("go.mod", "module example.com/main\n\ngo 1.21\n\nrequire example.com/a main\n")
     assert not check()["builds"]
-    checkcmd.check(project.root, None, as_json=False)
+    check_command.check(project.root, None, as_json=False)
     assert re.search("p2pmods run (--data .* )?-- go mod tidy", capsys.readouterr().out)
 
 
@@ -198,7 +198,7 @@ def test_a_vendor_directory_is_enough(
     assert not check()["builds"]
 
 
-def test_goflags_that_let_go_write_change_nothing_here(
+def test_mod_flag_does_not_let_go_modify_the_project(
     project: Project, check: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     project.require(A, B, sums=())
@@ -207,7 +207,7 @@ def test_goflags_that_let_go_write_change_nothing_here(
     assert check()["builds"]
 
 
-def test_the_go_mod_that_goflags_names_counts(project: Project, check: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_modfile_in_goflags_is_honored(project: Project, check: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("go.mod", "go.sum"):
         project.write(name.replace("go", "other"), (project.root / name).read_text())
     project.require(sums=())
@@ -227,7 +227,7 @@ def test_a_replaced_module_is_not_needed(project: Project, check: Any) -> None:
     assert check()["builds"]
 
 
-def test_a_workspace_is_checked_as_one_and_gets_no_sums_written(
+def test_workspace_is_checked_as_a_whole_without_writing_sums(
     project: Project, check: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     project.require(A, B, sums=())
@@ -239,7 +239,7 @@ def test_a_workspace_is_checked_as_one_and_gets_no_sums_written(
     project.write("z/go.mod", "module example.com/z\n\ngo 1.21\n")
     project.write("z/z.go", "package z\n")
     project.write("go.work", "go 1.21\n\nuse (\n\t./x\n\t./y\n)\nreplace example.com/z => ./z\n")
-    assert not check("y")["builds"], "it requires no z"
+    assert not check("y")["builds"], "y does not require z"
     project.write("y/go.mod", "module example.com/y\n\ngo 1.21\n\nrequire example.com/z v0.0.0\n")
     assert check("y")["builds"]
     assert check("x")["builds"], "go would add the sums to go.work.sum"
@@ -248,21 +248,21 @@ def test_a_workspace_is_checked_as_one_and_gets_no_sums_written(
     assert not check("x")["builds"]
 
 
-def test_a_checksum_record_that_is_not_held_is_missing_too(
+def test_uncached_checksum_record_counts_as_missing(
     project: Project, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("GOSUMDB", ForkableLog("sum.test.example").verifier_key)
     project.require(A, B, sums=())
-    project.write("go.work", "go 1.21\n\nuse .\n")  # then go would look up what go.sum lacks
-    assert checkcmd.check(project.root, None, as_json=False) == 1
-    said = capsys.readouterr().out
-    assert "Not ready to build offline" in said
-    assert "verifying go.mod" in said
-    assert re.fullmatch(f"hint: .*p2pmods get {re.escape(str(project.root))}.*", said.splitlines()[-1])
+    project.write("go.work", "go 1.21\n\nuse .\n")  # In a workspace, `go` looks up what go.sum lacks.
+    assert check_command.check(project.root, None, as_json=False) == 1
+    output = capsys.readouterr().out
+    assert "Not ready to build offline" in output
+    assert "verifying go.mod" in output
+    assert re.fullmatch(f"hint: .*p2pmods get {re.escape(str(project.root))}.*", output.splitlines()[-1])
 
 
 @pytest.mark.posix("symbolic links")
-def test_unpacked_modules_of_the_module_cache_are_used_and_left_alone(
+def test_unpacked_modules_in_the_module_cache_are_used_and_not_modified(
     project: Project, check: Any, home: Path, go_command: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cache = home / "mod"
@@ -271,7 +271,7 @@ def test_unpacked_modules_of_the_module_cache_are_used_and_left_alone(
     subprocess.run([go_command, "mod", "download"], cwd=project.root, env=environ, check=True, capture_output=True)
     for module in (A, B, C):
         project.peer_files.remove(module)
-    for zip_file in (cache / "cache").rglob("*.zip"):  # as images are made smaller
+    for zip_file in (cache / "cache").rglob("*.zip"):  # Container images often delete these to save space.
         zip_file.unlink()
     before = contents(cache)
     assert not check()["builds"]
@@ -292,19 +292,19 @@ def test_gotoolchain_decides_whether_another_toolchain_is_needed(
     assert report["toolchain"]["file"] in report["nowhere"]
 
 
-def test_without_a_go_command_the_go_sum_decides_and_this_is_said(
+def test_without_the_go_command_check_falls_back_to_go_sum(
     project: Project, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(checkcmd, "find_go", lambda _environ: None)
-    assert checkcmd.check(project.root, None, as_json=False) == 0
-    said = capsys.readouterr().out
-    assert "2 modules are cached" in said
-    assert "every module in go.sum" in said
+    monkeypatch.setattr(check_command, "find_go", lambda _environ: None)
+    assert check_command.check(project.root, None, as_json=False) == 0
+    output = capsys.readouterr().out
+    assert "2 modules are cached" in output
+    assert "every module in go.sum" in output
     project.require(A, B, C, sums=(A, B))
     with pytest.raises(UserError, match=f"missing go.sum entry for {C}"):
-        checkcmd.check(project.root, None, as_json=False)
+        check_command.check(project.root, None, as_json=False)
     project.write("vendor/modules.txt", "")
-    assert checkcmd.check(project.root, None, as_json=False) == 0
+    assert check_command.check(project.root, None, as_json=False) == 0
 
 
 def test_a_toolchain_on_the_path_is_not_downloaded(
@@ -314,7 +314,7 @@ def test_a_toolchain_on_the_path_is_not_downloaded(
     files = find_go_files(project.root, {})
     assert files is not None
     environ = {"PATH": str(home), "GOTOOLCHAIN": "auto"}
-    monkeypatch.setattr(needs, "go_of_machine", lambda _environ: needs.no_go())
+    monkeypatch.setattr(required_files, "go_of_machine", lambda _environ: required_files.no_go())
     assert needs_of(files, environ).toolchain == "go1.99.1"
     script(home / "go1.99.1", "")
     assert needs_of(files, environ).toolchain is None

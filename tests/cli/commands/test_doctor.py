@@ -1,4 +1,4 @@
-"""What `p2pmods doctor` finds wrong, and the line that it gives for it."""
+"""Tests for the problems that `p2pmods doctor` finds and the remedies that it suggests."""
 
 from __future__ import annotations
 
@@ -50,24 +50,24 @@ async def world(home: Path) -> AsyncIterator[World]:
 
 
 async def crosses(world: World, **env: str) -> dict[str, str]:
-    """The cures by name."""
+    """Run `doctor --json` and return the remedy of each failed check, by name."""
     done = await world.p2pmods("doctor", "--json", **env)
-    cures = {check["name"]: check["cure"] for check in json.loads(done.out)["checks"] if not check["ok"]}
-    assert done.status == bool(cures)
-    return cures
+    remedies = {check["name"]: check["cure"] for check in json.loads(done.out)["checks"] if not check["ok"]}
+    assert done.status == bool(remedies)
+    return remedies
 
 
-async def test_nothing_is_wrong_with_a_node_that_works(world: World) -> None:
+async def test_healthy_node_passes_every_check(world: World) -> None:
     assert await crosses(world) == {}
     assert not world.data.exists()
     with world.started("up") as process:
         await trio.to_thread.run_sync(read_until, process, "ready ")
         assert (await world.p2pmods("get", str(GREET))).status == 0
         assert await crosses(world) == {}
-        said = (await world.p2pmods("doctor")).out
+        output = (await world.p2pmods("doctor")).out
     for label in ("Proxy port", "GOPROXY", "Disk", "Upstream", "Checksum database", "Clock", "Peers"):
-        assert f"✓ {label}  " in said
-    assert said.endswith("No problems found.\n")
+        assert f"✓ {label}  " in output
+    assert output.endswith("No problems found.\n")
     assert "network checks were skipped" in (await world.p2pmods("doctor")).out
 
 
@@ -75,27 +75,27 @@ async def test_nothing_is_wrong_with_a_node_that_works(world: World) -> None:
 async def test_peer_sharing_that_a_flag_turned_off_is_not_a_problem(world: World, flag: str) -> None:
     with world.started("up", flag, P2PMODS_MESH="on") as process:
         await trio.to_thread.run_sync(read_until, process, "ready ")
-        said = (await world.p2pmods("doctor", P2PMODS_MESH="on")).out
-    assert re.search(r"^✓ Peers +peer sharing is off", said, re.MULTILINE)
+        output = (await world.p2pmods("doctor", P2PMODS_MESH="on")).out
+    assert re.search(r"^✓ Peers +peer sharing is off", output, re.MULTILINE)
 
 
-async def test_a_taken_port_is_a_cross_that_names_its_holder(world: World) -> None:
+async def test_port_in_use_fails_and_names_the_listener(world: World) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         env = {"P2PMODS_LISTEN": f"127.0.0.1:{taken.getsockname()[1]}"}
         done = await world.p2pmods("doctor", **env)
         assert list(await crosses(world, **env)) == ["port"]
-    line, cure, _, summary, *_ = [text for text in done.out.splitlines() if not text.startswith("✓")]
+    line, remedy, _, summary, *_ = [text for text in done.out.splitlines() if not text.startswith("✓")]
     assert line.startswith("✗ Proxy port ")
     assert "is in use by" in line
-    assert cure.strip().startswith("hint: stop that")
+    assert remedy.strip().startswith("hint: stop that")
     assert summary == "Found 1 problem."
 
 
-async def test_odd_settings_of_go_get_the_command_that_mends_them(world: World) -> None:
-    cures = await crosses(
+async def test_bad_go_settings_get_a_command_that_fixes_them(world: World) -> None:
+    remedies = await crosses(
         world, GOFLAGS="-mod=vendor", GOPRIVATE="https://git.corp.example", SSL_CERT_FILE="/no/file"
     )
-    assert cures == {
+    assert remedies == {
         "GOFLAGS": "unset GOFLAGS",
         "GOPRIVATE": "export GOPRIVATE=git.corp.example",
         "SSL_CERT_FILE": "unset SSL_CERT_FILE",
@@ -118,19 +118,19 @@ async def test_odd_settings_of_go_get_the_command_that_mends_them(world: World) 
         ("GOFLAGS", "-mod=vendor", "GOFLAGS", "shell goroot"),
     ],
 )
-def test_the_cure_mends_it_wherever_the_value_comes_from(
+def test_remedy_works_wherever_the_value_comes_from(
     home: Path, go_command: Path, name: str, value: str, check: str, places: str
 ) -> None:
-    """go reads the shell's variable, the user's file and GOROOT/go.env: a distribution may have changed that one."""
+    """`go` reads the environment, the user's env file and GOROOT/go.env, which a distribution may have changed."""
     real = Path(go_command).resolve().parents[1]
     goroot = home / "goroot"
     goroot.mkdir()
     for path in real.iterdir():
         (goroot / path.name).symlink_to(path)
     (goroot / "go.env").unlink()
-    kept = [line for line in (real / "go.env").read_text().splitlines() if not line.startswith(f"{name}=")]
+    other_lines = [line for line in (real / "go.env").read_text().splitlines() if not line.startswith(f"{name}=")]
     line = f"{name}={value if 'goroot' in places else GO_DEFAULTS[name]}"
-    (goroot / "go.env").write_text("\n".join([*kept, line, ""]))
+    (goroot / "go.env").write_text("\n".join([*other_lines, line, ""]))
     (home / "goenv").write_text(f"{name}={value}\n" if "user" in places else "")
     env = {
         "GOROOT": str(goroot),
@@ -139,38 +139,40 @@ def test_the_cure_mends_it_wherever_the_value_comes_from(
         "P2PMODS_LISTEN": "127.0.0.1:0",
         **({name: value} if "shell" in places else {name: ""} if "empty" in places else {}),
     }
-    found = {one["name"]: one for one in json.loads(p2pmods_here("doctor", "--json", env=env).out)["checks"]}
+    found = {entry["name"]: entry for entry in json.loads(p2pmods_here("doctor", "--json", env=env).out)["checks"]}
     assert not found[check]["ok"]
-    mended = subprocess.run(
+    fixed = subprocess.run(
         ["sh", "-c", f'{found[check]["cure"]}; "$0" -m p2pmods doctor --json', sys.executable],
         env={**os.environ, **env},
         capture_output=True,
         text=True,
         check=False,
     )
-    assert {one["name"]: one["cure"] for one in json.loads(mended.stdout)["checks"]}.get(check) is None, found[check]
+    assert {entry["name"]: entry["cure"] for entry in json.loads(fixed.stdout)["checks"]}.get(check) is None, found[
+        check
+    ]
 
 
-async def test_a_wrong_setting_is_told_and_ends_the_search(world: World) -> None:
+async def test_invalid_setting_is_reported_and_ends_the_checks(world: World) -> None:
     done = await world.p2pmods("doctor", P2PMODS_DISK_LIMIT="much")
     assert done.status == 1
     assert "disk_limit" in done.out
 
 
-def test_go_asks_where_no_node_is(home: Path) -> None:
+def test_goproxy_that_does_not_reach_the_node_is_reported(home: Path) -> None:
     write_setup_record(
         home, SetupRecord("http://127.0.0.1:3070", "http://127.0.0.1:3070|direct", None, "direct", None)
     )
     config = config_of(home)
-    there: Any = SimpleNamespace(api="http://127.0.0.1:3070")
-    elsewhere: Any = SimpleNamespace(api="http://127.0.0.1:4000")
-    ours = {"GOPROXY": "http://127.0.0.1:3070|direct"}
-    assert check_goproxy(config, ours, there).cure is None
-    assert re.search("`p2pmods up`.*`p2pmods service install`", check_goproxy(config, ours, None).cure or "")
-    assert "`p2pmods stop`" in (check_goproxy(config, ours, elsewhere).cure or "")
-    assert check_goproxy(config_of(home, listen="127.0.0.1:4000"), ours, elsewhere).cure == "p2pmods setup"
-    assert check_goproxy(config, {"GOPROXY": "direct"}, there).cure == "p2pmods setup"
-    assert check_goproxy(config_of(home, cooldown="7d"), ours, there).cure == "p2pmods setup --strict"
+    node: Any = SimpleNamespace(api="http://127.0.0.1:3070")
+    other_node: Any = SimpleNamespace(api="http://127.0.0.1:4000")
+    go_settings = {"GOPROXY": "http://127.0.0.1:3070|direct"}
+    assert check_goproxy(config, go_settings, node).cure is None
+    assert re.search("`p2pmods up`.*`p2pmods service install`", check_goproxy(config, go_settings, None).cure or "")
+    assert "`p2pmods stop`" in (check_goproxy(config, go_settings, other_node).cure or "")
+    assert check_goproxy(config_of(home, listen="127.0.0.1:4000"), go_settings, other_node).cure == "p2pmods setup"
+    assert check_goproxy(config, {"GOPROXY": "direct"}, node).cure == "p2pmods setup"
+    assert check_goproxy(config_of(home, cooldown="7d"), go_settings, node).cure == "p2pmods setup --strict"
 
 
 def config_of(data: Path, **settings: str) -> Config:
@@ -178,7 +180,7 @@ def config_of(data: Path, **settings: str) -> Config:
 
 
 def report_of(**changes: Any) -> dict[str, Any]:
-    """The status of a leaf that has run for a minute; `changes` have `__` between keys."""
+    """Return the status of a node that has run for a minute. Names in `changes` separate nested keys with `__`."""
     report: dict[str, Any] = {
         "uptime_s": 60.0,
         "peer": "10.0.0.5:3071",
@@ -199,10 +201,10 @@ def report_of(**changes: Any) -> dict[str, Any]:
     }
     for name, value in changes.items():
         *parts, last = name.split("__")
-        place = report
+        parent = report
         for part in parts:
-            place = place[part]
-        place[last] = value
+            parent = parent[part]
+        parent[last] = value
     return report
 
 
@@ -215,7 +217,7 @@ EXPIRED = [{"host": "proxy.example:443", "reason": "certificate verify failed: c
 
 
 @pytest.mark.parametrize(
-    ("changes", "name", "cure"),
+    ("changes", "name", "remedy"),
     [
         ({"health__failing": INSPECTED}, "upstream", "SSL_CERT_FILE"),
         ({"health__failing": EXPIRED}, "upstream", "clock"),
@@ -242,15 +244,17 @@ EXPIRED = [{"host": "proxy.example:443", "reason": "certificate verify failed: c
         ({"version": "9.9"}, "node", "p2pmods stop"),
     ],
 )
-def test_what_the_node_noticed_has_a_cure(changes: dict[str, Any], name: str, cure: str, home: Path) -> None:
+def test_each_problem_in_the_node_status_has_a_remedy(
+    changes: dict[str, Any], name: str, remedy: str, home: Path
+) -> None:
     config = config_of(home)
     assert wrong_in(report_of(), config) == []
     [finding] = wrong_in(report_of(**changes), config)
     assert finding.name == name
-    assert cure in (finding.cure or "")
+    assert remedy in (finding.cure or "")
 
 
-def test_what_was_chosen_or_may_still_come_is_no_cross(home: Path) -> None:
+def test_deliberate_or_transient_states_are_not_problems(home: Path) -> None:
     config = config_of(home)
     assert wrong_in(report_of(mesh__role="leaf", uptime_s=5.0), config) == []
     assert wrong_in(report_of(mesh__role="leaf", peers=[]), config) == []
@@ -262,7 +266,7 @@ def test_what_was_chosen_or_may_still_come_is_no_cross(home: Path) -> None:
 
 
 @pytest.mark.posix("a table of mounts")
-def test_a_network_file_system_is_told_from_what_lies_in_it(tmp_path: Path) -> None:
+def test_network_file_system_is_distinguished_from_local_mounts_below_it(tmp_path: Path) -> None:
     mounts = tmp_path / "mountinfo"
     mounts.write_text(MOUNTS)
     assert remote_kind(Path("/home/my files/data"), mounts) == "nfs4"
@@ -270,25 +274,25 @@ def test_a_network_file_system_is_told_from_what_lies_in_it(tmp_path: Path) -> N
     assert remote_kind(Path("/home/mine"), mounts) is None
 
 
-def test_a_full_slow_or_closed_disk_is_a_cross(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_full_slow_or_unwritable_disk_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert check_disk(tmp_path, None).cure is None
     assert check_disk(tmp_path / "not yet" / "there", None).cure is None
     assert "free up" in (check_disk(tmp_path, "No space left on device").cure or "")
     monkeypatch.setattr(disk_checks, "write_time", lambda _: 3.0)
     assert "took 3.0 s" in check_disk(tmp_path, None).text
 
-    def closed(_: Path) -> float:
+    def unwritable(_: Path) -> float:
         raise PermissionError(13, os.strerror(13))
 
-    monkeypatch.setattr(disk_checks, "write_time", closed)
+    monkeypatch.setattr(disk_checks, "write_time", unwritable)
     assert "cannot write" in check_disk(tmp_path, None).text
     monkeypatch.setattr(disk_checks.shutil, "disk_usage", lambda _: SimpleNamespace(free=10_000_000))
     assert "only 10 MB" in check_disk(tmp_path, None).text
 
 
-def test_it_names_who_runs_another_version_and_who_needs_one(home: Path) -> None:
+def test_versions_check_names_peers_with_other_or_outdated_versions(home: Path) -> None:
     def versions(report: dict[str, Any]) -> str:
-        return next(one.text for one in node_findings(report, config_of(home)) if one.name == "versions")
+        return next(finding.text for finding in node_findings(report, config_of(home)) if finding.name == "versions")
 
     assert versions(report_of()) == f"{__version__}, no incompatible peers (other versions: ada-laptop 9.9)"
     assert re.fullmatch("1 peer too old.*: ada-laptop", versions(report_of(health__outdated=["fpqapaj7xx"])))

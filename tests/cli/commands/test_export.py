@@ -1,4 +1,4 @@
-"""From what one machine exports, go builds on another; and a node there takes it in, believing nothing."""
+"""Tests for `p2pmods export` and `import`: `go` builds from an export, and another node verifies what it imports."""
 
 from __future__ import annotations
 
@@ -29,12 +29,12 @@ if TYPE_CHECKING:
 
     from tests.cli.runner import Ended
 
-# No main package: for that go would compile its whole runtime.
+# Not a main package, for which `go` would compile the whole runtime.
 APP = f'package app\n\nimport "{GREET.path}"\n\nconst Name = greet.Name\n'
 
 
 def app(world: World, module: ModuleVersion) -> Path:
-    """A package that imports greet, and has no go.sum: so go asks for the records."""
+    """Create a project that imports greet and has no go.sum, so that `go` requests the checksum records."""
     project = world.project(module, sums=False)
     (project / "go.sum").unlink(missing_ok=True)
     (project / "app.go").write_text(APP)
@@ -50,13 +50,13 @@ async def world(home: Path) -> AsyncIterator[World]:
 
 @pytest.fixture
 def stick(tmp_path: Path) -> Path:
-    stick = tmp_path / "my stick"
-    stick.mkdir()
-    return stick
+    drive = tmp_path / "my stick"
+    drive.mkdir()
+    return drive
 
 
 class Elsewhere:
-    """Another machine, with a home of its own, that reaches nothing."""
+    """Another machine, with its own home directory and no reachable upstream."""
 
     def __init__(self, world: World, home: Path) -> None:
         self.world = world
@@ -74,7 +74,7 @@ class Elsewhere:
         return await self.world.p2pmods(*arguments, cwd=cwd, **{**self.env, **env})
 
     async def build(self, go: Path, project: Path, line: str, stick: Path) -> None:
-        """Type `line` in the directory `stick`, then build the project in the same shell."""
+        """Run the shell command `line` in the directory `drive`, then build the project in the same shell."""
         env = {**os.environ, **self.world.env, **self.env, "GOFLAGS": "-modcacherw -mod=mod"}
         command = f'{line} && cd "{project}" && "{go}" build .'
         done = await trio.run_process(["sh", "-ec", command], cwd=stick, env=env, capture_stderr=True, check=False)
@@ -87,8 +87,8 @@ def elsewhere(world: World, tmp_path: Path) -> Elsewhere:
 
 
 @pytest.mark.go
-@pytest.mark.posix("types the line into sh")
-async def test_go_builds_elsewhere_with_the_line_in_the_note(
+@pytest.mark.posix("runs the printed command in sh")
+async def test_go_builds_on_another_machine_by_following_the_instructions(
     world: World, elsewhere: Elsewhere, stick: Path, go_command: Path
 ) -> None:
     done = await world.p2pmods("export", stick, cwd=world.project(GREET, COLOUR))
@@ -96,10 +96,10 @@ async def test_go_builds_elsewhere_with_the_line_in_the_note(
     assert "Exported 2 modules" in done.out
     line = next(line for line in (stick / "HOW-TO-BUILD.txt").read_text().splitlines() if "Linux" in line)
     project = app(world, GREET)
-    asked = len(world.upstream.requests)
+    request_count = len(world.upstream.requests)
     await elsewhere.build(go_command, project, line.partition(":  ")[2], stick)
     assert (project / "go.sum").read_text() == world.sums[GREET]
-    assert len(world.upstream.requests) == asked
+    assert len(world.upstream.requests) == request_count
 
 
 @pytest.mark.go
@@ -117,15 +117,16 @@ async def test_a_cached_zip_is_not_exported_after_the_upstream_has_withdrawn_it(
 
 
 @pytest.mark.go
-@pytest.mark.posix("types the line into sh")
-async def test_a_go_command_that_knows_an_older_export_accepts_the_next(
+@pytest.mark.posix("runs the printed command in sh")
+async def test_go_that_saw_an_older_export_accepts_a_newer_one(
     world: World, elsewhere: Elsewhere, stick: Path, go_command: Path
 ) -> None:
     line = 'export GOPROXY="file://$PWD"'
     for module, records in ((GREET, 700), (NEWER, 70_000)):
         world.log.grow(records)
         world.add(ModuleVersion("example.com/late", f"v1.0.{records}"))
-        late = ModuleVersion("example.com/late", f"v1.0.{records}")  # its record makes the node follow the log
+        # Looking up its record makes the node catch up with the log.
+        late = ModuleVersion("example.com/late", f"v1.0.{records}")
         done = await world.p2pmods("export", stick, cwd=world.project(module, late))
         assert done.status == 0, done.err
         project = app(world, module)
@@ -133,7 +134,7 @@ async def test_a_go_command_that_knows_an_older_export_accepts_the_next(
         assert (project / "go.sum").read_text() == world.sums[module]
 
 
-async def test_what_is_there_and_right_is_not_written_again(world: World, stick: Path) -> None:
+async def test_unchanged_files_are_not_rewritten(world: World, stick: Path) -> None:
     project = world.project(GREET)
     assert "Unchanged" not in (await world.p2pmods("export", stick, cwd=project)).out
     before = contents(stick)
@@ -141,15 +142,15 @@ async def test_what_is_there_and_right_is_not_written_again(world: World, stick:
     first_written = mod_file.stat()
     assert re.search("Unchanged.*: 1 module", (await world.p2pmods("export", stick, cwd=project)).out)
     zip_file = stick / FileKey(GREET, FileKind.ZIP).url_path
-    forged = bytes(zip_file.stat().st_size)
-    zip_file.write_bytes(forged)
+    tampered = bytes(zip_file.stat().st_size)
+    zip_file.write_bytes(tampered)
     again = await world.p2pmods("export", stick, cwd=project)
     assert "Unchanged" not in again.out
     assert mod_file.stat().st_mtime_ns == first_written.st_mtime_ns
     assert contents(stick) == before
 
 
-async def test_what_cannot_be_had_is_said_and_the_rest_is_there(world: World, stick: Path) -> None:
+async def test_unavailable_module_is_reported_and_the_rest_is_exported(world: World, stick: Path) -> None:
     nowhere = ModuleVersion("example.com/nowhere", "v1.0.0")
     done = await world.p2pmods("export", stick, str(GREET), str(nowhere))
     assert done.status == 1
@@ -158,7 +159,7 @@ async def test_what_cannot_be_had_is_said_and_the_rest_is_there(world: World, st
     assert (stick / FileKey(GREET, FileKind.ZIP).url_path).is_file()
 
 
-async def test_a_disk_without_room_is_refused_before_anything_is_written(
+async def test_export_without_enough_space_fails_before_writing(
     world: World, stick: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("shutil.disk_usage", lambda _: type("Usage", (), {"free": 1000}))
@@ -168,11 +169,11 @@ async def test_a_disk_without_room_is_refused_before_anything_is_written(
     assert contents(stick) == {}
 
 
-async def test_a_node_elsewhere_takes_it_in_and_serves_it(world: World, elsewhere: Elsewhere, stick: Path) -> None:
+async def test_another_node_imports_and_verifies_an_export(world: World, elsewhere: Elsewhere, stick: Path) -> None:
     await world.p2pmods("export", stick, cwd=world.project(GREET, COLOUR))
-    taken = await elsewhere.p2pmods("import", stick, "--offline")
-    assert taken.status == 0, taken.err
-    assert taken.out.startswith("Imported 2 modules (")
+    imported = await elsewhere.p2pmods("import", stick, "--offline")
+    assert imported.status == 0, imported.err
+    assert imported.out.startswith("Imported 2 modules (")
     again = await elsewhere.p2pmods("import", stick, "--offline")
     assert again.out.startswith("Imported 0 modules")
     assert "Already cached: 2 modules" in again.out
@@ -195,7 +196,7 @@ async def test_an_import_serves_a_build_offline(
     assert "1 module from the local cache (" in built.err
 
 
-async def test_a_toolchain_comes_with_its_record_and_is_refused_without(
+async def test_toolchain_is_imported_only_with_its_checksum_record(
     world: World, elsewhere: Elsewhere, stick: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     toolchain = ModuleVersion("golang.org/toolchain", "v0.0.1-go1.99.0.plan9-arm")
@@ -214,22 +215,22 @@ async def test_a_toolchain_comes_with_its_record_and_is_refused_without(
     assert (await elsewhere.p2pmods("import", stick, "--offline")).out.startswith("Imported 1 module (")
 
 
-async def test_forged_bytes_are_refused_in_one_line_and_the_rest_is_taken(
+async def test_tampered_zip_is_rejected_and_the_rest_is_imported(
     world: World, elsewhere: Elsewhere, stick: Path
 ) -> None:
     await world.p2pmods("export", stick, cwd=world.project(GREET, COLOUR))
     bad = make_module_zip(GREET, {"go.mod": b"module example.com/greet\n", "greet.go": b"package evil\n"})
     (stick / FileKey(GREET, FileKind.ZIP).url_path).write_bytes(bad)
-    taken = await elsewhere.p2pmods("import", stick, "--offline")
-    assert taken.status == 1
-    assert taken.out.startswith("Imported 1 module (")
-    assert "Rejected: 1 module" in taken.out
-    assert taken.err.count("\n") == 1
-    assert taken.err.startswith(f"p2pmods: cannot import {GREET}: checksum mismatch")
-    assert world.sums[GREET].split()[2] in taken.err
+    imported = await elsewhere.p2pmods("import", stick, "--offline")
+    assert imported.status == 1
+    assert imported.out.startswith("Imported 1 module (")
+    assert "Rejected: 1 module" in imported.out
+    assert imported.err.count("\n") == 1
+    assert imported.err.startswith(f"p2pmods: cannot import {GREET}: checksum mismatch")
+    assert world.sums[GREET].split()[2] in imported.err
 
 
-async def test_what_nothing_proves_is_for_builds_whose_go_sum_names_it(
+async def test_unverifiable_import_is_served_only_to_builds_with_its_hash_in_go_sum(
     world: World, elsewhere: Elsewhere, stick: Path
 ) -> None:
     secret = {"P2PMODS_PRIVATE": GREET.path, "P2PMODS_NO_PROXY": ""}
@@ -238,36 +239,38 @@ async def test_what_nothing_proves_is_for_builds_whose_go_sum_names_it(
     assert re.search(f"warning: .*private modules: {GREET}$", done.err)
     assert "GONOPROXY=none" in (stick / "HOW-TO-BUILD.txt").read_text()
     assert not [name for name in contents(stick) if name.startswith("sumdb/") and "greet" in name]
-    taken = await elsewhere.p2pmods("import", stick, "--offline", **secret)
-    assert re.search("without verification: 1 module.*go.sum", taken.out)
+    imported = await elsewhere.p2pmods("import", stick, "--offline", **secret)
+    assert re.search("without verification: 1 module.*go.sum", imported.out)
     others = await elsewhere.p2pmods("get", str(GREET), "--offline", **secret)
     assert others.status == 1
     pinned = await elsewhere.p2pmods("get", world.project(GREET) / "go.sum", "--offline", "--json", **secret)
-    assert {f"{GREET}.zip", f"{GREET}.mod"}.isdisjoint(one["name"] for one in json.loads(pinned.out)["failed"])
+    assert {f"{GREET}.zip", f"{GREET}.mod"}.isdisjoint(
+        failure["name"] for failure in json.loads(pinned.out)["failed"]
+    )
 
 
-async def test_a_private_module_counts_if_somebody_signed_it_whom_the_settings_name(
+async def test_private_module_is_imported_if_a_trusted_signer_signed_it(
     world: World, elsewhere: Elsewhere, stick: Path
 ) -> None:
     private = {"P2PMODS_PRIVATE": GREET.path, "P2PMODS_NO_PROXY": ""}
     await world.p2pmods("export", stick, cwd=world.project(GREET), **private)
     zip_line, mod_line = world.sums[GREET].splitlines()
-    colleague, anybody = Ed25519PrivateKey.generate(), Ed25519PrivateKey.generate()
-    trusting = {**private, "P2PMODS_SIGNERS": node_id(colleague)}
-    for key, told in (
-        (anybody, "Imported 0 modules (0 B).\nImported without verification"),
-        (colleague, "Imported 1 module"),
+    teammate, unknown_signer = Ed25519PrivateKey.generate(), Ed25519PrivateKey.generate()
+    trusting = {**private, "P2PMODS_SIGNERS": node_id(teammate)}
+    for key, expected in (
+        (unknown_signer, "Imported 0 modules (0 B).\nImported without verification"),
+        (teammate, "Imported 1 module"),
     ):
         signed = sign_manifest(Manifest(GREET, mod_line.split()[2], zip_line.split()[2]), key)
         (stick / manifest_name(GREET)).write_bytes(signed.note)
-        taken = await elsewhere.p2pmods("import", stick, "--offline", **trusting)
-        assert taken.out.startswith(told), taken
+        imported = await elsewhere.p2pmods("import", stick, "--offline", **trusting)
+        assert imported.out.startswith(expected), imported
     why = json.loads((await elsewhere.p2pmods("why", str(GREET), "--json")).out)
-    assert {"kind": "signed", "signers": [node_id(colleague)]} in why["files"][2]["evidence"]
+    assert {"kind": "signed", "signers": [node_id(teammate)]} in why["files"][2]["evidence"]
 
 
 @pytest.mark.posix("symbolic links")
-async def test_links_on_the_disk_lead_nowhere(world: World, elsewhere: Elsewhere, stick: Path) -> None:
+async def test_symbolic_links_on_the_drive_are_not_followed(world: World, elsewhere: Elsewhere, stick: Path) -> None:
     outside = world.home / "outside"
     outside.mkdir()
     (stick / "example.com").symlink_to(outside)
@@ -281,18 +284,18 @@ async def test_links_on_the_disk_lead_nowhere(world: World, elsewhere: Elsewhere
     assert nothing.err.startswith(f"p2pmods: no modules found in {stick}\nhint: ")
 
 
-async def test_a_disk_that_is_pulled_out_ends_the_import_and_what_came_is_kept(
+async def test_unplugged_drive_ends_the_import_and_keeps_imported_files(
     world: World, elsewhere: Elsewhere, stick: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await world.p2pmods("export", stick, cwd=world.project(GREET, COLOUR))
-    for number in range(FILES_PER_STEP - 1):  # they come first, and all but fill the first part
+    for number in range(FILES_PER_STEP - 1):  # These sort first, and almost fill the first batch.
         module = ModuleVersion("a.example/early", f"v1.0.{number}")
         info = stick / FileKey(module, FileKind.INFO).url_path
         info.parent.mkdir(parents=True, exist_ok=True)
         info.write_text(json.dumps({"Version": module.version}))
-    colour = stick / FileKey(COLOUR, FileKind.MOD).url_path
+    color = stick / FileKey(COLOUR, FileKind.MOD).url_path
     monkeypatch.setattr("p2pmods.cli.commands.import_.progress", _Pull(stick).progress)
-    assert colour.is_file()
+    assert color.is_file()
     gone = await elsewhere.p2pmods("import", stick, "--offline")
     assert gone.status == 1
     assert gone.err.startswith(f"p2pmods: cannot read {stick}: it disappeared")
@@ -301,7 +304,7 @@ async def test_a_disk_that_is_pulled_out_ends_the_import_and_what_came_is_kept(
 
 
 class _Pull:
-    """Pulls the disk out after the first part."""
+    """A replacement for `progress` that unplugs the drive after the first batch."""
 
     def __init__(self, stick: Path) -> None:
         self.stick = stick
@@ -320,5 +323,5 @@ class _Pull:
             self.stick.rename(self.stick.with_name("pulled out"))
 
 
-def test_the_manifest_lies_beside_the_files_of_its_version() -> None:
+def test_manifest_is_stored_next_to_the_files_of_its_version() -> None:
     assert manifest_name(COLOUR) == "example.com/!colour/v2/@v/v2.3.1.manifest"

@@ -1,4 +1,4 @@
-"""`get` is for what comes later, perhaps without a network: so it waits for the proofs too."""
+"""Tests for `p2pmods get` with a fake node. It prepares for offline use, so it also waits for verification."""
 
 from __future__ import annotations
 
@@ -8,18 +8,18 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from p2pmods.cli.commands import get as getcmd
+from p2pmods.cli.commands import get as get_command
 from p2pmods.logs import CLEAR_LINE
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-NOWHERE = "http://127.0.0.1:9"  # nobody listens there
+NOWHERE = "http://127.0.0.1:9"  # Nothing listens there.
 
 
 class FakeNode:
-    """Answers the control API as a node does, and remembers what it was asked."""
+    """A fake of the node's control API that records the requests it receives."""
 
     def __init__(self, served: int, proven_late: int | None, *, is_lasting: bool = False) -> None:
         self.served, self.proven_late, self.is_lasting = served, proven_late, is_lasting
@@ -43,59 +43,63 @@ class FakeNode:
 
 
 @pytest.mark.parametrize(
-    ("served", "late", "told"),
+    ("served", "unproven_later", "reported"),
     [
         (2, 0, 0),
         (2, 1, 1),
-        (0, 2, 0),  # a go.sum vouched for them
+        (0, 2, 0),  # They matched a go.sum when they were served.
         (2, None, 2),
     ],
 )
-def test_get_waits_for_the_proofs_before_its_node_ends(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], served: int, late: int | None, told: int
+def test_get_waits_for_verification_before_its_node_stops(
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    served: int,
+    unproven_later: int | None,
+    reported: int,
 ) -> None:
-    node = FakeNode(served, late)
+    node = FakeNode(served, unproven_later)
 
     @contextlib.contextmanager
     def leased_node(_flags: object) -> Iterator[FakeNode]:
         yield node
         node.asked.append(("ended", None))
 
-    monkeypatch.setattr(getcmd, "leased_node", leased_node)
-    getcmd.get({}, ["example.com/a@v1.0.0"], as_json=True)
+    monkeypatch.setattr(get_command, "leased_node", leased_node)
+    get_command.get({}, ["example.com/a@v1.0.0"], as_json=True)
     assert [path for path, _ in node.asked][-4:] == ["fetch", "prove", "sessions/run-x", "ended"]
     assert node.asked[-3][1] == {"modules": ["example.com/a@v1.0.0"]}
-    assert json.loads(capsys.readouterr().out)["unproven"] == told
+    assert json.loads(capsys.readouterr().out)["unproven"] == reported
 
 
-@pytest.mark.parametrize(("is_lasting", "asked"), [(True, []), (False, ["example.com/a@v1.0.0"])])
-def test_only_a_node_that_ends_is_waited_for_when_a_go_sum_vouches(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, is_lasting: bool, asked: list[str]
+@pytest.mark.parametrize(("outlives_command", "verified"), [(True, []), (False, ["example.com/a@v1.0.0"])])
+def test_files_in_go_sum_are_verified_first_only_if_the_node_will_stop(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, outlives_command: bool, verified: list[str]
 ) -> None:
-    node = FakeNode(0, 0, is_lasting=is_lasting)
-    monkeypatch.setattr(getcmd, "leased_node", lambda _flags: contextlib.nullcontext(node))
+    node = FakeNode(0, 0, is_lasting=outlives_command)
+    monkeypatch.setattr(get_command, "leased_node", lambda _flags: contextlib.nullcontext(node))
     sums = tmp_path / "go.sum"
     sums.write_text(f"example.com/a v1.0.0/go.mod h1:{'A' * 43}=\n")
-    getcmd.get({}, [str(sums)], as_json=True)
-    assert [module for path, body in node.asked if path == "prove" for module in body["modules"]] == asked
+    get_command.get({}, [str(sums)], as_json=True)
+    assert [module for path, body in node.asked if path == "prove" for module in body["modules"]] == verified
 
 
 @pytest.mark.parametrize("version", ["main", "latest"])
-def test_a_name_too_long_to_be_asked_for_is_a_failure_like_any_other(
+def test_name_too_long_for_a_url_is_an_ordinary_failure(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], version: str
 ) -> None:
-    monkeypatch.setattr(getcmd, "leased_node", lambda _flags: contextlib.nullcontext(FakeNode(0, None)))
+    monkeypatch.setattr(get_command, "leased_node", lambda _flags: contextlib.nullcontext(FakeNode(0, None)))
     target = f"example.com/{'a' * 100_000}@{version}"
-    assert getcmd.get({}, [target], as_json=True) == 1
+    assert get_command.get({}, [target], as_json=True) == 1
     assert {failure["reason"] for failure in json.loads(capsys.readouterr().out)["failed"]} == {"URL too long"}
 
 
-def test_a_terminal_sees_how_many_modules_are_there_until_all_are(
+def test_terminal_shows_download_progress_until_done(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(getcmd, "leased_node", lambda _flags: contextlib.nullcontext(FakeNode(0, None)))
+    monkeypatch.setattr(get_command, "leased_node", lambda _flags: contextlib.nullcontext(FakeNode(0, None)))
     monkeypatch.setattr("p2pmods.logs.may_rewrite_lines", lambda: True)
-    getcmd.get({}, ["example.com/a@v1.0.0"], as_json=True)
+    get_command.get({}, ["example.com/a@v1.0.0"], as_json=True)
     shown = capsys.readouterr().err.split(CLEAR_LINE)
     assert [text for text in shown if " of " in text] == [f"downloading: {done} of 1 module" for done in range(2)]
     assert not shown[-1].startswith("downloading")

@@ -1,4 +1,4 @@
-"""`p2pmods hash` prints go's h1 of a module zip, or says why there is none."""
+"""Tests that `p2pmods hash` prints Go's h1 hash of a module zip, or the reason why the zip is invalid."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 MODULE = "example.com/hello@v1.0.0"
-# dirhash.HashZip of exactly these two files, worked out by hand in test_the_hash_is_gos.
+# test_hash_matches_dirhash computes dirhash.HashZip of these two files independently.
 FILES = {"go.mod": b"module example.com/hello\n", "hello.go": b"package hello\n"}
 
 
@@ -30,7 +30,7 @@ def zip_file(tmp_path: Path) -> Path:
     return path
 
 
-def test_the_hash_is_gos(zip_file: Path) -> None:
+def test_hash_matches_dirhash(zip_file: Path) -> None:
     import base64
     import hashlib
 
@@ -49,14 +49,14 @@ def test_a_zip_of_another_module_is_refused(zip_file: Path) -> None:
 
 
 @pytest.mark.parametrize("content", [b"", b"PK", b"<html>login</html>" * 100])
-def test_what_is_no_zip_is_refused_with_a_reason(tmp_path: Path, content: bytes) -> None:
+def test_invalid_zip_is_rejected_with_a_reason(tmp_path: Path, content: bytes) -> None:
     (tmp_path / "x.zip").write_bytes(content)
     done = p2pmods_here("hash", tmp_path / "x.zip")
     assert done.status == 1
     assert len(done.err.splitlines()) == 1
 
 
-def test_a_file_that_is_not_there_is_named(tmp_path: Path) -> None:
+def test_missing_file_is_named_in_the_error(tmp_path: Path) -> None:
     done = p2pmods_here("hash", tmp_path / "none.zip")
     assert done.status == 1
     assert "none.zip" in done.err

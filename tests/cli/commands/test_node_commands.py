@@ -1,4 +1,4 @@
-"""Every command against a real node in a process of its own, and on disk when there is none."""
+"""Tests for the commands against a real node in a separate process, and on disk when no node is running."""
 
 from __future__ import annotations
 
@@ -20,7 +20,8 @@ from p2pmods.config.setup_record import SetupRecord, write_setup_record
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.trust.evidence import SourceKind
 from tests.cli.reports import is_one_error, row
-from tests.cli.world import COLOUR, GREET, NEWER, World, read_until, wait_for
+from tests.cli.world import COLOUR, GREET, NEWER, World, read_until
+from tests.polling import wait_until
 from tests.scripts import script
 
 if TYPE_CHECKING:
@@ -37,29 +38,29 @@ async def world(home: Path) -> AsyncIterator[World]:
 
 @pytest.fixture
 async def up(world: World) -> AsyncIterator[subprocess.Popen[str]]:
-    """A node that runs on the world's data."""
+    """A node that is running on the world's data directory."""
     with world.started("up") as process:
         await trio.to_thread.run_sync(read_until, process, "ready ")
         yield process
 
 
 @pytest.mark.posix("a variable before a command")
-async def test_up_says_what_it_found_and_that_it_is_ready(world: World) -> None:
+async def test_up_prints_its_settings_and_a_ready_line(world: World) -> None:
     with world.started("up") as process:
         lines = await trio.to_thread.run_sync(read_until, process, "ready ")
         url = lines[-1].removeprefix("ready ")
         assert url.startswith("http://127.0.0.1:")
-        said = "\n".join(lines)
-        assert "p2pmods run -- go build ./..." in said
-        assert f"`P2PMODS_DATA={world.data} p2pmods setup`" in said
-        assert world.upstream.url in said
+        output = "\n".join(lines)
+        assert "p2pmods run -- go build ./..." in output
+        assert f"`P2PMODS_DATA={world.data} p2pmods setup`" in output
+        assert world.upstream.url in output
         node = json.loads((world.data / "node.json").read_text())
         assert node["api"] == url
         assert node["pid"] == process.pid
         if os.name != "nt":
             assert stat.S_IMODE((world.data / "node.json").stat().st_mode) == 0o600
-        with urllib.request.urlopen(f"{url}/-/healthz") as answer:  # noqa: ASYNC210
-            assert answer.status == 200
+        with urllib.request.urlopen(f"{url}/-/healthz") as response:  # noqa: ASYNC210
+            assert response.status == 200
         process.terminate()
         assert process.wait(20) == 0
         assert not (world.data / "node.json").exists()
@@ -71,20 +72,22 @@ def failure_report(stderr: str) -> str:
 
 
 async def cached_modules(world: World, env: dict[str, str]) -> str:
-    """Return what `status` says about the cached modules."""
+    """Return the row of `status` that counts the cached modules."""
     return row((await world.p2pmods("status", **env)).out, "Modules")
 
 
-async def test_what_lies_in_the_module_cache_is_held_and_said_to_lie_there(world: World) -> None:
+async def test_modules_in_the_module_cache_are_counted_as_cached(world: World) -> None:
     cache = world.home / "modcache"
     for file in (FileKey(GREET, FileKind.MOD), FileKey(GREET, FileKind.ZIP), FileKey(COLOUR, FileKind.MOD)):
-        place = cache / "cache" / "download" / file.url_path
-        place.parent.mkdir(parents=True, exist_ok=True)
-        place.write_bytes(world.upstream.files[f"/{file.url_path}"])
+        path = cache / "cache" / "download" / file.url_path
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(world.upstream.files[f"/{file.url_path}"])
     env = {"P2PMODS_MODULE_CACHE": str(cache)}
     with world.started("up", **env) as process:
         lines = await trio.to_thread.run_sync(read_until, process, "ready ")
-        assert row("\n".join(lines), "Go's module cache").startswith(f"{cache} (1 module, "), "a go.mod is no module"
+        assert row("\n".join(lines), "Go's module cache").startswith(f"{cache} (1 module, "), (
+            "a go.mod is not counted"
+        )
         assert (await cached_modules(world, env)).startswith("1 (all served from Go's module cache, ")
         assert (await world.p2pmods("get", str(NEWER), **env)).status == 0
         assert (await cached_modules(world, env)).startswith("2 (1 of them served from Go's module cache, ")
@@ -94,35 +97,35 @@ async def test_what_lies_in_the_module_cache_is_held_and_said_to_lie_there(world
     assert (held["modules"], held["module_cache"]["modules"], held["module_cache"]["files"]) == (2, 1, 1)
     assert (held["zips"], held["module_cache"]["zips"]) == (2, 0)
     assert running == "2"
-    assert await cached_modules(world, env) == running  # from disk
+    assert await cached_modules(world, env) == running  # Read from disk.
     without = json.loads((await world.p2pmods("status", "--json", P2PMODS_MODULE_CACHE="off")).out)["held"]
     assert (without["modules"], without["module_cache"]) == (2, None)
 
 
-async def test_a_node_json_that_leads_to_the_node_of_another_is_left_behind(
+async def test_stale_node_json_that_points_to_another_node_is_ignored(
     world: World, up: subprocess.Popen[str]
 ) -> None:
-    facts = json.loads((world.data / "node.json").read_text())
+    node_file = json.loads((world.data / "node.json").read_text())
     restored = world.home / "restored"
     restored.mkdir()
-    (restored / "node.json").write_text(json.dumps({**facts, "token": "of an earlier job"}))
+    (restored / "node.json").write_text(json.dumps({**node_file, "token": "of an earlier job"}))
     done = await world.p2pmods("run", "--data", restored, "--", sys.executable, "-c", "")
     assert (done.status, done.err.count("\n")) == (0, 1)
     assert "no modules downloaded" in done.err
 
 
 @pytest.mark.posix("a variable before a command")
-async def test_up_does_not_ask_for_a_set_up_that_was_done(world: World) -> None:
+async def test_up_does_not_suggest_setup_once_it_is_done(world: World) -> None:
     write_setup_record(world.data, SetupRecord("http://127.0.0.1:3070", "", None, world.upstream.url, None))
     with world.started("up") as process:
         lines = await trio.to_thread.run_sync(read_until, process, "ready ")
-    said = "\n".join(lines)
-    assert f"`P2PMODS_DATA={world.data} p2pmods setup --undo`" in said
-    assert "p2pmods setup`" not in said
+    output = "\n".join(lines)
+    assert f"`P2PMODS_DATA={world.data} p2pmods setup --undo`" in output
+    assert "p2pmods setup`" not in output
 
 
 @pytest.mark.posix("signals")
-async def test_up_ends_cleanly_on_ctrl_c(world: World, up: subprocess.Popen[str]) -> None:
+async def test_up_exits_cleanly_on_ctrl_c(world: World, up: subprocess.Popen[str]) -> None:
     import signal
 
     up.send_signal(signal.SIGINT)
@@ -131,33 +134,35 @@ async def test_up_ends_cleanly_on_ctrl_c(world: World, up: subprocess.Popen[str]
     assert "Traceback" not in up.stderr.read()
 
 
-async def test_a_second_node_on_the_same_data_is_refused_in_one_line(world: World, up: subprocess.Popen[str]) -> None:
-    ended = await world.p2pmods("up")
-    assert ended.status == 1
-    assert is_one_error(ended.err)
-    assert str(up.pid) in ended.err
+async def test_second_node_on_the_same_data_directory_gives_one_error(
+    world: World, up: subprocess.Popen[str]
+) -> None:
+    result = await world.p2pmods("up")
+    assert result.status == 1
+    assert is_one_error(result.err)
+    assert str(up.pid) in result.err
 
 
-async def test_a_taken_port_says_by_whom_and_what_to_do(world: World) -> None:
+async def test_port_in_use_error_names_the_process_and_gives_a_hint(world: World) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
-        ended = await world.p2pmods("up", "--listen", f"127.0.0.1:{port}")
-    assert ended.status == 1
-    assert is_one_error(ended.err)
-    assert f"127.0.0.1:{port}: the port is in use by" in ended.err
-    assert "--listen" in ended.err
+        result = await world.p2pmods("up", "--listen", f"127.0.0.1:{port}")
+    assert result.status == 1
+    assert is_one_error(result.err)
+    assert f"127.0.0.1:{port}: the port is in use by" in result.err
+    assert "--listen" in result.err
     if sys.platform == "linux":
-        assert f"process {os.getpid()}" in ended.err
+        assert f"process {os.getpid()}" in result.err
 
 
-async def test_a_port_taken_by_another_node_says_so(world: World, up: subprocess.Popen[str]) -> None:
+async def test_port_in_use_by_another_node_is_reported_as_such(world: World, up: subprocess.Popen[str]) -> None:
     port = json.loads((world.data / "node.json").read_text())["api"].rpartition(":")[2]
-    ended = await world.p2pmods("up", "--listen", f"127.0.0.1:{port}", "--data", world.home / "second")
-    assert ended.status == 1
-    assert "another p2pmods node" in ended.err
+    result = await world.p2pmods("up", "--listen", f"127.0.0.1:{port}", "--data", world.home / "second")
+    assert result.status == 1
+    assert "another p2pmods node" in result.err
 
 
-async def test_get_fetches_and_status_why_verify_and_rm_tell_of_it(world: World, up: subprocess.Popen[str]) -> None:
+async def test_status_why_verify_and_rm_work_on_modules_from_get(world: World, up: subprocess.Popen[str]) -> None:
     got = await world.p2pmods("get", str(GREET), "example.com/Colour/v2@latest")
     assert got.status == 0, got.err
     assert got.out.startswith("2 modules from upstream (")
@@ -167,14 +172,14 @@ async def test_get_fetches_and_status_why_verify_and_rm_tell_of_it(world: World,
     assert report["held"]["unproven"] == 0
     assert report["traffic"]["upstream"]["files"] == 6
     assert report["upstream"]["state"] == "online"
-    human = (await world.p2pmods("status")).out
-    assert row(human, "Modules") == "2"
+    text = (await world.p2pmods("status")).out
+    assert row(text, "Modules") == "2"
     assert 0 < report["held"]["bytes"] < report["held"]["limit"] <= 10 * 10**9
     why = json.loads((await world.p2pmods("why", str(COLOUR), "--json")).out)
     assert [file["name"] for file in why["files"]] == ["info", "mod", "zip"]
-    said = (await world.p2pmods("why", str(COLOUR))).out
-    assert "yes, against sum.test.example (record 1, tree size 6)" in said
-    assert world.upstream.url in said
+    output = (await world.p2pmods("why", str(COLOUR))).out
+    assert "yes, against sum.test.example (record 1, tree size 6)" in output
+    assert world.upstream.url in output
     verified = await world.p2pmods("verify", "--all")
     assert verified.status == 0
     assert "Checked 6 files" in verified.out
@@ -183,10 +188,10 @@ async def test_get_fetches_and_status_why_verify_and_rm_tell_of_it(world: World,
     assert (await world.p2pmods("rm", "example.com/other@v1.0.0")).status == 1
     assert json.loads((await world.p2pmods("status", "--json")).out)["held"]["modules"] == 1
     again = await world.p2pmods("get", str(GREET))
-    assert again.status == 0, "an explicit get lifts the tombstone"
+    assert again.status == 0, "an explicit get lifts the block"
 
 
-async def test_the_same_from_disk_when_no_node_runs(world: World) -> None:
+async def test_status_why_verify_and_rm_work_without_a_running_node(world: World) -> None:
     assert (await world.p2pmods("get", str(GREET))).status == 0
     assert not (world.data / "node.json").exists()
     report = json.loads((await world.p2pmods("status", "--json")).out)
@@ -209,18 +214,18 @@ async def test_the_same_from_disk_when_no_node_runs(world: World) -> None:
     assert json.loads((await world.p2pmods("status", "--json")).out)["held"]["files"] == 0
 
 
-async def test_where_no_node_ever_ran_nothing_is_made_by_looking(world: World) -> None:
+async def test_commands_do_not_create_a_missing_data_directory(world: World) -> None:
     status = json.loads((await world.p2pmods("status", "--json")).out)
     assert status["held"]["modules"] == 0
     assert status["traffic"] == {str(kind): {"files": 0, "bytes": 0} for kind in SourceKind}
     for command in (["why", str(GREET)], ["verify", "--all"], ["rm", str(GREET)]):
-        ended = await world.p2pmods(*command)
-        assert ended.status == 1
-        assert is_one_error(ended.err)
+        result = await world.p2pmods(*command)
+        assert result.status == 1
+        assert is_one_error(result.err)
     assert not world.data.exists()
 
 
-async def test_get_of_a_go_sum_a_go_mod_and_a_directory(world: World, up: subprocess.Popen[str]) -> None:
+async def test_get_accepts_a_go_sum_a_go_mod_and_a_directory(world: World, up: subprocess.Popen[str]) -> None:
     project = world.project(GREET, COLOUR)
     for target in ("go.sum", "go.mod", "."):
         got = await world.p2pmods("get", target, "--json", cwd=project)
@@ -228,7 +233,7 @@ async def test_get_of_a_go_sum_a_go_mod_and_a_directory(world: World, up: subpro
         assert json.loads(got.out)["modules"] == 2
 
 
-async def test_get_says_what_it_could_not_have(world: World, up: subprocess.Popen[str]) -> None:
+async def test_get_reports_failed_downloads_and_invalid_targets(world: World, up: subprocess.Popen[str]) -> None:
     got = await world.p2pmods("get", str(GREET), "example.com/greet@v1.9.9", "example.com/none@latest")
     assert got.status == 1
     assert "1 module" in got.out
@@ -244,12 +249,12 @@ async def test_get_says_what_it_could_not_have(world: World, up: subprocess.Pope
         "nodots@v1.0.0",
         "example.com/a@b/../c",
     ):
-        ended = await world.p2pmods("get", wrong)
-        assert (ended.status, is_one_error(ended.err)) == (2, True), wrong
+        result = await world.p2pmods("get", wrong)
+        assert (result.status, is_one_error(result.err)) == (2, True), wrong
 
 
 @pytest.mark.posix("a variable before a command")
-async def test_check_is_yes_only_when_everything_is_here(world: World) -> None:
+async def test_check_succeeds_only_when_everything_is_cached(world: World) -> None:
     project = world.project(GREET, COLOUR)
     before = await world.p2pmods("check", project)
     assert before.status == 1
@@ -270,28 +275,28 @@ async def test_check_is_yes_only_when_everything_is_here(world: World) -> None:
         assert (await world.p2pmods("check", project)).status == 0
 
 
-async def test_check_names_a_toolchain_that_is_nowhere(world: World) -> None:
+async def test_check_names_a_missing_toolchain(world: World) -> None:
     project = world.project(GREET)
     assert (await world.p2pmods("get", str(GREET))).status == 0
     (project / "go.mod").write_text(
         (project / "go.mod").read_text().replace("go 1.21", "go 1.21\ntoolchain go1.99.1")
     )
-    assert (await world.p2pmods("check", project)).status == 0, "go takes no other toolchain here"
-    ended = await world.p2pmods("check", project, GOTOOLCHAIN="auto")
-    assert ended.status == 1
-    assert "golang.org/toolchain@v0.0.1-go1.99.1." in ended.out
+    assert (await world.p2pmods("check", project)).status == 0, "GOTOOLCHAIN is local"
+    result = await world.p2pmods("check", project, GOTOOLCHAIN="auto")
+    assert result.status == 1
+    assert "golang.org/toolchain@v0.0.1-go1.99.1." in result.out
 
 
 async def test_check_without_a_module_or_without_a_go_sum_is_an_error(world: World) -> None:
     (world.home / "empty").mkdir()
     assert "no go.mod" in (await world.p2pmods("check", world.home / "empty")).err
-    ended = await world.p2pmods("check", world.project(GREET, sums=False))
-    assert ended.status == 1
-    assert "go mod tidy" in ended.err
+    result = await world.p2pmods("check", world.project(GREET, sums=False))
+    assert result.status == 1
+    assert "go mod tidy" in result.err
 
 
 @pytest.mark.parametrize("is_up", [True, False])
-async def test_why_without_a_version_lists_what_is_held(world: World, is_up: bool) -> None:
+async def test_why_without_a_version_lists_cached_versions(world: World, is_up: bool) -> None:
     with world.started("up") if is_up else contextlib.nullcontext() as process:
         if process is not None:
             await trio.to_thread.run_sync(read_until, process, "ready ")
@@ -306,7 +311,7 @@ async def test_why_without_a_version_lists_what_is_held(world: World, is_up: boo
 
 
 @pytest.mark.go
-async def test_run_tells_what_came_from_where(world: World) -> None:
+async def test_run_summarizes_where_modules_came_from(world: World) -> None:
     project = world.project(GREET, COLOUR)
     first = await world.p2pmods("run", "--", "go", "mod", "download", "-json", cwd=project)
     assert first.status == 0, first.err
@@ -319,11 +324,11 @@ async def test_run_tells_what_came_from_where(world: World) -> None:
 
 
 @pytest.mark.go
-async def test_run_uses_the_node_that_runs(world: World, up: subprocess.Popen[str]) -> None:
+async def test_run_uses_the_running_node(world: World, up: subprocess.Popen[str]) -> None:
     project = world.project(GREET)
-    ended = await world.p2pmods("run", "--no-mesh", "--peer", "127.0.0.1:9", "go", "mod", "download", cwd=project)
-    assert ended.status == 0
-    assert "warning: ignoring --no-mesh, --peer" in ended.err
+    result = await world.p2pmods("run", "--no-mesh", "--peer", "127.0.0.1:9", "go", "mod", "download", cwd=project)
+    assert result.status == 0
+    assert "warning: ignoring --no-mesh, --peer" in result.err
     assert json.loads((await world.p2pmods("status", "--json")).out)["held"]["modules"] == 1
     assert up.poll() is None
 
@@ -333,29 +338,29 @@ async def test_run_uses_the_node_that_runs(world: World, up: subprocess.Popen[st
     [(["--offline"], {}, True), ([], {"P2PMODS_OFFLINE": "yes"}, True), (["--offline"], {}, False)],
     ids=["a flag, to a node that runs", "the environment, to a node that runs", "a flag, to a node of its own"],
 )
-async def test_an_offline_command_gets_only_what_is_held(
+async def test_offline_command_gets_only_cached_modules(
     world: World, flags: list[str], env: dict[str, str], is_up: bool
 ) -> None:
     with world.started("up") if is_up else contextlib.nullcontext() as process:
         if process is not None:
             await trio.to_thread.run_sync(read_until, process, "ready ")
         assert (await world.p2pmods("get", str(GREET))).status == 0
-        asked = len(world.upstream.requests)
-        held = await world.p2pmods("get", *flags, str(GREET), **env)
-        assert (held.status, held.err) == (0, "")
+        request_count = len(world.upstream.requests)
+        cached = await world.p2pmods("get", *flags, str(GREET), **env)
+        assert (cached.status, cached.err) == (0, "")
         missing = await world.p2pmods("get", *flags, str(COLOUR), **env)
         assert missing.status == 1
         assert "is in offline mode" in missing.err
-        ask = "import os, sys, urllib.request as u; u.urlopen(os.environ['GOPROXY'] + sys.argv[1])"
+        code = "import os, sys, urllib.request as u; u.urlopen(os.environ['GOPROXY'] + sys.argv[1])"
         url = f"/{FileKey(COLOUR, FileKind.MOD).url_path}"
-        missing = await world.p2pmods("run", *flags, "--", sys.executable, "-c", ask, url, **env)
+        missing = await world.p2pmods("run", *flags, "--", sys.executable, "-c", code, url, **env)
         assert missing.status == 1
         assert "is in offline mode" in failure_report(missing.err)
-        assert len(world.upstream.requests) == asked
+        assert len(world.upstream.requests) == request_count
 
 
 @pytest.mark.go
-async def test_an_offline_go_does_not_go_past_the_node_for_what_is_private(world: World) -> None:
+async def test_offline_go_does_not_bypass_the_node_for_private_modules(world: World) -> None:
     world.add(SECRET)
     project = world.project(SECRET)
     done = await world.p2pmods("run", "--offline", "go", "mod", "download", cwd=project, GOPRIVATE=SECRET.path)
@@ -364,27 +369,27 @@ async def test_an_offline_go_does_not_go_past_the_node_for_what_is_private(world
     assert "is in offline mode" in done.err
 
 
-# On this machine: go looks for a private module at its own host.
+# The host is this machine, because `go` looks for a private module at the host in its path.
 SECRET = ModuleVersion("127.0.0.1/team/secret", "v1.0.0")
 
 
-@pytest.mark.parametrize("said", [{"GOPRIVATE": SECRET.path}, {"P2PMODS_PRIVATE": f"https://{SECRET.path}"}])
-async def test_what_the_shell_of_a_command_calls_private_is_so_to_the_node_that_runs(
-    world: World, up: subprocess.Popen[str], said: dict[str, str]
+@pytest.mark.parametrize("private_env", [{"GOPRIVATE": SECRET.path}, {"P2PMODS_PRIVATE": f"https://{SECRET.path}"}])
+async def test_running_node_honors_the_private_patterns_of_a_command(
+    world: World, up: subprocess.Popen[str], private_env: dict[str, str]
 ) -> None:
     world.add(SECRET)
-    done = await world.p2pmods("check", world.project(SECRET), **said)
+    done = await world.p2pmods("check", world.project(SECRET), **private_env)
     assert done.status == 1
     assert f"{SECRET.path} (remembered from GOPRIVATE" in (await world.p2pmods("status")).out
-    ask = "import os, sys, urllib.request as u; u.urlopen(os.environ['GOPROXY'] + sys.argv[1])"
-    done = await world.p2pmods("run", "--", sys.executable, "-c", ask, f"/{SECRET.path}/@v/list", **said)
+    code = "import os, sys, urllib.request as u; u.urlopen(os.environ['GOPROXY'] + sys.argv[1])"
+    done = await world.p2pmods("run", "--", sys.executable, "-c", code, f"/{SECRET.path}/@v/list", **private_env)
     assert done.status == 1
-    done = await world.p2pmods("get", f"{SECRET.path}@latest", **said)
+    done = await world.p2pmods("get", f"{SECRET.path}@latest", **private_env)
     assert done.status == 1
     assert not [path for path in world.upstream.requests if "secret" in path]
 
 
-async def test_a_private_flag_counts_for_a_node_that_runs(world: World, up: subprocess.Popen[str]) -> None:
+async def test_private_flag_applies_to_a_running_node(world: World, up: subprocess.Popen[str]) -> None:
     world.add(SECRET)
     done = await world.p2pmods("get", str(SECRET), "--private", f"https://{SECRET.path}.git")
     assert done.status == 1
@@ -393,67 +398,67 @@ async def test_a_private_flag_counts_for_a_node_that_runs(world: World, up: subp
 
 
 @pytest.mark.go
-async def test_run_names_what_is_missing_and_who_was_asked(world: World) -> None:
+async def test_run_reports_missing_modules_and_the_sources_tried(world: World) -> None:
     project = world.project(GREET)
     world.upstream.remove(GREET)
-    ended = await world.p2pmods("run", "go", "mod", "download", cwd=project)
-    assert ended.status == 1
-    assert str(GREET) in failure_report(ended.err)
-    assert world.upstream.url in failure_report(ended.err)
-    assert ended.err.count(f"{world.upstream.url}: ") == 1, "go says it too"
+    result = await world.p2pmods("run", "go", "mod", "download", cwd=project)
+    assert result.status == 1
+    assert str(GREET) in failure_report(result.err)
+    assert world.upstream.url in failure_report(result.err)
+    assert result.err.count(f"{world.upstream.url}: ") == 1, "`go` must not repeat the explanation"
     as_data = await world.p2pmods("run", "go", "mod", "download", "-json", str(GREET))
-    assert f"{world.upstream.url}: " in as_data.out, "a program that reads this sees no last line"
+    assert f"{world.upstream.url}: " in as_data.out, "a program that reads the JSON never sees the summary"
 
 
 @pytest.mark.go
-async def test_the_go_sum_beside_it_is_a_pin(world: World) -> None:
+async def test_run_checks_downloads_against_the_project_go_sum(world: World) -> None:
     project = world.project(GREET)
     (project / "go.sum").write_text((project / "go.sum").read_text().replace("h1:", "h1:AAAA"))
-    ended = await world.p2pmods("run", "go", "mod", "download", cwd=project)
-    assert ended.status == 1
-    assert "go.sum" in failure_report(ended.err)
+    result = await world.p2pmods("run", "go", "mod", "download", cwd=project)
+    assert result.status == 1
+    assert "go.sum" in failure_report(result.err)
 
 
-async def test_run_has_the_commands_status_and_stdout(world: World) -> None:
+async def test_run_passes_through_the_exit_status_and_stdout(world: World) -> None:
     code = "import os, sys; print(os.environ['GOPROXY']); sys.exit(7)"
-    ended = await world.p2pmods("run", sys.executable, "-c", code)
-    assert ended.status == 7
-    assert ended.out.startswith("http://127.0.0.1:")
-    assert len(ended.out.splitlines()) == 1
+    result = await world.p2pmods("run", sys.executable, "-c", code)
+    assert result.status == 7
+    assert result.out.startswith("http://127.0.0.1:")
+    assert len(result.out.splitlines()) == 1
     assert not (world.data / "node.json").exists()
 
 
-async def test_a_command_that_does_not_exist_is_127_and_starts_nothing(world: World) -> None:
-    ended = await world.p2pmods("run", "no-such-command-anywhere")
-    assert ended.status == 127
-    assert is_one_error(ended.err)
+async def test_unknown_command_exits_127_without_starting_a_node(world: World) -> None:
+    result = await world.p2pmods("run", "no-such-command-anywhere")
+    assert result.status == 127
+    assert is_one_error(result.err)
     assert not world.data.exists()
 
 
-async def test_a_node_that_cannot_start_is_one_line(world: World) -> None:
+async def test_node_that_cannot_start_gives_one_error(world: World) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         taken = f"127.0.0.1:{server.getsockname()[1]}"
-        ended = await world.p2pmods("run", "--listen", taken, sys.executable, "-c", "")
-    assert ended.status == 1
-    assert f"failed to start the node: cannot listen on {taken}: the port is in use" in ended.err
-    assert is_one_error(ended.err)
+        result = await world.p2pmods("run", "--listen", taken, sys.executable, "-c", "")
+    assert result.status == 1
+    assert f"failed to start the node: cannot listen on {taken}: the port is in use" in result.err
+    assert is_one_error(result.err)
 
 
 @pytest.mark.parametrize("command", [("run", sys.executable, "-c", ""), ("get", str(GREET))])
-async def test_a_wrong_setting_is_wrong_usage_of_whatever_starts_the_node(
+async def test_invalid_setting_is_a_usage_error_of_the_command_that_starts_the_node(
     world: World, command: tuple[str, ...]
 ) -> None:
-    ended = await world.p2pmods(command[0], "--sumdb", "rubbish", *command[1:])
-    assert ended.status == 2
-    assert "failed to start the node: invalid" in ended.err
-    assert is_one_error(ended.err)
+    result = await world.p2pmods(command[0], "--sumdb", "rubbish", *command[1:])
+    assert result.status == 2
+    assert "failed to start the node: invalid" in result.err
+    assert is_one_error(result.err)
 
 
 WAITING = "import sys; print('waiting', flush=True); sys.stdin.read(); import time; time.sleep(60)"
 
 
 @pytest.mark.posix("signals")
-async def test_signals_reach_the_command_and_its_end_is_ours(world: World) -> None:
+async def test_run_forwards_signals_and_returns_the_exit_status(world: World) -> None:
     code = (
         "import signal, sys, threading\n"
         "signal.signal(signal.SIGTERM, lambda *_: sys.exit(41))\n"
@@ -465,18 +470,18 @@ async def test_signals_reach_the_command_and_its_end_is_ours(world: World) -> No
         process.terminate()
         assert await trio.to_thread.run_sync(process.wait, 30) == 41
         assert process.stderr is not None
-        assert "p2pmods: " in process.stderr.read(), "the last line is there all the same"
+        assert "p2pmods: " in process.stderr.read(), "the summary is still printed"
     assert not (world.data / "node.json").exists()
 
 
 @pytest.mark.posix("signals")
-async def test_the_node_of_a_killed_run_ends(world: World) -> None:
+async def test_node_exits_when_its_run_is_killed(world: World) -> None:
     code = "import threading; print('waiting', flush=True); threading.Event().wait(3)"
     with world.started("run", sys.executable, "-c", code) as process:
         await trio.to_thread.run_sync(read_until, process, "waiting")
         node = json.loads((world.data / "node.json").read_text())
         process.kill()
-        await trio.to_thread.run_sync(wait_for, lambda: not _is_alive(node["pid"]))
+        await wait_until(lambda: not _is_alive(node["pid"]))
     assert not (world.data / "node.json").exists()
 
 
@@ -488,7 +493,7 @@ def _is_alive(pid: int) -> bool:
     return True
 
 
-async def test_a_node_stays_for_a_second_run_that_uses_it(world: World) -> None:
+async def test_node_keeps_running_for_a_second_run_that_uses_it(world: World) -> None:
     code = "import sys; print('waiting', flush=True); input()"
     with_input = {"stdin": subprocess.PIPE}
     first = _run_with_input(world, code, with_input)
@@ -502,8 +507,8 @@ async def test_a_node_stays_for_a_second_run_that_uses_it(world: World) -> None:
     await trio.to_thread.run_sync(read_until, second, "waiting")
     assert _finish(first) == 0
     node = json.loads((world.data / "node.json").read_text())
-    assert await trio.to_thread.run_sync(_finish, second) == 0, "the first one's node is still there for it"
-    await trio.to_thread.run_sync(wait_for, lambda: not (world.data / "node.json").exists())
+    assert await trio.to_thread.run_sync(_finish, second) == 0, "the first run's node is still running"
+    await wait_until(lambda: not (world.data / "node.json").exists())
     assert node["api"]
 
 
@@ -524,7 +529,7 @@ def _finish(process: subprocess.Popen[str]) -> int:
     return process.returncode
 
 
-def test_after_the_demo_the_next_command_can_be_pasted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_demo_suggests_a_command_that_can_be_pasted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     from p2pmods.cli.commands.demo import typed
 
     program = tmp_path / "a venv" / "p2pmods"
@@ -541,34 +546,34 @@ async def test_two_runs_that_start_at_once_share_a_node(world: World) -> None:
     async with trio.open_nursery() as nursery:
         results = []
 
-        async def one() -> None:
+        async def run_once() -> None:
             code = "import os, urllib.request as u; u.urlopen(os.environ['GOPROXY'] + '/example.com/greet/@v/list')"
             results.append(await world.p2pmods("run", sys.executable, "-c", code))
 
         for _ in range(3):
-            nursery.start_soon(one)
-    assert [ended.err for ended in results if ended.status] == []
+            nursery.start_soon(run_once)
+    assert [result.err for result in results if result.status] == []
 
 
 @pytest.mark.parametrize("with_go", [pytest.param(True, marks=pytest.mark.go), False])
-def test_the_demo_tells_a_true_story(
+def test_demo_succeeds_and_prints_every_step(
     with_go: bool, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    from p2pmods.cli.commands import demo as democmd
+    from p2pmods.cli.commands import demo as demo_command
 
     if not with_go:
-        monkeypatch.setattr(democmd, "find_go", lambda _environ: None)
-    assert democmd.demo() == 0
-    said = capsys.readouterr().out
-    assert "3 modules from upstream (" in said
-    assert len(re.findall(r"3 modules from \d teammates? \(", said)) == 2
-    assert "HTTP 403" in said
-    assert "Errno" not in said
-    assert "sent each module only once" in said
-    assert ("GOPROXY=file://" in said) is with_go
+        monkeypatch.setattr(demo_command, "find_go", lambda _environ: None)
+    assert demo_command.demo() == 0
+    output = capsys.readouterr().out
+    assert "3 modules from upstream (" in output
+    assert len(re.findall(r"3 modules from \d teammates? \(", output)) == 2
+    assert "HTTP 403" in output
+    assert "Errno" not in output
+    assert "sent each module only once" in output
+    assert ("GOPROXY=file://" in output) is with_go
 
 
-def test_the_demo_joins_no_swarm_but_its_own(tmp_path: Path) -> None:
+def test_demo_joins_only_its_own_swarm(tmp_path: Path) -> None:
     from p2pmods.cli.commands.demo import _config
     from p2pmods.cli.demo.world import make_world
 

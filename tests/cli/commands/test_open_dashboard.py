@@ -1,4 +1,4 @@
-"""`p2pmods open`: a browser where there is a screen, a link everywhere else; and what commands tell its page."""
+"""Tests for `p2pmods open`, and for the projects that commands register with the dashboard."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ SCREEN = {"DISPLAY": ":0", "SSH_CONNECTION": "", "WAYLAND_DISPLAY": ""}
 
 @pytest.fixture
 def opened(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """The links that a browser was given."""
+    """The links that were opened in a browser."""
     links: list[str] = []
     monkeypatch.setattr(webbrowser, "open", lambda link: links.append(link) or True)
     return links
@@ -41,35 +41,35 @@ async def key_for(node: Client, link: str) -> int:
     return (await node.http.post("/-/api/v1/keys", json={"link": token})).status_code
 
 
-async def test_the_browser_gets_a_link_that_opens_the_page(world: World, opened: list[str]) -> None:
+async def test_browser_gets_a_link_that_opens_the_dashboard(world: World, opened: list[str]) -> None:
     async with world.node() as node:
-        said = await run(node)
-        assert said.status == 0
-        assert "#" not in said.out
+        result = await run(node)
+        assert result.status == 0
+        assert "#" not in result.out
         assert await key_for(node, opened[0]) == 200
 
 
 @pytest.mark.parametrize("environ", [{"SSH_CONNECTION": "10.0.0.1 1 10.0.0.2 22"}, {"DISPLAY": ""}])
-@pytest.mark.posix("a machine without a screen")
-async def test_without_a_screen_the_link_is_printed(world: World, opened: list[str], environ: dict[str, str]) -> None:
+@pytest.mark.posix("a machine without a display")
+async def test_link_is_printed_without_a_display(world: World, opened: list[str], environ: dict[str, str]) -> None:
     async with world.node() as node:
-        said = await run(node, **environ)
-        assert "ssh -L" in said.err
+        result = await run(node, **environ)
+        assert "ssh -L" in result.err
         assert opened == []
-        assert await key_for(node, said.out) == 200
+        assert await key_for(node, result.out) == 200
 
 
-async def test_the_link_alone_is_printed_when_asked_for(world: World, opened: list[str]) -> None:
+async def test_print_flag_prints_only_the_link(world: World, opened: list[str]) -> None:
     async with world.node() as node:
-        said = await run(node, "--print")
-        assert (said.err, opened) == ("", [])
-        assert await key_for(node, said.out) == 200
+        result = await run(node, "--print")
+        assert (result.err, opened) == ("", [])
+        assert await key_for(node, result.out) == 200
 
 
-def test_without_a_node_it_says_what_starts_one(opened: list[str]) -> None:
-    said = p2pmods_here("open", env=SCREEN)
-    assert (said.status, opened) == (1, [])
-    assert "p2pmods up" in said.err
+def test_without_a_node_the_hint_says_how_to_start_one(opened: list[str]) -> None:
+    result = p2pmods_here("open", env=SCREEN)
+    assert (result.status, opened) == (1, [])
+    assert "p2pmods up" in result.err
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""`p2pmods publish`: the zip that go would make, and a colleague's build without version control's host."""
+"""Tests that `p2pmods publish` creates the same zip as `go` would, and that builds can use it without a Git host."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def commit(directory: Path) -> None:
 
 @pytest.fixture
 def repository(home: Path) -> Path:
-    """A small module in a git repository."""
+    """A small module in a Git repository."""
     directory = home / "lib"
     write(directory, {"go.mod": f"module {LIB}\n\ngo 1.21\n", "lib.go": CODE, ".gitignore": ".env\n"})
     git(directory, "init", "--quiet")
@@ -90,7 +90,7 @@ ODD = {
 
 @pytest.mark.go
 @pytest.mark.posix("links, and file names that Windows lacks")
-def test_the_hash_is_that_of_go_for_the_pushed_tag(repository: Path, home: Path, go_command: Path) -> None:
+def test_hash_matches_go_for_the_pushed_tag(repository: Path, home: Path, go_command: Path) -> None:
     write(repository, ODD)
     (repository / "link.go").symlink_to("lib.go")
     (repository / "LICENSE").symlink_to("LICENSE.txt")
@@ -100,14 +100,16 @@ def test_the_hash_is_that_of_go_for_the_pushed_tag(repository: Path, home: Path,
         repository / "sub": f"{LIB}/sub@v1.2.3",
         repository / "v2": f"{LIB}/v2@v2.0.0",
     }
-    ours = [h1_of(directory, name.rpartition("@")[2]) for directory, name in modules.items()]
+    published = [h1_of(directory, name.rpartition("@")[2]) for directory, name in modules.items()]
     for tag in ("v1.2.3", "sub/v1.2.3", "v2.0.0"):
         git(repository, "tag", tag)
-    assert ours == [one.get("Sum", one) for one in downloaded(repository, home, go_command, *modules.values())]
+    assert published == [
+        module.get("Sum", module) for module in downloaded(repository, home, go_command, *modules.values())
+    ]
 
 
 def downloaded(repository: Path, home: Path, go_command: Path, *modules: str) -> list[dict[str, Any]]:
-    """What go says of these modules after it took them from the repository itself."""
+    """Have `go` download `modules` directly from the repository, and return its JSON output."""
     environment = {
         **os.environ,
         "GIT_CONFIG_COUNT": "1",
@@ -126,7 +128,7 @@ def downloaded(repository: Path, home: Path, go_command: Path, *modules: str) ->
 
 
 def nothing(_repository: Path) -> None:
-    """The repository is fine as it is."""
+    """Leave the repository unchanged."""
 
 
 def without_go_mod(repository: Path) -> None:
@@ -177,16 +179,16 @@ REFUSED: dict[str, tuple[Callable[[Path], None], str, str]] = {
 
 
 @pytest.mark.parametrize("case", REFUSED)
-def test_what_go_would_not_take_is_refused_with_a_reason(repository: Path, case: str) -> None:
+def test_module_that_go_would_reject_is_refused_with_a_reason(repository: Path, case: str) -> None:
     change, version, reason = REFUSED[case]
     change(repository)
-    ended = p2pmods_here("publish", version, env={"GOPRIVATE": "git.corp.example"}, cwd=repository)
-    assert (ended.status, ended.out) == (1, "")
-    assert re.fullmatch("p2pmods: .*\n(hint: .*\n)?", ended.err)
-    assert reason in ended.err
+    result = p2pmods_here("publish", version, env={"GOPRIVATE": "git.corp.example"}, cwd=repository)
+    assert (result.status, result.out) == (1, "")
+    assert re.fullmatch("p2pmods: .*\n(hint: .*\n)?", result.err)
+    assert reason in result.err
 
 
-def test_a_pseudo_version_is_that_of_the_last_commit(repository: Path) -> None:
+def test_pseudo_version_must_match_the_last_commit(repository: Path) -> None:
     env = {"TZ": "UTC"}
     stamp = subprocess.run(
         ["git", "log", "-1", "--date=format-local:%Y%m%d%H%M%S", "--format=%cd-%H"],
@@ -202,7 +204,7 @@ def test_a_pseudo_version_is_that_of_the_last_commit(repository: Path) -> None:
     assert "does not match the last commit" in p2pmods_here("publish", f"v1.0.1-0.{stamp}", cwd=repository).err
 
 
-def test_a_directory_in_no_repository_is_taken_as_it_is(home: Path) -> None:
+def test_directory_outside_a_repository_is_published_as_it_is(home: Path) -> None:
     files = {"go.mod": f"module {LIB}\n", "a.go": "package lib\n", "sub/go.mod": "", "sub/b.go": "", ".git2/c": ""}
     write(home / "plain", files)
     names = sorted(file.name for file in open_tree(home / "plain").files)
@@ -213,14 +215,14 @@ def test_a_directory_in_no_repository_is_taken_as_it_is(home: Path) -> None:
     assert "only Git" in p2pmods_here("publish", "v1.0.0", home / "plain").err
 
 
-def test_600_mb_are_refused_before_they_are_read(home: Path) -> None:
+def test_oversized_module_is_refused_before_it_is_read(home: Path) -> None:
     write(home / "large", {"go.mod": f"module {LIB}\n"})
     with (home / "large" / "blob").open("wb") as file:
         file.truncate(600 << 20)
     assert "limit of 500 MB" in p2pmods_here("publish", "v1.0.0", home / "large").err
 
 
-def test_a_file_that_grows_meanwhile_is_noticed(home: Path) -> None:
+def test_file_that_grows_while_being_read_is_detected(home: Path) -> None:
     write(home / "plain", {"go.mod": f"module {LIB}\n", "log": "one\n"})
     tree = open_tree(home / "plain")
     write(home / "plain", {"log": "one\ntwo\n"})
@@ -228,7 +230,7 @@ def test_a_file_that_grows_meanwhile_is_noticed(home: Path) -> None:
         pass
 
 
-def test_the_token_for_other_programs_stays(home: Path) -> None:
+def test_upload_token_is_stable_and_private(home: Path) -> None:
     data = home / "data"
     first = p2pmods_here("publish", "--token", "--data", data)
     assert first.out == p2pmods_here("publish", "--token", "--data", data).out
@@ -245,7 +247,7 @@ async def world(home: Path) -> AsyncIterator[World]:
 
 
 @pytest.mark.go
-async def test_line_ends_that_git_changes_are_published_as_go_takes_them(
+async def test_line_endings_that_git_converts_are_published_as_go_sees_them(
     world: World, repository: Path, go_command: Path
 ) -> None:
     write(repository, {".gitattributes": "* text=auto eol=crlf\n"})
@@ -259,20 +261,18 @@ async def test_line_ends_that_git_changes_are_published_as_go_takes_them(
     assert hash_go_mod(mod.read_bytes()) == pushed["GoModSum"]
 
 
-@pytest.mark.skipif(os.name == "nt" or os.geteuid() != 0, reason="gives the repository to somebody else")
-def test_what_git_says_about_the_checkout_of_another_owner_is_passed_on(repository: Path) -> None:
+@pytest.mark.skipif(os.name == "nt" or os.geteuid() != 0, reason="needs root to change the owner")
+def test_git_error_about_dubious_ownership_is_passed_on(repository: Path) -> None:
     for path in (repository, repository / ".git"):
         os.chown(path, 12345, 12345)
-    ended = p2pmods_here("publish", "v1.0.0", cwd=repository)
-    assert (ended.status, ended.err.count("\n")) == (1, 1)
-    assert "dubious ownership" in ended.err
-    assert f"git config --global --add safe.directory {repository}" in ended.err
+    result = p2pmods_here("publish", "v1.0.0", cwd=repository)
+    assert (result.status, result.err.count("\n")) == (1, 1)
+    assert "dubious ownership" in result.err
+    assert f"git config --global --add safe.directory {repository}" in result.err
 
 
 @pytest.mark.go
-async def test_a_published_module_builds_with_everything_outside_gone(
-    world: World, repository: Path, go_command: Path
-) -> None:
+async def test_published_module_builds_offline(world: World, repository: Path, go_command: Path) -> None:
     private = {"GOPRIVATE": "git.corp.example"}
     with world.started("up", "--offline", **private) as node:
         await trio.to_thread.run_sync(read_until, node, "ready ")
@@ -287,10 +287,10 @@ async def test_a_published_module_builds_with_everything_outside_gone(
         assert (other.status, "publish a new version" in other.err) == (1, True)
         app = world.home / "app"
         write(app, {"go.mod": "module example.com/app\n\ngo 1.21\n"})
-        # No main package: for that go would compile its whole runtime.
+        # Not a main package, for which `go` would compile the whole runtime.
         write(app, {"app.go": f'package app\n\nimport lib "{LIB}"\n\nvar Text string = lib.Hello()\n'})
-        typed = f"p2pmods run -- go get {LIB}@v1.0.0"
-        assert published.out.splitlines()[-1].endswith(typed), "and that works, though no swarm shares the path"
+        suggested = f"p2pmods run -- go get {LIB}@v1.0.0"
+        assert published.out.splitlines()[-1].endswith(suggested), "this must work even without a team"
         for command in (("get", f"{LIB}@v1.0.0"), ("build", ".")):
-            ended = await world.p2pmods("run", "--", str(go_command), *command, cwd=app, **private)
-            assert ended.status == 0, ended.err
+            result = await world.p2pmods("run", "--", str(go_command), *command, cwd=app, **private)
+            assert result.status == 0, result.err

@@ -1,4 +1,7 @@
-"""Each go command under `run` has its own project, `run` tells their sum, and what stays keeps the node."""
+"""Tests for the processes under `p2pmods run`.
+
+Each `go` command has its own project, the summary covers all of them, and a background process keeps the node alive.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +11,8 @@ import re
 import pytest
 import trio
 
-from tests.cli.world import COLOUR, GREET, World, read_until, wait_for
+from tests.cli.world import COLOUR, GREET, World, read_until
+from tests.polling import wait_until
 
 pytestmark = [pytest.mark.go, pytest.mark.posix("sh")]
 
@@ -20,7 +24,7 @@ async def world(home, go_command):
         yield world
 
 
-async def test_a_script_over_two_modules_is_held_against_both_go_sums_and_not_its_own(world):
+async def test_each_go_command_in_a_script_is_checked_against_its_own_go_sum(world):
     for name, module in (("a", GREET), ("b", COLOUR)):
         world.project(module).rename(world.home / name)
     top = world.project(GREET)
@@ -34,11 +38,11 @@ async def test_a_script_over_two_modules_is_held_against_both_go_sums_and_not_it
         assert re.findall(r"go mod download +(\S+) .* 1 module from upstream", status) == ["~/b", "~/a"]
 
 
-async def test_a_program_that_stays_keeps_its_session_and_the_node_until_it_ends(world):
+async def test_background_process_keeps_its_session_and_the_node_until_it_exits(world):
     project = world.project(GREET)
     os.mkfifo(project / "later")
     script = "(read line <later; go mod download && touch done) >log 2>&1 &"
     assert (await world.p2pmods("run", "--", "sh", "-c", script, cwd=project)).status == 0
     await trio.Path(project / "later").write_text("now\n")
-    await trio.to_thread.run_sync(wait_for, (project / "done").exists)
-    await trio.to_thread.run_sync(wait_for, lambda: not (world.data / "node.json").exists())
+    await wait_until((project / "done").exists)
+    await wait_until(lambda: not (world.data / "node.json").exists())

@@ -30,7 +30,9 @@ APP, NESTED, LIB, UNUSED = (
 
 def add(world: World, module: ModuleVersion, code: str, *requires: ModuleVersion) -> None:
     """Publish a module with the package `pkg`. It has no `go` line, so `go` reads every requirement's go.mod."""
-    mod = "".join([f"module {module.path}\n", *(f"require {one.path} {one.version}\n" for one in requires)]).encode()
+    mod = "".join(
+        [f"module {module.path}\n", *(f"require {required.path} {required.version}\n" for required in requires)]
+    ).encode()
     data = make_module_zip(module, {"go.mod": mod, "pkg/pkg.go": f"package pkg\n{code}".encode()})
     h1 = check_module_zip(module, len(data), lambda offset, length: data[offset : offset + length]).h1
     world.log.add(module, h1, hash_go_mod(mod))
@@ -59,8 +61,8 @@ async def status(world: World) -> Any:
     return json.loads((await world.p2pmods("status", "--json")).out)
 
 
-async def test_the_summary_counts_the_modules_that_go_says_it_downloads(world: World) -> None:
-    # For the second package, `go` also downloads APP, to see whether that has it.
+async def test_summary_counts_the_modules_that_go_reports_downloading(world: World) -> None:
+    # For the second package, `go` also downloads APP to see whether that module contains it.
     for package, expected in ((f"{APP.path}/pkg", 2), (f"{NESTED.path}/pkg", None)):
         done = await run(world, "--fresh", "--", "go", "get", f"{package}@v1.0.0")
         downloads = len(re.findall("^go: downloading ", done.err, re.MULTILINE))
@@ -86,10 +88,10 @@ async def test_failure_lists_leave_out_the_prefixes_that_go_probes(world: World,
             assert set(re.findall(r"(?<![/\w])example\.com[\w/]*", report)) == {path}, report
             assert report.splitlines()[-1].startswith("hint: ")
         missing = (await status(world))["commands"][0]["missing"]
-        assert {one["name"].partition("@")[0].removesuffix("/") for one in missing} == {path}
+        assert {failure["name"].partition("@")[0].removesuffix("/") for failure in missing} == {path}
 
 
-async def test_probes_of_a_successful_command_are_no_failures(world: World) -> None:
+async def test_probes_of_a_successful_command_are_not_failures(world: World) -> None:
     assert (await world.p2pmods("get", f"{LIB.path}/pkg@v1.0.0")).status == 0
     for _ in range(2):  # The second time, `go` has the module and requests only the other paths.
         assert (await run(world, "--", "go", "get", f"{LIB.path}/pkg@v1.0.0")).status == 0

@@ -1,4 +1,4 @@
-"""The node as a service of the system, whose programs are played here; and `p2pmods stop`."""
+"""Tests for `p2pmods service` with fake service managers, and for `p2pmods stop`."""
 
 from __future__ import annotations
 
@@ -24,7 +24,8 @@ from p2pmods.cli.service.settings import MAX_LOG, ServiceSettings, kept_environm
 from p2pmods.cli.service.systemd_unit import unit_of
 from p2pmods.errors import UserError
 from tests.cli.runner import is_one_error, p2pmods_here
-from tests.cli.world import World, read_until, wait_for
+from tests.cli.world import World, read_until
+from tests.polling import wait_until_sync
 from tests.scripts import script
 
 if TYPE_CHECKING:
@@ -52,7 +53,7 @@ async def world(home: Path) -> AsyncIterator[World]:
 
 @pytest.fixture
 def unit(home: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """The user's unit, and a `systemctl` that starts its command."""
+    """The path of the user's unit file. A fake `systemctl` on PATH starts the unit's command."""
     unit = home / ".config" / "systemd" / "user" / "p2pmods.service"
     programs = home / "bin"
     programs.mkdir()
@@ -63,15 +64,15 @@ def unit(home: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 @on_linux
-async def test_the_service_keeps_flags_and_secrets_to_itself(world: World, unit: Path) -> None:
+async def test_service_saves_flags_without_exposing_secrets(world: World, unit: Path) -> None:
     secret = f"office:{'5a' * 32}"
     try:
         done = await world.p2pmods("service", "install", "--disk-limit", "5GB", "--swarm", secret)
         assert (done.status, done.err) == (0, "")
         assert "enable-linger" in done.out
-        kept = world.home / ".config" / "p2pmods" / "service.json"
-        assert stat.S_IMODE(kept.stat().st_mode) == 0o600
-        assert json.loads(kept.read_bytes())["flags"] == {
+        settings_path = world.home / ".config" / "p2pmods" / "service.json"
+        assert stat.S_IMODE(settings_path.stat().st_mode) == 0o600
+        assert json.loads(settings_path.read_bytes())["flags"] == {
             "data": str(world.data),
             "disk_limit": "5GB",
             "swarm": secret,
@@ -90,7 +91,7 @@ async def test_the_service_keeps_flags_and_secrets_to_itself(world: World, unit:
 
 
 @on_linux
-async def test_removing_the_service_ends_the_node_and_leaves_data(world: World, unit: Path) -> None:
+async def test_remove_stops_the_node_and_keeps_the_data(world: World, unit: Path) -> None:
     assert (await world.p2pmods("service", "install")).status == 0
     removed = await world.p2pmods("service", "remove")
     assert f"still in {world.data}" in removed.out
@@ -101,18 +102,18 @@ async def test_removing_the_service_ends_the_node_and_leaves_data(world: World, 
 
 
 def configured(home: Path) -> list[str]:
-    """What is in this user's configuration directory, but for what go writes."""
+    """Return the names in the user's configuration directory, except Go's own."""
     return [path.name for path in (home / ".config").glob("*") if path.name != "go"]
 
 
 @pytest.fixture
 def no_systemd(unit: Path) -> None:
-    """A systemctl that reaches nobody, as in a container."""
+    """Replace `systemctl` with one that cannot reach systemd, as in a container."""
     (unit.parents[3] / "bin" / "systemctl").write_text("#!/bin/sh\necho 'Failed to connect to bus' >&2\nexit 1\n")
 
 
 @on_linux
-async def test_where_no_systemd_answers_install_leaves_nothing_and_says_what_to_do(
+async def test_install_without_systemd_leaves_nothing_and_gives_a_hint(
     world: World, unit: Path, no_systemd: None
 ) -> None:
     with world.started("up") as process:
@@ -121,7 +122,7 @@ async def test_where_no_systemd_answers_install_leaves_nothing_and_says_what_to_
         assert (done.status, done.out) == (1, "")
         assert "systemd is not running" in done.err
         assert "p2pmods up`" in done.err.partition("\nhint: ")[2]
-        assert process.poll() is None, "the node that runs goes on"
+        assert process.poll() is None, "the running node is not stopped"
         assert configured(world.home) == []
         assert "not installed" in (await world.p2pmods("service", "remove")).out
 
@@ -135,22 +136,22 @@ async def test_a_failed_install_leaves_nothing(world: World, unit: Path) -> None
 
 
 @on_linux
-async def test_what_an_earlier_release_left_is_removed(world: World, unit: Path, no_systemd: None) -> None:
-    wanted = unit.parent / "default.target.wants"
-    wanted.mkdir(parents=True)
-    (wanted / unit.name).symlink_to(unit)
+async def test_remove_cleans_up_after_an_earlier_release(world: World, unit: Path, no_systemd: None) -> None:
+    wants = unit.parent / "default.target.wants"
+    wants.mkdir(parents=True)
+    (wants / unit.name).symlink_to(unit)
     unit.write_text(systemd_unit(["/gone/python", "up"]))
-    kept = world.home / ".config" / "p2pmods" / "service.json"
-    kept.parent.mkdir()
+    settings_path = world.home / ".config" / "p2pmods" / "service.json"
+    settings_path.parent.mkdir()
     for text in ('{"flags": {"data": "/gone"}, "environ": {"GOPROXY": "x"}}', "{"):
-        kept.parent.mkdir(exist_ok=True)
-        kept.write_text(text)
+        settings_path.parent.mkdir(exist_ok=True)
+        settings_path.write_text(text)
         assert (await world.p2pmods("service", "remove")).status == 0
         assert configured(world.home) == []
 
 
 @on_linux
-async def test_a_unit_of_the_users_own_is_not_replaced(world: World, unit: Path) -> None:
+async def test_unit_written_by_the_user_is_not_replaced(world: World, unit: Path) -> None:
     unit.parent.mkdir(parents=True)
     unit.write_text("[Service]\nExecStart=p2pmods up --seed\n")
     done = await world.p2pmods("service", "install")
@@ -159,7 +160,7 @@ async def test_a_unit_of_the_users_own_is_not_replaced(world: World, unit: Path)
     assert "--seed" in unit.read_text()
 
 
-async def test_stop_ends_a_node_that_a_terminal_runs(world: World) -> None:
+async def test_stop_ends_a_foreground_node(world: World) -> None:
     with world.started("up") as process:
         await trio.to_thread.run_sync(read_until, process, "ready ")
         stopped = (await world.p2pmods("stop")).out
@@ -170,20 +171,20 @@ async def test_stop_ends_a_node_that_a_terminal_runs(world: World) -> None:
 
 
 @on_linux
-def test_a_unit_that_starts_its_node_again_is_named(unit: Path, tmp_path: Path) -> None:
+def test_unit_that_would_restart_the_node_is_identified(unit: Path, tmp_path: Path) -> None:
     (tmp_path / "17").mkdir()
     (tmp_path / "17" / "cgroup").write_text("0::/system.slice/p2pmods-seed.service\n")
     found = unit_of(17, tmp_path)
     assert found is not None
     assert "will restart" in found.what_follows
     assert "`systemctl stop p2pmods-seed.service`" in found.what_follows
-    (tmp_path / "18").mkdir()  # a terminal that is itself a service
+    (tmp_path / "18").mkdir()  # A process in a terminal that is itself a service.
     (tmp_path / "18" / "cgroup").write_text("0::/user.slice/user@7.service/app.slice/terminal.service\n")
     assert unit_of(18, tmp_path) is None
 
 
 @on_linux
-def test_the_unit_of_the_one_file_has_started_the_nodes_parent(
+def test_unit_of_the_standalone_binary_is_found_through_the_parent_process(
     unit: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "21").mkdir()
@@ -195,20 +196,22 @@ def test_the_unit_of_the_one_file_has_started_the_nodes_parent(
 
 
 @on_linux
-def test_the_one_file_in_a_cache_is_no_service(unit: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_standalone_binary_in_a_cache_cannot_be_a_service(
+    unit: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(sys, "frozen", True, raising=False)
     monkeypatch.setattr(sys, "executable", str(tmp_path / ".cache" / "p2pmods"))
     assert f"cache ({tmp_path / '.cache'})" in p2pmods_here("service", "install").err
 
 
-def test_a_program_in_a_cache_is_no_service() -> None:
+def test_program_in_a_cache_cannot_be_a_service() -> None:
     with pytest.raises(UserError, match="uv tool install"):
         lasting_program("/home/u/.cache/uv/archive-v0/x/bin/python", Path("/home/u/.cache/uv/archive-v0/x"))
-    own = "/home/u/.local/share/uv/tools/p2pmods/bin/python"
-    assert lasting_program(own, Path(own).parents[1]) == Path(own)
+    installed = "/home/u/.local/share/uv/tools/p2pmods/bin/python"
+    assert lasting_program(installed, Path(installed).parents[1]) == Path(installed)
 
 
-def test_only_variables_that_are_settings_are_kept() -> None:
+def test_only_setting_variables_are_saved() -> None:
     settings = {"P2PMODS_SWARM": "a", "GOPROXY": "b", "https_proxy": "c", "PATH": "d", "SSL_CERT_FILE": "e"}
     others = {"GOOGLE_APPLICATION_CREDENTIALS": "f", "HOME": "g", "AWS_SECRET_ACCESS_KEY": "h", "SSH_AUTH_SOCK": "i"}
     assert kept_environment({**settings, **others}) == settings
@@ -218,7 +221,7 @@ ODD = 'a "b" \\c\nExecStartPre=/bin/false\r\u2028[Install]\x85 \udcff%h é'
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="no systemd-analyze")
-def test_systemd_takes_the_unit_with_any_path(tmp_path: Path) -> None:
+def test_systemd_accepts_the_unit_with_any_path(tmp_path: Path) -> None:
     odd = tmp_path / "my 100% $HOME"
     odd.mkdir()
     program = odd / "python"
@@ -235,7 +238,7 @@ def test_systemd_takes_the_unit_with_any_path(tmp_path: Path) -> None:
     assert (done.returncode, done.stderr) == (0, "")
 
 
-def test_a_path_becomes_no_line_of_the_unit() -> None:
+def test_path_cannot_inject_a_line_into_the_unit() -> None:
     plain = systemd_unit(["/usr/bin/python", "up"]).splitlines()
     odd = systemd_unit(["/usr/bin/python", ODD]).splitlines()
     assert [line for line, old in zip(odd, plain, strict=True) if line != old] == [odd[5]]
@@ -244,7 +247,7 @@ def test_a_path_becomes_no_line_of_the_unit() -> None:
 
 @on_linux
 @pytest.mark.parametrize("name", ["a\nb", 'a"b', "a'b", "a\\b"])
-def test_a_program_that_systemd_would_not_start_is_refused_in_one_line(
+def test_program_path_that_systemd_rejects_gives_one_error(
     unit: Path, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
     monkeypatch.setattr(sys, "executable", f"/opt/{name}/python")
@@ -254,18 +257,18 @@ def test_a_program_that_systemd_would_not_start_is_refused_in_one_line(
     assert not unit.exists()
 
 
-def test_a_path_that_launchd_cannot_take_is_refused() -> None:
+def test_path_that_launchd_cannot_represent_is_refused() -> None:
     with pytest.raises(UserError, match="invalid path for launchd"):
         launchd_agent(["/opt/a\x01b/python"])
 
 
-def test_launchd_starts_the_agent_again_only_after_a_failure() -> None:
+def test_launchd_restarts_the_agent_only_after_a_failure() -> None:
     agent = plistlib.loads(launchd_agent(["/Users/a & b/python", "-m", "p2pmods"]))
     assert agent["ProgramArguments"] == ["/Users/a & b/python", "-m", "p2pmods"]
     assert (agent["RunAtLoad"], agent["KeepAlive"]) == (True, {"SuccessfulExit": False})
 
 
-def test_the_windows_task_is_for_this_user_and_has_no_end() -> None:
+def test_windows_task_is_for_this_user_and_has_no_time_limit() -> None:
     text = logon_task(
         Path("C:/A & B/pythonw.exe"), ["-m", "p2pmods", "a b"], {"USERDOMAIN": "CORP", "USERNAME": "R&D"}
     )
@@ -274,17 +277,17 @@ def test_the_windows_task_is_for_this_user_and_has_no_end() -> None:
     assert Path(found["Command"] or "") == Path("C:/A & B/pythonw.exe")
     assert found["Arguments"] == '-m p2pmods "a b"'
     users = [element.text for element in task.iter() if element.tag.endswith("UserId")]
-    assert users == ["CORP\\R&D", "CORP\\R&D"]  # without one in its trigger it would need an administrator
+    assert users == ["CORP\\R&D", "CORP\\R&D"]  # Without a user in its trigger, the task would need an administrator.
     assert found["ExecutionTimeLimit"] == "PT0S"
     assert found["DisallowStartIfOnBatteries"] == found["StopIfGoingOnBatteries"] == "false"
 
 
-def test_the_windows_task_starts_a_failed_node_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_windows_task_restarts_a_failed_node(monkeypatch: pytest.MonkeyPatch) -> None:
     results, waits = [3, 1, 0], []
 
     def start(command: list[str], creationflags: int, **_: object) -> int:
         assert command[:5] == [Path("bin/python.exe"), "-P", "-m", "p2pmods", "up"]
-        assert creationflags == 0x8000000  # a console that is not shown, and that go and git inherit
+        assert creationflags == 0x8000000  # A hidden console, which `go` and `git` inherit.
         return results.pop(0)
 
     monkeypatch.setattr(sys, "executable", "bin/pythonw.exe")
@@ -308,7 +311,7 @@ def test_the_windows_task_opens_no_window(home: Path, monkeypatch: pytest.Monkey
     assert ("<Arguments>--headless " in task) == (starter == "conhost.exe")
 
 
-def test_launchd_is_asked_again_while_it_still_holds_the_earlier_agent(home: Path, monkeypatch) -> None:
+def test_launchd_install_retries_while_the_previous_agent_unloads(home: Path, monkeypatch) -> None:
     busy = "os.chdir(os.environ['HOME'])\nif 'bootout' in sys.argv: os.mkdir('busy')\n"
     script(home / "launchctl", f"{busy}elif os.path.isdir('busy'): os.rmdir('busy'); sys.exit(5)")
     monkeypatch.setenv("PATH", str(home))
@@ -317,22 +320,22 @@ def test_launchd_is_asked_again_while_it_still_holds_the_earlier_agent(home: Pat
 
 
 @pytest.mark.windows("pythonw.exe")
-def test_what_the_windows_task_starts_runs_a_node_until_it_is_stopped(home: Path) -> None:
+def test_windows_task_runs_a_node_until_it_is_stopped(home: Path) -> None:
     data = home / "data"
     write_settings(
         ServiceSettings({"data": str(data), "listen": "127.0.0.1:0", "mesh": False, "upstream": "off"}, {})
     )
     with subprocess.Popen([Path(sys.executable).with_name("pythonw.exe"), "-m", "p2pmods", "service", "run"]) as task:
         try:
-            wait_for((data / "node.json").exists, 90)
-            wait_for(lambda: "ready http" in (data / "service.log").read_text("utf-8"))
+            wait_until_sync((data / "node.json").exists, timeout=90)
+            wait_until_sync(lambda: "ready http" in (data / "service.log").read_text("utf-8"))
             assert p2pmods_here("stop", "--data", data).status == 0
             assert task.wait(60) == 0
         finally:
             task.kill()
 
 
-def test_a_long_log_of_the_service_begins_anew(tmp_path: Path) -> None:
+def test_oversized_service_log_is_truncated(tmp_path: Path) -> None:
     log = tmp_path / "service.log"
     for text in ("one", "two", "x" * (1 << 20), "three"):
         with open_log(log) as opened:
@@ -340,7 +343,7 @@ def test_a_long_log_of_the_service_begins_anew(tmp_path: Path) -> None:
     assert log.read_text() == "three\n"
 
 
-def test_the_log_of_a_node_that_runs_for_months_has_a_bound_and_its_latest_lines(tmp_path: Path) -> None:
+def test_service_log_stays_bounded_and_keeps_the_latest_lines(tmp_path: Path) -> None:
     log = tmp_path / "service.log"
     with open_log(log) as opened:
         for number in range(4000):

@@ -1,4 +1,4 @@
-"""`p2pmods setup` with the real go command: in front, alone, and taken away exactly."""
+"""Tests for `p2pmods setup`, `setup --strict` and `setup --undo` with the real `go` command."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from p2pmods.cli.client.control_api import RunningNode
-from p2pmods.cli.commands import setup as setupcmd
+from p2pmods.cli.commands import setup as setup_command
 from p2pmods.cli.go.goprivate import add_to_go, route_private
 from p2pmods.cli.go.goproxy import read_env_file
 from p2pmods.config import load_config
@@ -51,7 +51,7 @@ def go_env(go: Path, *arguments: str) -> str:
     return subprocess.run([go, "env", *arguments], check=True, capture_output=True, text=True).stdout.strip()
 
 
-def test_setup_puts_the_node_before_what_was_there_and_undo_takes_it_away(go_command: Path, env_file: Path) -> None:
+def test_setup_prepends_the_node_and_undo_removes_it(go_command: Path, env_file: Path) -> None:
     go_env(go_command, "-w", f"GOPROXY={COMPANY}")
     done = p2pmods_here("setup")
     assert done.status == 0, done.err
@@ -63,15 +63,15 @@ def test_setup_puts_the_node_before_what_was_there_and_undo_takes_it_away(go_com
     assert read_env_file(env_file)["GOPROXY"] == COMPANY
 
 
-def test_setup_says_in_two_lines_what_is_asked_of_peers_and_offered_to_them(monkeypatch: pytest.MonkeyPatch) -> None:
-    said = p2pmods_here("setup", "--private", "corp.example").out
-    assert "every module you request, except corp.example.\n" in said
-    assert "verified by sum.golang.org" in said
+def test_setup_explains_what_peers_can_see_and_download(monkeypatch: pytest.MonkeyPatch) -> None:
+    output = p2pmods_here("setup", "--private", "corp.example").out
+    assert "every module you request, except corp.example.\n" in output
+    assert "verified by sum.golang.org" in output
     monkeypatch.setenv("P2PMODS_MESH", "off")
     assert re.search(r"^Peer sharing is off: .*mesh", p2pmods_here("setup").out, re.MULTILINE)
 
 
-def test_what_was_unset_is_unset_again(go_command: Path, env_file: Path) -> None:
+def test_undo_unsets_a_goproxy_that_was_unset(go_command: Path, env_file: Path) -> None:
     default = go_env(go_command, "GOPROXY")
     assert p2pmods_here("setup").status == 0
     assert go_env(go_command, "GOPROXY") == f"{NODE}|{default}"
@@ -81,7 +81,7 @@ def test_what_was_unset_is_unset_again(go_command: Path, env_file: Path) -> None
     assert go_env(go_command, "GOPROXY") == default
 
 
-def test_strict_is_the_node_alone_under_a_token_of_its_own(go_command: Path, data: Path, env_file: Path) -> None:
+def test_strict_setup_uses_only_the_node_with_its_own_token(go_command: Path, data: Path, env_file: Path) -> None:
     go_env(go_command, "-w", f"GOPROXY={COMPANY}")
     assert p2pmods_here("setup", "--strict").status == 0
     written = go_env(go_command, "GOPROXY")
@@ -105,7 +105,7 @@ def test_a_second_setup_changes_nothing(go_command: Path, data: Path) -> None:
     assert go_env(go_command, "GOPROXY") == written
 
 
-def test_from_strict_to_plain_and_to_another_port_the_way_back_stays(go_command: Path, env_file: Path) -> None:
+def test_undo_works_after_switching_mode_and_port(go_command: Path, env_file: Path) -> None:
     for arguments in (["--strict"], [], ["--listen", "127.0.0.1:4444"], ["--strict", "--listen", "127.0.0.1:4444"]):
         assert p2pmods_here("setup", *arguments).status == 0
     assert go_env(go_command, "GOPROXY").startswith("http://127.0.0.1:4444/")
@@ -113,7 +113,7 @@ def test_from_strict_to_plain_and_to_another_port_the_way_back_stays(go_command:
     assert "GOPROXY" not in read_env_file(env_file)
 
 
-def test_a_variable_that_wins_is_refused_before_anything_is_written(env_file: Path, data: Path) -> None:
+def test_overriding_variable_fails_setup_before_anything_is_written(env_file: Path, data: Path) -> None:
     done = p2pmods_here("setup", env={"GOPROXY": "https://other.example"})
     assert done.status == 1
     assert is_one_error(done.err)
@@ -122,7 +122,7 @@ def test_a_variable_that_wins_is_refused_before_anything_is_written(env_file: Pa
     assert not (data / "setup.json").exists()
 
 
-def test_undo_says_so_when_a_variable_wins_over_what_it_restored(env_file: Path) -> None:
+def test_undo_reports_a_variable_that_overrides_the_restored_value(env_file: Path) -> None:
     assert p2pmods_here("setup").status == 0
     done = p2pmods_here("setup", "--undo", env={"GOPROXY": NODE})
     assert done.status == 1
@@ -141,11 +141,11 @@ def test_print_changes_nothing(go_command: Path, env_file: Path, data: Path) -> 
     assert not data.exists()
 
 
-def test_print_says_that_a_variable_would_win_and_that_there_is_nothing_left_to_do() -> None:
+def test_print_reports_an_overriding_variable_and_a_finished_setup() -> None:
     assert "warning" not in p2pmods_here("setup", "--print").out
-    held_up = p2pmods_here("setup", "--print", env={"GOPROXY": "https://other.example"})
-    assert (held_up.status, held_up.err) == (0, "")
-    assert re.search(r"warning: .*GOPROXY=https://other\.example overrides", held_up.out)
+    overridden = p2pmods_here("setup", "--print", env={"GOPROXY": "https://other.example"})
+    assert (overridden.status, overridden.err) == (0, "")
+    assert re.search(r"warning: .*GOPROXY=https://other\.example overrides", overridden.out)
     assert p2pmods_here("setup").status == 0
     assert "already set up" in p2pmods_here("setup", "--print").out
     assert re.search("Command +go env -w", p2pmods_here("setup", "--print", "--strict").out)
@@ -153,46 +153,46 @@ def test_print_says_that_a_variable_would_win_and_that_there_is_nothing_left_to_
 
 @pytest.fixture
 def address() -> Iterator[tuple[str, socket.socket]]:
-    """An address at which nobody listens until a test does."""
+    """A bound address and its socket, on which nothing listens until the test calls `listen`."""
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         yield f"127.0.0.1:{taken.getsockname()[1]}", taken
 
 
 @pytest.mark.posix("a variable before a command")
-def test_setup_says_that_no_node_runs_and_whom_go_would_ask_instead(
+def test_setup_reports_a_stopped_node_and_another_listener_on_its_port(
     address: tuple[str, socket.socket], data: Path
 ) -> None:
     name, taken = address
-    said = p2pmods_here("setup", "--listen", name).out
-    assert f"not running.\nhint: start it with `P2PMODS_DATA={data} p2pmods up`" in said
+    output = p2pmods_here("setup", "--listen", name).out
+    assert f"not running.\nhint: start it with `P2PMODS_DATA={data} p2pmods up`" in output
     taken.listen()
-    said = p2pmods_here("setup", "--listen", name).out
-    assert re.search(rf"not running, and `go` now sends its requests to .* at {name}\.\n", said)
+    output = p2pmods_here("setup", "--listen", name).out
+    assert re.search(rf"not running, and `go` now sends its requests to .* at {name}\.\n", output)
     assert p2pmods_here("setup", "--undo", "--listen", name).status == 0
 
 
-@pytest.mark.parametrize(("port", "said"), [(4444, []), (4445, ["running at http://127.0.0.1:4445"])])
-def test_setup_says_when_the_node_runs_elsewhere_than_go_looks(
-    monkeypatch: pytest.MonkeyPatch, port: int, said: list[str]
+@pytest.mark.parametrize(("port", "expected"), [(4444, []), (4445, ["running at http://127.0.0.1:4445"])])
+def test_setup_reports_a_node_at_a_different_address(
+    monkeypatch: pytest.MonkeyPatch, port: int, expected: list[str]
 ) -> None:
     node = RunningNode(1, f"http://127.0.0.1:{port}", "token", None, "id")
-    monkeypatch.setattr(setupcmd, "find_node", lambda _data: node)
-    lines = setupcmd.node_lines(load_config({"listen": "127.0.0.1:4444", "upstream": "off"}, {}, lambda: None))
-    assert len(lines) == len(said)
-    assert all(part in line for part, line in zip(said, lines, strict=True))
+    monkeypatch.setattr(setup_command, "find_node", lambda _data: node)
+    lines = setup_command.node_lines(load_config({"listen": "127.0.0.1:4444", "upstream": "off"}, {}, lambda: None))
+    assert len(lines) == len(expected)
+    assert all(part in line for part, line in zip(expected, lines, strict=True))
 
 
-def test_of_a_node_that_hangs_setup_says_that(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_setup_warns_of_an_unresponsive_node(monkeypatch: pytest.MonkeyPatch) -> None:
     def hangs(_data: Path) -> None:
         raise UserError("the node (process 7) does not answer")
 
-    monkeypatch.setattr(setupcmd, "find_node", hangs)
+    monkeypatch.setattr(setup_command, "find_node", hangs)
     config = load_config({"upstream": "off"}, {}, lambda: None)
-    assert setupcmd.node_lines(config) == ["warning: the node (process 7) does not answer"]
+    assert setup_command.node_lines(config) == ["warning: the node (process 7) does not answer"]
 
 
-def test_undo_leaves_alone_what_somebody_wrote_since(go_command: Path, data: Path) -> None:
+def test_undo_keeps_a_goproxy_that_the_user_has_changed(go_command: Path, data: Path) -> None:
     assert p2pmods_here("setup").status == 0
     go_env(go_command, "-w", "GOPROXY=https://mine.example")
     done = p2pmods_here("setup", "--undo")
@@ -202,9 +202,7 @@ def test_undo_leaves_alone_what_somebody_wrote_since(go_command: Path, data: Pat
     assert not (data / "setup.json").exists()
 
 
-def test_undo_takes_the_node_out_of_a_list_that_was_edited_or_whose_record_is_lost(
-    go_command: Path, data: Path
-) -> None:
+def test_undo_removes_the_node_from_an_edited_list_without_a_record(go_command: Path, data: Path) -> None:
     assert p2pmods_here("setup").status == 0
     go_env(go_command, "-w", f"GOPROXY={NODE}|https://mine.example,direct")
     (data / "setup.json").unlink()
@@ -212,7 +210,7 @@ def test_undo_takes_the_node_out_of_a_list_that_was_edited_or_whose_record_is_lo
     assert go_env(go_command, "GOPROXY") == "https://mine.example,direct"
 
 
-def test_the_private_paths_of_a_swarm_come_into_gos_settings_and_go_with_undo(
+def test_setup_adds_team_patterns_to_goprivate_and_undo_removes_them(
     go_command: Path, data: Path, env_file: Path
 ) -> None:
     go_env(go_command, "-w", "GOPRIVATE=mine.example")
@@ -226,31 +224,31 @@ def test_the_private_paths_of_a_swarm_come_into_gos_settings_and_go_with_undo(
     p2pmods_here("setup")
     undone = p2pmods_here("setup", "--undo", env={"GOPRIVATE": "*.corp.example"}).out
     assert "remove the team's private patterns" in undone
-    assert "keep them private" not in undone, "the shell names them"
+    assert "keep them private" not in undone, "the shell's GOPRIVATE covers them"
 
 
-def test_undo_without_setup_is_nothing_to_do() -> None:
+def test_undo_without_setup_does_nothing() -> None:
     done = p2pmods_here("setup", "--undo")
     assert (done.status, done.err) == (0, "")
     assert "Nothing to undo" in done.out
-    by_hand = p2pmods_here("setup", "--undo", env={"GOPROXY": f"{NODE},direct"})
-    assert "Nothing to undo" in by_hand.out
-    assert f"{NODE},direct" in by_hand.out
+    manual = p2pmods_here("setup", "--undo", env={"GOPROXY": f"{NODE},direct"})
+    assert "Nothing to undo" in manual.out
+    assert f"{NODE},direct" in manual.out
 
 
-def test_a_port_that_changes_at_every_start_cannot_be_set_up() -> None:
+def test_setup_rejects_port_zero() -> None:
     done = p2pmods_here("setup", "--listen", "127.0.0.1:0")
     assert done.status == 2
     assert "port" in done.err
 
 
-def test_without_settings_of_go_there_is_nothing_to_write_to() -> None:
+def test_setup_fails_if_goenv_is_off() -> None:
     done = p2pmods_here("setup", env={"GOENV": "off"})
     assert done.status == 1
     assert "GOENV is off" in done.err
 
 
-def test_a_go_that_does_not_work_is_named(tmp_path: Path) -> None:
+def test_error_of_a_broken_go_command_is_shown(tmp_path: Path) -> None:
     broken = tmp_path / "bin"
     script(broken / "go", "sys.exit('go: no GOROOT here')")
     done = p2pmods_here("setup", env={"PATH": str(broken)})
@@ -272,16 +270,14 @@ def path_of_a_go_that_cannot_write(go_command: Path, tmp_path: Path) -> str:
     return os.pathsep.join([str(script(tmp_path / "bin" / "go", code).parent), os.environ["PATH"]])
 
 
-def test_a_set_up_that_go_could_not_write_is_not_remembered(path_of_a_go_that_cannot_write: str, data: Path) -> None:
+def test_failed_setup_leaves_no_record(path_of_a_go_that_cannot_write: str, data: Path) -> None:
     done = p2pmods_here("setup", env={"PATH": path_of_a_go_that_cannot_write})
     assert done.status == 1
     assert "failed" in done.err
     assert not (data / "setup.json").exists()
 
 
-def test_what_was_set_up_is_still_remembered_when_go_can_write_no_more(
-    path_of_a_go_that_cannot_write: str, data: Path
-) -> None:
+def test_failed_setup_keeps_the_previous_record(path_of_a_go_that_cannot_write: str, data: Path) -> None:
     assert p2pmods_here("setup").status == 0
     before = (data / "setup.json").read_text()
     assert p2pmods_here("setup", "--strict", env={"PATH": path_of_a_go_that_cannot_write}).status == 1
@@ -296,7 +292,7 @@ def test_a_regular_file_is_rejected_as_the_data_directory(data: Path, command: t
     assert f"{data}: not a directory\nhint: " in done.err
 
 
-def test_a_data_directory_that_cannot_be_written_is_named_before_go_is_changed(data: Path, env_file: Path) -> None:
+def test_unwritable_data_directory_fails_before_go_settings_change(data: Path, env_file: Path) -> None:
     data.write_text("")
     done = p2pmods_here("setup")
     assert done.status == 1
@@ -306,13 +302,13 @@ def test_a_data_directory_that_cannot_be_written_is_named_before_go_is_changed(d
 
 
 @pytest.mark.parametrize("flags", [(), ("--strict",), ("--undo",)])
-def test_what_is_no_data_is_not_printed_where_json_is_asked_for(flags: tuple[str, ...], env_file: Path) -> None:
+def test_json_without_print_is_a_usage_error(flags: tuple[str, ...], env_file: Path) -> None:
     done = p2pmods_here("setup", "--json", *flags)
     assert (done.status, done.out) == (2, "")
     assert not env_file.exists()
 
 
-def test_gos_env_file_may_come_from_notepad(tmp_path: Path) -> None:
+def test_go_env_file_may_have_crlf_line_endings(tmp_path: Path) -> None:
     file = tmp_path / "env with CRLF"
     file.write_bytes(f"GOPROXY={COMPANY}\r\nGOSUMDB=off\r\n".encode())
     for command in (["config"], ["setup"], ["config"], ["setup", "--undo"]):

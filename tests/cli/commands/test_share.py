@@ -1,4 +1,4 @@
-"""A machine with nothing but go builds from `p2pmods share` with the line that it prints."""
+"""Tests that a machine with only the `go` command can build from `p2pmods share` using the setting that it prints."""
 
 from __future__ import annotations
 
@@ -28,66 +28,66 @@ async def world(home: Path) -> AsyncIterator[World]:
 
 
 @pytest.mark.go
-@pytest.mark.posix("types the line into sh")
-async def test_go_alone_gets_and_builds_with_the_line(world: World, tmp_path: Path, go_command: Path) -> None:
+@pytest.mark.posix("runs the printed command in sh")
+async def test_guest_builds_with_the_printed_goproxy_setting(world: World, tmp_path: Path, go_command: Path) -> None:
     assert (await world.p2pmods("get", GREET.path)).status == 0
-    pupil = tmp_path / "pupil"
-    pupil.mkdir()
-    (pupil / "go.mod").write_text("module example.com/app\n\ngo 1.21\n")
-    (pupil / "app.go").write_text(APP)
-    with world.started("share", "--address", "127.0.0.1") as teacher:
-        line = (await trio.to_thread.run_sync(read_until, teacher, "    export"))[-1]
-        asked = len(world.upstream.requests)
-        env = {**os.environ, **world.env, "GOMODCACHE": str(pupil / "mod"), "GOPATH": str(pupil / "go")}
+    guest = tmp_path / "pupil"
+    guest.mkdir()
+    (guest / "go.mod").write_text("module example.com/app\n\ngo 1.21\n")
+    (guest / "app.go").write_text(APP)
+    with world.started("share", "--address", "127.0.0.1") as host:
+        line = (await trio.to_thread.run_sync(read_until, host, "    export"))[-1]
+        request_count = len(world.upstream.requests)
+        env = {**os.environ, **world.env, "GOMODCACHE": str(guest / "mod"), "GOPATH": str(guest / "go")}
         command = f'{line} && "{go_command}" get {GREET.path} && "{go_command}" build .'
-        done = await trio.run_process(["sh", "-ec", command], cwd=pupil, env=env, capture_stderr=True, check=False)
+        done = await trio.run_process(["sh", "-ec", command], cwd=guest, env=env, capture_stderr=True, check=False)
         assert done.returncode == 0, done.stderr.decode()
-        assert "v1.1.0" in (pupil / "go.sum").read_text()
-        assert len(world.upstream.requests) == asked
-        await trio.to_thread.run_sync(read_until, teacher, "127.0.0.1 started")
-        teacher.send_signal(signal.SIGINT)
-        said, complaints = await trio.to_thread.run_sync(teacher.communicate)
-    assert said, complaints
-    assert said.splitlines()[-1].endswith("example.com/greet@v1.1.0")
-    assert teacher.returncode == 0
+        assert "v1.1.0" in (guest / "go.sum").read_text()
+        assert len(world.upstream.requests) == request_count
+        await trio.to_thread.run_sync(read_until, host, "127.0.0.1 started")
+        host.send_signal(signal.SIGINT)
+        out, err = await trio.to_thread.run_sync(host.communicate)
+    assert out, err
+    assert out.splitlines()[-1].endswith("example.com/greet@v1.1.0")
+    assert host.returncode == 0
 
 
-async def test_toolchains_are_fetched_before_the_lesson(world: World) -> None:
+async def test_toolchains_are_downloaded_before_sharing_starts(world: World) -> None:
     machines = ("linux-amd64", "linux-arm64")
     wanted = [f"v0.0.1-go1.99.{patch}.{machine}" for patch in (9, 0, 10) for machine in machines]
     for version in wanted:
         world.add(ModuleVersion("golang.org/toolchain", version))
-    with world.started("share", "--get", "go1.99", "--for", "linux", "--address", "127.0.0.1") as teacher:
-        lines = await trio.to_thread.run_sync(read_until, teacher, "    export")
+    with world.started("share", "--get", "go1.99", "--for", "linux", "--address", "127.0.0.1") as host:
+        lines = await trio.to_thread.run_sync(read_until, host, "    export")
         assert lines[0].startswith("4 modules")
-    asked = [path for path in world.upstream.requests if path.endswith(".zip")]
-    assert sorted(asked) == [f"/golang.org/toolchain/@v/{version}.zip" for version in wanted[2:]]
+    requested = [path for path in world.upstream.requests if path.endswith(".zip")]
+    assert sorted(requested) == [f"/golang.org/toolchain/@v/{version}.zip" for version in wanted[2:]]
 
 
 @pytest.mark.go
-async def test_the_release_of_this_machines_go_is_fetched(world: World, go_command: Path) -> None:
+async def test_local_go_version_is_downloaded_too(world: World, go_command: Path) -> None:
     done = await trio.run_process([str(go_command), "env", "GOVERSION"], capture_stdout=True)
-    own = done.stdout.decode().strip()
-    release = own.rpartition(".")[0]
-    for name in (f"{release}.0", own, f"{release}.99"):
+    local_version = done.stdout.decode().strip()
+    release = local_version.rpartition(".")[0]
+    for name in (f"{release}.0", local_version, f"{release}.99"):
         world.add(ModuleVersion("golang.org/toolchain", f"v0.0.1-{name}.linux-amd64"))
         world.add(ModuleVersion("golang.org/toolchain", f"v0.0.1-{name}.linux-arm64"))
-    with world.started("share", "--get", release, "--for", "linux", "--address", "127.0.0.1") as teacher:
-        await trio.to_thread.run_sync(read_until, teacher, "    export")
-    asked = {path.partition("-")[2].rpartition(".linux")[0] for path in world.upstream.requests if ".zip" in path}
-    assert asked == {f"{release}.0", own, f"{release}.99"}
+    with world.started("share", "--get", release, "--for", "linux", "--address", "127.0.0.1") as host:
+        await trio.to_thread.run_sync(read_until, host, "    export")
+    requested = {path.partition("-")[2].rpartition(".linux")[0] for path in world.upstream.requests if ".zip" in path}
+    assert requested == {f"{release}.0", local_version, f"{release}.99"}
 
 
 @pytest.mark.parametrize(
-    ("flags", "complaint"),
+    ("flags", "expected"),
     [
         (["--get", "go1.99", "--for", "plan9"], "windows, macos, linux"),
         (["--get", "go1.98"], "no release of go1.98"),
         (["--address", "192.0.2.1"], "192.0.2.1"),
     ],
 )
-async def test_what_cannot_be_shared_is_said_in_a_line(world: World, flags: list[str], complaint: str) -> None:
+async def test_invalid_share_flags_give_one_error(world: World, flags: list[str], expected: str) -> None:
     done = await world.p2pmods("share", *flags)
     assert done.status != 0
-    assert complaint in done.err
+    assert expected in done.err
     assert is_one_error(done.err)

@@ -66,7 +66,9 @@ async def wait_draining(process: Popen[str]) -> None:
 
 
 @pytest.mark.posix("the default limit on open files is high enough")
-async def test_a_full_node_finishes_its_downloads_and_stops(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_node_at_its_connection_limit_finishes_downloads_and_stops(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
     held = HeldResponse(world)
     monkeypatch.setattr(service, "STOP_NOTICE_DELAY", 0)
     with world.started("up") as process, ExitStack() as stack:

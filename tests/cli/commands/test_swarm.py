@@ -1,4 +1,4 @@
-"""`p2pmods swarm`: two people open their module caches to each other with two commands."""
+"""Tests for `p2pmods swarm`, with which two people share their module caches in two commands."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ from p2pmods.hints import command_line
 from p2pmods.testing import upstream_faults as faults
 from tests.cli.reports import is_one_error
 from tests.cli.world import GREET, World, read_until
+from tests.polling import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -33,7 +34,7 @@ async def world(home: Path) -> AsyncIterator[World]:
 
 
 class Person:
-    """Who types commands at a machine of their own, whose node is alone in the swarm of its settings."""
+    """A user with a machine of their own, whose node is the only member of the swarm in its settings."""
 
     def __init__(self, world: World, name: str) -> None:
         self.world = world
@@ -51,8 +52,8 @@ class Person:
         return self.world.started("up", **self.env)
 
     async def swarms(self) -> list[dict[str, Any]]:
-        ended = await self.types("swarm", "list", "--json")
-        found: list[dict[str, Any]] = json.loads(ended.out)["swarms"]
+        result = await self.types("swarm", "list", "--json")
+        found: list[dict[str, Any]] = json.loads(result.out)["swarms"]
         return found
 
 
@@ -66,26 +67,29 @@ def bob(world: World) -> Person:
     return Person(world, "bob")
 
 
-async def test_two_commands_open_a_colleagues_cache(world: World, ann: Person, bob: Person) -> None:
+async def test_create_and_join_give_access_to_the_cache_of_a_teammate(world: World, ann: Person, bob: Person) -> None:
     project = world.project(GREET)
-    with ann.up() as anns, bob.up() as bobs:
-        for process in (anns, bobs):
+    with ann.up() as ann_process, bob.up() as bob_process:
+        for process in (ann_process, bob_process):
             await trio.to_thread.run_sync(read_until, process, "ready ")
         assert (await ann.types("get", str(GREET))).status == 0
         world.upstream.fault("", faults.status(500))
         created = await ann.types("swarm", "create", "office")
-        line = created.out.splitlines()[-1]
-        assert line.startswith("p2pmods swarm join office:")
-        joined = await bob.types("swarm", "join", line)
+        invite = created.out.splitlines()[-1]
+        assert invite.startswith("p2pmods swarm join office:")
+        joined = await bob.types("swarm", "join", invite)
         assert (joined.status, joined.out.splitlines()[0]) == (0, "Joined team office (1 teammate online)."), joined
-        assert [(one["name"], one["members"]) for one in await bob.swarms()] == [("bob", 0), ("office", 1)]
+        assert [(swarm_entry["name"], swarm_entry["members"]) for swarm_entry in await bob.swarms()] == [
+            ("bob", 0),
+            ("office", 1),
+        ]
         got = await bob.types("get", str(project))
         assert "from 1 teammate" in got.out + got.err, got
         assert (await bob.types("swarm", "leave", "office")).out == "Left team office and deleted its secret.\n"
-        assert [one["name"] for one in await bob.swarms()] == ["bob"]
+        assert [swarm_entry["name"] for swarm_entry in await bob.swarms()] == ["bob"]
 
 
-async def test_without_a_node_the_line_names_where_the_next_one_will_be(ann: Person, bob: Person) -> None:
+async def test_invite_without_a_running_node_has_the_address_of_the_next_start(ann: Person, bob: Person) -> None:
     created = await ann.types("swarm", "create", "office")
     assert "not running" in created.out
     [peer] = parse_invitation(created.out.splitlines()[-1]).peers
@@ -95,17 +99,19 @@ async def test_without_a_node_the_line_names_where_the_next_one_will_be(ann: Per
         assert (await ann.swarms())[-1]["address"] == str(peer)
         with bob.up() as other:
             await trio.to_thread.run_sync(read_until, other, "ready ")
-            with trio.fail_after(20):
-                while (await bob.swarms())[-1]["members"] != 1:  # noqa: ASYNC110 - another process's doing
-                    await trio.sleep(0.05)
+
+            async def is_connected() -> bool:
+                return (await bob.swarms())[-1]["members"] == 1
+
+            await wait_until(is_connected, interval=0.05)
 
 
-async def test_a_new_secret_reaches_who_is_there_and_the_line_who_is_not(
+async def test_rotate_sends_the_secret_to_online_teammates_and_others_rejoin(
     world: World, ann: Person, bob: Person
 ) -> None:
     cat = Person(world, "cat")
-    with ann.up() as anns, bob.up() as bobs:
-        for process in (anns, bobs):
+    with ann.up() as ann_process, bob.up() as bob_process:
+        for process in (ann_process, bob_process):
             await trio.to_thread.run_sync(read_until, process, "ready ")
         await ann.types("swarm", "create", "office", "--private", "git.corp.example")
         old = (await ann.types("swarm", "invite", "office")).out.splitlines()[-1]
@@ -116,22 +122,22 @@ async def test_a_new_secret_reaches_who_is_there_and_the_line_who_is_not(
         new = changed.out.splitlines()[-1]
         shown = (await ann.types("swarm", "invite", "office")).out.splitlines()[-1]
         assert parse_invitation(shown).secret == parse_invitation(new).secret != parse_invitation(old).secret
-        assert "Joined team office" in (await cat.types("swarm", "join", new)).out, "in place of the old one"
+        assert "Joined team office" in (await cat.types("swarm", "join", new)).out, "it replaces the old secret"
         refused = await ann.types("swarm", "join", old)
-        assert "in a different team with that name" in refused.err, "the old line leads nowhere"
-        for without in ("", "zzz"):  # an unset variable of the shell puts nobody out, and nobody's secret changes
-            ended = await ann.types("swarm", "rotate", "office", "--without", without)
-            assert (ended.status in (1, 2), ended.out, is_one_error(ended.err)) == (True, "", True)
+        assert "in a different team with that name" in refused.err, "the old invite no longer works"
+        for without in ("", "zzz"):  # An unset shell variable must revoke nobody and change no secret.
+            result = await ann.types("swarm", "rotate", "office", "--without", without)
+            assert (result.status in (1, 2), result.out, is_one_error(result.err)) == (True, "", True)
         assert (await ann.types("swarm", "invite", "office")).out.splitlines()[-1] == shown
-        out = json.loads((await bob.types("status", "--json")).out)["node_id"]
-        changed = await ann.types("swarm", "rotate", "office", "--without", out[:8])
-        assert re.fullmatch(rf"Revoked .*\b{out[:8]}\b.*", changed.out.splitlines()[0])
+        revoked_id = json.loads((await bob.types("status", "--json")).out)["node_id"]
+        changed = await ann.types("swarm", "rotate", "office", "--without", revoked_id[:8])
+        assert re.fullmatch(rf"Revoked .*\b{revoked_id[:8]}\b.*", changed.out.splitlines()[0])
         assert parse_invitation((await bob.types("swarm", "invite", "office")).out.splitlines()[-1]).secret == (
             parse_invitation(shown).secret
         )
 
 
-async def test_without_a_node_a_new_secret_is_for_the_next_start(ann: Person) -> None:
+async def test_rotate_without_a_running_node_applies_at_the_next_start(ann: Person) -> None:
     old = parse_invitation((await ann.types("swarm", "create", "office")).out.splitlines()[-1])
     changed = await ann.types("swarm", "rotate", "office")
     assert "0 online teammates" in changed.out
@@ -144,11 +150,11 @@ async def test_create_shows_the_same_secret_again(ann: Person) -> None:
     assert first == second
 
 
-async def test_the_same_name_with_another_secret_changes_nothing(ann: Person, bob: Person) -> None:
-    line = (await ann.types("swarm", "create", "office")).out.splitlines()[-1]
+async def test_join_with_the_same_name_and_another_secret_changes_nothing(ann: Person, bob: Person) -> None:
+    invite = (await ann.types("swarm", "create", "office")).out.splitlines()[-1]
     await bob.types("swarm", "create", "office")
     before = (bob.world.home / "bob" / "swarms.json").read_text()
-    refused = await bob.types("swarm", "join", line)
+    refused = await bob.types("swarm", "join", invite)
     assert (refused.status, refused.out) == (1, "")
     assert "in a different team with that name" in refused.err
     assert (bob.world.home / "bob" / "swarms.json").read_text() == before
@@ -156,7 +162,7 @@ async def test_the_same_name_with_another_secret_changes_nothing(ann: Person, bo
 
 @pytest.fixture
 def go_env(home: Path, go_command: Path) -> dict[str, str]:
-    """An environment in which go keeps settings, in the home directory of this test."""
+    """An environment in which `go` keeps its settings in this test's home directory."""
     return {"GOENV": str(home / "goenv"), "PATH": f"{go_command.parent}{os.pathsep}{os.environ['PATH']}"}
 
 
@@ -164,7 +170,7 @@ def settings(go_env: dict[str, str]) -> list[str]:
     return sorted(Path(go_env["GOENV"]).read_text().splitlines()) if Path(go_env["GOENV"]).exists() else []
 
 
-async def test_who_is_invited_has_the_private_paths_in_gos_settings_until_leaving(
+async def test_join_adds_private_patterns_to_go_settings_until_leave(
     ann: Person, bob: Person, go_env: dict[str, str]
 ) -> None:
     Path(go_env["GOENV"]).write_text("GOPRIVATE=*.corp.example, lib.example\n")
@@ -185,27 +191,27 @@ async def test_who_is_invited_has_the_private_paths_in_gos_settings_until_leavin
         "GOPRIVATE=git.corp.example,mine.example,*.corp.example,lib.example",
     ]
     await bob.types("swarm", "create", "other", "--private", "lib.example", **go_env)
-    assert [one["patterns"] for one in await bob.swarms()] == ["*.corp.example,lib.example", ""]
+    assert [swarm_entry["patterns"] for swarm_entry in await bob.swarms()] == ["*.corp.example,lib.example", ""]
     await bob.types("swarm", "leave", "office", **go_env)
     assert settings(go_env) == ["GONOSUMDB=none", "GOPRIVATE=git.corp.example,mine.example"]
 
 
-async def test_who_gets_private_modules_from_a_companys_proxy_goes_on_to(
+async def test_join_keeps_private_modules_on_a_corporate_proxy(
     ann: Person, bob: Person, go_env: dict[str, str]
 ) -> None:
-    line = (await ann.types("swarm", "create", "office", "--private", "git.corp.example")).out.splitlines()[-1]
+    invite = (await ann.types("swarm", "create", "office", "--private", "git.corp.example")).out.splitlines()[-1]
     Path(go_env["GOENV"]).write_text("GONOPROXY=none\nGOPRIVATE=*.corp.example\n")
-    await bob.types("swarm", "join", line, **go_env)
+    await bob.types("swarm", "join", invite, **go_env)
     assert settings(go_env) == ["GONOPROXY=none", "GOPRIVATE=*.corp.example"]
 
 
-async def test_what_another_swarm_still_shares_stays_in_gos_settings(
+async def test_leave_keeps_patterns_that_another_team_shares(
     ann: Person, bob: Person, go_env: dict[str, str]
 ) -> None:
     for name in ("one", "two"):
-        line = (await ann.types("swarm", "create", name, "--private", "git.corp.example")).out.splitlines()[-1]
+        invite = (await ann.types("swarm", "create", name, "--private", "git.corp.example")).out.splitlines()[-1]
         (ann.world.home / "ann" / "swarms.json").unlink()
-        await bob.types("swarm", "join", line, **go_env)
+        await bob.types("swarm", "join", invite, **go_env)
     await bob.types("swarm", "leave", "one", **go_env)
     assert settings(go_env) == ["GOPRIVATE=git.corp.example"]
     left = await bob.types("swarm", "leave", "two", **go_env)
@@ -213,55 +219,55 @@ async def test_what_another_swarm_still_shares_stays_in_gos_settings(
     assert "Ran `go env -u GOPRIVATE`" in left.out
 
 
-async def test_a_variable_that_wins_over_gos_settings_is_named(
+async def test_join_warns_of_a_variable_that_overrides_go_settings(
     ann: Person, bob: Person, go_env: dict[str, str]
 ) -> None:
-    line = (await ann.types("swarm", "create", "office", "--private", "git.corp.example")).out.splitlines()[-1]
-    joined = await bob.types("swarm", "join", line, **go_env, GOPRIVATE="mine.example")
+    invite = (await ann.types("swarm", "create", "office", "--private", "git.corp.example")).out.splitlines()[-1]
+    joined = await bob.types("swarm", "join", invite, **go_env, GOPRIVATE="mine.example")
     assert "warning: the GOPRIVATE variable" in joined.out
     assert "hint: add git.corp.example to GOPRIVATE" in joined.out
     assert settings(go_env) == ["GOPRIVATE=git.corp.example"]
-    off = await bob.types("swarm", "join", line, **{**go_env, "GOENV": "off"})
+    off = await bob.types("swarm", "join", invite, **{**go_env, "GOENV": "off"})
     assert "hint: set GOPRIVATE=git.corp.example" in off.out
 
 
-async def test_a_swarm_takes_no_module_from_the_database_that_is_in_use_here(
+async def test_pattern_that_matches_a_known_public_module_is_rejected(
     ann: Person, bob: Person, go_env: dict[str, str]
 ) -> None:
     env = {**go_env, "GOMODCACHE": str(bob.world.home / "cache")}
-    line = (await ann.types("swarm", "create", "office", "--private", "github.com/Corp,a.example")).out.splitlines()[
-        -1
-    ]
+    invite = (
+        await ann.types("swarm", "create", "office", "--private", "github.com/Corp,a.example")
+    ).out.splitlines()[-1]
     lookup = bob.world.home / "cache" / "cache" / "download" / "sumdb" / "sum.golang.org" / "lookup"
     (lookup / "github.com" / "!corp").mkdir(parents=True)
     (lookup / "github.com" / "!corp" / "open@v1.0.0").touch()
     (lookup / "rubbish").touch()
-    for arguments in (("join", line), ("create", "mine", "--private", "github.com/Corp")):
+    for arguments in (("join", invite), ("create", "mine", "--private", "github.com/Corp")):
         refused = await bob.types("swarm", *arguments, **env)
         assert (refused.status, refused.out, is_one_error(refused.err)) == (1, "", True)
         assert "github.com/Corp: it matches the public module github.com/Corp/open" in refused.err
     assert await bob.swarms() == []
     Path(go_env["GOENV"]).write_text("GOPRIVATE=github.com/Corp\n")
-    assert (await bob.types("swarm", "join", line, **env)).status == 0
+    assert (await bob.types("swarm", "join", invite, **env)).status == 0
 
 
-async def test_patterns_that_a_swarm_gives_up_leave_gos_settings(bob: Person, go_env: dict[str, str]) -> None:
+async def test_dropped_patterns_are_removed_from_go_settings(bob: Person, go_env: dict[str, str]) -> None:
     await bob.types("swarm", "create", "office", "--private", "a.example,b.example", **go_env)
     assert settings(go_env) == ["GOPRIVATE=a.example,b.example"]
     await bob.types("swarm", "create", "office", "--private", "b.example", **go_env)
     assert settings(go_env) == ["GOPRIVATE=b.example"]
 
 
-async def test_what_a_swarm_gave_up_without_a_node_is_no_public_path_at_the_next_start(bob: Person) -> None:
+async def test_patterns_dropped_while_the_node_is_stopped_stay_private(bob: Person) -> None:
     await bob.types("swarm", "create", "office", "--private", "a.example,b.example")
     await bob.types("swarm", "create", "office", "--private", "b.example")
     await bob.types("swarm", "leave", "office")
     lists = json.loads((bob.world.home / "bob" / "private.json").read_text())
-    assert [one["no_sumdb"] for one in lists] == ["a.example", "b.example"]
+    assert [swarm_entry["no_sumdb"] for swarm_entry in lists] == ["a.example", "b.example"]
 
 
-async def test_patterns_of_an_existing_swarm_change_only_when_typed(ann: Person) -> None:
-    """One of an earlier version has none, whatever GOPRIVATE says now."""
+async def test_patterns_of_an_existing_team_change_only_with_the_private_flag(ann: Person) -> None:
+    """A team from an earlier version has no patterns, whatever GOPRIVATE is now."""
     await ann.types("swarm", "create", "office")
     for arguments, found in (
         ((), ""),
@@ -271,14 +277,14 @@ async def test_patterns_of_an_existing_swarm_change_only_when_typed(ann: Person)
     ):
         created = await ann.types("swarm", "create", "office", *arguments, GOPRIVATE="other.example")
         assert str(parse_invitation(created.out.splitlines()[-1]).patterns) == found
-        assert [one["patterns"] for one in await ann.swarms()] == [found]
+        assert [swarm_entry["patterns"] for swarm_entry in await ann.swarms()] == [found]
 
 
-async def test_an_old_line_takes_no_patterns_away(ann: Person) -> None:
+async def test_invite_without_patterns_keeps_the_existing_ones(ann: Person) -> None:
     created = await ann.types("swarm", "create", "office", "--private", "git.corp.example")
     swarm = parse_invitation(created.out.splitlines()[-1])
     assert (await ann.types("swarm", "join", f"office:{swarm.secret.hex()}")).status == 0
-    assert [one["patterns"] for one in await ann.swarms()] == ["git.corp.example"]
+    assert [swarm_entry["patterns"] for swarm_entry in await ann.swarms()] == ["git.corp.example"]
 
 
 @pytest.mark.parametrize(
@@ -301,35 +307,35 @@ async def test_an_old_line_takes_no_patterns_away(ann: Person) -> None:
         ("leave", "\x1b]0;x\x07"),
     ],
 )
-async def test_a_wrong_word_gets_one_clear_line(ann: Person, arguments: tuple[str, ...]) -> None:
-    ended = await ann.types("swarm", *arguments)
-    assert ended.status in (1, 2)
-    assert (ended.out, is_one_error(ended.err)) == ("", True), ended
-    assert "\x1b" not in ended.err
+async def test_invalid_argument_gives_one_error(ann: Person, arguments: tuple[str, ...]) -> None:
+    result = await ann.types("swarm", *arguments)
+    assert result.status in (1, 2)
+    assert (result.out, is_one_error(result.err)) == ("", True), result
+    assert "\x1b" not in result.err
     assert not (ann.world.home / "ann" / "swarms.json").exists()
 
 
-async def test_the_word_alone_lists_what_can_follow(ann: Person) -> None:
-    ended = await ann.types("swarm")
-    assert (ended.status, ended.err) == (0, "")
-    assert all(f"\n  {name} " in ended.out for name in ("create", "invite", "join", "list", "rotate", "leave"))
+async def test_swarm_without_a_subcommand_lists_the_subcommands(ann: Person) -> None:
+    result = await ann.types("swarm")
+    assert (result.status, result.err) == (0, "")
+    assert all(f"\n  {name} " in result.out for name in ("create", "invite", "join", "list", "rotate", "leave"))
 
 
-async def test_where_the_mesh_is_off_it_stays_off_and_that_is_said(ann: Person) -> None:
+async def test_create_warns_if_peer_sharing_is_off(ann: Person) -> None:
     created = await ann.types("swarm", "create", "office", P2PMODS_MESH="off")
     assert re.search("will not connect to the team: .*--no-mesh", created.out)
 
 
-def test_a_node_of_an_earlier_version_is_to_be_restarted(
+def test_older_node_gives_a_restart_hint(
     home: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    class Earlier:
+    class OlderNode:
         pid = 5
 
         def post(self, path: str, _body: object) -> None:
             raise NodeRefused(404, f"the control API has no POST {path}")
 
-    monkeypatch.setattr("p2pmods.cli.client.connect.find_node", lambda _: Earlier())
+    monkeypatch.setattr("p2pmods.cli.client.connect.find_node", lambda _: OlderNode())
     assert run(["swarm", "create", "office", "--data", str(home / "data")]) == 1
     assert "too old for this command\nhint: restart" in capsys.readouterr().err
     assert not (home / "data").exists()

@@ -1,4 +1,4 @@
-"""`p2pmods uninstall` leaves nothing of p2pmods, and touches nothing else."""
+"""Tests that `p2pmods uninstall` removes everything of p2pmods and touches nothing else."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ async def world(home: Path) -> AsyncIterator[World]:
 
 @pytest.fixture
 def env(home: Path, monkeypatch: pytest.MonkeyPatch) -> dict[str, str]:
-    """go keeps its settings in this home, and systemd, played here, runs services of this user."""
+    """An environment in which `go` keeps its settings in this home directory, and a fake systemd runs services."""
     unit, programs = home / ".config" / "systemd" / "user" / "p2pmods.service", home / "bin"
     programs.mkdir()
     (programs / "systemctl").write_text(SYSTEMCTL.format(python=sys.executable, unit=str(unit)))
@@ -41,14 +41,16 @@ def env(home: Path, monkeypatch: pytest.MonkeyPatch) -> dict[str, str]:
 
 
 def files_below(home: Path) -> set[str]:
-    own = ("bin", "goenv", "go", ".config/go", ".cache", "roaming")
+    ignored = ("bin", "goenv", "go", ".config/go", ".cache", "roaming")
     found = {str(path.relative_to(home)) for path in home.rglob("*")}
-    return {name for name in found if not name.startswith(own) and name != ".config"}
+    return {name for name in found if not name.startswith(ignored) and name != ".config"}
 
 
 @pytest.mark.go
 @pytest.mark.skipif(sys.platform != "linux", reason="systemd")
-async def test_nothing_is_left(world: World, env: dict[str, str], home: Path, go_command: Path) -> None:
+async def test_uninstall_leaves_nothing_behind(
+    world: World, env: dict[str, str], home: Path, go_command: Path
+) -> None:
     Path(env["GOENV"]).write_text("GOPROXY=https://ada:hunter2@corp.example,direct\nGOPRIVATE=mine.example\n")
     before = Path(env["GOENV"]).read_text()
     listen = {**env, "P2PMODS_LISTEN": "127.0.0.1:0"}
@@ -69,13 +71,13 @@ async def test_nothing_is_left(world: World, env: dict[str, str], home: Path, go
     assert (again.status, again.out.startswith("Found no ")) == (0, True)
 
 
-async def test_it_asks_before_it_removes_anything(world: World, home: Path) -> None:
+async def test_uninstall_without_a_terminal_requires_yes(world: World, home: Path) -> None:
     assert (await world.p2pmods("get", str(GREET))).status == 0
     before = files_below(home)
-    asked = await world.p2pmods("uninstall")
-    assert asked.status == 2
-    assert f"Data directory  {world.data} (1 module" in asked.out
-    assert "--yes" in asked.err
+    unconfirmed = await world.p2pmods("uninstall")
+    assert unconfirmed.status == 2
+    assert f"Data directory  {world.data} (1 module" in unconfirmed.out
+    assert "--yes" in unconfirmed.err
     assert files_below(home) == before
 
 
@@ -85,7 +87,7 @@ class Terminal(io.StringIO):
 
 
 def make_data(data: Path) -> Path:
-    """A directory as a node leaves it, in short."""
+    """Create a minimal version of the data directory that a node leaves behind."""
     for name in ("modules", "tmp", "leases"):
         (data / name).mkdir(parents=True)
     (data / "identity.key").write_text("")
@@ -93,7 +95,9 @@ def make_data(data: Path) -> Path:
 
 
 @pytest.mark.parametrize(("answer", "status"), [("n\n", 1), ("", 1), ("y\n", 0)])
-def test_a_person_decides(home: Path, monkeypatch: pytest.MonkeyPatch, answer: str, status: int) -> None:
+def test_uninstall_asks_for_confirmation_on_a_terminal(
+    home: Path, monkeypatch: pytest.MonkeyPatch, answer: str, status: int
+) -> None:
     data = make_data(home / "data")
     monkeypatch.setattr(sys, "stdin", Terminal(answer))
     done = p2pmods_here("uninstall", "--data", data)
@@ -112,8 +116,10 @@ def test_a_person_decides(home: Path, monkeypatch: pytest.MonkeyPatch, answer: s
         ),
     ],
 )
-def test_a_directory_that_is_not_p2pmods_own_stays_whole(home: Path, others: dict[str, str], reason: str) -> None:
-    """A mistyped P2PMODS_DATA, such as the home."""
+def test_directory_that_does_not_belong_to_p2pmods_is_untouched(
+    home: Path, others: dict[str, str], reason: str
+) -> None:
+    """For example, P2PMODS_DATA is set to the home directory by mistake."""
     data = home / "mine"
     for name, text in others.items():
         (data / name).parent.mkdir(parents=True, exist_ok=True)
@@ -138,7 +144,7 @@ def test_a_link_is_not_followed(home: Path) -> None:
 
 @pytest.mark.go
 @pytest.mark.posix("a script with a #! line")
-def test_after_a_failure_the_rest_goes_and_the_way_back_stays(
+def test_failed_step_does_not_stop_the_rest_and_keeps_the_setup_record(
     env: dict[str, str], home: Path, go_command: Path
 ) -> None:
     data = make_data(home / "data")
@@ -160,7 +166,7 @@ def test_after_a_failure_the_rest_goes_and_the_way_back_stays(
 
 
 @pytest.mark.go
-def test_gos_settings_are_mended_also_when_the_data_are_gone(
+def test_go_settings_are_restored_even_without_the_data_directory(
     env: dict[str, str], home: Path, go_command: Path
 ) -> None:
     env |= {"P2PMODS_DATA": str(home / "data")}
@@ -172,19 +178,19 @@ def test_gos_settings_are_mended_also_when_the_data_are_gone(
 
 
 @pytest.mark.go
-async def test_what_exists_nowhere_else_is_named(world: World, home: Path) -> None:
+async def test_uninstall_warns_of_data_that_exists_nowhere_else(world: World, home: Path) -> None:
     module = home / "lib"
     module.mkdir()
     (module / "go.mod").write_text("module git.corp.example/lib\n\ngo 1.21\n")
     published = await world.p2pmods("publish", "v1.2.3", str(module), GOPRIVATE="git.corp.example")
     assert published.status == 0, published.err
     (world.data / "evidence" / "x").mkdir()
-    said = (await world.p2pmods("uninstall")).out
-    assert "nowhere else: git.corp.example/lib@v1.2.3\n" in said
-    assert f"evidence for alarms is in {world.data / 'evidence'}\n" in said
+    output = (await world.p2pmods("uninstall")).out
+    assert "nowhere else: git.corp.example/lib@v1.2.3\n" in output
+    assert f"evidence for alarms is in {world.data / 'evidence'}\n" in output
 
 
-async def test_a_node_that_runs_ends(world: World) -> None:
+async def test_uninstall_stops_a_running_node(world: World) -> None:
     with world.started("up") as process:
         await trio.to_thread.run_sync(read_until, process, "ready ")
         assert (await world.p2pmods("uninstall", "--yes")).status == 0
@@ -192,9 +198,7 @@ async def test_a_node_that_runs_ends(world: World) -> None:
     assert not world.data.exists()
 
 
-async def test_a_node_that_systemd_would_start_again_is_left_to_its_administrator(
-    world: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_node_that_systemd_would_restart_is_left_running(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     seed = Unit("p2pmods-seed.service", "systemctl", "always")
     monkeypatch.setattr("p2pmods.cli.commands.uninstall.unit_of", lambda _pid: seed)
     with world.started("up") as process:
@@ -208,7 +212,7 @@ async def test_a_node_that_systemd_would_start_again_is_left_to_its_administrato
 
 
 @pytest.mark.parametrize(
-    ("marker", "told"),
+    ("marker", "expected"),
     [
         ("pipx_metadata.json", "pipx uninstall p2pmods"),
         ("uv-receipt.toml", "uv tool uninstall p2pmods"),
@@ -216,20 +220,20 @@ async def test_a_node_that_systemd_would_start_again_is_left_to_its_administrato
     ],
 )
 @pytest.mark.posix("rm, and the quotes of sh")
-def test_the_program_goes_the_way_it_came(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, marker: str, told: str
+def test_removal_command_matches_the_installer(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, marker: str, expected: str
 ) -> None:
     prefix = tmp_path / "p2pmods"
     prefix.mkdir()
     (prefix / marker).write_text("")
     monkeypatch.setattr(sys, "prefix", str(prefix))
     monkeypatch.setattr("importlib.util.find_spec", lambda _name: True)
-    assert removal_of_program() == told
+    assert removal_of_program() == expected
     monkeypatch.setattr(sys, "frozen", True, raising=False)
     monkeypatch.setattr(sys, "executable", "/home/ada/my p2pmods")
     assert removal_of_program() == "rm '/home/ada/my p2pmods'"
 
 
-def test_a_line_in_a_start_up_file_is_named(home: Path) -> None:
+def test_line_in_a_shell_startup_file_is_pointed_out(home: Path) -> None:
     (home / ".bashrc").write_text('alias a=b\neval "$(_P2PMODS_COMPLETE=bash_source p2pmods)"\n')
     assert f"delete line 2 of {home / '.bashrc'}" in p2pmods_here("uninstall").out

@@ -1,4 +1,4 @@
-"""What `p2pmods why` says of a file that is proven, of one that is not, and of one that was refused."""
+"""Tests for how `p2pmods why` describes verified, unverified and rejected files."""
 
 from __future__ import annotations
 
@@ -24,32 +24,32 @@ def refused(at: float, *, source: dict[str, Any] = MIRROR, reason: str = "a bomb
 
 
 def said(**parts: Any) -> str:
-    nothing: dict[str, Any] = {"files": [], "refused": [], "marks": [], "alarms": []}
-    return squeezed("\n".join(human({"module": "example.com/a", "version": "v1.0.0"} | nothing | parts)))
+    empty: dict[str, Any] = {"files": [], "refused": [], "marks": [], "alarms": []}
+    return squeezed("\n".join(human({"module": "example.com/a", "version": "v1.0.0"} | empty | parts)))
 
 
-def test_of_a_proven_file_it_names_the_record_and_where_it_came_from() -> None:
+def test_verified_file_shows_its_record_and_source() -> None:
     text = said(files=[file("zip", STRAIGHT, PROOF)])
     assert "Verified yes, against sum.example (record 942, tree size 71,999,284)" in text
     assert "Evidence downloaded directly from https://u" in text
     assert "not yet" not in text
 
 
-def test_of_a_file_without_proof_it_says_that_there_is_none() -> None:
+def test_file_without_a_proof_is_shown_as_not_yet_verified() -> None:
     for evidence in ([], [STRAIGHT], [{"kind": "pin", "origin": "/x/go.sum"}]):
         assert "Verified not yet" in said(files=[file("zip", *evidence)])
 
 
-def test_of_a_private_module_it_does_not_say_that_a_proof_may_come() -> None:
+def test_private_module_is_shown_as_unverifiable() -> None:
     text = said(files=[file("zip", STRAIGHT)], private=True)
     assert "Verified no (private" in text
 
 
-def test_of_an_info_it_says_nothing_of_a_proof() -> None:
+def test_info_file_has_no_verified_row() -> None:
     assert "Verified" not in said(files=[file("info", STRAIGHT)])
 
 
-def test_a_refusal_that_was_repeated_is_told_once() -> None:
+def test_repeated_rejection_is_shown_once() -> None:
     text = said(refused=[refused(1e9), refused(1.2e9), refused(1e9, reason="a bomb too")])
     assert text.count("Reason a bomb\n") == 1
     assert text.count("Rejected") == 2
@@ -60,13 +60,13 @@ def test_a_refusal_that_was_repeated_is_told_once() -> None:
     assert said(refused=others).count("Rejected") == 3
 
 
-def test_of_what_was_removed_it_says_how_it_comes_back() -> None:
+def test_removed_version_has_a_hint_to_unblock_it() -> None:
     text = said(marks=[{"state": "removed", "name": "", "reason": "", "at": 5}])
     assert "Blocked by you" in text
     assert "`p2pmods get example.com/a@v1.0.0`" in text
 
 
-def test_refusals_marks_and_alarms_are_told_with_nothing_that_a_terminal_obeys() -> None:
+def test_rejections_blocks_and_alarms_are_shown_with_control_characters_escaped() -> None:
     proofs: list[dict[str, Any]] = [
         {"kind": "pin", "origin": "/x/go.sum"},
         STRAIGHT,
@@ -92,7 +92,7 @@ def test_refusals_marks_and_alarms_are_told_with_nothing_that_a_terminal_obeys()
         assert part in text
 
 
-def test_of_a_file_that_only_a_go_sum_vouches_for_it_says_who_may_use_it() -> None:
+def test_pinned_file_shows_which_builds_may_use_it() -> None:
     text = said(pinned=[{"name": "zip", "size": 5, "h1": H1, "source": HOSTILE | {"at": 1e9}}])
     assert "\x1b" not in text
     assert "Source peer " in text
@@ -100,10 +100,10 @@ def test_of_a_file_that_only_a_go_sum_vouches_for_it_says_who_may_use_it() -> No
     assert "only builds whose go.sum lists this hash" in text
 
 
-def test_of_a_version_that_is_held_back_it_says_until_when_and_why() -> None:
-    held = {"days": 7, "until": "2026-12-31", "since": "2026-12-23", "record": 1942}
-    text = said(cooldown=held)
+def test_version_hidden_by_the_cooldown_shows_until_when_and_why() -> None:
+    cooldown = {"days": 7, "until": "2026-12-31", "since": "2026-12-23", "record": 1942}
+    text = said(cooldown=cooldown)
     assert "7-day cooldown until 2026-12-31" in text
     assert "checksum database on 2026-12-23 (record 1,942)" in text
-    assert "2026-12-23, according to its .info" in said(cooldown=held | {"record": None})
+    assert "2026-12-23, according to its .info" in said(cooldown=cooldown | {"record": None})
     assert "cooldown" not in said(cooldown=None)

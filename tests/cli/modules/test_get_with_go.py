@@ -1,4 +1,4 @@
-"""`get` brings what will be used: a module with what it needs, a project with what `check` then looks for."""
+"""Tests that `p2pmods get` downloads a module's dependencies, and everything that `check` requires."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from p2pmods.cli.commands import check as checkcmd
-from p2pmods.cli.commands import get as getcmd
-from p2pmods.cli.commands import run as runcmd
+from p2pmods.cli.commands import check as check_command
+from p2pmods.cli.commands import get as get_command
+from p2pmods.cli.commands import run as run_command
 from p2pmods.cli.modules import get_with_go
 from p2pmods.cli.modules.targets import split_target
 from p2pmods.gomod.module import FileKind
@@ -32,7 +32,10 @@ def build_cache(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def upstream(home: Path, build_cache: Path, monkeypatch: pytest.MonkeyPatch) -> ModuleFiles:
-    """A uses B, which uses C; and T in its tests. The current directory is an empty module's."""
+    """An upstream in which A imports B, B imports C, and A's tests import T.
+
+    The current directory is an empty module.
+    """
     peer_files = ModuleFiles(home / "upstream")
     peer_files.add(C, {"c.go": "package c\n"})
     peer_files.add(B, {"b.go": 'package b\n\nimport _ "example.com/c"\n'}, C)
@@ -66,17 +69,17 @@ def upstream(home: Path, build_cache: Path, monkeypatch: pytest.MonkeyPatch) -> 
 
 @pytest.fixture
 def get(capsys: pytest.CaptureFixture[str]) -> Any:
-    """Exit status and report of `get`."""
+    """A function that runs `get` and returns its exit status and JSON report."""
 
     def run(*targets: str) -> tuple[int, dict[str, Any]]:
-        status = getcmd.get({}, list(targets), as_json=True)
+        status = get_command.get({}, list(targets), as_json=True)
         return status, json.loads(capsys.readouterr().out)
 
     return run
 
 
 def held(home: Path) -> set[str]:
-    """The modules whose zips the store has."""
+    """Return the last path element of each module whose zip is in the store."""
     return {path.parts[-3] for path in (home / "data" / "modules").rglob("*.zip")}
 
 
@@ -92,33 +95,33 @@ def test_a_module_that_was_prefetched_can_be_used_offline(
     assert report["modules"] == report["zips"]["count"] == 4
     (home / "project" / "main.go").write_text('package main\n\nimport _ "example.com/a"\n\nfunc main() {}\n')
     offline = {"offline": True}
-    assert runcmd.run(offline, ["go", "get", A], fresh=True) == 0
-    assert runcmd.run(offline, ["go", "list", "-deps", "./..."], fresh=True) == 0
-    assert runcmd.run(offline, ["go", "mod", "tidy"], fresh=True) == 0
+    assert run_command.run(offline, ["go", "get", A], fresh=True) == 0
+    assert run_command.run(offline, ["go", "list", "-deps", "./..."], fresh=True) == 0
+    assert run_command.run(offline, ["go", "mod", "tidy"], fresh=True) == 0
 
 
-def test_what_a_module_needs_and_nobody_has_is_a_failure(upstream: ModuleFiles, get: Any) -> None:
+def test_unavailable_dependency_is_a_failure(upstream: ModuleFiles, get: Any) -> None:
     upstream.zip(C).unlink()
     status, report = get(A)
     assert status == 1
     assert f"{C}.zip" in [failure["name"] for failure in report["failed"]]
 
 
-def test_what_only_the_tests_of_a_module_need_may_be_gone(upstream: ModuleFiles, get: Any) -> None:
+def test_unavailable_test_dependency_of_a_module_is_not_a_failure(upstream: ModuleFiles, get: Any) -> None:
     upstream.zip(T).unlink()
     assert get(A)[0] == 0
 
 
-def test_without_a_go_command_the_go_mod_says_what_a_module_needs(
+def test_without_the_go_command_dependencies_come_from_go_mod(
     upstream: ModuleFiles, home: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(get_with_go, "find_go_itself", lambda _environ: None)
-    assert getcmd.get({}, [A], as_json=False) == 0
+    assert get_command.get({}, [A], as_json=False) == 0
     assert held(home) == {"a", "b", "t"}
     assert "`go` command not found" in capsys.readouterr().err
 
 
-def test_get_of_a_project_brings_what_go_sum_does_not_list_yet(upstream: ModuleFiles, get: Any, home: Path) -> None:
+def test_get_of_a_project_downloads_modules_missing_from_go_sum(upstream: ModuleFiles, get: Any, home: Path) -> None:
     project = home / "project"
     (project / "main.go").write_text('package main\n\nimport _ "example.com/a"\n\nfunc main() {}\n')
     (project / "go.mod").write_text("module example.com/main\n\ngo 1.21\n\nrequire example.com/a v1.0.0\n")
@@ -126,21 +129,27 @@ def test_get_of_a_project_brings_what_go_sum_does_not_list_yet(upstream: ModuleF
     assert get()[0] == 0
     assert contents(project) == before
     assert held(home) >= {"a", "b", "c"}
-    assert checkcmd.check(project, None, as_json=False) == 1
-    assert runcmd.run({"offline": True}, ["go", "mod", "tidy"], fresh=True) == 0
-    assert checkcmd.check(project, None, as_json=False) == 0
+    assert check_command.check(project, None, as_json=False) == 1
+    assert run_command.run({"offline": True}, ["go", "mod", "tidy"], fresh=True) == 0
+    assert check_command.check(project, None, as_json=False) == 0
 
 
 @pytest.mark.parametrize("has_go", [True, False])
 @pytest.mark.parametrize(
-    ("query", "taken"),
+    ("query", "expected"),
     [
         *((query, "v1.1.0") for query in ("main", "latest", "upgrade", "v1", "1234567", ">v1.0.0")),
         *((query, "v1.0.0") for query in ("<v1.1.0", ">=v1.0.0")),
     ],
 )
-def test_a_project_may_require_what_people_type_before_they_tidy(
-    upstream: ModuleFiles, get: Any, home: Path, monkeypatch: pytest.MonkeyPatch, query: str, taken: str, has_go: bool
+def test_version_queries_in_an_untidy_go_mod_are_resolved(
+    upstream: ModuleFiles,
+    get: Any,
+    home: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    query: str,
+    expected: str,
+    has_go: bool,
 ) -> None:
     project = home / "project"
     newest = upstream.file(A.replace("v1.0.0", "v1.1.0"), FileKind.INFO)
@@ -154,16 +163,16 @@ def test_a_project_may_require_what_people_type_before_they_tidy(
     status, report = get()
     assert (status, report["failed"]) == (0, [])
     assert contents(project) == before
-    assert (home / "data" / "modules" / "example.com" / "a" / "@v" / f"{taken}.zip").is_file()
+    assert (home / "data" / "modules" / "example.com" / "a" / "@v" / f"{expected}.zip").is_file()
 
 
-def test_a_branch_that_nobody_has_is_a_failure_that_names_it(upstream: ModuleFiles, get: Any, home: Path) -> None:
+def test_unknown_branch_is_a_failure_that_names_it(upstream: ModuleFiles, get: Any, home: Path) -> None:
     (home / "project" / "go.mod").write_text("module example.com/main\n\nrequire example.com/a gone\n")
     status, report = get()
     assert (status, [failure["name"] for failure in report["failed"]]) == (1, ["example.com/a@gone"])
 
 
-def test_flags_of_go_env_do_not_count_for_a_module_alone(
+def test_goflags_from_go_env_do_not_apply_to_a_single_module(
     upstream: ModuleFiles, get: Any, home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (home / "goenv").write_text("GOFLAGS=-mod=vendor\n")
@@ -174,7 +183,7 @@ def test_flags_of_go_env_do_not_count_for_a_module_alone(
     assert held(home) >= {"a", "b", "c"}
 
 
-def test_an_old_line_of_go_sum_is_no_failure_unless_a_build_needs_it(
+def test_stale_go_sum_line_is_not_a_failure_unless_a_build_needs_it(
     upstream: ModuleFiles, get: Any, home: Path, go_command: Path
 ) -> None:
     project = home / "project"
@@ -203,13 +212,13 @@ def test_an_old_line_of_go_sum_is_no_failure_unless_a_build_needs_it(
         "example.com/tool/v2/...@latest",
     ],
 )
-def test_get_takes_what_go_users_type(upstream: ModuleFiles, get: Any, home: Path, target: str) -> None:
+def test_get_accepts_the_targets_of_go_get_and_urls(upstream: ModuleFiles, get: Any, home: Path, target: str) -> None:
     status, report = get(target)
     assert (status, report["failed"]) == (0, [])
     assert ("a" if "/a" in target else "v2") in held(home)
 
 
-def test_a_package_that_its_module_does_not_have_is_a_failure(upstream: ModuleFiles, get: Any) -> None:
+def test_package_missing_from_its_module_is_a_failure(upstream: ModuleFiles, get: Any) -> None:
     status, report = get("example.com/a/typo@v1.0.0")
     assert status == 1
     assert "does not contain package" in report["failed"][0]["reason"]
@@ -233,5 +242,5 @@ def test_a_package_that_its_module_does_not_have_is_a_failure(upstream: ModuleFi
         ("https://pkg.example.org/example.com/a", "example.com/a", "latest"),
     ],
 )
-def test_a_target_is_read_as_it_was_meant(text: str, path: str, version: str) -> None:
+def test_split_target_accepts_paths_versions_and_urls(text: str, path: str, version: str) -> None:
     assert split_target(text) == (path, version)

@@ -1,4 +1,7 @@
-"""A disk may be full, read-only, gone, FAT, or somebody else's: one clear line each, and nothing torn."""
+"""Tests for ProxyTree on a disk that is full, read-only, unplugged, FAT or untrusted.
+
+Each problem must give one clear error and leave no partial file.
+"""
 
 from __future__ import annotations
 
@@ -25,22 +28,20 @@ def failing(code: int) -> object:
     return fail
 
 
-def test_a_disk_that_is_not_plugged_in_is_not_made_up(tmp_path: Path) -> None:
+def test_missing_directory_is_not_created(tmp_path: Path) -> None:
     with pytest.raises(UserError, match="no such directory\nhint: connect the disk"):
         ProxyTree(tmp_path / "stick")
     assert not (tmp_path / "stick").exists()
 
 
 @pytest.mark.parametrize("code", [errno.EROFS, errno.EACCES, errno.EIO])
-def test_a_disk_that_takes_nothing_is_found_out_first(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int
-) -> None:
+def test_unwritable_disk_is_detected_up_front(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int) -> None:
     monkeypatch.setattr(fs, "create", failing(code))
     with pytest.raises(UserError, match=os.strerror(code)):
         ProxyTree(tmp_path).check_writable()
 
 
-def test_a_file_is_there_whole_or_as_it_was(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_write_keeps_the_old_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     tree = ProxyTree(tmp_path)
     tree.write("a.com/@v/v1.0.0.mod", [b"old"])
     monkeypatch.setattr(fs, "write_all", failing(errno.ENOSPC))
@@ -51,13 +52,13 @@ def test_a_file_is_there_whole_or_as_it_was(tmp_path: Path, monkeypatch: pytest.
 
 @pytest.mark.skipif(not os.path.isdir("/dev/shm"), reason="needs a second disk")
 @pytest.mark.posix("symbolic links")
-def test_what_was_pulled_out_is_not_continued_on_the_systems_disk(tmp_path: Path) -> None:
+def test_writing_does_not_continue_on_the_mount_point_of_an_unplugged_disk(tmp_path: Path) -> None:
     with tempfile.TemporaryDirectory(dir="/dev/shm") as disk:
         (tmp_path / "stick").symlink_to(disk)
         tree = ProxyTree(tmp_path / "stick")
         tree.write("a.com/@v/list", [b"v1.0.0"])
         (tmp_path / "stick").unlink()
-        for _ in range(2):  # without the mount point, and with it
+        for _ in range(2):  # First without the mount point, then with it.
             with pytest.raises(UserError, match=r"disconnected\nhint: .*resume"):
                 tree.write("a.com/@v/list", [b"v1.0.1"])
             (tmp_path / "stick").mkdir(exist_ok=True)
@@ -65,14 +66,16 @@ def test_what_was_pulled_out_is_not_continued_on_the_systems_disk(tmp_path: Path
 
 
 @pytest.mark.parametrize("code", [errno.EINVAL, errno.ENOENT])
-def test_fat_is_named_when_it_cannot_hold_a_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int) -> None:
-    stick = tmp_path / "stick"
-    stick.mkdir()
-    tree = ProxyTree(stick)
+def test_error_blames_fat_for_a_name_that_it_cannot_store(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int
+) -> None:
+    drive = tmp_path / "stick"
+    drive.mkdir()
+    tree = ProxyTree(drive)
     monkeypatch.setattr(fs, "make_directories", lambda *_, **__: failing(code)())  # type: ignore[operator]
     with pytest.raises(UserError, match=r"FAT .* sumdb/sum" if code == errno.EINVAL else "disconnected"):
-        tree.write("sumdb/sum.example:8443/latest", [b"head"])  # nothing else is there
-    (stick / "HOW-TO-BUILD.txt").touch()
+        tree.write("sumdb/sum.example:8443/latest", [b"head"])  # The directory is still empty.
+    (drive / "HOW-TO-BUILD.txt").touch()
     with pytest.raises(UserError, match=r"FAT .* sumdb/sum"):
         tree.write("sumdb/sum.example:8443/latest", [b"head"])
 
@@ -91,7 +94,7 @@ def test_a_link_is_replaced_and_never_written_through(tmp_path: Path) -> None:
     assert contents(tmp_path / "stick") == {"list": b"new"}
 
 
-def test_what_a_link_leads_to_is_not_on_the_disk(tmp_path: Path) -> None:
+def test_file_behind_a_link_is_not_read(tmp_path: Path) -> None:
     (tmp_path / "here").mkdir()
     (tmp_path / "here" / "list").write_bytes(b"mine")
     (tmp_path / "stick").mkdir()
@@ -102,7 +105,7 @@ def test_what_a_link_leads_to_is_not_on_the_disk(tmp_path: Path) -> None:
 
 
 @pytest.mark.posix("POSIX permissions")
-def test_everybody_may_read_what_was_written(tmp_path: Path) -> None:
+def test_written_files_are_world_readable(tmp_path: Path) -> None:
     before = os.umask(0o022)
     try:
         ProxyTree(tmp_path).write("a.com/@v/list", [b""])
@@ -112,10 +115,10 @@ def test_everybody_may_read_what_was_written(tmp_path: Path) -> None:
     assert (tmp_path / "a.com/@v").stat().st_mode & 0o777 == 0o755
 
 
-def test_only_what_can_be_a_module_is_looked_at(tmp_path: Path) -> None:
+def test_search_skips_names_that_cannot_be_modules(tmp_path: Path) -> None:
     for name in (
         "a.com/!big/@v/v1.0.0.mod",
-        "a.com/!big/@v/._v1.0.0.mod",  # macOS leaves these on FAT
+        "a.com/!big/@v/._v1.0.0.mod",  # macOS leaves these on FAT.
         "a.com/!big/@v/v1.0.0.mod.part",
         "a.com/!big/@v/holiday.zip",
         "photos/@v/v1.0.0.zip",

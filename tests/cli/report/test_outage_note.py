@@ -1,4 +1,4 @@
-"""Nobody who works without a network has to guess it."""
+"""Tests that commands tell the user when the upstream is unreachable."""
 
 from __future__ import annotations
 
@@ -17,16 +17,16 @@ pytestmark = pytest.mark.posix("ends the node by a signal")
 
 
 @on_linux
-async def test_get_says_soon_that_there_is_no_network_and_ends_after_the_first_wait(home: Path) -> None:
+async def test_get_reports_an_outage_early_and_fails_after_the_first_timeout(home: Path) -> None:
     world = World(home)
     with swallowing() as dead, trio.fail_after(60):
         project = world.project(GREET)
-        ended = await world.p2pmods("get", ".", cwd=project, P2PMODS_UPSTREAM=url_of(dead))
-    assert ended.status == 1
-    assert "p2pmods: upstream unreachable, and no peers" in ended.err
+        result = await world.p2pmods("get", ".", cwd=project, P2PMODS_UPSTREAM=url_of(dead))
+    assert result.status == 1
+    assert "p2pmods: upstream unreachable, and no peers" in result.err
 
 
-async def test_nothing_is_called_online_before_it_was_asked(home: Path) -> None:
+async def test_upstream_is_not_shown_as_online_before_it_is_contacted(home: Path) -> None:
     world = World(home)
     async with world.upstream.running():
         with world.started("up") as node:

@@ -64,7 +64,7 @@ def test_the_summary_has_count_source_size_time_and_verification() -> None:
         (report(), "no modules"),
     ],
 )
-def test_it_names_the_sources(found: Any, text: str) -> None:
+def test_summary_names_the_sources(found: Any, text: str) -> None:
     assert origins(found) == text
 
 
@@ -85,7 +85,7 @@ def test_a_peer_that_sent_only_metadata_is_not_counted() -> None:
         (report(upstream=2, unproven=2) | {"unproven": 0}, "all verified"),  # `get` waited for the checksums.
     ],
 )
-def test_it_says_what_is_verified(found: Any, text: str) -> None:
+def test_summary_says_what_is_verified(found: Any, text: str) -> None:
     assert summary(found).partition("2 s), ")[2] == text
 
 
@@ -115,20 +115,20 @@ def test_an_older_node_has_no_zip_counts_and_lists_probes() -> None:
         (report(), 128 + signal.SIGTERM, ["interrupted", "no modules"]),
     ],
 )
-def test_it_fits_how_the_command_ended(found: Any, status: int, words: list[str]) -> None:
+def test_summary_reflects_the_exit_status(found: Any, status: int, words: list[str]) -> None:
     (line,) = last_lines(found, status)
     assert [word for word in words if word not in line] == []
 
 
-def test_the_time_is_that_of_the_modules_and_not_of_the_compiler() -> None:
+def test_summary_time_excludes_compilation() -> None:
     assert "(4.8 MB, 3 s)" in last_lines(report(upstream=6) | {"elapsed_s": 100.0, "waited_s": 3.2})[0]
 
 
-def test_after_fresh_it_does_not_advise_fresh() -> None:
+def test_fresh_run_does_not_suggest_fresh() -> None:
     assert "--fresh" not in last_lines(report(), fresh=True)[0]
 
 
-def test_it_names_what_the_cooldown_held_back() -> None:
+def test_summary_names_versions_hidden_by_the_cooldown() -> None:
     names = [f"a.example/{name}@v1.0.0" for name in "bcdefgh"]
     held_back, last = last_lines(report(upstream=1) | {"held_back": names[:1]})
     assert held_back.endswith(f"cooldown: {B}")
@@ -136,7 +136,7 @@ def test_it_names_what_the_cooldown_held_back() -> None:
     assert last_lines(report() | {"held_back": names})[0].endswith("a.example/f@v1.0.0 and 2 more")
 
 
-def test_a_failure_lists_the_module_each_answer_and_a_hint() -> None:
+def test_failure_lists_the_module_each_response_and_a_hint() -> None:
     tried = [["module cache", "not cached"], ["one", "404"], ["two", "refused\x1b[2J"]]
     missing = [failure(f"{B}.{kind}", tried=tried, advice="try\x1b this") for kind in ("info", "mod", "zip")]
     assert last_lines(report() | {"missing": [*missing, failure(f"sumdb lookup/{B}")]}, 1) == [
@@ -148,7 +148,7 @@ def test_a_failure_lists_the_module_each_answer_and_a_hint() -> None:
 
 
 def test_each_cause_is_explained_once() -> None:
-    """`go` is told only that a module failed, so nothing else says why."""
+    """`go` is told only that a module failed, so the report is the only place that explains why."""
     same = [failure(f"a.example/{i}@v1.0.0.zip", tried=[["proxy", f"next attempt in {i} s"]]) for i in (4, 5)]
     other = failure(f"{B}.mod", "refused", reason=f"{B}.mod: checksum mismatch", tried=[])
     lines = failure_lines([*same, other])

@@ -1,4 +1,4 @@
-"""How lines look in a terminal of 80 columns, and that nothing changes where there is none."""
+"""Tests for how lines are wrapped and colored on a terminal of 80 columns, and left unchanged elsewhere."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def columns(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("NO_COLOR", raising=False)
 
 
-def test_a_line_goes_on_below_its_last_column() -> None:
+def test_table_row_wraps_below_its_last_column() -> None:
     line = f"        from    peer {NODE}, 2026-11-25 21:24:47"
     assert shown(line, Terminal()).splitlines() == [
         f"        from    peer {NODE},",
@@ -35,24 +35,24 @@ def test_a_line_goes_on_below_its_last_column() -> None:
     assert shown(line, io.StringIO()) == line
 
 
-def test_a_sentence_goes_on_a_little_further_in() -> None:
+def test_sentence_wraps_with_a_hanging_indent() -> None:
     assert wrapped("  one two three", 10) == ["  one two", "    three"]
 
 
-def test_what_is_to_be_copied_stays_whole() -> None:
+def test_long_word_is_not_broken() -> None:
     url = f"http://127.0.0.1:3070/{NODE}{NODE}"
     assert wrapped(f"ready {url} and more", 80) == ["ready", f"  {url}", "  and more"]
     assert wrapped(url, 80) == [url]
 
 
 @given(st.text("ab  -"), st.integers(5, 40))
-def test_wrapping_loses_no_word_and_ends(line: str, width: int) -> None:
+def test_wrapping_terminates_and_loses_no_word(line: str, width: int) -> None:
     pieces = wrapped(line, width)
     assert " ".join(pieces).split() == line.split()
     assert all(len(piece) <= width or len(piece.split()) <= 2 for piece in pieces)
 
 
-def test_what_failed_is_red_where_a_terminal_shows_colours(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failures_are_red_only_on_a_color_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
     line = FailureLine("1 ALARM")
     assert shown(line, Terminal()) == "\x1b[31m1 ALARM\x1b[0m"
     assert shown("1 module", Terminal()) == "1 module"
@@ -63,7 +63,7 @@ def test_what_failed_is_red_where_a_terminal_shows_colours(monkeypatch: pytest.M
             assert shown(line, Terminal()) == "1 ALARM"
 
 
-def test_the_table_of_peers_fits() -> None:
+def test_peers_table_fits_the_terminal_width() -> None:
     counts = {"files": 1201, "bytes": 181_000_000}
     peer = {"node_id": NODE, "name": "adas-thinkpad-x1", "version": "0.1.0", "state": "suspect", "rtt_ms": 1.2}
     peer["address"] = "192.168.1.20:38125"

@@ -1,4 +1,4 @@
-"""Nobody looks at an empty terminal and wonders: what a command waits for stands there until it ends."""
+"""Tests that a terminal shows what a command is waiting for."""
 
 from __future__ import annotations
 
@@ -37,27 +37,27 @@ async def world(home: Path) -> AsyncIterator[World]:
 
 
 class Terminal:
-    """A command whose terminal this is."""
+    """A `p2pmods` command that runs on a pseudo-terminal."""
 
     def __init__(self, world: World, *arguments: str) -> None:
         import pty
 
-        self._own, its = pty.openpty()
+        self._own, secondary = pty.openpty()
         self._said = b""
         self.process = subprocess.Popen(
             [sys.executable, "-m", "p2pmods", *arguments],
             env={**os.environ, **world.env, "TERM": "xterm"},
             cwd=world.home,
-            stdin=its,
-            stdout=its,
-            stderr=its,
+            stdin=secondary,
+            stdout=secondary,
+            stderr=secondary,
             start_new_session=True,
             preexec_fn=_take_terminal,
         )
-        os.close(its)
+        os.close(secondary)
 
     def read_until(self, text: str) -> str:
-        """What it has shown since the last call, up to `text`."""
+        """Return the output since the last call, up to and including `text`."""
         deadline = time.monotonic() + DEADLINE
         while (match := re.search(re.escape(text.encode()), self._said)) is None:
             assert time.monotonic() < deadline, self._said
@@ -67,7 +67,7 @@ class Terminal:
         return found.decode()
 
     def end(self) -> int:
-        """Interrupt it; its exit status."""
+        """Send SIGTERM and return the exit status."""
         self.process.send_signal(signal.SIGTERM)
         self.read_until("interrupted")
         status = self.process.wait(DEADLINE)
@@ -76,7 +76,7 @@ class Terminal:
 
 
 def _take_terminal() -> None:
-    """Be in its foreground, as a command that a shell started."""
+    """Make stdin the controlling terminal, so that this process is in the foreground as if a shell had started it."""
     import fcntl
     import termios
 
@@ -87,19 +87,19 @@ async def test_run_shows_what_its_command_waits_for(world: World) -> None:
     world.upstream.fault("", faults.hang())
     terminal = Terminal(world, "run", "--", sys.executable, "-c", ASK)
     shown = await trio.to_thread.run_sync(terminal.read_until, f"waiting for {GREET}")
-    assert "\x1b[1;23r" in shown, "the last row is kept free of what the command writes"
+    assert "\x1b[1;23r" in shown, "the last row is reserved"
     assert await trio.to_thread.run_sync(terminal.end) == 128 + signal.SIGTERM
 
 
-async def test_who_interrupts_a_command_is_not_told_that_it_failed(world: World) -> None:
-    """go catches the signal, and ends with 1."""
+async def test_interrupted_command_is_not_reported_as_failed(world: World) -> None:
+    """The command catches the signal and exits with 1, as `go` does."""
     code = "import signal, sys; signal.signal(15, lambda *_: sys.exit(1)); print('ready'); signal.pause()"
     terminal = Terminal(world, "run", "--", sys.executable, "-c", code)
     await trio.to_thread.run_sync(terminal.read_until, "ready")
     assert await trio.to_thread.run_sync(terminal.end) == 1
 
 
-async def test_get_shows_how_far_it_is(world: World) -> None:
+async def test_get_shows_its_progress(world: World) -> None:
     world.upstream.fault(".zip", faults.hang())
     terminal = Terminal(world, "get", str(GREET))
     await trio.to_thread.run_sync(terminal.read_until, "downloading: 0 of 1 module")
@@ -107,23 +107,23 @@ async def test_get_shows_how_far_it_is(world: World) -> None:
     assert terminal.process.wait(DEADLINE) == 128 + signal.SIGTERM
 
 
-def test_the_last_line_of_a_fresh_run_comes_before_its_cache_is_removed(
+def test_summary_of_a_fresh_run_is_printed_before_its_cache_is_removed(
     home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    remove, said = tempdirs.remove_tree, []
+    remove, seen = tempdirs.remove_tree, []
 
-    def look_and_remove(directory: Path) -> None:
+    def record_and_remove(directory: Path) -> None:
         stderr: Any = sys.stderr
-        said.append(stderr.buffer.getvalue().decode())
+        seen.append(stderr.buffer.getvalue().decode())
         remove(directory)
 
-    monkeypatch.setattr(tempdirs, "remove_tree", look_and_remove)
+    monkeypatch.setattr(tempdirs, "remove_tree", record_and_remove)
     env = World(home).env | {"P2PMODS_UPSTREAM": "off"}
     done = p2pmods_here("run", "--fresh", "--", sys.executable, "-c", "", env=env)
-    assert said == [done.err] == ["p2pmods: no modules downloaded\n"]
+    assert seen == [done.err] == ["p2pmods: no modules downloaded\n"]
 
 
-def test_the_last_row_is_left_to_a_program_that_takes_the_whole_terminal(
+def test_bottom_row_is_released_to_a_full_screen_program(
     monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     row = BottomRow()
@@ -136,5 +136,5 @@ def test_the_last_row_is_left_to_a_program_that_takes_the_whole_terminal(
     monkeypatch.setattr("p2pmods.cli.terminal.status_bar._is_free", lambda: False)
     row.show("still waiting")
     cleared = capfd.readouterr().err
-    assert "\x1b[r" in cleared, "it has all rows again"
+    assert "\x1b[r" in cleared, "the scrolling region is reset"
     assert "waiting" not in cleared
