@@ -1,0 +1,9 @@
+"""Simulations and benchmarks of p2pmods. None of this is installed with the product.
+
+- `virtual` is a simulated network on which the protocol state machines run. `scale`, `leases.py` and `slow_peers.py`
+  are experiments on it.
+- `lab` runs real nodes.
+- `bench` measures performance, and `parity` compares behavior with the `go` command's.
+
+Start with `virtual/network.py`.
+"""

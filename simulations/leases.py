@@ -20,13 +20,13 @@ if TYPE_CHECKING:
 
 SIZES: Final = (8, 12, 64, 200)
 SEEDS: Final = 20
-WITHIN: Final = 120.0  # seconds
+WITHIN: Final = 120.0  # Seconds.
 _KILL_AT: Final = 2.0
 
 
 @dataclass(frozen=True, slots=True)
 class Outliers(Conditions):
-    """One message of twenty on a link comes up to 2 s late, and so does what follows it."""
+    """Conditions in which one link message in twenty arrives up to 2 s late, delaying those behind it too."""
 
     share: float = 0.05
     most_late: float = 2.0
@@ -38,7 +38,7 @@ class Outliers(Conditions):
 
 @dataclass(frozen=True, slots=True)
 class LeaseOutcome:
-    """Of one room."""
+    """The outcome of one run."""
 
     begun: int
     sent: float
@@ -48,12 +48,12 @@ class LeaseOutcome:
 
 
 def undisturbed(room: VirtualRoom) -> int:
-    """Nothing happens. How many were killed."""
+    """Do nothing. Like the other faults, return the number of killed nodes."""
     return 0
 
 
 def kill_fetcher(room: VirtualRoom) -> int:
-    """Who fetches for all dies half way."""
+    """Kill the fetcher halfway through its download."""
     fetchers = room.fetchers()
     for name in fetchers[:1]:
         room.kill(name)
@@ -61,32 +61,34 @@ def kill_fetcher(room: VirtualRoom) -> int:
 
 
 def kill_silently(room: VirtualRoom) -> int:
-    """The same, and no link breaks: the machine lost its power."""
+    """Kill the fetcher without breaking its links, as if the machine had lost power."""
     room.link_breaks_after = 60.0
     return kill_fetcher(room)
 
 
 def kill_home(room: VirtualRoom) -> int:
-    """The first home of the zip dies."""
+    """Kill the zip's first home."""
     room.kill(room.homes()[0])
     return 1
 
 
 def avoid_the_first_home(room: VirtualRoom) -> None:
-    """Every third node has a strike against it."""
+    """Make every third node ban the zip's first home."""
     for name in room.up()[::3]:
         room[name].strikes.strike(room.homes()[0], now=0)
 
 
 def hide_the_first_home(room: VirtualRoom) -> None:
-    """Every third node does not know it."""
+    """Make every third node unaware of the zip's first home."""
     room.views = dict.fromkeys(room.up()[::3], room.directors - {room.homes()[0]})
     room.tell_all()
 
 
 @dataclass(frozen=True, slots=True)
 class Scenario:
-    """`before` is called before the claims, which all come within `spread` seconds, `trouble` after two seconds."""
+    """One scenario. `before` is called first, all claims start within `spread` seconds, and `fault` follows at
+    2 s.
+    """
 
     name: str
     trouble: Callable[[VirtualRoom], int] = undisturbed
@@ -108,31 +110,33 @@ SCENARIOS: Final = (
 
 
 def play(size: int, seed: int, scenario: Scenario) -> LeaseOutcome:
-    """One room, until all who live have the zip."""
-    room = VirtualRoom(size, seed=seed, conditions=scenario.conditions)
-    scenario.before(room)
-    for name in room.up():
-        at = room.network.rng.uniform(0, scenario.spread)
-        room.network.at(at, lambda name=name: room.want([name]))  # type: ignore[misc]
-    room.network.run(_KILL_AT)
-    kills = scenario.trouble(room)
-    room.network.run(WITHIN - _KILL_AT)
-    ended = sorted(download.ended - download.began for download in room.downloads().values())
-    return LeaseOutcome(room.copies(), room.sent(), kills, ended[len(ended) * 99 // 100 - 1], ended[-1])
+    """Run one cluster until all surviving nodes have the zip."""
+    cluster = VirtualRoom(size, seed=seed, conditions=scenario.conditions)
+    scenario.before(cluster)
+    for name in cluster.up():
+        at = cluster.network.rng.uniform(0, scenario.spread)
+        cluster.network.at(at, lambda name=name: cluster.want([name]))  # type: ignore[misc]
+    cluster.network.run(_KILL_AT)
+    kills = scenario.trouble(cluster)
+    cluster.network.run(WITHIN - _KILL_AT)
+    ended = sorted(download.ended - download.began for download in cluster.downloads().values())
+    return LeaseOutcome(cluster.copies(), cluster.sent(), kills, ended[len(ended) * 99 // 100 - 1], ended[-1])
 
 
 def rows(seeds: int) -> Iterator[str]:
-    """The table in Markdown."""
+    """Yield the rows of the Markdown table."""
     copies = "downloads started, mean | copies, mean | copies, max | copies allowed"
     yield f"| nodes | scenario | {copies} | p99 time, mean (s) | time, max (s) |"
     yield "| --- | --- | --- | --- | --- | --- | --- | --- |"
     for scenario in SCENARIOS:
         for size in SIZES:
             outcomes = [play(size, seed, scenario) for seed in range(seeds)]
-            begun, sent = mean(o.begun for o in outcomes), [o.sent for o in outcomes]
+            started, sent = mean(o.begun for o in outcomes), [o.sent for o in outcomes]
             allowed = "1.02" if scenario.trouble is undisturbed else f"{1 + max(o.kills for o in outcomes)}"
             times = f"{mean(o.most_have_it for o in outcomes):.1f} | {max(o.all_have_it for o in outcomes):.1f}"
-            row = f"{size} | {scenario.name} | {begun:.2f} | {mean(sent):.3f} | {max(sent):.2f} | {allowed} | {times}"
+            row = (
+                f"{size} | {scenario.name} | {started:.2f} | {mean(sent):.3f} | {max(sent):.2f} | {allowed} | {times}"
+            )
             yield f"| {row} |"
 
 

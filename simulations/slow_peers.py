@@ -22,18 +22,18 @@ if TYPE_CHECKING:
     from simulations.virtual.directory_node import RoomMember
 
 SEEDS: Final = 8
-WITHIN: Final = 4000.0  # seconds
-SMALL: Final = 500_000  # bytes of a zip that moves whole
-BIG: Final = 2 << 20  # and of one that moves in pieces
+WITHIN: Final = 4000.0  # Seconds.
+SMALL: Final = 500_000  # Bytes of a zip that is transferred whole.
+BIG: Final = 2 << 20  # Bytes of a zip that is transferred in pieces.
 FAST: Final = 100 * MBIT
 
 
 @dataclass(frozen=True, slots=True)
 class Story:
-    """`nodes` want `zips` of `size` bytes within a second. Rates are in bytes a second.
+    """A scenario in which `nodes` request `zips` of `size` bytes within one second. Rates are in bytes per second.
 
-    One node is ahead of the others with the first zip, and has all of it if `is_held`. `odd` is done to that node.
-    `pause` is done to the room after a second.
+    One node requests the first zip before the others, and has all of it by then if `is_held`. `impair_first` is
+    applied to that node. `fault` is applied to the cluster after one second.
     """
 
     nodes: int = 8
@@ -41,7 +41,7 @@ class Story:
     size: int = BIG
     uplink: float = FAST
     lan: float = 10 * FAST
-    takes: float = 2.0  # seconds that the upstream needs for a zip
+    takes: float = 2.0  # Seconds that the upstream needs for a zip.
     only_whole: bool = False
     is_held: bool = False
     patience: PatienceLimits | None = None
@@ -50,25 +50,25 @@ class Story:
 
 
 def gives(rate: float, lie: Lie | None = None) -> Callable[[RoomMember], None]:
-    def do(member: RoomMember) -> None:
+    def apply(member: RoomMember) -> None:
         member.upload.rate, member.lie = rate, lie
 
-    return do
+    return apply
 
 
 def fetches(rate: float, lie: Lie | None = None) -> Callable[[RoomMember], None]:
-    def do(member: RoomMember) -> None:
+    def apply(member: RoomMember) -> None:
         member.download.rate, member.lie = rate, lie
 
-    return do
+    return apply
 
 
 def refuses(seconds: float) -> Callable[[VirtualRoom], None]:
-    return lambda room: setattr(room, "refuses_until", room.network.now + seconds)
+    return lambda cluster: setattr(cluster, "refuses_until", cluster.network.now + seconds)
 
 
 def is_silent(seconds: float) -> Callable[[VirtualRoom], None]:
-    return lambda room: setattr(room, "silent_until", room.network.now + seconds)
+    return lambda cluster: setattr(cluster, "silent_until", cluster.network.now + seconds)
 
 
 def loses_power(room: VirtualRoom) -> None:
@@ -123,38 +123,40 @@ def module_of(number: int) -> str:
 
 
 def play(story: Story, seed: int) -> tuple[float, float]:
-    """Copies of each zip, and seconds."""
-    room = VirtualRoom(story.nodes, seed=seed, patience=story.patience)
-    room.size, room.upstream_takes, room.only_whole = story.size, story.takes, story.only_whole
-    room.uplink.rate, room.lan.rate = story.uplink, story.lan
-    network, first = room.network, room.members[seed % story.nodes]
+    """Run one scenario. Return the upstream copies per zip, and the seconds until all nodes have all zips."""
+    cluster = VirtualRoom(story.nodes, seed=seed, patience=story.patience)
+    cluster.size, cluster.upstream_takes, cluster.only_whole = story.size, story.takes, story.only_whole
+    cluster.uplink.rate, cluster.lan.rate = story.uplink, story.lan
+    network, first = cluster.network, cluster.members[seed % story.nodes]
     if story.odd is not None:
         story.odd(first)
-    room.want([first.id], module_of(0))
+    cluster.want([first.id], module_of(0))
     network.run(story.takes + 1 if story.is_held else 0.05)
-    began = network.now
-    for name in room.up():
+    started_at = network.now
+    for name in cluster.up():
         for number in range(name == first.id, 1 if name == first.id and story.odd else story.zips):
-            network.at(began + network.rng.random(), lambda who=name, n=number: room.want([who], module_of(n)))  # type: ignore[misc]
+            network.at(
+                started_at + network.rng.random(), lambda who=name, n=number: cluster.want([who], module_of(n))
+            )  # type: ignore[misc]
     network.run(1)
     if story.pause is not None:
-        story.pause(room)
-    waited_for = [name for name in room.up() if story.odd is None or name != first.id]
-    downloads = [download for name in waited_for for download in room[name].downloads.values()]
+        story.pause(cluster)
+    waited_for = [name for name in cluster.up() if story.odd is None or name != first.id]
+    downloads = [download for name in waited_for for download in cluster[name].downloads.values()]
     while network.now < WITHIN and any(download.ended > network.now for download in downloads):
         network.run(1)
-    for name in room.up():
-        for download in room[name].downloads.values():
-            room[name].end_upstream(download, network.now)
-    return room.sent() / story.zips, max(download.ended for download in downloads) - began
+    for name in cluster.up():
+        for download in cluster[name].downloads.values():
+            cluster[name].end_upstream(download, network.now)
+    return cluster.sent() / story.zips, max(download.ended for download in downloads) - started_at
 
 
 def rows(seeds: int, part: str) -> Iterator[str]:
-    """The table in Markdown."""
+    """Yield the rows of the Markdown table."""
     yield "| scenario | upstream copies, mean | upstream copies, max | time, mean (s) | time, max (s) |"
     yield "| --- | --- | --- | --- | --- |"
-    for name, story in [item for item in STORIES.items() if part in item[0]]:
-        copies, seconds = zip(*(play(story, seed) for seed in range(seeds)), strict=True)
+    for name, scenario in [item for item in STORIES.items() if part in item[0]]:
+        copies, seconds = zip(*(play(scenario, seed) for seed in range(seeds)), strict=True)
         yield f"| {name} | {mean(copies):.2f} | {max(copies):.2f} | {mean(seconds):.1f} | {max(seconds):.1f} |"
 
 

@@ -23,7 +23,7 @@ _COMMAND = "python -m simulations.scale"
 
 
 def main(arguments: Sequence[str]) -> int:
-    """1 when a promise was broken."""
+    """Run the scenarios and print their results. Return 1 if an invariant was violated, else 0."""
     options = _parser().parse_args(arguments)
     results: dict[str, tuple[Scenario, list[Figures]]] = {}
     for name in SCENARIOS if "all" in options.scenarios else options.scenarios:
@@ -48,10 +48,10 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def _figures(name: str, seed: int, options: argparse.Namespace) -> Figures:
-    """Raises Broken."""
-    kept = None if options.keep is None or options.break_leases else options.keep / f"{name}-{seed}.json"
-    if kept is not None and kept.exists():
-        return Figures(**json.loads(kept.read_text(encoding="utf-8")))
+    """Run one scenario with one seed, or load its saved result. Raises InvariantViolation."""
+    saved = None if options.keep is None or options.break_leases else options.keep / f"{name}-{seed}.json"
+    if saved is not None and saved.exists():
+        return Figures(**json.loads(saved.read_text(encoding="utf-8")))
     scenario = SCENARIOS[name]
 
     def progress(seconds: float) -> None:
@@ -60,12 +60,12 @@ def _figures(name: str, seed: int, options: argparse.Namespace) -> Figures:
                 f"{name}, seed {seed}: {seconds:.0f} of {scenario.lasts:.0f} s", end="\r", file=sys.stderr, flush=True
             )
 
-    figures = Run(scenario, seed, breaks_leases=options.break_leases).play(progress)
-    print(f"{name}, seed {seed}: trace {figures.trace}, in {figures.took:.0f} s", file=sys.stderr, flush=True)
-    if kept is not None:
-        kept.parent.mkdir(parents=True, exist_ok=True)
-        kept.write_text(json.dumps(asdict(figures)), encoding="utf-8")
-    return figures
+    result = Run(scenario, seed, breaks_leases=options.break_leases).play(progress)
+    print(f"{name}, seed {seed}: trace {result.trace}, in {result.took:.0f} s", file=sys.stderr, flush=True)
+    if saved is not None:
+        saved.parent.mkdir(parents=True, exist_ok=True)
+        saved.write_text(json.dumps(asdict(result)), encoding="utf-8")
+    return result
 
 
 def _parser() -> argparse.ArgumentParser:

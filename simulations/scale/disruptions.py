@@ -1,4 +1,4 @@
-"""What a scenario does to the nodes on purpose."""
+"""The faults and attacks that scenarios inject."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ from simulations.virtual.mesh_node import DATAGRAM_KEY, MeshNode
 if TYPE_CHECKING:
     from simulations.virtual.mesh_cluster import Crowd
 
-MADE_UP: Final = 1000  # directors, with the merits of a machine on a cable
-ADVERTS: Final = 100  # full ones, more than a leaf may have
-EVERY: Final = 0.05  # seconds
+MADE_UP: Final = 1000  # Fabricated directors, each claiming to be as well connected as the attacker.
+ADVERTS: Final = 100  # Full adverts. More than a leaf is allowed.
+EVERY: Final = 0.05  # Seconds between messages.
 
 
 class ForgetfulNode(MeshNode):
-    """As a home it forgets each lease as soon as it has granted it."""
+    """A node with an injected bug: as a home, it forgets each lease as soon as it has granted it."""
 
     def _handle_request(self, peer: str, message: object, call: int, now: float) -> None:
         super()._handle_request(peer, message, call, now)
@@ -33,7 +33,7 @@ class ForgetfulNode(MeshNode):
 
 
 def flood(crowd: Crowd, liar: str) -> None:
-    """From now on the liar tells directors of others that do not exist, and of files that it does not hold."""
+    """Make `attacker` flood the directors with fabricated directors, and with files that it does not have."""
     network, node = crowd.network, crowd.node(liar)
     directors = sorted(node.roles.view.directors - {liar})
     for number in range(MADE_UP):

@@ -1,4 +1,4 @@
-"""The figures against the number of nodes, as SVG."""
+"""Draws the results of the scenarios as a chart."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from simulations.scale.run import Figures
     from simulations.scale.scenarios import Scenario
 
-# The title, what is to be reached, and the figures with their names.
+# Each panel's title, its target value, and the result fields that it shows with their labels.
 _PANELS: Final = (
     ("Time to advertise a new node's files (s)", 5.0, {"known": "slowest"}),
     ("Upstream copies of each zip (worst group)", 1.05, {"copies": "p2pmods"}),
@@ -32,20 +32,20 @@ _PANELS: Final = (
 
 
 def draw(results: Mapping[str, tuple[Scenario, Sequence[Figures]]], file: Path) -> None:
-    """A row for each scenario, the largest last. Raises OSError."""
+    """Draw one row per scenario, the largest last, and save the chart to `file`. Raises OSError."""
     names = sorted(results, key=lambda name: results[name][0].nodes)
-    figures = [worst(results[name][1]) for name in names]
+    worst_results = [worst(results[name][1]) for name in names]
     labels = [f"{name} ({results[name][0].nodes:,})" for name in names]
     picture = Figure(figsize=(11, 2.5 + 0.5 * len(names)), layout="constrained")
-    for axes, (title, reach, shown) in zip(picture.subplots(2, 2, sharey=True).flat, _PANELS, strict=True):
+    for axes, (title, target, shown) in zip(picture.subplots(2, 2, sharey=True).flat, _PANELS, strict=True):
         for (name, label), marker in zip(shown.items(), "o^|", strict=False):
-            axes.plot(list(map(attrgetter(name), figures)), labels, marker, label=label, markersize=7)
-        if reach is None:
+            axes.plot(list(map(attrgetter(name), worst_results)), labels, marker, label=label, markersize=7)
+        if target is None:
             axes.set_xscale("log")
             axes.xaxis.set_major_formatter(StrMethodFormatter("{x:g}"))
             axes.xaxis.set_minor_formatter(NullFormatter())
         else:
-            axes.axvline(reach, color="grey", linestyle="--", label="target")
+            axes.axvline(target, color="grey", linestyle="--", label="target")
             axes.set_xlim(left=0)
         axes.set_title(title, fontsize=11)
         axes.grid(axis="y", alpha=0.3)

@@ -1,4 +1,4 @@
-"""One run of a scenario, and its figures."""
+"""One run of a scenario, and its measurements."""
 
 from __future__ import annotations
 
@@ -26,41 +26,52 @@ if TYPE_CHECKING:
 
 NEWCOMERS: Final = 3
 NEWCOMERS_FILES: Final = 300
-IDLE_FOR: Final = 90.0  # the last seconds of a run
-LOOK: Final = 0.05  # seconds between two looks at whether a newcomer is known
+IDLE_FOR: Final = 90.0  # Seconds at the end of a run during which idle traffic is measured.
+LOOK: Final = 0.05  # Seconds between checks of whether a newcomer's files are advertised.
 CHURN: Final = (130.0, 400.0)
-NIGHT: Final = (8 * 3600.0, 15 * 3600.0)  # when it begins, and how long it is
+NIGHT: Final = (8 * 3600.0, 15 * 3600.0)  # Its start and its duration, in seconds.
 LIES: Final = (Lie.ALWAYS_WAIT, Lie.DEAF, Lie.SENDS_NOTHING, Lie.FORGES)
 
 
 @dataclass(frozen=True, slots=True)
 class Figures:
-    """Seconds and bytes. `known`: until the slowest newcomer's files are at all their homes. `copies`: of each zip
-    from upstream, in the worst group of nodes that reach each other. `build`: until the last has all zips of the
-    slowest build;
-    `failed` of them never came. `direct`, `proxy` and `bound` are what the lines allow at best if each asks
-    the upstream, one proxy, or anybody. `idle` is what nodes send in a second, and links are counted, at the end."""
+    """The measurements of one run, in seconds and bytes. The field names are keys in saved results."""
 
+    # Time until the slowest newcomer's files are listed at all their homes.
     known: float
+    # Upstream copies of each zip, in the worst group of nodes that can reach each other.
     copies: float
+    # Time until the last node has all zips of the slowest build.
     build: float
+    # Downloads that never finished.
     failed: int
+    # The best build time that the bandwidth allows if every node downloads from the upstream.
     direct: float
+    # The best build time with one central proxy.
     proxy: float
+    # The best build time with any method.
     bound: float
+    # Mean bytes per second that a node sends at the end of the run.
     idle: float
+    # The highest such rate of any node.
     idle_most: float
     directors: int
+    # The most links that a leaf has at the end.
     leaf_links: int
+    # The most links that any node had at any time.
     most_links: int
-    arriving: float  # bytes that a node has sent on average when the newcomers come
+    arriving: float  # Mean bytes that a node has sent by the time the newcomers arrive.
     trace: str
-    took: float  # of processor time
+    took: float  # CPU time of the simulation.
 
 
 @dataclass(frozen=True, slots=True)
 class _Wanted:
-    """`began` is when the build did, on the node's clock; `group` stands for those that reached each other."""
+    """One node's download for a build.
+
+    `started_at` is when the build began, on the node's clock. `group` identifies the nodes that could reach each
+    other then.
+    """
 
     name: str
     download: RoomDownload
@@ -69,18 +80,18 @@ class _Wanted:
 
 
 class Run:
-    """`breaks_leases`: homes forget whom they have granted one, which must be noticed."""
+    """One run of a scenario. With `breaks_leases`, homes forget their leases, which the invariants must detect."""
 
     def __init__(self, scenario: Scenario, seed: int, *, breaks_leases: bool = False) -> None:
         self.scenario = scenario
-        self.crowd = crowd = Crowd(seed, size=scenario.size, is_public=scenario.is_public, limits=scenario.limits)
-        self._network, self._rng = crowd.network, crowd.network.rng
+        self.crowd = cluster = Crowd(seed, size=scenario.size, is_public=scenario.is_public, limits=scenario.limits)
+        self._network, self._rng = cluster.network, cluster.network.rng
         if breaks_leases:
-            crowd.program = ForgetfulNode
+            cluster.program = ForgetfulNode
         self._sites = [Site(Line(scenario.uplink * MBIT)) for _ in range(scenario.sites)]
         self._points = [Line(scenario.air * MBIT) for _ in range(scenario.access_points)]
         self._seeds = [
-            crowd.add(Place(site, Line(CABLE)), is_seed=True) for site in self._sites for _ in range(scenario.seeds)
+            cluster.add(Place(site, Line(CABLE)), is_seed=True) for site in self._sites for _ in range(scenario.seeds)
         ]
         for machine in self._seeds:
             machine.peers = tuple(other.endpoint for other in self._seeds if other is not machine)
@@ -90,34 +101,34 @@ class Run:
         ]
         self._known: list[float] = []
         self._wanted: list[_Wanted] = []
-        self._builders: list[str] = []  # of the last build
+        self._builders: list[str] = []  # The nodes that took part in the last build.
         self._sent: dict[str, int] = {}
         self._arriving = 0.0
 
     def play(self, progress: Callable[[float], None] = lambda _seconds: None) -> Figures:
-        """Raises Broken."""
-        began, lasts = time.process_time(), self.scenario.lasts
+        """Run the scenario and return its measurements. Raises InvariantViolation."""
+        started_at, duration = time.process_time(), self.scenario.lasts
         self._plan()
         self._plan_trouble()
-        gc.disable()  # nodes live to the end: looking through them again and again would take half the time
+        gc.disable()  # Nodes live until the end, and scanning them repeatedly would take half the time.
         try:
-            while self._network.now < lasts:
-                self._network.run(min(lasts / 120, lasts - self._network.now))
+            while self._network.now < duration:
+                self._network.run(min(duration / 120, duration - self._network.now))
                 progress(self._network.now)
         finally:
             gc.enable()
         self._check_alive()
-        return self._figures(time.process_time() - began)
+        return self._figures(time.process_time() - started_at)
 
     def _add(self, number: int, holds: list[str]) -> Machine:
         site = self._sites[number % len(self._sites)]
-        place = Place(site, Line(CABLE))
+        location = Place(site, Line(CABLE))
         if self._points:
             point = number % len(self._points)
             is_isolated = point >= len(self._points) - self.scenario.isolating
-            place = Place(site, self._points[point], is_wired=False, is_isolated=is_isolated)
+            location = Place(site, self._points[point], is_wired=False, is_isolated=is_isolated)
         peers = [seed.endpoint for seed in self._seeds if seed.place.site is site]
-        return self.crowd.add(place, peers=peers, holds=holds)
+        return self.crowd.add(location, peers=peers, holds=holds)
 
     def _plan(self) -> None:
         scenario, network, rng = self.scenario, self._network, self._rng
@@ -136,8 +147,8 @@ class Run:
     def _plan_trouble(self) -> None:
         scenario, network, rng = self.scenario, self._network, self._rng
         for machine in rng.sample(self._others, round(scenario.churn * scenario.nodes)):
-            ways = partial(self.crowd.sleep, seconds=rng.uniform(10, 60)), self.crowd.stop, self.crowd.kill
-            network.at(rng.uniform(*CHURN), partial(rng.choice(ways), machine.id))
+            actions = partial(self.crowd.sleep, seconds=rng.uniform(10, 60)), self.crowd.stop, self.crowd.kill
+            network.at(rng.uniform(*CHURN), partial(rng.choice(actions), machine.id))
         if scenario.is_host_down:
             self.crowd.silent_until = math.inf
             for machine in self._others:
@@ -147,11 +158,11 @@ class Run:
             network.at(scenario.split[1], network.heal)
         for site, (at, air) in product(self._sites, zip(scenario.jam or (), (JAMMED, AIR), strict=False)):
             network.at(at, partial(setattr, site, "air", air))
-        liars = rng.sample(self._others, round(scenario.liars * scenario.nodes))
-        for number, machine in enumerate(liars):
+        malicious = rng.sample(self._others, round(scenario.liars * scenario.nodes))
+        for number, machine in enumerate(malicious):
             machine.lie = LIES[number % len(LIES)]
-        if liars:
-            network.at(CHURN[0], partial(flood, self.crowd, liars[0].id))
+        if malicious:
+            network.at(CHURN[0], partial(flood, self.crowd, malicious[0].id))
 
     def _split(self) -> None:
         names = list(self.crowd.machines)
@@ -175,23 +186,23 @@ class Run:
             self._network.at(self._network.now + LOOK, partial(self._look, name, since))
 
     def _build(self, modules: list[str]) -> None:
-        """All ask for each zip within a second."""
-        crowd, now = self.crowd, self._network.now
-        self._builders = crowd.up()
+        """Make every node request each zip within one second."""
+        cluster, now = self.crowd, self._network.now
+        self._builders = cluster.up()
 
         def want(name: str, module: str) -> None:
-            key = crowd.key_of(module)
-            if crowd.is_up(name) and key not in crowd.member(name).store:
-                crowd.want(name, module)
+            key = cluster.key_of(module)
+            if cluster.is_up(name) and key not in cluster.member(name).store:
+                cluster.want(name, module)
                 group = now, self._network.reach.group_of(name)
-                began = now + self._network.nodes[name].offset
-                self._wanted.append(_Wanted(name, crowd.node(name).downloads[key], began, group))
+                started_at = now + self._network.nodes[name].offset
+                self._wanted.append(_Wanted(name, cluster.node(name).downloads[key], started_at, group))
 
         for name, module in product(self._builders, modules):
             self._network.at(now + self._rng.random(), partial(want, name, module))
 
     def _check_alive(self) -> None:
-        """No live node is dead for good: all directors of a group know each other, and each leaf has one."""
+        """Check that the membership has converged: a group's directors know each other, and each leaf has one."""
         for group in self.crowd.groups():
             roles = {name: self.crowd.node(name).roles for name in group if self.crowd.member(name).lie is None}
             directors = {name for name in group if self.crowd.node(name).roles.is_director}
@@ -202,16 +213,16 @@ class Run:
                     self.crowd.promises.fail(name, "has no director")
 
     def _figures(self, took: float) -> Figures:
-        crowd = self.crowd
-        seconds = [one.download.ended - one.began for one in self._wanted if crowd.is_up(one.name)]
+        cluster = self.crowd
+        seconds = [item.download.ended - item.began for item in self._wanted if cluster.is_up(item.name)]
         copies = defaultdict[object, float](float)
-        for one in self._wanted:
-            if crowd.member(one.name).lie is None:
-                copies[one.group] += one.download.sent / self.scenario.zips
+        for item in self._wanted:
+            if cluster.member(item.name).lie is None:
+                copies[item.group] += item.download.sent / self.scenario.zips
         rates = [
             (sent - self._sent[name]) / IDLE_FOR for name, sent in self._all_sent().items() if name in self._sent
         ]
-        nodes = list(map(crowd.node, crowd.up()))
+        nodes = list(map(cluster.node, cluster.up()))
         return Figures(
             max(self._known) if len(self._known) == NEWCOMERS else math.inf,
             max(copies.values(), default=0.0),
@@ -222,22 +233,22 @@ class Run:
             max(rates),
             sum(node.roles.is_director for node in nodes),
             max((len(node.links) for node in nodes if not node.roles.is_director), default=0),
-            crowd.promises.most_links,
+            cluster.promises.most_links,
             self._arriving,
             self._network.trace.digest()[:12],
             took,
         )
 
     def _at_best(self) -> tuple[float, float, float]:
-        """The seconds of one build's zips for all: from the upstream, from one proxy with a cable, from anybody."""
-        size, places = (
+        """Return the ideal times of one build: without sharing, with one wired proxy, and with any method."""
+        size, locations = (
             self.scenario.zips * self.crowd.size,
             [self.crowd.member(name).place for name in self._builders],
         )
-        stations = Counter(id(place.access) for place in places)
-        access = max(size * stations[id(place.access)] / place.access.rate for place in places)
-        uplink, isolated = size / self._sites[0].uplink.rate, sum(place.is_isolated for place in places)
-        direct = max(access, uplink * max(Counter(place.site for place in places).values()))
-        proxy = max(access, uplink, size * len(places) / CABLE)
+        stations = Counter(id(location.access) for location in locations)
+        access = max(size * stations[id(location.access)] / location.access.rate for location in locations)
+        uplink, isolated = size / self._sites[0].uplink.rate, sum(location.is_isolated for location in locations)
+        direct = max(access, uplink * max(Counter(location.site for location in locations).values()))
+        proxy = max(access, uplink, size * len(locations) / CABLE)
         bound = max(access, uplink * (1 + isolated))
         return (math.inf, math.inf, access) if self.scenario.is_host_down else (direct, proxy, bound)

@@ -1,4 +1,4 @@
-"""The scenarios: who is where, and what happens. Times are seconds since the first machine was switched on."""
+"""The scenarios: each one's topology and events. Times are in seconds since the first machine started."""
 
 from __future__ import annotations
 
@@ -10,27 +10,28 @@ from p2pmods.mesh.limits import MeshLimits
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Scenario:
-    """Rates are in Mbit/s; `uplink` is that of each site. Shares are of all nodes."""
+    """One scenario. Rates are in Mbit/s, and `uplink` is per site. Fractions are of all nodes."""
 
     about: str
     nodes: int
     sites: int = 1
-    seeds: int = 0  # of each site, which all of it have in their setting `peers`, as the seeds have each other
-    access_points: int = 0  # without any, all have cables
-    isolating: int = 0  # of the access points
+    seeds: int = 0  # Per site. Every node lists its site's seeds in `peers`, and the seeds list each other.
+    access_points: int = 0  # If there are none, all nodes are wired.
+    isolating: int = 0  # Access points that isolate their clients.
     air: float = 100.0
     uplink: float = 100.0
     is_public: bool = False
-    arriving: float = 60.0  # seconds within which all are switched on
+    arriving: float = 60.0  # Seconds within which all nodes start.
     newcomers_at: float = 280.0
-    builds_at: tuple[float, ...] = (300.0,)  # when all want the same zips at once, others each time
-    zips: int = 4  # of one build, …
-    size: int = 512 << 10  # … of so many bytes each: from 1 MiB on they move in pieces
-    churn: float = 0.0  # the share that sleeps for a while, leaves or loses its power, between 130 s and 400 s
-    split: tuple[float, float] | None = None  # from when to when its two halves do not reach each other
-    jam: tuple[float, float] | None = None  # from when to when a round trip in the air takes up to two seconds
-    liars: float = 0.0  # the share; where there are any, one of them floods too
-    is_host_down: bool = False  # then each zip was on one machine before, and machines sleep at night
+    builds_at: tuple[float, ...] = (300.0,)  # When all nodes request the same zips at once. Each build has new zips.
+    zips: int = 4  # Zips per build.
+    size: int = 512 << 10  # Bytes per zip. From 1 MiB on, zips are transferred in pieces.
+    churn: float = 0.0  # The fraction that sleeps for a while, leaves or loses power, between 130 s and 400 s.
+    split: tuple[float, float] | None = None  # Start and end of a partition into two halves.
+    # Start and end of a period in which Wi-Fi round trips take up to two seconds.
+    jam: tuple[float, float] | None = None
+    liars: float = 0.0  # The fraction of malicious nodes. If there are any, one of them also floods the swarm.
+    is_host_down: bool = False  # If true, each zip starts out on one machine, and machines sleep at night.
     lasts: float = 600.0
     runs: int = 5
     limits: MeshLimits = field(default_factory=MeshLimits)

@@ -1,4 +1,4 @@
-"""The figures of all runs as one table. Of several runs it has the worst."""
+"""Formats the results as one table, which shows the worst value over each scenario's runs."""
 
 from __future__ import annotations
 
@@ -29,23 +29,23 @@ def _seconds(value: float) -> str:
 
 
 def format_table(results: Mapping[str, tuple[Scenario, Sequence[Figures]]]) -> str:
-    """In Markdown, with columns that line up."""
+    """Return the table in Markdown, with aligned columns."""
     rows: list[tuple[str, ...]] = [HEADS]
     for name, (scenario, runs) in results.items():
-        one = worst(runs)
-        counts = f"{scenario.nodes:,}", str(len(runs)), str(one.directors)
-        times = map(_seconds, (one.build, one.direct, one.proxy, one.bound))
-        rest = f"{one.idle:.0f}", f"{one.idle_most:.0f}", str(one.leaf_links or ""), str(one.most_links)
+        result = worst(runs)
+        counts = f"{scenario.nodes:,}", str(len(runs)), str(result.directors)
+        times = map(_seconds, (result.build, result.direct, result.proxy, result.bound))
+        rest = f"{result.idle:.0f}", f"{result.idle_most:.0f}", str(result.leaf_links or ""), str(result.most_links)
         rows.append(
             (
                 name,
                 *counts,
-                _seconds(one.known),
-                f"{one.copies:.2f}",
-                str(one.failed),
+                _seconds(result.known),
+                f"{result.copies:.2f}",
+                str(result.failed),
                 *times,
                 *rest,
-                _seconds(one.took),
+                _seconds(result.took),
             )
         )
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]

@@ -1,4 +1,4 @@
-"""How fast bytes of zips move: lines that transfers share, and a download from upstream over them."""
+"""The bandwidth model: channels that transfers share, and a download from the upstream over them."""
 
 from __future__ import annotations
 
@@ -10,23 +10,24 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Hashable
 
-TICK: Final = 0.25  # seconds for which a transfer keeps its share of a line
-KBIT: Final = 125  # bytes a second
+TICK: Final = 0.25  # Seconds for which a transfer keeps its share of a channel.
+KBIT: Final = 125  # One kbit/s, in bytes per second.
 MBIT: Final = 125_000
 
 
 @dataclass(slots=True)
 class Line:
-    """`rate` bytes a second, in equal shares for the transfers that use it."""
+    """A channel of `rate` bytes per second, shared equally among the transfers that use it."""
 
     rate: float = math.inf
-    _used: OrderedDict[Hashable, float] = field(default_factory=OrderedDict)  # when each last did, the latest last
+    # When each transfer last used it, most recent last.
+    _used: OrderedDict[Hashable, float] = field(default_factory=OrderedDict)
     _tick: float = -1.0
-    _spent: float = 0.0  # bytes in that tick
-    _free_at: float = 0.0  # when all pieces that wait have passed
+    _spent: float = 0.0  # Bytes sent in the current tick.
+    _free_at: float = 0.0  # When all queued pieces will have been sent.
 
     def share(self, transfer: Hashable, now: float) -> float:
-        """The bytes a second that `transfer` gets for the next tick."""
+        """Return the rate in bytes per second that `transfer` gets for the next tick."""
         if self.rate == math.inf:
             return math.inf
         self._used[transfer] = now
@@ -34,7 +35,9 @@ class Line:
         return self.rate / self.users(now)
 
     def left(self, transfer: Hashable, now: float) -> float:
-        """The bytes that `transfer` may `spend` in this tick: its share, unless those before it have left less."""
+        """Return the bytes that `transfer` may `spend` in this tick: its share, or whatever earlier ones have
+        left.
+        """
         if self._tick != now // TICK:
             self._tick, self._spent = now // TICK, 0.0
         return min(self.share(transfer, now) * TICK, max(self.rate * TICK - self._spent, 0.0))
@@ -43,31 +46,35 @@ class Line:
         self._spent += size
 
     def queue(self, transfer: Hashable, size: int, now: float) -> float:
-        """When a piece of `size` bytes has passed, after those that came before it."""
+        """Queue a piece of `size` bytes, and return the time at which it will have been sent."""
         self.share(transfer, now)
         self._free_at = max(self._free_at, now) + size / self.rate
         return self._free_at
 
     def users(self, now: float) -> int:
+        """Return the number of transfers that have used the channel recently."""
         while self._used and next(iter(self._used.values())) <= now - 1.5 * TICK:
             self._used.popitem(last=False)
         return len(self._used)
 
     def is_used_by(self, transfer: Hashable) -> bool:
-        """As of the last `users`."""
+        """Return whether `transfer` was using the channel as of the last call to `users`."""
         return transfer in self._used
 
 
 @dataclass(slots=True)
 class UpstreamFetch:
-    """One download from upstream: it had `had` bytes at `ticked`, and has grown by `rate` a second since."""
+    """One download from the upstream.
+
+    It had `bytes_at_tick` bytes at the time `ticked_at`, and has grown by `rate` bytes per second since.
+    """
 
     size: int
     since: float
     ticked: float
     had: float = 0.0
     rate: float = 0.0
-    reported: int = 0  # bytes that the claim knows of
+    reported: int = 0  # Bytes that have been reported to the claimant.
 
     def has(self, now: float) -> int:
         return min(round(self.had + self.rate * max(0.0, now - self.ticked)), self.size)
@@ -83,5 +90,5 @@ class UpstreamFetch:
 
 
 def next_tick(now: float) -> float:
-    """All transfers of a node have their ticks at the same moments, which saves events."""
+    """Return the start of the next tick. All of a node's transfers tick together, which saves events."""
     return (now // TICK + 1) * TICK

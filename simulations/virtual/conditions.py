@@ -1,4 +1,4 @@
-"""The conditions of a virtual network: loss, delay and damage."""
+"""The conditions of a virtual network: loss, delay and corruption."""
 
 from __future__ import annotations
 
@@ -8,17 +8,17 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from random import Random
 
-IP_AND_UDP: Final = 28  # bytes around a datagram: IPv4 and UDP
-_RESEND: Final = 0.2  # seconds until TCP sends a lost segment again, at first
-_MAX_RESENDS: Final = 8  # a link that lost a segment that often is broken
+IP_AND_UDP: Final = 28  # Header bytes per datagram: IPv4 and UDP.
+_RESEND: Final = 0.2  # Seconds until TCP first retransmits a lost segment.
+_MAX_RESENDS: Final = 8  # A link that loses a segment this many times is broken.
 
 
 @dataclass(frozen=True, slots=True)
 class Conditions:
-    """Probabilities from 0 to 1, delays in seconds one way.
+    """Network conditions. Probabilities are from 0 to 1, and delays are one-way, in seconds.
 
-    A datagram can be lost, duplicated or have one bit flipped; with `reorder` it comes up to `late` seconds later. A
-    link loses nothing: loss only delays it.
+    A datagram can be lost, duplicated or have one bit flipped. With probability `reorder`, it arrives up to `late`
+    seconds later. A link loses nothing: loss only delays its messages.
     """
 
     loss: float = 0.0
@@ -28,7 +28,7 @@ class Conditions:
     late: float = 0.05
     least_delay: float = 0.0002
     most_delay: float = 0.002
-    jumble: float = 0.0  # seconds within which a node handles messages of one link in any order, as its tasks may
+    jumble: float = 0.0  # Seconds within which a node handles one link's messages in any order, as its tasks may.
 
     def __post_init__(self) -> None:
         if not all(0 <= p <= 1 for p in (self.loss, self.duplicate, self.corrupt, self.reorder)):
@@ -37,25 +37,25 @@ class Conditions:
             raise ValueError("delays are positive, the least one first")
 
     def delay(self, rng: Random) -> float:
-        """The delay of one datagram."""
+        """Return the delay of one datagram."""
         late = rng.uniform(0, self.late) if rng.random() < self.reorder else 0.0
         return rng.uniform(self.least_delay, self.most_delay) + late
 
     def copies(self, rng: Random) -> int:
-        """How many times one datagram arrives."""
+        """Return how many times one datagram arrives."""
         if rng.random() < self.loss:
             return 0
         return 2 if rng.random() < self.duplicate else 1
 
     def corrupted(self, data: bytes, rng: Random) -> bytes:
-        """`data` as it arrives, perhaps with a flipped bit."""
+        """Return `data` as it arrives, possibly with a flipped bit."""
         if not data or rng.random() >= self.corrupt:
             return data
         at = rng.randrange(len(data))
         return data[:at] + bytes([data[at] ^ (1 << rng.randrange(8))]) + data[at + 1 :]
 
     def link_delay(self, rng: Random) -> float | None:
-        """The delay of one message on a link; None when TCP gives up."""
+        """Return the delay of one message on a link, or None if TCP gives up."""
         total = rng.uniform(self.least_delay, self.most_delay)
         for attempt in range(_MAX_RESENDS):
             if rng.random() >= self.loss:

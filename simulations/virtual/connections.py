@@ -1,6 +1,6 @@
-"""Links that have to be dialled, are limited in number and end, by the product's own table of them.
+"""Links that must be dialed, are limited in number and can close, managed by the product's own LinkTable.
 
-`Connections` stands between a program and the network, whose links are always there.
+`Connections` sits between a program and the network, whose own links always exist.
 """
 
 from __future__ import annotations
@@ -21,15 +21,15 @@ if TYPE_CHECKING:
     from simulations.virtual.network import Network
     from simulations.virtual.program import Action
 
-# Like PULL they begin no msgpack value. A handshake is as long as its certificates and keys.
+# Like PULL, these cannot start a msgpack value. DIAL is padded to the size of a TLS handshake.
 DIAL: Final = b"\xc1dial".ljust(1400)
 CLOSE: Final = b"\xc1close"
-PING: Final = 17  # bytes of its frame, and of the answer's
+PING: Final = 17  # Bytes of a ping frame, and of its reply.
 
 
 @dataclass(slots=True, eq=False)
 class VirtualLink:
-    """One end. `busy` counts the requests under way, both ways."""
+    """One end of a link. `busy` counts the requests in flight in both directions."""
 
     peer: str
     is_dialler: bool
@@ -52,14 +52,17 @@ class VirtualLink:
 
 @dataclass(slots=True)
 class _Dial:
+    """A dial in progress, with the messages that are waiting for its link."""
+
     peer: str
     waiting: list[LinkRequest | Notice] = field(default_factory=list)
 
 
 class Connections:
-    """Of the node `own`. `can_dial` says whether it knows an address of a node.
+    """The links of the node `node_id`. `can_dial` says whether it knows an address for a peer.
 
-    `changes` collects the nodes to which a link began (True) or ended, `failed` the calls that will get no answer.
+    `changes` collects the peers whose link has opened (True) or closed (False), and `failed` the calls that will get
+    no response.
     """
 
     def __init__(self, own: str, network: Network, limits: LinkLimits, can_dial: Callable[[str], bool]) -> None:
@@ -79,7 +82,7 @@ class Connections:
         self._answering: dict[int, VirtualLink] = {}
 
     def send(self, actions: Iterable[Action], now: float) -> None:
-        """Each over its link, once there is one."""
+        """Send each action over its link, dialing first if necessary."""
         for action in actions:
             if isinstance(action, LinkRequest | Notice):
                 self._send(action, now)
@@ -89,7 +92,7 @@ class Connections:
             self._out.append(action)
 
     def dial(self, peer: str) -> None:
-        """A link follows in `changes`, or its end."""
+        """Start dialing `peer`. The result appears in `changes`."""
         if peer not in self._dials:
             call = next(self._numbers)
             self._dials[peer] = self._dialling[call] = _Dial(peer)
@@ -100,12 +103,12 @@ class Connections:
         return out
 
     def is_request(self, peer: str, data: bytes, call: int, now: float) -> bool:
-        """A request arrived. Whether it is one for the program."""
+        """Handle an incoming request, and return whether it is meant for the program."""
         link = self.table.find(peer)
         if data == DIAL:
-            is_welcome = link is not None or self.table.has_room()
-            self._out.append(LinkAnswer(call, DIAL if is_welcome else None))
-            if is_welcome:
+            is_accepted = link is not None or self.table.has_room()
+            self._out.append(LinkAnswer(call, DIAL if is_accepted else None))
+            if is_accepted:
                 self._open(peer, now, is_dialler=False)
         elif link is None:
             self._out.append(LinkAnswer(call, CLOSE))
@@ -116,7 +119,7 @@ class Connections:
         return False
 
     def is_notice(self, peer: str, data: bytes, now: float) -> bool:
-        """The same for a notice."""
+        """Handle an incoming notice, and return whether it is meant for the program."""
         if (link := self.table.find(peer)) is not None:
             link.used = link.heard = now
             if data == CLOSE:
@@ -124,7 +127,7 @@ class Connections:
         return data != CLOSE
 
     def is_answer(self, call: int, data: bytes | None, now: float) -> bool:
-        """The same for an answer, or for its absence."""
+        """Handle a response or its absence, and return whether it is meant for the program."""
         if (dial := self._dialling.pop(call, None)) is not None:
             self._dialled(dial, now, is_open=data is not None)
         if call not in self._asked:
@@ -138,13 +141,13 @@ class Connections:
         return data != CLOSE
 
     def reaches(self, peer: str) -> bool:
-        """What a ping would show."""
+        """Return whether a ping to `peer` would succeed."""
         node = self._network.nodes.get(peer)
         is_awake = node is not None and node.is_up and node.frozen_until < math.inf
         return is_awake and self._network.reach.by_link(self._own, peer)
 
     def tick(self, now: float) -> None:
-        """End idle links, and ping silent ones: the one who dialled, as its ping is the other's sign of life."""
+        """Close idle links and ping quiet ones. Only the dialer's ping is counted, because it serves both ends."""
         self.next_tick = now + self._limits.tick
         self.table.tidy(now=now)
         for link in self.table:
@@ -177,7 +180,7 @@ class Connections:
             self.failed.append(action.call)
 
     def _give_up(self, request: LinkRequest) -> None:
-        """It does not wait for a link beyond its deadline."""
+        """Fail a request whose deadline has passed while it was waiting for a link."""
         dial = self._dials.get(request.to)
         if dial is not None and request in dial.waiting:
             dial.waiting.remove(request)
@@ -191,16 +194,16 @@ class Connections:
             self.send(dial.waiting, now)
         else:
             self.changes.append((dial.peer, False))
-            self.failed += [one.call for one in dial.waiting if isinstance(one, LinkRequest)]
+            self.failed += [action.call for action in dial.waiting if isinstance(action, LinkRequest)]
 
     def _open(self, peer: str, now: float, *, is_dialler: bool) -> None:
-        """A second link takes the place of the first."""
+        """Open a link to `peer`. If there already is one, it stands in for the new one."""
         if self.table.find(peer) is None:
             link = VirtualLink(peer, is_dialler, now, self._end, now, now)
             self.table.add(link)
             self.table.admit(link)
         self.changes.append((peer, True))
-        if (dial := self._dials.get(peer)) is not None:  # both have dialled
+        if (dial := self._dials.get(peer)) is not None:  # Both nodes have dialed.
             waiting, dial.waiting = dial.waiting, []
             self.send(waiting, now)
 

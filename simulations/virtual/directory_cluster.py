@@ -1,4 +1,4 @@
-"""An office full of nodes that want the same modules: the directory's machines on the virtual network."""
+"""A cluster of nodes that want the same modules, running the directory's state machines on the virtual network."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ if TYPE_CHECKING:
     from simulations.virtual.directory_node import RoomDownload
 
 ABLE: Final = Ability(PROXY, DATABASE | UPLOADS, 10)
-UNABLE: Final = Ability(PROXY, UPLOADS, 10)  # its GOSUMDB is off
+UNABLE: Final = Ability(PROXY, UPLOADS, 10)  # A node with GOSUMDB=off.
 MODULE: Final = "example.com/m@v1.0.0"
 
 
 def member(number: int) -> RoomMember:
-    """The member with this number, always the same."""
+    """Return the member with this number. Its key is derived from the number."""
     key = Ed25519PrivateKey.from_private_bytes(hashlib.sha256(b"member %d" % number).digest())
     endpoint = Endpoint(f"10.9.{number >> 8 & 255}.{number & 255}", 7000)
     record = NodeRecord(public_bytes(key), bytes(8), 0, (endpoint,), DIRECTOR)
@@ -38,7 +38,9 @@ def member(number: int) -> RoomMember:
 
 
 class VirtualRoom:
-    """`nodes` members. The first `directors` of them (by default at most 64) are directors, known to all."""
+    """A cluster of `nodes` members. The first `directors` of them (by default up to 64) are directors, known to
+    all.
+    """
 
     def __init__(
         self,
@@ -55,75 +57,76 @@ class VirtualRoom:
         self.network = Network(seed, conditions)
         self.members = [member(number) for number in range(nodes)]
         self.directors = frozenset(m.id for m in self.members[: min(nodes, 64) if directors is None else directors])
-        self.views: dict[str, frozenset[str]] = {}  # the directors that a node knows, if not `directors`
-        self.cold = False  # whether a node that starts waits until it knows others
-        self.size = 4 << 20  # bytes of every zip
-        self.first_byte = 0.3  # seconds until upstream begins to answer
-        self.upstream_takes = 4.0  # seconds for the whole download, if no line is slower
-        self.uplink = Line()  # to the upstream, for all
-        self.lan = Line()  # between the nodes, for all, as Wi-Fi is
-        self.silent_until = 0.0  # the upstream sends nothing before that time
-        self.refuses_until = 0.0  # the same, and says so: 429
-        self.only_whole = False  # a fetcher gives nothing before it has all, as behind a password
-        self.link_breaks_after = 0.3  # seconds until a node notices that its peer was killed
-        self.detection = 3.0  # seconds until the membership notices a death
-        self.spread = 0.0  # seconds more, at most, by which some nodes notice it later
-        self.lost_copies = 0  # downloads from upstream by nodes that were killed
-        self.lost_sent = 0.0  # and what upstream sent for them, in zips
-        for one in self.members:
-            self.network.add(one.id, self._starter(one))
+        # The directors that a node knows, if they differ from `directors`.
+        self.views: dict[str, frozenset[str]] = {}
+        self.cold = False  # Whether a starting node waits until it knows other nodes.
+        self.size = 4 << 20  # Bytes of every zip.
+        self.first_byte = 0.3  # Seconds until the upstream begins to respond.
+        self.upstream_takes = 4.0  # Seconds for a whole download, unless a channel is slower.
+        self.uplink = Line()  # The shared channel to the upstream.
+        self.lan = Line()  # The shared channel between the nodes, as on Wi-Fi.
+        self.silent_until = 0.0  # The upstream sends nothing before this time.
+        self.refuses_until = 0.0  # The upstream responds with 429 before this time.
+        self.only_whole = False  # Whether a fetcher shares nothing until it has the whole zip, as with credentials.
+        self.link_breaks_after = 0.3  # Seconds until a node notices that its peer was killed.
+        self.detection = 3.0  # Seconds until the membership detects a death.
+        self.spread = 0.0  # Maximum extra seconds before some nodes notice it.
+        self.lost_copies = 0  # Upstream downloads that were started by killed nodes.
+        self.lost_sent = 0.0  # What the upstream sent for those downloads, in zips.
+        for entry in self.members:
+            self.network.add(entry.id, self._starter(entry))
 
     def __getitem__(self, number: int | str) -> RoomNode:
-        """The running node with this number or id."""
+        """Return the running node with this number or ID."""
         name = self.members[number].id if isinstance(number, int) else number
         program = self.network.nodes[name].program
         assert isinstance(program, RoomNode)
         return program
 
     def member(self, name: str) -> RoomMember:
-        """The member with this id."""
-        return next(one for one in self.members if one.id == name)
+        """Return the member with this ID."""
+        return next(entry for entry in self.members if entry.id == name)
 
     def key_of(self, module: str) -> bytes:
-        """The lookup key of a path@version. Raises MalformedData for anything else."""
+        """Return the directory key of a path@version. Raises MalformedData for anything else."""
         if "@" not in module:
             raise MalformedData("module", "no version")
         return hashlib.sha256(module.encode()).digest()[:16]
 
     def seen_by(self, node: str) -> frozenset[str]:
-        """The directors that `node` knows."""
+        """Return the directors that `node` knows."""
         return self.views.get(node, self.directors)
 
     def random_id(self) -> str:
-        """The id of a random member."""
+        """Return the ID of a random member."""
         return self.members[self.network.rng.randrange(len(self.members))].id
 
     def homes(self, module: str = MODULE) -> tuple[str, ...]:
-        """The homes of a module, in the view that all share."""
+        """Return the homes of a module, in the view that all nodes share."""
         return self[self.up()[0]].rendezvous.homes(self.key_of(module))
 
     def is_up(self, name: str) -> bool:
-        """Whether the node runs."""
+        """Return whether the node is running."""
         return self.network.nodes[name].is_up
 
     def up(self) -> list[str]:
-        """The ids of the nodes that run."""
+        """Return the IDs of the running nodes."""
         return [m.id for m in self.members if self.network.nodes[m.id].is_up]
 
-    # What happens to the nodes.
+    # Events.
 
     def want(self, who: Iterable[int | str], module: str = MODULE) -> None:
-        """All of `who` claim the module now."""
+        """Make each of `nodes` claim the module now."""
         for number in who:
             name = self.members[number].id if isinstance(number, int) else number
             self._want(name, module)
 
     def send(self, sender: str, receiver: str, message: object) -> None:
-        """`sender` forges a claim or a notice."""
+        """Make `sender` send a forged claim or notice."""
         self.network.touch(sender, lambda _, now: self[sender].send(receiver, message, now=now))
 
     def kill(self, name: str) -> None:
-        """Kill a node; the others' membership notices it a little later."""
+        """Kill a node. The other nodes' membership detects it a little later."""
         for download in self[name].downloads.values():
             self[name].end_upstream(download, self.network.clock(name))
             self.lost_copies += download.copies
@@ -135,51 +138,51 @@ class VirtualRoom:
             self._later(self.link_breaks_after, lambda other=other: self._break_link(other, name))  # type: ignore[misc]
 
     def stop(self, name: str) -> None:
-        """The node shuts down: it releases its leases, and is gone."""
+        """Shut a node down gracefully: it releases its leases and leaves."""
         self.network.touch(name, lambda _, now: self[name].leave(now=now))
         self.kill(name)
 
     def partition(self, *groups: set[str]) -> None:
-        """Separate the groups; after a while the membership of each sees only its own."""
+        """Separate the groups. After a while, each node's membership contains only its own group."""
         self.network.partition(*groups)
         for group in groups:
             self.views.update(dict.fromkeys(group, self.directors & group))
         self.network.at(self.network.now + self.detection, self.tell_all)
 
     def heal(self) -> None:
-        """End the partition; after a while the membership sees all nodes again."""
+        """End the partition. After a while, the membership contains all nodes again."""
         self.network.heal()
         self.views.clear()
         self.network.at(self.network.now + self.detection, self.tell_all)
 
     def tell_all(self) -> None:
-        """Give every node the present view of the directors."""
+        """Give every node the current view of the directors."""
         for name in self.up():
             self._tell(name)
 
-    # The results.
+    # Results.
 
     def downloads(self, module: str = MODULE) -> dict[str, RoomDownload]:
-        """The downloads of a module, by running node."""
+        """Return each running node's download of a module."""
         key = self.key_of(module)
         return {name: self[name].downloads[key] for name in self.up() if key in self[name].downloads}
 
     def fetchers(self, module: str = MODULE) -> list[str]:
-        """The nodes that fetch the module under a lease now."""
+        """Return the nodes that are now fetching the module under a lease."""
         key = self.key_of(module)
         return [name for name in self.up() if key in self[name].fetching]
 
     def copies(self) -> int:
-        """The number of downloads from upstream that were begun, by all nodes."""
+        """Return the number of upstream downloads that all nodes have started."""
         alive = sum(d.copies for name in self.up() for d in self[name].downloads.values())
         return alive + self.lost_copies
 
     def sent(self) -> float:
-        """What upstream sent for the downloads that ended, in zips, broken-off answers included."""
+        """Return what the upstream sent for finished downloads, in zips, including aborted ones."""
         return self.lost_sent + sum(d.sent for name in self.up() for d in self[name].downloads.values())
 
     def run_until_all_have_it(self, module: str = MODULE, *, within: float = 60.0) -> float | None:
-        """Run until every claimant has the zip. Returns the seconds it took, None if it did not happen."""
+        """Run until every claimant has the zip. Return the seconds that it took, or None on timeout."""
 
         def all_have_it() -> bool:
             return all(download.got >= self.size for download in self.downloads(module).values())

@@ -1,4 +1,4 @@
-"""The links of a `RoomNode`: numbers its requests, and delivers messages to itself directly."""
+"""The links of a `DirectoryNode`. They number its requests, and deliver its messages to itself directly."""
 
 from __future__ import annotations
 
@@ -17,14 +17,16 @@ if TYPE_CHECKING:
     from p2pmods.protocol.directory.actions import Ask
     from simulations.virtual.program import Action
 
-    OnAnswer = Callable[[Any, float], None]  # gets the answer or None, and the time
+    OnAnswer = Callable[[Any, float], None]  # Receives the response or None, and the time.
 
-PULL: Final = b"\xc1"  # a byte that begins no msgpack value
-STALLED: Final = 600.0  # seconds; an idle link is not broken
+PULL: Final = b"\xc1"  # A byte that cannot start a msgpack value.
+STALLED: Final = 600.0  # Seconds. Very long, because an idle link is not broken.
 
 
 @dataclass(slots=True)
 class _Awaited:
+    """A request that is waiting for its response."""
+
     asked: float
     seconds: float
     on_answer: OnAnswer
@@ -32,7 +34,11 @@ class _Awaited:
 
 
 class RoomLinks:
-    """`on_request(peer, message, call, now)` and `on_notice(peer, message, now)` get what `own` sends to itself."""
+    """Sends one node's requests and notices.
+
+    `on_request(peer, message, call, now)` and `on_notice(peer, message, now)` receive the messages that the node
+    sends to itself.
+    """
 
     def __init__(
         self, own: str, on_request: Callable[[str, Any, int, float], None], on_notice: Callable[..., None]
@@ -43,13 +49,13 @@ class RoomLinks:
         self._numbers = itertools.count(1)
         self._calls: dict[int, OnAnswer] = {}
         self._local: dict[int, OnAnswer] = {}
-        self._pulling: dict[int, str] = {}  # from whom
+        self._pulling: dict[int, str] = {}  # The peer of each pull in flight.
         self._out: list[Action] = []
         self._awaited: dict[int, _Awaited] = {}
         self.pace = Pace()
 
     def ask(self, ask: Ask, on_answer: OnAnswer, now: float) -> None:
-        """Send a request, as `Links.ask` does; `on_answer` gets the answer, or None."""
+        """Send a request, as `Links.ask` does. `on_answer` receives the response, or None."""
         if ask.node == self._own:
             call = -next(self._numbers)
             self._local[call] = on_answer
@@ -66,61 +72,61 @@ class RoomLinks:
         self._awaited[call] = _Awaited(now, ask.timeout, on_answer, now + ask.timeout)
 
     def next_timer(self) -> float:
-        return min((one.until for one in self._awaited.values()), default=math.inf)
+        return min((pending.until for pending in self._awaited.values()), default=math.inf)
 
     def handle_timer(self, now: float) -> None:
-        """Give up the questions whose time is over."""
-        for call, one in list(self._awaited.items()):
-            if one.until <= now:
-                one.until = one.asked + one.seconds * self.pace.stretch(now=now)
-            if one.until <= now and self._awaited.pop(call, None) is not None:
-                one.on_answer(None, now)
+        """Fail the requests that have timed out."""
+        for call, pending in list(self._awaited.items()):
+            if pending.until <= now:
+                pending.until = pending.asked + pending.seconds * self.pace.stretch(now=now)
+            if pending.until <= now and self._awaited.pop(call, None) is not None:
+                pending.on_answer(None, now)
 
     def pull(self, peer: str, key: bytes, on_answer: OnAnswer, patience: float) -> None:
         """Ask `peer` how many bytes of `key` it can send."""
         self._pulling[self.request(peer, PULL + key, on_answer, patience)] = peer
 
     def request(self, peer: str, data: bytes, on_answer: OnAnswer, timeout: float) -> int:
-        """As `ask`, with bytes both ways. Returns its number."""
+        """Send a request like `ask`, but with raw bytes in both directions. Return its call number."""
         call = next(self._numbers)
         self._calls[call] = on_answer
         self._out.append(LinkRequest(peer, data, call, timeout))
         return call
 
     def notice(self, peer: str, data: bytes) -> None:
-        """As `tell`, with bytes."""
+        """Send a notice like `tell`, but with raw bytes."""
         self._out.append(Notice(peer, data))
 
     def tell(self, node: str, message: object, now: float) -> None:
-        """Send a message without an answer."""
+        """Send a message that has no response."""
         if node == self._own:
             self._on_notice(node, message, now)
         else:
             self.notice(node, encode(message))
 
     def reply(self, call: int, message: object, now: float) -> None:
-        """Answer a request; None refuses it."""
+        """Respond to a request. None refuses it."""
         if call < 0:
             self._local.pop(call)(message, now)
         else:
             self._out.append(LinkAnswer(call, None if message is None else encode(message)))
 
     def give(self, call: int, data: bytes | None) -> None:
-        """As `reply`, with bytes."""
+        """Respond like `reply`, but with raw bytes."""
         self._out.append(LinkAnswer(call, data))
 
     def arrived(self, call: int, data: bytes | None, now: float) -> None:
-        """The result of a request."""
+        """Deliver the result of a request."""
         self._pulling.pop(call, None)
         if (on_answer := self._calls.pop(call, None)) is not None:
             on_answer(data, now)
 
     def broke(self, peer: str, now: float) -> None:
-        """The link to `peer` broke: its pulls fail."""
+        """Fail the pulls from `peer`, whose link has broken."""
         for call in [call for call, other in self._pulling.items() if other == peer]:
             self.arrived(call, None, now)
 
     def outbox(self) -> list[Action]:
-        """The actions to carry out."""
+        """Return and clear the pending actions."""
         out, self._out = self._out, []
         return out

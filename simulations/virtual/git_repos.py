@@ -1,4 +1,4 @@
-"""Local git repositories that stand in for a code host."""
+"""Local Git repositories that stand in for a code host."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
 
 class GitHost:
-    """Makes git read every `https://HOST/…` from a directory below `root`."""
+    """Makes Git read every `https://HOST/…` URL from a directory under `root`."""
 
     def __init__(self, root: Path) -> None:
         self.root = root
@@ -44,6 +44,6 @@ class GitHost:
 
 
 def git(directory: Path, *arguments: str) -> None:
-    who = ["-c", "user.name=A", "-c", "user.email=a@example.com", "-c", "commit.gpgsign=false"]
+    identity = ["-c", "user.name=A", "-c", "user.email=a@example.com", "-c", "commit.gpgsign=false"]
     env = {"PATH": "/usr/bin:/bin:/usr/local/bin", "HOME": str(directory), "GIT_CONFIG_NOSYSTEM": "1"}
-    subprocess.run(["git", *who, *arguments], cwd=directory, env=env, check=True, capture_output=True)
+    subprocess.run(["git", *identity, *arguments], cwd=directory, env=env, check=True, capture_output=True)

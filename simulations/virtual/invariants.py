@@ -1,4 +1,4 @@
-"""What must hold in a crowd. An event changes one node, and that node is checked after it."""
+"""The invariants of a MeshCluster. Each event changes one node, and that node is checked afterward."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ if TYPE_CHECKING:
 
 
 class Broken(Exception):
-    """A promise."""
+    """An invariant does not hold."""
 
 
 class Checked(Protocol):
-    """A `MeshNode`."""
+    """The parts of a `MeshNode` that are checked."""
 
     @property
     def member(self) -> RoomMember: ...
@@ -43,17 +43,21 @@ class Checked(Protocol):
 
 
 class Promises:
-    """Its methods raise Broken. `most_links` is what any node has had."""
+    """Checks the invariants. Its methods raise InvariantViolation.
+
+    `peak_links` is the largest number of links that any node has had.
+    """
 
     def __init__(self, network: Network, zips: Zips, limits: MeshLimits) -> None:
         self.most_links = 0
         self._network = network
         self._zips = zips
         self._limits = limits
-        self._leases: dict[tuple[str, bytes], tuple[Terms, float]] = {}  # the last that each home granted, and when
+        # The last lease that each home granted, and when.
+        self._leases: dict[tuple[str, bytes], tuple[Terms, float]] = {}
 
     def check(self, node: Checked, now: float) -> None:
-        """No table is beyond its cap, and no request beyond its deadline."""
+        """Check that no table exceeds its limit and that no claim has outlived its deadline."""
         limits = self._limits
         self.most_links = max(self.most_links, len(node.links))
         for table, size, cap in (
@@ -66,25 +70,25 @@ class Promises:
             if size > cap:
                 self.fail(node.member.id, f"has {size} {table}, more than {cap}")
         for download in node.downloads.values():
-            waited, patience = now - max(download.began, download.last), limits.patience
-            is_overdue = now > download.claimant.deadline + 1 or waited > patience.claim + patience.believed
+            waited, slow_peer = now - max(download.began, download.last), limits.patience
+            is_overdue = now > download.claimant.deadline + 1 or waited > slow_peer.claim + slow_peer.believed
             if is_overdue and download.claimant.state in UNDECIDED:
                 self.fail(node.member.id, f"has waited {waited:.0f} s for a byte, and does not go upstream")
 
     def served(self, node: str, key: bytes, content: bytes) -> None:
-        """Nothing unverified is served."""
+        """Check that a zip that is served is the genuine one."""
         if content != self._zips.content(key):
             self.fail(node, "serves a forged zip")
 
     def granted(self, key: bytes, terms: Terms) -> None:
-        """A home grants no second lease while the first has not had its time, and nobody has spoken against it."""
+        """Check that a home grants no second lease while the first is recent, unreleased and uncontested."""
         last, at = self._leases.get((terms.home, key), (terms, -math.inf))
         if last.token != terms.token and self._network.now < at + UNTAKEN_LIFE / 2:
             self.fail(terms.home, f"has granted one lease to both {last.fetcher[:8]} and {terms.fetcher[:8]}")
         self._leases[terms.home, key] = terms, self._network.now
 
     def lease_ends(self, home: str, key: bytes) -> None:
-        """The home has heard a release or a complaint."""
+        """Record that the home has received a release or a complaint."""
         self._leases.pop((home, key), None)
 
     def fail(self, node: str, what: str) -> None:

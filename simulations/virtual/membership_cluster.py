@@ -1,4 +1,4 @@
-"""A swarm of membership machines on the virtual network. Tests address the nodes by name."""
+"""A swarm of membership state machines on the virtual network. Tests address the nodes by name."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Happened:
-    """An event that the machine of `name` reported, at the network's time."""
+    """An event that the node `name` reported, with the network's time."""
 
     at: float
     name: str
@@ -35,7 +35,10 @@ class Happened:
 
 
 class Cluster:
-    """Directors by name. A name stands for a key, which survives restarts. All join through the first two."""
+    """A swarm of directors, addressed by name.
+
+    Each name has a key that survives restarts. All nodes join through the first two.
+    """
 
     def __init__(
         self, seed: int, names: Iterable[str] = (), conditions: Conditions = LAN, *, hearsay_only: bool = False
@@ -53,7 +56,7 @@ class Cluster:
             self.add(name)
 
     def add(self, name: str, *, key_of: str | None = None) -> None:
-        """Start a director, with its own key or that of another node."""
+        """Start a director, with its own key or with that of the node `key_of`."""
         key = Ed25519PrivateKey.from_private_bytes(hashlib.sha256((key_of or name).encode()).digest())
         number = len(self._endpoints) + 1
         endpoint = Endpoint(f"10.0.{number >> 8}.{number & 255}", 7000)
@@ -74,7 +77,7 @@ class Cluster:
         return self._programs[name].machine
 
     def __iter__(self) -> Iterator[str]:
-        """The names of the running nodes."""
+        """Iterate over the names of the running nodes."""
         return (name for name, node in self.network.nodes.items() if node.is_up)
 
     def key(self, name: str) -> Ed25519PrivateKey:
@@ -90,39 +93,39 @@ class Cluster:
         self.network.run(seconds)
 
     def state(self, *, of: str, at: str) -> MemberState | None:
-        """The state of the node `of` in the view of the node `at`."""
+        """Return the state of the node `of` in the view of the node `at`."""
         return self[at].state_of(self.id_of(of))
 
     def sees_all(self, name: str) -> bool:
-        """Whether the node sees exactly the running nodes as alive, and suspects none."""
+        """Return whether the node sees exactly the running nodes as alive, and suspects none."""
         machine = self[name]
         if machine.statistics().suspects:
             return False
         return machine.members().keys() == {self.id_of(other) for other in self}
 
     def is_settled(self) -> bool:
-        """Whether every node sees all others."""
+        """Return whether every node sees all others."""
         return all(self.sees_all(name) for name in self)
 
     def settle(self, within: float = 120) -> float:
-        """Run until every node sees all others; returns the seconds. Raises AssertionError when it takes longer."""
-        began = self.network.now
+        """Run until every node sees all others, and return the seconds. Raises AssertionError on timeout."""
+        started_at = self.network.now
         while not self.is_settled():
-            assert self.network.now - began < within, "not everyone sees everyone"
+            assert self.network.now - started_at < within, "not everyone sees everyone"
             self.run(0.1)
-        return self.network.now - began
+        return self.network.now - started_at
 
     def announce(self, name: str, *, flags: int) -> None:
-        """The node publishes a new record with these flags."""
+        """Make the node publish a new record with these flags."""
         self.network.touch(name, lambda program, now: self._announce(name, flags, now))
 
     def leave(self, name: str) -> None:
-        """The node announces that it leaves, and stops."""
+        """Make the node announce that it is leaving, and stop it."""
         self.network.touch(name, lambda program, now: self[name].leave(now=now))
         self.network.crash(name)
 
     def events(self, kind: type[Event], *, of: str | None = None, at: str | None = None) -> list[Happened]:
-        """All events of one kind so far; only those about the node `of`, or at the node `at`, if given."""
+        """Return all events of one kind so far, optionally only those about the node `of` or at the node `at`."""
         return [
             h
             for h in self.history

@@ -1,4 +1,4 @@
-"""The driver of a membership machine on the virtual network, with actions in place of sockets."""
+"""The driver of a membership state machine on the virtual network, which returns actions instead of using sockets."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class NodeNames:
-    """Names, node ids and endpoints of the nodes. If two have the same node id, links lead to the first."""
+    """The names, node IDs and endpoints of the nodes. If two share a node ID, links lead to the first."""
 
     def __init__(self) -> None:
         self.by_id: dict[str, str] = {}
@@ -32,7 +32,7 @@ class NodeNames:
 
 
 class MemberProgram:
-    """The `Program` that drives one `Membership`. `happened` collects its events."""
+    """The `Program` that drives one `Membership`. `events` collects its events."""
 
     def __init__(self, machine: Membership, names: NodeNames) -> None:
         self.machine = machine
@@ -49,16 +49,16 @@ class MemberProgram:
         self._answers.append(LinkAnswer(call, None if answer is None else encode(answer)))
 
     def receive_answer(self, call: int, data: bytes | None, *, now: float) -> None:
-        asked = self._calls[call]
-        match asked, None if data is None else decode(data):
+        request = self._calls[call]
+        match request, None if data is None else decode(data):
             case ProbeByLink(), Ack() as ack:
-                self.machine.link_probe_succeeded(asked.node_id, ack, now=now)
+                self.machine.link_probe_succeeded(request.node_id, ack, now=now)
             case AskByLink(), BucketContents() as contents:
-                self.machine.link_answered(asked.node_id, contents, now=now)
+                self.machine.link_answered(request.node_id, contents, now=now)
             case ProbeByLink(), _:
-                self.machine.link_probe_failed(asked.node_id, now=now)
+                self.machine.link_probe_failed(request.node_id, now=now)
             case _:
-                self.machine.link_failed(asked.node_id, now=now)
+                self.machine.link_failed(request.node_id, now=now)
 
     def receive_notice(self, peer: str, data: bytes, *, now: float) -> None:
         self.machine.receive_notice(self._names.ids[peer], decode(data), now=now)
@@ -75,7 +75,7 @@ class MemberProgram:
     def outbox(self, *, now: float) -> Iterable[Action]:
         out: list[Action] = [*self._answers]
         self._answers.clear()
-        while pending := self.machine.actions():  # `met` may add more
+        while pending := self.machine.actions():  # Calling `met` may add more.
             for action in pending:
                 out.extend(self._linked(action, now))
         out.extend(SendDatagram(datagram.data, datagram.to) for datagram in self.machine.datagrams_to_send(now=now))
@@ -90,6 +90,6 @@ class MemberProgram:
             case TellByLink(node, missing):
                 yield Notice(self._names.by_id.get(node, ""), encode(missing))
             case MeetByLink(endpoint):
-                # Dialling always succeeds here; the ping over the link fails if the node is unreachable.
+                # Dialing always succeeds here. The ping over the link fails if the node is unreachable.
                 if endpoint in self._names.id_at:
                     self.machine.met(self._names.id_at[endpoint], now=now)

@@ -1,4 +1,4 @@
-"""Any number of whole nodes on the virtual network: where they are, their multicast, and what they all see."""
+"""A cluster of complete nodes on the virtual network, with their locations and a model of multicast DNS."""
 
 from __future__ import annotations
 
@@ -28,17 +28,17 @@ if TYPE_CHECKING:
 
     from simulations.virtual.topology import Place
 
-# Bytes on the wire. Around a message of a link: Ethernet, IP, TCP, TLS and the frame, and half of an ACK.
+# Overhead bytes per link message: Ethernet, IP, TCP, TLS, the frame header and half an ACK.
 AROUND_MESSAGE: Final = 66 + 22 + 9 + 33
 ETHERNET: Final = 14
-ANNOUNCEMENT: Final = 300  # also an answer or a goodbye; a new one is sent three times
-QUERY: Final = 80  # sent four times
-ANSWER_DELAY: Final = (0.02, 0.12)  # seconds, RFC 6762 section 6
+ANNOUNCEMENT: Final = 300  # Bytes, also of a response or a goodbye. A new announcement is sent three times.
+QUERY: Final = 80  # Bytes. A query is sent four times.
+ANSWER_DELAY: Final = (0.02, 0.12)  # Seconds. See RFC 6762, section 6.
 _SILENT: Final = Looking(announces=False, listens=False)
 
 
 class Crowd:
-    """`size` is that of every zip, in bytes."""
+    """Any number of MeshNodes on one virtual network. `size` is the size of every zip, in bytes."""
 
     def __init__(
         self, seed: int, *, size: int = 512 << 10, is_public: bool = False, limits: MeshLimits | None = None
@@ -54,18 +54,18 @@ class Crowd:
         self.key_of = self.zips.key_of
         self.promises = Promises(self.network, self.zips, self.mesh_limits)
         self.program = MeshNode
-        # See VirtualRoom.
+        # See DirectoryCluster for these attributes.
         self.size, self.first_byte, self.upstream_takes, self.link_breaks_after = size, 0.3, 0.4, 7.0
         self.cold, self.only_whole = True, False
         self.silent_until = self.refuses_until = 0.0
-        self.uplink = self.lan = Line()  # each place has its own
+        self.uplink = self.lan = Line()  # Unused, because each location has its own channels.
         self._seed = seed
         self._ids: list[str] = []
 
     def add(
         self, place: Place, *, peers: Iterable[Endpoint] = (), holds: Iterable[str] = (), is_seed: bool = False
     ) -> Machine:
-        """A machine with these modules, switched off."""
+        """Add a machine that has the modules in `holds`. It is not started."""
         number = len(self.machines) + 1
         key = Ed25519PrivateKey.from_private_bytes(hashlib.sha256(b"%d %d" % (self._seed, number)).digest())
         endpoint = Endpoint(f"10.{number >> 16}.{number >> 8 & 255}.{number & 255}", 7000)
@@ -94,7 +94,7 @@ class Crowd:
         return program
 
     def is_up(self, name: str) -> bool:
-        """Whether it runs, and is awake."""
+        """Return whether the node is running and awake."""
         node = self.network.nodes.get(name)
         return node is not None and node.is_up and node.frozen_until < math.inf
 
@@ -102,46 +102,46 @@ class Crowd:
         return list(filter(self.is_up, self._ids))
 
     def seen_by(self, node: str) -> frozenset[str]:
-        """A node starts alone."""
+        """Return no directors, because a node starts alone."""
         return frozenset()
 
     def random_id(self) -> str:
         return self.network.rng.choice(self._ids)
 
     def groups(self) -> list[list[str]]:
-        """The running nodes, by who reaches whom."""
+        """Return the running nodes, grouped by which can reach each other."""
         found = defaultdict(list)
         for name in self.up():
             found[self.network.reach.group_of(name)].append(name)
         return list(found.values())
 
     def sent(self, name: str) -> int:
-        """The bytes that a machine has put on the wire, but for zips."""
+        """Return the bytes that a machine has sent, excluding zips."""
         traffic = self.network.nodes[name].traffic
         over_links = traffic.link_bytes_out + AROUND_MESSAGE * traffic.link_messages_out
         return over_links + traffic.datagram_bytes_out + ETHERNET * traffic.datagrams_out
 
     def is_known(self, name: str) -> bool:
-        """Whether each file of this node is named at all its homes that run and are honest."""
+        """Return whether every running, honest home of each of this node's files lists it as a provider."""
         directors = self.node(name).roles.view.directors
         if not (running := [node for node in sorted(directors) if self.is_up(node)]):
             return False
         directors = self.node(running[0]).roles.view.directors
-        heeding = {node for node in directors if self.is_up(node) and self.machines[node].lie is None}
-        return bool(heeding) and all(
-            any(one.node == name for one in self.node(home).providers.table.holders(key, None, now=0))
+        honest = {node for node in directors if self.is_up(node) and self.machines[node].lie is None}
+        return bool(honest) and all(
+            any(holder.node == name for holder in self.node(home).providers.table.holders(key, None, now=0))
             for key in self.machines[name].store
             for home in homes(key, directors)
-            if home in heeding
+            if home in honest
         )
 
-    # What happens to the nodes.
+    # Events.
 
     def want(self, name: str, module: str) -> None:
         self.network.touch(name, lambda _, now: self.node(name).want(module, now=now))
 
     def stop(self, name: str) -> None:
-        """It says goodbye."""
+        """Shut the node down gracefully."""
         self.network.touch(name, lambda _, now: self.node(name).leave(now=now))
         self.kill(name)
 
@@ -154,20 +154,23 @@ class Crowd:
         self.network.sleep(name, seconds)
 
     def multicast(self, machine: Machine, before: Looking, looking: Looking) -> None:
-        """The node's multicast DNS changes. A new announcement reaches all who listen, a query all who announce."""
-        site, own = machine.place.site, machine.id
-        for table, is_in in ((site.announcing, looking.announces), (site.listening, looking.listens)):
-            table.pop(own, None)
-            if is_in and not machine.place.is_isolated:
-                table[own] = None
+        """Simulate a change in a node's multicast DNS activity.
+
+        A new announcement reaches all listeners, and a new query reaches all announcers.
+        """
+        site, node = machine.place.site, machine.id
+        for table, is_active in ((site.announcing, looking.announces), (site.listening, looking.listens)):
+            table.pop(node, None)
+            if is_active and not machine.place.is_isolated:
+                table[node] = None
         if looking.announces != before.announces:
-            self._count(own, ANNOUNCEMENT * (3 if looking.announces else 1))
+            self._count(node, ANNOUNCEMENT * (3 if looking.announces else 1))
             for listener in list(site.listening) if looking.announces else ():
-                self._hint(listener, own)
+                self._hint(listener, node)
         if looking.listens and not before.listens:
-            self._count(own, 4 * QUERY)
+            self._count(node, 4 * QUERY)
             for announcer in list(site.announcing):
-                if self._hint(own, announcer):
+                if self._hint(node, announcer):
                     self._count(announcer, ANNOUNCEMENT)
 
     def _hint(self, listener: str, announcer: str) -> bool:
@@ -185,5 +188,7 @@ class Crowd:
         self.network.nodes[name].traffic.datagram_bytes_out += size
 
     def _place(self, name: str, otherwise: str = "") -> Place:
-        """A made-up node is nowhere: what is sent to it is lost on the sender's own network."""
+        """Return the node's location. A fabricated node has none, so messages to it are lost on the sender's
+        network.
+        """
         return self.machines[name if name in self.machines else otherwise].place

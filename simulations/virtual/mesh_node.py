@@ -1,6 +1,6 @@
-"""A whole node on the virtual network: it finds others, takes its role and keeps its links.
+"""A complete node on the virtual network: it discovers peers, takes its role and maintains its links.
 
-The machines and their wiring are the product's. How it gets zips is in `zipnode.py`.
+The state machines and their coordinator are the product's own. `zip_node.py` has the part that downloads zips.
 """
 
 from __future__ import annotations
@@ -39,11 +39,11 @@ if TYPE_CHECKING:
     from simulations.virtual import program
 
 DATAGRAM_KEY: Final = bytes(32)
-SWIM_TIME: Final = 1.0  # seconds, as the product's driver gives a request of the membership
+SWIM_TIME: Final = 1.0  # Seconds that the product's driver allows for a membership request.
 
 
 class MeshNode(ZipNode):
-    """The program of one machine, started at `now`."""
+    """The Program of one machine, started at `now`."""
 
     def __init__(self, world: World, machine: Machine, now: float, rng: Random) -> None:
         super().__init__(world, machine, now, rng)
@@ -60,14 +60,14 @@ class MeshNode(ZipNode):
         self.candidates = Candidates(machine.id, is_member=self._wiring.needs_no_dial, entropy=rng)
         self._attempts: dict[str, list[DialAttempt]] = {}
         self._dial_at = now
-        self._dial_backs: dict[str, int] = {}  # their calls
-        self._is_stirred = True  # the role or the links may have changed
+        self._dial_backs: dict[str, int] = {}  # The call number of each peer's pending DialBack request.
+        self._is_stirred = True  # Whether the role or the links may have changed.
         for key in machine.store:
             self.advertiser.hold(world.zips.holding(key))
         self._move(now)
 
     def hint(self, node: str, *, now: float) -> None:
-        """Multicast DNS names it."""
+        """Handle a multicast DNS announcement of `node`."""
         endpoint = self._world.member(node).endpoint
         self.candidates.add(Address(endpoint.host, endpoint.port), AddressSource.MDNS, node, now=now)
         self._wiring.hinted(node)
@@ -79,7 +79,7 @@ class MeshNode(ZipNode):
         for link in self.links:
             link.end("this node stops")
 
-    # Program.
+    # The Program interface.
 
     def receive_datagram(self, data: bytes, sender: program.Address, *, now: float) -> None:
         self.membership.receive_datagram(data, sender, now=now)
@@ -125,10 +125,13 @@ class MeshNode(ZipNode):
             pass
         self._world.promises.check(self, now)
         datagrams = self.membership.datagrams_to_send(now=now)
-        return [*self.connections.outbox(), *(SendDatagram(one.data, one.to) for one in datagrams)]
+        return [*self.connections.outbox(), *(SendDatagram(datagram.data, datagram.to) for datagram in datagrams)]
 
     def wake(self, *, now: float) -> None:
-        """Its claims ask nobody before they have begun anew: the product's driver sends a question only later."""
+        """Resume after sleep.
+
+        Claims send no requests until they have restarted, because the product's driver also sends them only later.
+        """
         self._manage(self.home.wake(), now)
         self.membership.wake(now=now)
         self.cold_start.moved(now=now, was_alone=False)
@@ -137,11 +140,11 @@ class MeshNode(ZipNode):
             self._pursue(key, [action for action in actions if not isinstance(action, Ask)], now)
         for link in self.links:
             link.end("the network changed")
-        for strikes in (self.strikes, self.context.givers):
-            strikes.pardon_all(now=now)
+        for bans in (self.strikes, self.context.givers):
+            bans.pardon_all(now=now)
         self._move(now)
 
-    # As the product's drivers.
+    # The equivalent of the product's drivers.
 
     def _move(self, now: float) -> None:
         machine = self.member
@@ -152,7 +155,7 @@ class MeshNode(ZipNode):
         self.looking, self._is_stirred = Looking(announces=False, listens=False), True
 
     def _settle(self, now: float) -> bool:
-        """Let each machine hear what the others did. Whether there may be more."""
+        """Pass each state machine's output to the others. Return whether there may be more to do."""
         connections, has_pieces = self.connections, self.pieces.settle(now)
         connections.send(self._links.outbox(), now)
         changes, failed = connections.changes, connections.failed
@@ -165,9 +168,9 @@ class MeshNode(ZipNode):
             self._wiring.heard(events, now=now)
         for action in (actions := self.membership.actions()):
             self._act(action, now)
-        if is_stirred := bool(self._is_stirred or changes or events):
+        if is_dirty := bool(self._is_stirred or changes or events):
             self._follow_role(now)
-        return bool(is_stirred or failed or actions or has_pieces)
+        return bool(is_dirty or failed or actions or has_pieces)
 
     def _follow_role(self, now: float) -> None:
         self._wiring.settle(now=now)
@@ -221,8 +224,8 @@ class MeshNode(ZipNode):
             self._dial_at = now
         if peer in self._dial_backs:
             self._links.reply(self._dial_backs.pop(peer), DialledBack(self._world.member(peer).endpoint), now)
-        for strikes in (self.strikes, self.context.givers):
-            strikes.pardon(peer, now=now)
+        for bans in (self.strikes, self.context.givers):
+            bans.pardon(peer, now=now)
         self._wiring.linked(peer, now=now)
 
     def _unlinked(self, peer: str, now: float) -> None:
@@ -265,7 +268,7 @@ class MeshNode(ZipNode):
         super()._tell(node, message, now)
 
     def _ask(self, ask: Ask, on_answer: Callable[[Any, float], None], now: float) -> None:
-        """As `mesh/directory/forwarding.py`."""
+        """Send a request, through a director where necessary, like `mesh/directory/forwarding.py`."""
         via = self.rendezvous.via(ask.node, ask.ask) if isinstance(ask.message, Claim) else ask.node
 
         def answered(answer: Any, now: float) -> None:

@@ -1,20 +1,20 @@
-"""A simulated lossy network with a virtual clock, on which machines without I/O run: thousands of events in a moment.
+"""A simulated lossy network with a virtual clock, on which sans-I/O state machines run far faster than real time.
 
-It is a discrete-event simulation: one heap of events, and time passes only between them. The same seed and calls give
-the same history, which `trace.digest()` proves. Nothing here sleeps, opens a socket or knows the programs' messages,
-so membership, leases and transfers can all run on it, alone or together.
+It is a discrete-event simulation: there is one heap of events, and time passes only between them. The same seed and
+calls give the same history, which `trace.digest()` confirms. Nothing here sleeps, opens a socket or knows the
+programs' messages, so membership, leases and transfers can all run on it, alone or together.
 
-A node runs a `program.Program`, which returns `program.Action`s. It is added with a function that makes its program,
-and that is called again after a crash:
+A node runs a `program.Program`, which returns `program.Action`s. It is added with a function that creates its
+program, and that function is called again after a crash:
 
     network = Network(seed=7)
     network.add("ann", lambda now, rng: Adapter(Machine(rng), now))
     network.partition({"ann"}, {"bob", "eve"})
     network.run(10)
 
-Nodes send datagrams and use links. Datagrams go to an address, and are subject to `Conditions`. Links are reliable
-and ordered in each direction, one per pair, and need not be opened; loss delays them, and a partition or a crash
-makes a request fail. The peer of a link is authenticated, as by TLS; the sender of a datagram is not.
+Nodes send datagrams and use links. Datagrams go to an address, and are subject to `Conditions`. There is one link per
+pair of nodes. It is reliable, ordered in each direction and always open. Loss delays its messages, and a partition or
+a crash makes a request fail. The peer of a link is authenticated, as by TLS; the sender of a datagram is not.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 
 
 class Network:
-    """The nodes by name, the time in seconds, which nodes reach each other, and the conditions between them."""
+    """The simulation: its nodes by name, the time in seconds, and the reachability and conditions between nodes."""
 
     def __init__(self, seed: int, conditions: Conditions = LAN) -> None:
         self.now = 0.0
@@ -60,7 +60,7 @@ class Network:
         self._links = LinkModel(self)
 
     def add(self, name: str, start: Start, address: Address | None = None, *, at_once: bool = True) -> VirtualNode:
-        """Add a node named `name`, and start it if `at_once`. Without `address` it gets one of its own in 10/8."""
+        """Add a node called `name`, and start it if `at_once`. By default it gets a new address in 10/8."""
         if address is None:
             number = len(self.nodes) + 1
             address = (f"10.{number >> 16}.{number >> 8 & 255}.{number & 255}", 7000)
@@ -73,13 +73,13 @@ class Network:
         return node
 
     def invariant(self, check: Invariant) -> None:
-        """Call `check` after every event from now on; it raises when the invariant is broken."""
+        """Call `check` after every event from now on. It must raise if the invariant is broken."""
         self._invariants.append(check)
 
     # Faults.
 
     def partition(self, *groups: set[str]) -> None:
-        """Nodes in different groups cannot reach each other; a node in no group reaches all."""
+        """Separate the groups from each other. A node that is in no group can reach all."""
         self.reach.partition(*groups)
 
     def heal(self) -> None:
@@ -87,7 +87,7 @@ class Network:
         self.reach.heal()
 
     def crash(self, name: str) -> None:
-        """Stop the node as kill -9 does: the others get no message."""
+        """Stop the node as kill -9 does, without notifying the others."""
         node = self.nodes[name]
         node.program, node.waiting, node.timer_at = None, [], math.inf
         self.trace.note(self.now, "crash", name)
@@ -102,36 +102,36 @@ class Network:
         self._after(node)
 
     def stall(self, name: str, seconds: float) -> None:
-        """Stop the node as SIGSTOP does: its clock goes on, and what arrives is handled at the end."""
+        """Pause the node as SIGSTOP does: its clock keeps running, and messages are handled when it resumes."""
         node = self.nodes[name]
         node.frozen_until = max(node.frozen_until, self.now + seconds)
         self.at(node.frozen_until, lambda: self._thaw(node))
 
     def sleep(self, name: str, seconds: float) -> None:
-        """Suspend the node: its clock stands still and nothing arrives; then its program's `wake` is called."""
-        node, life = self.nodes[name], self.nodes[name].starts
+        """Suspend the node: its clock stops and nothing arrives. Afterward its program's `wake` is called."""
+        node, generation = self.nodes[name], self.nodes[name].starts
         node.frozen_until, node.offset = math.inf, node.offset - seconds
 
         def awake() -> None:
-            if node.starts == life and node.program is not None:
+            if node.starts == generation and node.program is not None:
                 node.frozen_until, node.waiting = 0.0, []
                 self.touch(name, lambda program, now: program.wake(now=now))
 
         self.at(self.now + seconds, awake)
 
     def jump_clock(self, name: str, seconds: float) -> None:
-        """Move the node's clock, forwards or backwards."""
+        """Move the node's clock forward or backward."""
         self.nodes[name].offset += seconds
         self._after(self.nodes[name])
 
     # Time.
 
     def clock(self, name: str) -> float:
-        """The time on the node's clock."""
+        """Return the time on the node's clock."""
         return self.now + self.nodes[name].offset
 
     def at(self, when: float, do: Callable[[], None]) -> None:
-        """Call `do` at `when`, or now if that is past. Events at the same time run in the order of these calls."""
+        """Call `action` at `when`, or now if that is past. Simultaneous events run in the order of these calls."""
         self._numbered += 1
         heapq.heappush(self._events, (max(when, self.now), self._numbered, do))
 
@@ -140,22 +140,22 @@ class Network:
         self.run_until(lambda: False, within=seconds)
 
     def run_until(self, reached: Callable[[], bool], *, within: float) -> float | None:
-        """Run until `reached()`, checked after every event. Returns the seconds it took, or None after `within`."""
-        began, end = self.now, self.now + within
+        """Run until `reached()` is true after an event. Return the seconds that it took, or None after `within`."""
+        started_at, end = self.now, self.now + within
         while not reached():
             if not self._events or self._events[0][0] > end:
                 self.now = end
                 return None
-            self.now, _, do = heapq.heappop(self._events)
-            do()
+            self.now, _, action = heapq.heappop(self._events)
+            action()
             for check in self._invariants:
                 check(self)
-        return self.now - began
+        return self.now - started_at
 
-    # What nodes do.
+    # Running the nodes' programs.
 
     def touch(self, name: str, act: Callable[[Program, float], None]) -> None:
-        """Call `act` with the program of a running node, and carry out what follows."""
+        """Call `act` with the program of a running node, and carry out the resulting actions."""
         node = self.nodes[name]
         if node.program is None:
             return
@@ -178,7 +178,7 @@ class Network:
             self._do(node, action)
         due = node.program.next_timer()
         timer = max(due - node.offset, self.now)
-        while timer + node.offset < due < math.inf:  # rounded down: it would fire too early, for ever
+        while timer + node.offset < due < math.inf:  # Rounding down would make the timer fire early, forever.
             timer = math.nextafter(timer, math.inf)
         if timer != node.timer_at:
             node.timer_at = timer
@@ -187,7 +187,7 @@ class Network:
 
     def _ring(self, node: VirtualNode, timer: float) -> None:
         if node.timer_at != timer or node.program is None or node.frozen_until > self.now:
-            return  # another timer has replaced it, or the node is not running
+            return  # Another timer has replaced this one, or the node is not running.
         node.timer_at = math.inf
         self.trace.note(self.now, "timer", node.name)
         self.touch(node.name, lambda program, now: program.handle_timer(now=now))
@@ -198,8 +198,8 @@ class Network:
         waiting, node.waiting = node.waiting, []
         node.timer_at = math.inf
         self.touch(node.name, lambda program, now: program.handle_timer(now=now))
-        for do in waiting:
-            do()
+        for action in waiting:
+            action()
 
     def _do(self, node: VirtualNode, action: Action) -> None:
         match action:
@@ -235,26 +235,26 @@ class Network:
 
 
 class LinkModel:
-    """Carries requests, answers and notices between nodes by name, over reliable and ordered links."""
+    """Carries requests, responses and notices between nodes by name, over reliable and ordered links."""
 
     def __init__(self, network: Network) -> None:
         self._network = network
-        self._last: dict[tuple[str, str], float] = {}  # when the last message of a direction arrives
+        self._last: dict[tuple[str, str], float] = {}  # When the last message in each direction arrives.
         self._numbers = itertools.count(1)
         self._asked: dict[int, Callable[[bytes | None], None]] = {}
 
     def request(self, asker: VirtualNode, request: LinkRequest) -> None:
-        """Carry a request; the asker gets the answer, or None for a refusal or after the deadline."""
-        network, life, number = self._network, asker.starts, next(self._numbers)
+        """Carry a request. The requester gets the response, or None after a refusal or the deadline."""
+        network, generation, number = self._network, asker.starts, next(self._numbers)
 
-        def settle(data: bytes | None) -> None:
-            if self._asked.pop(number, None) is None or asker.starts != life:
+        def finish(data: bytes | None) -> None:
+            if self._asked.pop(number, None) is None or asker.starts != generation:
                 return
             network.trace.note(network.now, "answer", asker.name, data or b"")
             network.touch(asker.name, lambda program, now: program.receive_answer(request.call, data, now=now))
 
         def answered(data: bytes | None, server: str) -> None:
-            self._carry(server, asker.name, data or b"", lambda: settle(data))
+            self._carry(server, asker.name, data or b"", lambda: finish(data))
 
         def arrived() -> None:
             peer, name = asker.name, request.to
@@ -262,16 +262,16 @@ class LinkModel:
             network.touch(name, lambda program, now: program.receive_request(peer, request.data, number, now=now))
 
         self._asked[number] = lambda data: answered(data, request.to)
-        network.at(network.now + request.deadline, lambda: settle(None))
+        network.at(network.now + request.deadline, lambda: finish(None))
         self._carry(asker.name, request.to, request.data, arrived)
 
     def answer(self, node: VirtualNode, answer: LinkAnswer) -> None:
-        """Carry an answer to the asker, unless its request is over."""
-        if (back := self._asked.get(answer.call)) is not None:
-            back(answer.data)
+        """Carry a response to the requester, unless its request has already ended."""
+        if (respond := self._asked.get(answer.call)) is not None:
+            respond(answer.data)
 
     def notice(self, node: VirtualNode, notice: Notice) -> None:
-        """Carry a message without an answer."""
+        """Carry a message that has no response."""
         network, peer = self._network, node.name
 
         def arrived() -> None:
@@ -292,7 +292,7 @@ class LinkModel:
         when = self._last[sender, receiver] = max(network.now + delay, self._last.get((sender, receiver), 0.0))
 
         def deliver() -> None:
-            # Checked on arrival: a partition also loses what was in flight when it began.
+            # This is checked on arrival, so a partition also drops what was in flight when it began.
             if target.is_up and network.reach.by_link(sender, receiver):
                 target.traffic.link_messages_in += 1
                 target.traffic.link_bytes_in += len(data)

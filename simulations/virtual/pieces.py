@@ -1,6 +1,6 @@
-"""Large zips on the virtual network: drivers of the product's machines for pieces, as those in `mesh/transfer` are.
+"""Piece transfers on the virtual network: drivers for the product's state machines, like those in `mesh/transfer`.
 
-A few bytes stand for each piece, and take the time of a whole one on the lines.
+Each piece is represented by a few bytes, but occupies the channels for as long as a whole one.
 """
 
 from __future__ import annotations
@@ -52,22 +52,22 @@ def piece_of(number: int, *, is_forged: bool) -> bytes:
 
 
 class Host(Protocol):
-    """The rest of the node."""
+    """The parts of the node that piece transfers use."""
 
     @property
     def member(self) -> RoomMember: ...
     def has_of(self, name: ObjectName, now: float) -> int | None:
-        """The bytes that it holds, or has fetched under this lease; None if it knows no such object."""
+        """Return the bytes of `name` that the node has cached or fetched under this lease, or None if unknown."""
 
     def carry(self, peer: str, size: int, then: Callable[[float], None]) -> None:
-        """Call `then` with the time when these bytes have gone over the lines to `peer`."""
+        """Call `then` with the time at which `size` bytes have been sent to `peer`."""
 
     def know(self, record: SignedRecord) -> object: ...
     def strike(self, node: str, now: float) -> None: ...
 
 
 class Buffer(dict[int, bytes]):
-    """The pieces of one zip, of all tries."""
+    """The pieces of one zip, from all attempts."""
 
     def write_piece(self, piece: int, data: bytes, digest: bytes) -> None:
         self[piece] = data
@@ -82,7 +82,7 @@ class Buffer(dict[int, bytes]):
 
 @dataclass(slots=True, eq=False)
 class _Source:
-    """`due`: when its followers are told the news."""
+    """An object that this node offers. `due` is when its followers are next sent updates."""
 
     offer: PieceOffer
     on_follower: Callable[[str], None] = lambda _node: None
@@ -95,7 +95,10 @@ class _Source:
 
 
 class Pieces:
-    """Of one node, where each zip has `size` bytes. It gives; `Transfer` takes. Call `settle` after each event."""
+    """One node's piece transfers, for zips of `size` bytes.
+
+    This class uploads, and `Transfer` downloads. Call `process` after each event.
+    """
 
     def __init__(
         self, host: Host, links: RoomLinks, size: int, giving: GivingLimits, receiving: ReceivingLimits
@@ -106,12 +109,13 @@ class Pieces:
         self.streams = Streams(links, self._asked, receiving.request)
         self.sources: dict[ObjectName, _Source] = {}
         self.transfers: dict[Transfer, None] = {}
-        self._early: dict[Answering, float] = {}  # who heard of a lease before this node, and until when it waits
+        # Followers that learned of a lease before this node did, with their deadlines.
+        self._early: dict[Answering, float] = {}
         self._giving = giving
         self._slots = UploadSlots[Answering](giving)
 
     def settle(self, now: float) -> bool:
-        """Whether there may be more."""
+        """Do the work that is due, and return whether there may be more."""
         for stream in list(self._early):
             if not stream.is_over:
                 self._asked(stream, now)
@@ -128,11 +132,11 @@ class Pieces:
         return bool(due)
 
     def next_timer(self) -> float:
-        dues = [one.due for one in self.transfers] + [one.due for one in self.sources.values()]
+        dues = [item.due for item in self.transfers] + [item.due for item in self.sources.values()]
         return min([*dues, *self._early.values()], default=math.inf)
 
     def fetched(self, now: float) -> None:
-        """A download from upstream has grown or ended."""
+        """Update the offers after an upstream download has grown or ended."""
         for name, source in list(self.sources.items()):
             if source.offer.distribution is not None and not source.offer.pieces.is_complete:
                 self._grow(source, self.host.has_of(name, now), now)
@@ -155,18 +159,18 @@ class Pieces:
             for news in NewsReader().feed(data):
                 on_news(news, now)
 
-        wanted = Follow(pieces.name, len(pieces.hashes), self.host.member.record)
-        return self.streams.open(node, wanted, on_data, on_end)
+        request = Follow(pieces.name, len(pieces.hashes), self.host.member.record)
+        return self.streams.open(node, request, on_data, on_end)
 
     def _asked(self, stream: Answering, now: float) -> None:
-        wanted, peer = stream.message, stream.peer
-        source = self.sources.get(wanted.name)
-        if isinstance(wanted, Follow) and (source := source or self._new_source(wanted.name, now)) is not None:
+        request, peer = stream.message, stream.peer
+        source = self.sources.get(request.name)
+        if isinstance(request, Follow) and (source := source or self._new_source(request.name, now)) is not None:
             self._early.pop(stream, None)
             self._serve_follower(stream, source, now)
-        elif isinstance(wanted, Follow) and wanted.name.token and now < self._early.get(stream, math.inf):
+        elif isinstance(request, Follow) and request.name.token and now < self._early.get(stream, math.inf):
             self._early.setdefault(stream, now + START_TIME)
-        elif source is None or not source.offer.has_shown(peer, wanted, now=now):
+        elif source is None or not source.offer.has_shown(peer, request, now=now):
             self.streams.end(stream, NOT_HELD, now)
         elif not self._slots.may_enter(peer):
             self.streams.end(stream, BUSY, now)
@@ -175,11 +179,11 @@ class Pieces:
             self._begin(self._slots.enter(peer, stream), now)
 
     def _new_source(self, name: ObjectName, now: float) -> _Source | None:
-        if (has := self.host.has_of(name, now)) is None:
+        if (available := self.host.has_of(name, now)) is None:
             return None
-        key, distribution = self.host.member.key, PieceDistribution() if has < self.size else None
+        key, distribution = self.host.member.key, PieceDistribution() if available < self.size else None
         source = self.sources[name] = _Source(PieceOffer(PieceList(name, public_bytes(key)), key, distribution))
-        self._grow(source, has, now)
+        self._grow(source, available, now)
         return source
 
     def _grow(self, source: _Source, has: int | None, now: float) -> None:
@@ -201,7 +205,7 @@ class Pieces:
             self.streams.end(stream, ENDED, now)
             return
 
-        def hear(news: PieceNews, now: float) -> None:
+        def on_news(news: PieceNews, now: float) -> None:
             offer.holds(peer, news, now=now)
             source.changed(now)
 
@@ -212,7 +216,7 @@ class Pieces:
             if back is not None:
                 self.streams.quit(back, now)
 
-        back = self.follow(peer, offer.pieces, hear, lambda *_: None) if offer.distribution is not None else None
+        back = self.follow(peer, offer.pieces, on_news, lambda *_: None) if offer.distribution is not None else None
         source.followers[peer], stream.on_end = stream, ended
         source.changed(now)
         source.on_follower(peer)
@@ -222,9 +226,9 @@ class Pieces:
             self._send(stream, stream.message.first, now + self._giving.sending, now)
 
     def _send(self, stream: Answering, piece: int, until: float, now: float) -> None:
-        wanted: GetPieces = stream.message
-        source = self.sources.get(wanted.name)
-        if source is None or now > until or piece == wanted.first + wanted.count:
+        request: GetPieces = stream.message
+        source = self.sources.get(request.name)
+        if source is None or now > until or piece == request.first + request.count:
             self.streams.end(stream, STOPPED if source is None else BUSY if now > until else ENDED, now)
             return
 
@@ -239,14 +243,16 @@ class Pieces:
         self.host.carry(stream.peer, PIECE, sent)
 
     def _piece(self, number: int) -> bytes:
-        """Who was given a forged list passes on true pieces, which only fail sooner."""
+        """Return the data of a piece. A node that got a forged list forwards genuine pieces, which only fail
+        sooner.
+        """
         return piece_of(number, is_forged=self.host.member.lie is Lie.FORGES)
 
 
 class Transfer:
-    """The download of one object from `givers`: its fetcher, or providers.
+    """The download of one object from `providers`, which are its fetcher or nodes that have it cached.
 
-    `on_end` gets the node that is responsible for what is in `buffer` then, or None if it failed, and the time.
+    `on_end` receives the node that is responsible for the content of `buffer`, or None on failure, and the time.
     """
 
     def __init__(
@@ -298,8 +304,8 @@ class Transfer:
 
     def _close(self, now: float) -> None:
         self._pieces.transfers.pop(self, None)
-        for asked in [*self._neighbours.values(), *self._requests.values()]:
-            self._streams.quit(asked, now)
+        for stream in [*self._neighbours.values(), *self._requests.values()]:
+            self._streams.quit(stream, now)
 
     def _add(self, node: str) -> None:
         self._machine.add(node)

@@ -1,4 +1,4 @@
-"""The interface between the virtual network and the programs on its nodes: calls to a program, actions from it."""
+"""The interface between the virtual network and its nodes: the calls into a program, and the actions it returns."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Protocol
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-Address = tuple[str, int]  # host and port, as a socket names them
+Address = tuple[str, int]  # Host and port, as in the socket API.
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,7 +23,7 @@ class SendDatagram:
 class LinkRequest:
     """Send a request to the node named `to` over a link. `call` is the program's own number for it.
 
-    `receive_answer` is called once for each: with the answer, or with None when it was refused, the node is
+    `receive_answer` is called exactly once: with the response, or with None if the request was refused, the node is
     unreachable, or `deadline` seconds have passed.
     """
 
@@ -35,7 +35,7 @@ class LinkRequest:
 
 @dataclass(frozen=True, slots=True)
 class LinkAnswer:
-    """Answer the request that came as `call`; None refuses it."""
+    """Respond to the request that arrived as `call`. None refuses it."""
 
     call: int
     data: bytes | None
@@ -43,7 +43,7 @@ class LinkAnswer:
 
 @dataclass(frozen=True, slots=True)
 class Notice:
-    """Send a message without an answer to the node named `to` over a link. Lost when the node is unreachable."""
+    """Send a message that has no response to the node named `to`, over a link. It is lost if `to` is unreachable."""
 
     to: str
     data: bytes
@@ -53,32 +53,33 @@ Action = SendDatagram | LinkRequest | LinkAnswer | Notice
 
 
 class Program(Protocol):
-    """Drives one machine, or several on one node.
+    """Drives one or more state machines on one node.
 
-    It does no I/O, and its only clock is `now`, the node's own monotonic seconds. After every call the network takes
-    the `outbox` and asks for the `next_timer`. A program that does not use links or datagrams may raise on them.
+    It does no I/O, and its only clock is `now`, the node's own monotonic time in seconds. After every call, the
+    network collects the `outbox` and asks for the `next_timer`. A program that does not use links or datagrams may
+    raise when it receives them.
     """
 
     def receive_datagram(self, data: bytes, sender: Address, *, now: float) -> None:
-        """A datagram arrived from `sender`."""
+        """Handle a datagram from `sender`."""
 
     def receive_request(self, peer: str, data: bytes, call: int, *, now: float) -> None:
-        """A request arrived from the node named `peer`; a LinkAnswer with this `call` answers it, now or later."""
+        """Handle a request from the node named `peer`. Respond now or later with a LinkAnswer for `call`."""
 
     def receive_answer(self, call: int, data: bytes | None, *, now: float) -> None:
-        """The result of the LinkRequest that this program made as `call`."""
+        """Handle the result of the LinkRequest that this program made as `call`."""
 
     def receive_notice(self, peer: str, data: bytes, *, now: float) -> None:
-        """A notice arrived from the node named `peer`."""
+        """Handle a notice from the node named `peer`."""
 
     def handle_timer(self, *, now: float) -> None:
-        """The time of `next_timer` has come, or has passed while the node was stalled."""
+        """Handle the timer from `next_timer`, which may be late if the node was stalled."""
 
     def next_timer(self) -> float:
-        """When to call `handle_timer`, in the node's seconds; math.inf for never."""
+        """Return when to call `handle_timer`, on the node's clock, or math.inf for never."""
 
     def outbox(self, *, now: float) -> Iterable[Action]:
-        """The actions to carry out, each once, in order."""
+        """Return the actions to carry out, in order. Each is returned only once."""
 
     def wake(self, *, now: float) -> None:
-        """The node was suspended: its clock stood still meanwhile."""
+        """Resume after a suspension, during which the node's clock was stopped."""

@@ -1,10 +1,13 @@
-"""Which nodes of the virtual network reach each other."""
+"""Which nodes of the virtual network can reach each other."""
 
 from __future__ import annotations
 
 
 class Reachability:
-    """At first all do. A partition blocks datagrams and links in both directions; the other methods block less."""
+    """The blocks between nodes. Initially there are none.
+
+    A partition blocks datagrams and links in both directions. The `block` methods are more selective.
+    """
 
     def __init__(self) -> None:
         self._group: dict[str, int] = {}
@@ -14,7 +17,7 @@ class Reachability:
         self._without_links: set[str] = set()
 
     def partition(self, *groups: set[str]) -> None:
-        """Replace the present partition."""
+        """Replace the current partition."""
         self._group = {name: number for number, names in enumerate(groups) for name in names}
 
     def heal(self) -> None:
@@ -24,15 +27,15 @@ class Reachability:
         self._without_links.clear()
 
     def isolate(self, name: str) -> None:
-        """For good: it reaches no other node."""
+        """Permanently cut the node off from all others."""
         self._isolated.add(name)
 
     def group_of(self, name: str) -> object:
-        """The same for all that a partition or isolation leaves together."""
+        """Return a value that is equal for all nodes that no partition or isolation separates."""
         return name if name in self._isolated else self._group.get(name)
 
     def block(self, sender: str, receiver: str) -> None:
-        """Block one direction: what `sender` sends does not reach `receiver`."""
+        """Block one direction, from `sender` to `receiver`."""
         self._blocked.add((sender, receiver))
 
     def block_datagrams(self, name: str) -> None:
@@ -47,7 +50,7 @@ class Reachability:
         return not self._without_datagrams & {sender, receiver} and self._open(sender, receiver)
 
     def by_link(self, sender: str, receiver: str) -> bool:
-        """A link needs both directions."""
+        """Return whether a link works, which requires both directions."""
         if self._without_links & {sender, receiver}:
             return False
         return self._open(sender, receiver) and self._open(receiver, sender)
@@ -55,5 +58,8 @@ class Reachability:
     def _open(self, sender: str, receiver: str) -> bool:
         if sender in self._isolated or receiver in self._isolated:
             return False
-        ours, theirs = self._group.get(sender), self._group.get(receiver)
-        return (ours is None or theirs is None or ours == theirs) and (sender, receiver) not in self._blocked
+        sender_group, receiver_group = self._group.get(sender), self._group.get(receiver)
+        return (sender_group is None or receiver_group is None or sender_group == receiver_group) and (
+            sender,
+            receiver,
+        ) not in self._blocked

@@ -1,6 +1,6 @@
-"""Requests whose answers have a body that comes bit by bit, and that either side can end.
+"""Streaming responses on the virtual network, which either side can end.
 
-A stream is a request of the virtual network, which is answered at its end, and notices meanwhile.
+A stream is one request, whose response marks the end. The data travels in notices until then.
 """
 
 from __future__ import annotations
@@ -16,18 +16,21 @@ if TYPE_CHECKING:
 
     from simulations.virtual.directory_links import RoomLinks
 
-# Like PULL they begin no msgpack value. Four bytes with the stream's number follow.
+# Like PULL, these cannot start a msgpack value. Four bytes with the stream's number follow.
 OPEN: Final = b"\xc1open"
 DATA: Final = b"\xc1data"
 QUIT: Final = b"\xc1quit"
 _HEAD: Final = len(OPEN) + 4
-ENDED: Final = 0  # in the place of the code of a refusal
+ENDED: Final = 0  # Used in place of a refusal code.
 BROKEN: Final = 1
 
 
 @dataclass(slots=True, eq=False)
 class Asked:
-    """At the asker. `on_end` gets ENDED, BROKEN or the code of a refusal, once. Both also get the time."""
+    """The requester's end of a stream.
+
+    `on_end` is called once, with ENDED, BROKEN or a refusal code. Both callbacks also receive the time.
+    """
 
     peer: str
     number: bytes
@@ -37,7 +40,7 @@ class Asked:
 
 @dataclass(slots=True, eq=False)
 class Answering:
-    """At the other side. `on_end` is called once, whoever ends it."""
+    """The responder's end of a stream. `on_end` is called once, whichever side ends it."""
 
     peer: str
     number: bytes
@@ -48,7 +51,7 @@ class Answering:
 
 
 class Streams:
-    """Of one node. `on_request` gets those that others open."""
+    """The streams of one node. `on_request` receives those that other nodes open."""
 
     def __init__(self, links: RoomLinks, on_request: Callable[[Answering, float], None], deadline: float) -> None:
         self._links = links
@@ -66,13 +69,13 @@ class Streams:
         on_end: Callable[[int, float], None],
     ) -> Asked:
         number = next(self._numbers).to_bytes(4)
-        asked = self._asked[number] = Asked(peer, number, on_data, on_end)
+        outgoing = self._asked[number] = Asked(peer, number, on_data, on_end)
 
         def answered(data: bytes | None, now: float) -> None:
-            self._ended(asked, data[0] if data else BROKEN, now)
+            self._ended(outgoing, data[0] if data else BROKEN, now)
 
         self._links.request(peer, OPEN + number + encode(message), answered, self._deadline)
-        return asked
+        return outgoing
 
     def quit(self, asked: Asked, now: float) -> None:
         if asked.number in self._asked:
@@ -90,15 +93,15 @@ class Streams:
             stream.on_end(now)
 
     def take_request(self, peer: str, data: bytes, call: int, now: float) -> bool:
-        """Whether it opens a stream."""
-        if is_ours := data.startswith(OPEN):
+        """Handle a request if it opens a stream, and return whether it does."""
+        if is_stream := data.startswith(OPEN):
             stream = Answering(peer, data[len(OPEN) : _HEAD], call, decode(data[_HEAD:]))
             self._answering[peer, stream.number] = stream
             self._on_request(stream, now)
-        return is_ours
+        return is_stream
 
     def take_notice(self, peer: str, data: bytes, now: float) -> bool:
-        """Whether it is part of a stream."""
+        """Handle a notice if it belongs to a stream, and return whether it does."""
         kind, number = data[: len(DATA)], data[len(DATA) : _HEAD]
         if kind == DATA and number in self._asked:
             self._asked[number].on_data(data[_HEAD:], now)
@@ -107,9 +110,9 @@ class Streams:
         return kind in (DATA, QUIT)
 
     def unlinked(self, peer: str, now: float) -> None:
-        for asked in [one for one in self._asked.values() if one.peer == peer]:
-            self._ended(asked, BROKEN, now)
-        for stream in [one for one in self._answering.values() if one.peer == peer]:
+        for outgoing in [candidate for candidate in self._asked.values() if candidate.peer == peer]:
+            self._ended(outgoing, BROKEN, now)
+        for stream in [candidate for candidate in self._answering.values() if candidate.peer == peer]:
             self.end(stream, BROKEN, now)
 
     def _ended(self, asked: Asked, code: int, now: float) -> None:

@@ -1,4 +1,4 @@
-"""Where nodes are: sites with an uplink and multicast of their own, and on them cables and access points."""
+"""Network topology: sites, each with its own uplink and multicast domain, and their cables and access points."""
 
 from __future__ import annotations
 
@@ -9,14 +9,15 @@ from simulations.virtual.bandwidth import MBIT, Line
 from simulations.virtual.conditions import LAN, Conditions
 
 CABLE: Final = 1000 * MBIT
-AIR: Final = Conditions(loss=0.01, least_delay=0.002, most_delay=0.02)  # what is left after Wi-Fi's own repeats
-JAMMED: Final = Conditions(loss=0.02, least_delay=0.2, most_delay=1.0)  # air whose queues are full
+# The loss that remains after Wi-Fi's own retransmissions.
+AIR: Final = Conditions(loss=0.01, least_delay=0.002, most_delay=0.02)
+JAMMED: Final = Conditions(loss=0.02, least_delay=0.2, most_delay=1.0)  # Wi-Fi with full queues.
 FAR: Final = Conditions(loss=0.001, least_delay=0.02, most_delay=0.05)
 
 
 @dataclass(slots=True, eq=False)
 class Site:
-    """`uplink` leads to the upstream and to the other sites. The dictionaries are ordered sets of node ids."""
+    """One site. `uplink` leads to the upstream and to the other sites. The dicts are ordered sets of node IDs."""
 
     uplink: Line
     announcing: dict[str, None] = field(default_factory=dict)
@@ -26,9 +27,10 @@ class Site:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Place:
-    """`access` is a cable, or the air of an access point, which all its stations share for both ways.
+    """Where a machine is connected.
 
-    `is_isolated`: the access point lets nothing pass but to the upstream.
+    `access` is a cable, or an access point's channel, which all its stations share in both directions. If
+    `is_isolated`, the access point allows traffic only to the upstream.
     """
 
     site: Site
@@ -42,7 +44,7 @@ class Place:
         return LAN if self.is_wired and other.is_wired else self.site.air
 
     def lines_from(self, other: Place | None) -> list[Line]:
-        """What carries bytes from there to here; None is the upstream."""
+        """Return the channels that carry data from `other`, or from the upstream if it is None, to this location."""
         if other is None:
             return [self.access, self.site.uplink]
         return [

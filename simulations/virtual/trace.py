@@ -1,4 +1,4 @@
-"""A hash over all events: if the same seed gives another one, something is not deterministic."""
+"""A hash over all events. If the same seed gives a different hash, something is not deterministic."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ class Trace:
         self.events = 0
 
     def note(self, at: float, kind: str, who: str, data: bytes = b"") -> None:
-        """At `at` seconds `kind` happened to the node `who`, with `data`."""
+        """Record that an event of this `kind`, with `data`, happened to `node` at time `at`."""
         self.events += 1
         self._hash.update(struct.pack("<dI", at, zlib.crc32(data)) + f"{kind} {who}\0".encode())
 
     def digest(self) -> str:
-        """The hash so far, in hex."""
+        """Return the hash so far, in hex."""
         return self._hash.copy().hexdigest()

@@ -1,4 +1,4 @@
-"""One node of the virtual network: its program, its clock, and what waits while it is stalled."""
+"""One node of the virtual network: its program, its clock, and the events that queue up while it is stalled."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ if TYPE_CHECKING:
 
     from simulations.virtual.program import Address, Program
 
-    # Makes the program of a node that starts or restarts at `now`, with its own random numbers.
+    # Creates the program of a node that starts or restarts at `now`, with its own random number generator.
     Start = Callable[[float, Random], Program]
 
-SOCKET_BUFFER: Final = 256  # datagrams that wait for a node that does not read
+SOCKET_BUFFER: Final = 256  # Datagrams that can queue up for a stalled node.
 
 
 @dataclass(slots=True)
 class NodeTraffic:
-    """Counters of one node since it was added: datagrams with their IP and UDP headers, link messages without."""
+    """A node's traffic since it was added. Datagram sizes include IP and UDP headers; link messages have none."""
 
     datagrams_out: int = 0
     datagram_bytes_out: int = 0
@@ -34,7 +34,11 @@ class NodeTraffic:
 
 @dataclass(slots=True)
 class VirtualNode:
-    """`starts` counts its starts: answers to earlier ones are dropped. `offset` is its clock minus the network's."""
+    """One node of the network.
+
+    `starts` counts its starts, so that responses to an earlier run can be dropped. `offset` is its clock minus the
+    network's.
+    """
 
     name: str
     address: Address

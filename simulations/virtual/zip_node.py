@@ -1,4 +1,4 @@
-"""How a node of a crowd gets and gives zips: over the lines of its place, checked, and large ones in pieces."""
+"""How a node of a MeshCluster downloads and uploads zips: over its channels, verified, and large ones in pieces."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True, kw_only=True)
 class Machine(RoomMember):
-    """`peers` is its setting. `store` has the zips that it keeps, by their keys."""
+    """A member of a MeshCluster. `peers` is its setting of that name, and `store` has its cached zips by key."""
 
     endpoint: Endpoint
     flags: int
@@ -44,7 +44,7 @@ class Machine(RoomMember):
 
 
 class World(Room, Protocol):
-    """What a node needs to know of all; see `Crowd`."""
+    """What a node needs to know about its cluster. See `MeshCluster`."""
 
     mesh_limits: MeshLimits
     is_public: bool
@@ -58,7 +58,7 @@ class World(Room, Protocol):
 
 
 class ZipNode(RoomNode):
-    """Small zips move as in `roomnode.py`, large ones as in `pieces.py`."""
+    """A node that transfers small zips as in `directory_node.py`, and large ones as in `pieces.py`."""
 
     member: Machine
 
@@ -75,7 +75,7 @@ class ZipNode(RoomNode):
     def _knows_address(self, node: str) -> bool:
         return self.providers.book.record_of(node) is not None
 
-    # For its pieces.
+    # The Host interface, for piece transfers.
 
     def has_of(self, name: ObjectName, now: float) -> int | None:
         key = self._room.key_of(str(name.module))
@@ -88,19 +88,19 @@ class ZipNode(RoomNode):
         return min(self._fetched(download.fetch, now), self._room.size - 1)
 
     def carry(self, peer: str, size: int, then: Callable[[float], None]) -> None:
-        network, own = self._world.network, self.member
-        lines = [own.upload, *self._world.member(peer).place.lines_from(own.place)]
-        passed = max(line.queue((own.id, peer), size, network.now) for line in lines)
-        network.at(passed, lambda: network.touch(own.id, lambda node, now: then(now) if node is self else None))
+        network, member = self._world.network, self.member
+        channels = [member.upload, *self._world.member(peer).place.lines_from(member.place)]
+        sent_at = max(channel.queue((member.id, peer), size, network.now) for channel in channels)
+        network.at(sent_at, lambda: network.touch(member.id, lambda node, now: then(now) if node is self else None))
 
     def know(self, record: SignedRecord) -> None:
         self.providers.book.hear(record)
 
     def strike(self, node: str, now: float) -> None:
-        for strikes in (self.strikes, self.context.givers):
-            strikes.strike(node, now=now, is_a_lie=True)
+        for bans in (self.strikes, self.context.givers):
+            bans.strike(node, now=now, is_a_lie=True)
 
-    # Zips.
+    # Zip transfers.
 
     def _lines_from(self, peer: str | None) -> Iterable[Line]:
         return self.member.place.lines_from(None if peer is None else self._world.member(peer).place)
@@ -125,9 +125,9 @@ class ZipNode(RoomNode):
     def _gather(self, key: bytes, source: BeingFetched | list[str], now: float) -> None:
         download, buffer, module = self.downloads[key], self._buffers[key], self._world.zips.module(key)
         if isinstance(source, list):
-            name, givers = ObjectName(module.path, module.version, key * 2, None), source
+            name, providers = ObjectName(module.path, module.version, key * 2, None), source
         else:
-            name, givers = ObjectName(module.path, module.version, None, source.token), [source.fetcher]
+            name, providers = ObjectName(module.path, module.version, None, source.token), [source.fetcher]
 
         def received(count: int) -> None:
             download.last = self._world.network.clock(self.member.id)
@@ -140,10 +140,10 @@ class ZipNode(RoomNode):
                 self._check(key, responsible, now, is_forged=buffer.is_forged)
 
         download.pull_at = math.inf
-        self._transfers[key] = Transfer(self.pieces, name, givers, buffer, received, on_end, self._rng, now)
+        self._transfers[key] = Transfer(self.pieces, name, providers, buffer, received, on_end, self._rng, now)
 
     def _pull(self, key: bytes, download: RoomDownload, now: float) -> None:
-        """Once bytes flow no message asks for more, as on a real link."""
+        """Pull more data. Once bytes are flowing, no further message requests them, as on a real link."""
         source = download.source
         if source is not None and self._room.size >= LARGE:
             self._gather(key, source, now)
@@ -153,29 +153,32 @@ class ZipNode(RoomNode):
         if link is None or not download.carried or not self.connections.reaches(peer):
             super()._pull(key, download, now)
             return
-        giver, there = self._world.node(peer), self._world.network.clock(peer)
+        provider, peer_time = self._world.node(peer), self._world.network.clock(peer)
         link.used = link.heard = now
-        if (other := giver.links.find(self.member.id)) is not None:
-            other.used = other.heard = there
+        if (other := provider.links.find(self.member.id)) is not None:
+            other.used = other.heard = peer_time
         download.pull_at = math.inf
-        self._pulled(key, source, peer, giver._give_to(self.member.id, key, there), now)
+        self._pulled(key, source, peer, provider._give_to(self.member.id, key, peer_time), now)
 
     def _carry(self, key: bytes, peer: str, offered: int) -> int:
-        """Zips go whole. Between two stations of one access point each byte is in its air twice."""
+        """Advance a whole-zip transfer. Between two stations of one access point, each byte uses its channel
+        twice.
+        """
         download, now = self.downloads[key], self._world.network.now
         if offered > download.carried:
-            lines = [self._world.member(peer).upload, *self._lines_from(peer)]
-            users = [(key, self.member.id, number) for number in range(len(lines))]
+            channels = [self._world.member(peer).upload, *self._lines_from(peer)]
+            users = [(key, self.member.id, number) for number in range(len(channels))]
             size = min(
-                offered - download.carried, *(line.left(user, now) for line, user in zip(lines, users, strict=True))
+                offered - download.carried,
+                *(channel.left(user, now) for channel, user in zip(channels, users, strict=True)),
             )
-            for line in lines:
-                line.spend(size)
+            for channel in channels:
+                channel.spend(size)
             download.carried += size
         return round(download.carried)
 
     def _give_to(self, peer: str, key: bytes, now: float) -> bytes | None:
-        """Nothing while it gives enough already, which a node answers by BUSY."""
+        """Return the bytes available to `peer`. That is 0 at the upload limit, where a real node replies BUSY."""
         upload, store = self.member.upload, self.member.store
         if upload.users(self._world.network.now) >= self._limits.giving.files and not upload.is_used_by(
             (key, peer, 0)
@@ -186,7 +189,7 @@ class ZipNode(RoomNode):
         return self._give(key, now)
 
     def _source_failed(self, key: bytes, now: float) -> None:
-        """The next of the first few providers, as `mesh/transfer/receiver.py` asks them."""
+        """Try the next of the first few providers, as `mesh/transfer/receiver.py` does."""
         download = self.downloads[key]
         if isinstance(download.source, list) and len(download.source) > 1:
             download.source, download.pull_at = download.source[1:], now
@@ -200,11 +203,13 @@ class ZipNode(RoomNode):
 
     def _arrived(self, key: bytes, download: RoomDownload, now: float) -> None:
         source = download.source
-        giver = None if source is None else source[0] if isinstance(source, list) else source.fetcher
-        self._check(key, giver, now, is_forged=giver is not None and self._world.member(giver).lie is Lie.FORGES)
+        provider = None if source is None else source[0] if isinstance(source, list) else source.fetcher
+        self._check(
+            key, provider, now, is_forged=provider is not None and self._world.member(provider).lie is Lie.FORGES
+        )
 
     def _check(self, key: bytes, giver: str | None, now: float, *, is_forged: bool) -> None:
-        """A small zip stands for the bytes, and is checked as the product checks them."""
+        """Verify the download with the product's own checks, using a small real zip in place of its bytes."""
         zips, download = self._world.zips, self.downloads[key]
         try:
             self.member.store[key] = zips.admitted(key, zips.content(key, is_forged=is_forged), giver)

@@ -1,4 +1,6 @@
-"""The zips of a simulation. Each is a real one of a few hundred bytes, which stands for one of the room's size."""
+"""The zips of a simulation. Each is a real zip of a few hundred bytes that stands in for one of the simulated
+size.
+"""
 
 from __future__ import annotations
 
@@ -15,6 +17,8 @@ _PROOF: Final = SumdbProof("sum.example", 1, 2)
 
 
 class Zips:
+    """Creates and verifies the genuine and forged zips of a simulation, by directory key."""
+
     def __init__(self, size: int) -> None:
         self._size = size
         self._names: dict[bytes, str] = {}
@@ -36,10 +40,10 @@ class Zips:
         return self._contents[key, is_forged]
 
     def admitted(self, key: bytes, content: bytes, giver: str | None) -> bytes:
-        """`content`, from that peer or else from the upstream. Raises HashMismatch."""
+        """Verify and return `content`, which came from `provider` or else the upstream. Raises HashMismatch."""
         source = Source(SourceKind.UPSTREAM if giver is None else SourceKind.PEER, giver or "", 0.0)
-        stated = self._check(key, self.content(key)).h1
-        admit(self._check(key, content), source, [Statement(stated or "", _PROOF)])
+        expected = self._check(key, self.content(key)).h1
+        admit(self._check(key, content), source, [Statement(expected or "", _PROOF)])
         return content
 
     def _check(self, key: bytes, content: bytes) -> CheckedFile:

@@ -1,4 +1,4 @@
-"""The virtual network: what it promises to everything that is tested on it."""
+"""The guarantees that the virtual network gives to everything that is tested on it."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class Talker:
-    """Writes down what it hears, and does what the test puts into `todo`."""
+    """A Program that records what it receives, and performs the actions that the test puts into `todo`."""
 
     def __init__(self, now: float, chance: Random, *, beat: float = math.inf) -> None:
         self.heard: list[tuple[float, str, object]] = []
@@ -62,13 +62,13 @@ class Talker:
 
 
 class Pair:
-    """Two talkers."""
+    """A network with two nodes, ann and bob, that each run a Recorder."""
 
     def __init__(self, conditions: Conditions, seed: int = 1, beat: float = math.inf) -> None:
         self.network = Network(seed, conditions)
         self.talkers: dict[str, Talker] = {}
         for name in ("ann", "bob"):
-            self.network.add(name, lambda now, chance, name=name: self._start(name, now, chance, beat))  # type: ignore[misc]
+            self.network.add(name, lambda now, rng, name=name: self._start(name, now, rng, beat))  # type: ignore[misc]
 
     def _start(self, name: str, now: float, chance: Random, beat: float) -> Talker:
         self.talkers[name] = Talker(now, chance, beat=beat)
@@ -78,7 +78,7 @@ class Pair:
         self.network.touch(name, lambda program, now: self.talkers[name].todo.extend(actions))
 
     def send(self, *datas: bytes) -> None:
-        """From ann to bob."""
+        """Send datagrams from ann to bob."""
         self.do("ann", *[SendDatagram(data, self.network.nodes["bob"].address) for data in datas])
 
     def bob_heard(self, kind: str = "datagram") -> list[object]:
@@ -89,7 +89,7 @@ STILL = Conditions()
 NUMBERED = [i.to_bytes(2) for i in range(1000)]
 
 
-def test_a_datagram_arrives_after_its_delay_and_is_counted_with_its_heads() -> None:
+def test_datagram_arrives_after_its_delay_and_is_counted_with_its_headers() -> None:
     pair = Pair(Conditions(least_delay=0.5, most_delay=0.5))
     pair.send(b"hello")
     pair.network.run(0.4)
@@ -100,7 +100,7 @@ def test_a_datagram_arrives_after_its_delay_and_is_counted_with_its_heads() -> N
     assert pair.network.nodes["bob"].traffic.datagram_bytes_in == 5 + IP_AND_UDP
 
 
-def test_datagrams_are_lost_doubled_damaged_and_out_of_order_as_often_as_said() -> None:
+def test_datagrams_are_lost_duplicated_corrupted_and_reordered_at_the_configured_rates() -> None:
     lossy, doubled = Pair(Conditions(loss=0.3)), Pair(Conditions(duplicate=0.2))
     damaged = Pair(Conditions(corrupt=0.1, most_delay=0.0002))
     shuffled = Pair(Conditions(reorder=0.5, most_delay=0.0002))
@@ -116,7 +116,7 @@ def test_datagrams_are_lost_doubled_damaged_and_out_of_order_as_often_as_said() 
     assert sorted(map(bytes, shuffled.bob_heard())) == NUMBERED != shuffled.bob_heard()  # type: ignore[arg-type]
 
 
-def test_a_link_keeps_order_and_loses_nothing_whatever_happens_to_datagrams() -> None:
+def test_link_is_reliable_and_ordered_under_any_conditions() -> None:
     pair = Pair(Conditions(loss=0.3, duplicate=0.3, corrupt=0.3, reorder=0.3))
     for data in NUMBERED[:200]:
         pair.do("ann", Notice("bob", data))
@@ -124,7 +124,7 @@ def test_a_link_keeps_order_and_loses_nothing_whatever_happens_to_datagrams() ->
     assert pair.bob_heard("notice") == [("ann", data) for data in NUMBERED[:200]]
 
 
-def test_a_request_is_answered_refused_or_given_up_exactly_once() -> None:
+def test_request_gets_exactly_one_response_refusal_or_timeout() -> None:
     pair = Pair(STILL)
     pair.do(
         "ann",
@@ -173,7 +173,7 @@ def test_one_direction_or_one_kind_alone_can_be_blocked() -> None:
     assert pair.bob_heard("notice") == [("ann", b"by link")]
 
 
-def test_a_crashed_node_hears_nothing_and_starts_anew() -> None:
+def test_crashed_node_receives_nothing_and_restarts_fresh() -> None:
     pair = Pair(STILL, beat=1)
     former = pair.talkers["bob"]
     pair.do("bob", LinkRequest("ann", b"silence", 1))
@@ -189,7 +189,7 @@ def test_a_crashed_node_hears_nothing_and_starts_anew() -> None:
     assert pair.bob_heard("answer") == []
 
 
-def test_a_stalled_node_does_all_that_waited_when_it_goes_on() -> None:
+def test_stalled_node_handles_queued_events_when_it_resumes() -> None:
     pair = Pair(STILL, beat=1)
     pair.network.stall("bob", 10)
     pair.send(*NUMBERED[:300])
@@ -202,7 +202,7 @@ def test_a_stalled_node_does_all_that_waited_when_it_goes_on() -> None:
     assert pair.bob_heard("timer") == [None]
 
 
-def test_the_clock_of_a_sleeper_stands_still_and_it_is_woken() -> None:
+def test_sleeping_nodes_clock_stops_until_it_is_woken() -> None:
     pair = Pair(STILL, beat=math.inf)
     pair.network.run(5)
     pair.network.sleep("bob", 100)
@@ -215,7 +215,7 @@ def test_the_clock_of_a_sleeper_stands_still_and_it_is_woken() -> None:
     assert pair.talkers["bob"].heard[0][0] == pytest.approx(5)
 
 
-def test_a_clock_that_jumps_rings_its_timers_early_or_late() -> None:
+def test_clock_jump_makes_timers_fire_early_or_late() -> None:
     pair = Pair(STILL, beat=10)
     pair.network.jump_clock("ann", 9)
     pair.network.jump_clock("bob", -10)
@@ -227,20 +227,20 @@ def test_a_clock_that_jumps_rings_its_timers_early_or_late() -> None:
     assert len(pair.bob_heard("timer")) == 1
 
 
-def test_invariants_are_looked_at_after_every_event() -> None:
+def test_invariants_are_checked_after_every_event() -> None:
     pair = Pair(STILL)
 
-    def nothing_is_heard(network: Network) -> None:
+    def nothing_is_received(network: Network) -> None:
         assert not pair.bob_heard(), "something was heard"
 
-    pair.network.invariant(nothing_is_heard)
+    pair.network.invariant(nothing_is_received)
     pair.network.run(5)
     pair.send(b"hello")
     with pytest.raises(AssertionError, match="something was heard"):
         pair.network.run(5)
 
 
-def test_the_same_seed_gives_the_same_trace_and_another_one_another() -> None:
+def test_trace_depends_only_on_the_seed() -> None:
     def history(seed: int) -> str:
         pair = Pair(Conditions(loss=0.2, duplicate=0.2, corrupt=0.2, reorder=0.2), seed, beat=0.3)
         for data in NUMBERED[:50]:
@@ -252,7 +252,7 @@ def test_the_same_seed_gives_the_same_trace_and_another_one_another() -> None:
     assert history(1) == history(1) != history(2)
 
 
-def test_run_until_says_how_long_it_took() -> None:
+def test_run_until_returns_the_elapsed_time() -> None:
     pair = Pair(Conditions(least_delay=0.5, most_delay=0.5))
     pair.send(b"hello")
     assert pair.network.run_until(lambda: bool(pair.bob_heard()), within=5) == 0.5
@@ -261,12 +261,12 @@ def test_run_until_says_how_long_it_took() -> None:
 
 
 @pytest.mark.parametrize("wrong", [{"loss": 1.1}, {"corrupt": -0.1}, {"least_delay": 0.0}, {"most_delay": 0.0001}])
-def test_conditions_that_cannot_be_are_refused(wrong: dict[str, float]) -> None:
+def test_invalid_conditions_are_rejected(wrong: dict[str, float]) -> None:
     with pytest.raises(ValueError, match=r"probability|delays"):
         Conditions(**wrong)
 
 
-def test_a_name_or_an_address_is_given_once() -> None:
+def test_duplicate_address_is_rejected() -> None:
     network = Network(1)
     network.add("ann", Talker, ("10.0.0.1", 7000))
     with pytest.raises(ValueError, match="there already"):
