@@ -1,4 +1,4 @@
-"""Fixtures for tests with real nodes."""
+"""Fixtures for tests that run real nodes."""
 
 from __future__ import annotations
 

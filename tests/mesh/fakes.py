@@ -16,7 +16,7 @@ from p2pmods.upstream.sink import BytesSink
 
 @dataclass
 class FakeCall:
-    """A request of `peer` at address `host`. `answer` is the answer, or the code of the refusal."""
+    """A request from `peer` at the address `host`. `answer` records the response message or the refusal code."""
 
     peer: str
     message: object
@@ -33,7 +33,7 @@ class FakeCall:
 
 
 def open_gate(path: str = "example.org/acme/widget") -> Gate:
-    """The open gate of a zip that the database lists, from a public source."""
+    """Return an open gate, as for a zip that the checksum database lists and that comes from a public source."""
     policy = SharingPolicy("sum.example.org", lambda _path: False, is_public=True)
     gate = Gate(path, policy, lambda _server: True)
     gate.comes_from_peer()

@@ -1,4 +1,4 @@
-"""Ann, a real node, with Eve, a hostile member, as her only peer."""
+"""A test setup in which Ann, a real node, has the malicious Eve as her only peer."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from p2pmods.protocol.directory.slow_peer import PatienceLimits
 from p2pmods.protocol.roles.messages import WhoDirects
 from p2pmods.protocol.transfer.limits import ReceivingLimits
 from tests.mesh.hostile_peer import Eve, open_eve, versions_at
+from tests.polling import wait_until
 from tests.world import Client, World, open_room
 
 if TYPE_CHECKING:
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.mesh.mesh import Mesh
 
-HASTY = pytest.mark.limits(  # time-outs are ten times as short
+HASTY = pytest.mark.limits(  # a tenth of the usual timeouts
     mesh=MeshLimits(
         patience=PatienceLimits(grace=0.3, renewal=0.2, excuse=0.5, still=1.5),
         receiving=ReceivingLimits(busy_pause=0.01, last_pieces=0.1, size=1 << 20, small=0.5),
@@ -33,7 +34,7 @@ HASTY = pytest.mark.limits(  # time-outs are ten times as short
 
 @dataclass
 class Scene:
-    """`ann` is the tested node. `next_version` publishes a module version whose first home is Eve."""
+    """Ann, the node under test, and Eve. `next_version` publishes a module version whose first home is Eve."""
 
     world: World
     ann: Client
@@ -44,12 +45,12 @@ class Scene:
         return self.world.publish(self.versions())
 
     async def check_served_from_upstream(self, module: ModuleVersion) -> None:
-        """Ann's go gets the right zip from upstream, Ann stores only right zips, and there is no alarm."""
+        """Check that Ann serves the correct zip from the upstream, stores no wrong zip and raises no alarm."""
         with trio.fail_after(15):
-            answer = await self.ann.file(module, "zip")
-        assert answer.status_code == 200, answer.text
-        assert answer.content == self.world.zips[module]
-        assert answer.headers["P2pmods-Source"] == "upstream"
+            response = await self.ann.file(module, "zip")
+        assert response.status_code == 200, response.text
+        assert response.content == self.world.zips[module]
+        assert response.headers["P2pmods-Source"] == "upstream"
         await self.ann.wait_proven()
         await self.check_kept()
         assert (await self.ann.status())["alarms"] == []
@@ -61,26 +62,24 @@ class Scene:
         return self.ann.node.mesh
 
     async def ask_for_directors_again(self) -> None:
-        """Ann asks Eve, as she does in a new network."""
-        asked = self.eve.count(WhoDirects)
+        """Make Ann request the list of directors from Eve again, as she does on a new network."""
+        count_before = self.eve.count(WhoDirects)
         self.mesh._moved(0, lambda _here: True)
-        with trio.fail_after(10):
-            while self.eve.count(WhoDirects) == asked:  # noqa: ASYNC110
-                await trio.sleep(0.01)
+        await wait_until(lambda: self.eve.count(WhoDirects) != count_before)
 
     async def check_kept(self) -> None:
+        """Check that Ann has stored only correct zips, and has left no evidence or temporary files."""
         data = self.ann.node.config.data
-        kept = {path.read_bytes() for path in (data / "modules").rglob("*.zip")}
-        assert kept <= set(self.world.zips.values())
+        stored = {path.read_bytes() for path in (data / "modules").rglob("*.zip")}
+        assert stored <= set(self.world.zips.values())
         assert not list((data / "evidence").glob("*/refused.*"))
-        with trio.fail_after(5):
-            while list((data / "tmp").rglob("*.part")):  # noqa: ASYNC110 - of what is fetched ahead
-                await trio.sleep(0.01)
+        # Prefetches may still be writing. The short timeout tells them from files that were left behind.
+        await wait_until(lambda: not list((data / "tmp").rglob("*.part")), timeout=5)
 
 
 @asynccontextmanager
 async def open_scene(world: World, directory: Path) -> AsyncIterator[Scene]:
-    async with open_room(world) as room:
-        ann = await room.start("ann")
+    async with open_room(world) as cluster:
+        ann = await cluster.start("ann")
         async with open_eve(directory / "eve", ann) as eve:
             yield Scene(world, ann, eve, versions_at(eve.node_id, ann.node.node_id))

@@ -1,8 +1,12 @@
-"""A node with its own upstream, for a network namespace. Reads a command from each line of its input.
+"""A helper process that runs a node with its own upstream in a network namespace.
 
-`python -m tests.mesh.node_process DIRECTORY LISTEN [PEER]`. It prints `ready NODE-ID`, and `knows NODE-ID…` when its
-known directors change. `get` downloads the widget's zip, with retries, and prints `got SOURCE GIVER`, then `proven`.
-`offline` makes its upstream fail. It ends with its input, or after PATIENCE.
+Usage: `python -m tests.mesh.node_process DIRECTORY LISTEN [PEER]`. It prints `ready NODE-ID` once it has started, and
+`knows NODE-ID…` whenever its known directors change. It exits at the end of its input or after TIMEOUT.
+
+Each line of input is a command:
+
+- `get` downloads the widget's zip, with retries, and prints `got SOURCE PROVIDER` and then `proven`.
+- `offline` makes its upstream fail.
 """
 
 from __future__ import annotations
@@ -16,7 +20,7 @@ import trio
 from p2pmods.testing import upstream_faults as faults
 from tests.world import SWARM, WIDGET, Client, World, open_world
 
-PATIENCE = 60.0  # seconds after which it ends
+PATIENCE = 60.0  # seconds until the process exits
 
 
 def say(*words: object) -> None:
@@ -50,9 +54,9 @@ async def say_whom_it_knows(client: Client) -> None:
     assert client.node.mesh is not None
     known: frozenset[str] = frozenset()
     while True:
-        now = client.node.mesh.peers.known
-        if now != known:
-            known = now
+        current = client.node.mesh.peers.known
+        if current != known:
+            known = current
             say("knows", *sorted(known))
         await trio.sleep(0.1)
 
@@ -62,11 +66,11 @@ async def obey(world: World, client: Client) -> None:
         if line == "offline\n":
             world.upstream.fault("", faults.status(503))
         else:
-            while (answer := await client.file(WIDGET, "zip")).status_code != 200:
-                say("failed", answer.text.replace("\n", " "))
+            while (response := await client.file(WIDGET, "zip")).status_code != 200:
+                say("failed", response.text.replace("\n", " "))
                 await trio.sleep(0.5)
             found = [file for file in (await client.why(WIDGET))["files"] if file["name"] == "zip"]
-            say("got", answer.headers["P2pmods-Source"], found[0]["source"]["id"])
+            say("got", response.headers["P2pmods-Source"], found[0]["source"]["id"])
             await client.wait_proven()
             say("proven")
 

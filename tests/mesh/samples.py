@@ -1,4 +1,4 @@
-"""Node ids, addresses and interfaces for tests of the mesh."""
+"""Sample node IDs, addresses and interfaces for mesh tests."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 def node(name: str) -> str:
-    """The node id of `name`, the same every time."""
+    """Return a deterministic node ID for `name`."""
     return id_of_public(name.encode().ljust(32, b"."))
 
 
@@ -31,19 +31,19 @@ ANN, BOB, EVE = node("ann"), node("bob"), node("eve")
 
 
 def at(text: str) -> Address:
-    """`10.0.0.1:4000` as an address."""
+    """Parse an address such as `10.0.0.1:4000`."""
     host, _, port = text.rpartition(":")
     return Address(host.strip("[]"), int(port))
 
 
 def interface(name: str, kind: InterfaceKind, *addresses: str, is_used: bool | None = None) -> Interface:
-    """An interface with addresses like 10.0.0.1/24, used when its kind is ordinary."""
+    """Return an interface with addresses such as 10.0.0.1/24. By default, it is used if its kind is a LAN."""
     parsed = tuple(ipaddress.ip_interface(address) for address in addresses)
     return Interface(name, 1, kind, parsed, kind.is_ordinary if is_used is None else is_used)
 
 
 def captured_log(monkeypatch: pytest.MonkeyPatch, module: ModuleType) -> list[MutableMapping[str, Any]]:
-    """What `module` logs from now on, until the test ends."""
+    """Return a list that collects what `module` logs from now until the end of the test."""
     capture = LogCapture()
     wrapper = structlog.make_filtering_bound_logger(logging.DEBUG)
     monkeypatch.setattr(module, "log", structlog.wrap_logger(None, processors=[capture], wrapper_class=wrapper))

@@ -1,4 +1,4 @@
-"""Nodes with links on loopback, and messages for tests."""
+"""A test world of link pools on loopback, and the messages that its tests exchange."""
 
 from __future__ import annotations
 
@@ -29,24 +29,26 @@ if TYPE_CHECKING:
 
 SWARM = Swarm("test", bytes(32))
 OTHER_SWARM = Swarm("test", bytes(31) + b"\1")
-SOON = 30.0  # seconds that nothing here should take
+SOON = 30.0  # seconds; longer than anything here should take
 
 
 @message(240)
 class Echo:
+    """A request whose response is the same message."""
+
     text: str = attrs.field(validator=at_most(60_000))
 
 
 @message(241)
 class Want:
-    """A body of `size` bytes."""
+    """A request for a body of `size` bytes."""
 
     size: int
 
 
 @message(242)
 class Unheard:
-    """Has no handler."""
+    """A request that has no handler unless a test registers one."""
 
 
 def soon() -> float:
@@ -57,13 +59,13 @@ def key_of(number: int) -> Ed25519PrivateKey:
     return Ed25519PrivateKey.from_private_bytes(bytes([number]) * 32)
 
 
-# In the order of their node ids.
+# Sorted by node ID.
 KEYS = sorted((key_of(number) for number in range(1, 9)), key=node_id)
 
 
 @dataclass
 class World:
-    """Nodes that know each other's addresses."""
+    """A group of link pools that know each other's addresses."""
 
     directory: Path
     nursery: trio.Nursery
@@ -80,7 +82,7 @@ class World:
         budget: Budget | None = None,
         is_known: bool = True,
     ) -> Links:
-        """A node that answers Echo and Want. `is_known`: the others know its address."""
+        """Start a node that handles Echo and GetBytes. If `is_known` is set, the other nodes know its address."""
         listener = listening()
         links = Links(
             swarm,
@@ -133,9 +135,9 @@ async def send_wanted(call: PeerRequest) -> None:
 
 
 async def ask(links: Links, peer: Links, text: str = "hello") -> Any:
-    """The answer's head."""
+    """Send an Echo request and return the response message."""
     return (await links.request(peer.node_id, Echo(text), deadline=soon())).message
 
 
 async def read_all(answer: PeerResponse) -> int:
-    return sum([len(piece) async for piece in answer])
+    return sum([len(chunk) async for chunk in answer])

@@ -1,8 +1,10 @@
-"""Runs only mDNS discovery, in a network namespace, and prints what it finds.
+"""A helper process that runs only mDNS discovery in a network namespace, and prints what it finds.
 
-`python -m tests.mesh.discovery.mdns_process NODE-ID TAG PORT`. Lines: `at HOST…` at the start and when its
-addresses change,
-`heard NODE-ID HOST… SECONDS` since the start of the process, `problem TEXT`. It ends after PATIENCE.
+Usage: `python -m tests.mesh.discovery.mdns_process NODE-ID TAG PORT`. It exits after TIMEOUT, and prints these lines:
+
+- `at HOST…` at the start and whenever its addresses change;
+- `heard NODE-ID HOST… SECONDS` for each hint, with the time since the process started;
+- `problem TEXT` if mDNS fails.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ from p2pmods.mesh.discovery.mdns import Mdns
 from p2pmods.mesh.discovery.network_watch import MachineWatch
 
 BEGAN = time.monotonic()
-PATIENCE = 30.0  # seconds after which it ends
+PATIENCE = 30.0  # seconds until the process exits
 
 
 def say(*words: object) -> None:
@@ -28,17 +30,17 @@ def say(*words: object) -> None:
 async def main(node_id: str, tag: str, port: int) -> None:
     mdns = Mdns(node_id, tag)
 
-    def here() -> Presence:
+    def local_addresses() -> Presence:
         return presence(read_interfaces(), "", port)
 
-    def moved() -> None:
-        mdns.move(here())
-        say("at", *here().announced)
+    def on_change() -> None:
+        mdns.move(local_addresses())
+        say("at", *local_addresses().announced)
 
-    watch = MachineWatch(on_wake=lambda: None, on_change=moved)
-    say("at", *here().announced)
+    watch = MachineWatch(on_wake=lambda: None, on_change=on_change)
+    say("at", *local_addresses().announced)
     with trio.move_on_after(PATIENCE):
-        await listen(mdns, watch, here())
+        await listen(mdns, watch, local_addresses())
 
 
 async def listen(mdns: Mdns, watch: MachineWatch, here: Presence) -> None:
@@ -52,7 +54,7 @@ async def listen(mdns: Mdns, watch: MachineWatch, here: Presence) -> None:
 
 
 async def _say_problems(mdns: Mdns) -> None:
-    while not mdns.statistics().problem:  # noqa: ASYNC110 - a fault that is looked at, not waited for
+    while not mdns.statistics().problem:  # noqa: ASYNC110  # polls for the life of the process
         await trio.sleep(0.05)
     say("problem", mdns.statistics().problem)
 

@@ -1,4 +1,4 @@
-"""The order, pace and limits of dialling addresses."""
+"""Tests for the order, pacing and limits of dials to candidate addresses."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ NEAR, FAR, PEER = at("10.0.0.2:4000"), at("172.16.0.2:4000"), at("peer.example.c
 
 
 class Table(Candidates):
-    """Candidates with a clock, and a driver that dials as soon as it may."""
+    """A `Candidates` table with helpers that add hints and simulate a driver that dials as early as it may."""
 
     def __init__(self) -> None:
         self.members: set[str] = set()
@@ -40,7 +40,7 @@ class Table(Candidates):
         self.add(at(text), origin, node_id, now=now)
 
     def starts(self, *, until: float = 60.0, since: float = 0.0) -> list[tuple[float, str]]:
-        """The time and host of each dial, while none of them ends."""
+        """Return the time and host of each dial, assuming that none of them finishes."""
         now, found = since, []
         while now <= until:
             attempt = self.next_attempt(now=now)
@@ -69,7 +69,7 @@ def test_dial_order_is_configured_near_far_remembered() -> None:
     ]
 
 
-def test_remembered_members_are_dialled_newest_first() -> None:
+def test_remembered_members_are_dialed_newest_first() -> None:
     table = Table()
     for n in range(5):
         table.hint(f"10.0.0.{n + 2}:1", node(str(n)), AddressSource.REMEMBERED)
@@ -130,7 +130,7 @@ def test_untried_addresses_go_before_failed_ones() -> None:
     assert [host for _, host in table.starts(since=5)] == [FAR.host, NEAR.host]
 
 
-def test_members_are_dialled_only_once_lost() -> None:
+def test_members_are_dialed_only_after_disconnecting() -> None:
     table = Table()
     table.members.add(BOB)
     table.add(NEAR, AddressSource.MDNS, BOB, now=0)
@@ -140,7 +140,7 @@ def test_members_are_dialled_only_once_lost() -> None:
     assert table.next_attempt(now=LOOK_AGAIN) == DialAttempt(NEAR, BOB)
 
 
-def test_lost_configured_peer_is_dialled_again() -> None:
+def test_disconnected_configured_peer_is_dialed_again() -> None:
     table = Table()
     table.add(PEER, AddressSource.CONFIGURED, None, now=0)
     attempt = table.next_attempt(now=0)
@@ -149,11 +149,11 @@ def test_lost_configured_peer_is_dialled_again() -> None:
     table.members.add(BOB)
     assert table.starts(since=1) == []
     table.members.clear()
-    # Whoever answers there now: the machine may have been set up anew.
+    # Any node is accepted there, because the machine may have been reinstalled.
     assert table.next_attempt(now=100) == DialAttempt(PEER, None)
 
 
-def test_configured_peer_also_found_by_mdns_is_dialled_once() -> None:
+def test_configured_peer_also_found_by_mdns_is_dialed_once() -> None:
     table = Table()
     table.add(NEAR, AddressSource.CONFIGURED, None, now=0)
     table.add(NEAR, AddressSource.MDNS, BOB, now=0)
@@ -161,7 +161,7 @@ def test_configured_peer_also_found_by_mdns_is_dialled_once() -> None:
     assert table.next_attempt(now=EAGER) is None
 
 
-def test_own_addresses_are_never_dialled() -> None:
+def test_own_addresses_are_never_dialed() -> None:
     table = Table()
     table.hint("10.0.0.1:4000", BOB)
     table.hint("10.0.0.2:4000", ANN)
@@ -172,7 +172,7 @@ def test_own_addresses_are_never_dialled() -> None:
     assert table.starts() == []
 
 
-def test_address_of_this_node_is_not_dialled_again() -> None:
+def test_address_that_leads_to_this_node_is_not_dialed_again() -> None:
     table = Table()
     table.add(PEER, AddressSource.CONFIGURED, None, now=0)
     attempt = table.next_attempt(now=0)
@@ -202,7 +202,7 @@ def test_false_hint_does_not_replace_a_true_one() -> None:
     assert table.next_attempt(now=1) == DialAttempt(NEAR, BOB)
 
 
-def test_remembered_peer_found_by_mdns_moves_up() -> None:
+def test_remembered_peer_found_by_mdns_gets_higher_priority() -> None:
     table = Table()
     table.hint("10.0.0.2:1", BOB, AddressSource.REMEMBERED)
     table.hint("10.0.0.3:1", EVE, AddressSource.DNS)
@@ -258,7 +258,7 @@ def test_failing_addresses_make_room_for_new_ones() -> None:
     table.hint("10.9.9.9:1", node("new"))
     table.hint("10.9.9.8:1", node("too many"))
     assert len(table) == 512
-    table.failed(attempt, now=0)  # its dial ends after it was forgotten
+    table.failed(attempt, now=0)  # The dial finishes after its entry was dropped.
     hosts = set()
     for n in range(600):
         attempt = table.next_attempt(now=n * EAGER + 0.01 * n)
@@ -277,7 +277,7 @@ def test_configured_peers_are_limited(count: int) -> None:
     assert len(table) == 1000
 
 
-def test_a_neighbour_none_of_whose_addresses_answers_is_silent() -> None:
+def test_announced_node_is_unresponsive_only_if_all_its_addresses_fail() -> None:
     table = Table()
     table.hint("10.0.0.2:1", BOB)
     table.hint("10.0.0.3:1", EVE)
@@ -293,11 +293,11 @@ def test_a_neighbour_none_of_whose_addresses_answers_is_silent() -> None:
         else:
             table.failed(attempt, now=now)
     assert table.silent == 1
-    table.members.add(BOB)  # it dialled us
+    table.members.add(BOB)  # Bob has dialed this node.
     assert table.silent == 0
 
 
-def test_with_enough_links_few_are_dialled_and_none_that_is_no_longer_announced() -> None:
+def test_node_with_enough_links_dials_slowly_and_drops_stale_hints() -> None:
     table = Table()
     table.looking = Looking(pause=SATED)
     for number in range(2, 8):
@@ -305,7 +305,7 @@ def test_with_enough_links_few_are_dialled_and_none_that_is_no_longer_announced(
     assert [when for when, _ in table.starts(until=1000)] == [0, SATED, 2 * SATED]
 
 
-def test_a_leaf_in_a_crowd_dials_only_what_is_configured() -> None:
+def test_leaf_in_a_large_cluster_dials_only_configured_peers() -> None:
     table = Table()
     table.hint("10.0.0.2:1")
     table.looking = Looking(pause=math.inf)
@@ -313,7 +313,7 @@ def test_a_leaf_in_a_crowd_dials_only_what_is_configured() -> None:
     assert table.starts() == [(0, "peer.example.com")]
 
 
-def test_a_node_with_some_links_dials_few_announced_nodes_at_once_and_still_what_is_configured() -> None:
+def test_limit_on_concurrent_mdns_dials_does_not_block_configured_peers() -> None:
     table = Table()
     table.looking = Looking(at_once=2)
     for number in range(2, 8):

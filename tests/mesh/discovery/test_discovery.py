@@ -1,4 +1,4 @@
-"""Nodes are found through every source of addresses."""
+"""Tests that discovery finds nodes through every source of addresses."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ BOBS = at("10.0.0.2:4000")
 
 @dataclass
 class Network:
-    """Nodes by address. `members` have answered and not left since."""
+    """A fake network with nodes by address. `members` are the nodes that have responded and not left since."""
 
     nodes: dict[Address, str]
     members: set[str] = field(default_factory=set)
@@ -63,7 +63,7 @@ async def run_for(seconds: float, discovery: Discovery) -> None:
         await discovery.run(HERE)
 
 
-async def test_configured_peer_is_met(autojump_clock: trio.testing.MockClock) -> None:
+async def test_configured_peer_is_dialed(autojump_clock: trio.testing.MockClock) -> None:
     network = Network({BOBS: BOB})
     discovery = network.discovery(AddressSources(peers=(BOBS,)))
     async with trio.open_nursery() as nursery:
@@ -74,7 +74,7 @@ async def test_configured_peer_is_met(autojump_clock: trio.testing.MockClock) ->
 
 
 class Resolver(trio.abc.HostnameResolver):
-    """Resolves one name, or never answers."""
+    """A fake resolver that returns `addresses` for any name, or hangs if there are none."""
 
     def __init__(self, *addresses: str) -> None:
         self.addresses = addresses
@@ -132,7 +132,7 @@ async def test_late_peer_is_found(autojump_clock: trio.testing.MockClock) -> Non
         nursery.cancel_scope.cancel()
 
 
-async def test_mdns_hint_is_dialled(autojump_clock: trio.testing.MockClock) -> None:
+async def test_mdns_hint_is_dialed(autojump_clock: trio.testing.MockClock) -> None:
     network = Network({BOBS: BOB})
     send, hints = trio.open_memory_channel[Hint](10)
     discovery = network.discovery(AddressSources(hints=hints))
@@ -145,7 +145,7 @@ async def test_mdns_hint_is_dialled(autojump_clock: trio.testing.MockClock) -> N
         nursery.cancel_scope.cancel()
 
 
-async def test_hint_with_wrong_node_id_makes_no_member(
+async def test_hint_with_wrong_node_id_adds_no_member(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     network = Network({BOBS: BOB})
@@ -165,24 +165,24 @@ def data(tmp_path: Path) -> Path:
 
 async def test_next_run_dials_remembered_members(autojump_clock: trio.testing.MockClock, data: Path) -> None:
     await run_for(1, Network({BOBS: BOB}).discovery(AddressSources((BOBS,), KnownPeers(data, "tag"))))
-    again = Network({BOBS: BOB})
-    await run_for(1, again.discovery(AddressSources(remembered=KnownPeers(data, "tag"))))
-    assert again.members == {BOB}
+    second_run = Network({BOBS: BOB})
+    await run_for(1, second_run.discovery(AddressSources(remembered=KnownPeers(data, "tag"))))
+    assert second_run.members == {BOB}
 
 
 async def test_first_member_is_saved_at_once(autojump_clock: trio.testing.MockClock, data: Path) -> None:
     remembered = KnownPeers(data, "tag")
-    end = Endpoint("10.0.0.2", 4000)
+    endpoint = Endpoint("10.0.0.2", 4000)
     discovery = Network({}).discovery(AddressSources(remembered=remembered))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(discovery.run, HERE)
         await trio.sleep(5)
         discovery.met(BOB)
         await trio.testing.wait_all_tasks_blocked()
-        discovery.met(BOB, [end])
+        discovery.met(BOB, [endpoint])
         await trio.testing.wait_all_tasks_blocked()
-        assert remembered.read() == (KnownPeer(BOB, (end,)),)
-        discovery.met(EVE, [end])
+        assert remembered.read() == (KnownPeer(BOB, (endpoint,)),)
+        discovery.met(EVE, [endpoint])
         await trio.sleep(2)
         assert [member.node_id for member in remembered.read()] == [EVE, BOB]
         nursery.cancel_scope.cancel()
@@ -204,35 +204,37 @@ async def test_saves_are_batched(
     assert len(written) < 10
 
 
-async def test_unreached_configured_address_is_reported(
+async def test_unreachable_configured_address_is_reported(
     autojump_clock: trio.testing.MockClock, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    mute, missing = at("10.0.0.8:4000"), at("10.0.0.9:4000")
-    network = Network({BOBS: BOB}, silent={mute})
+    unresponsive, missing = at("10.0.0.8:4000"), at("10.0.0.9:4000")
+    network = Network({BOBS: BOB}, silent={unresponsive})
     send, hints = trio.open_memory_channel[Hint](1)
     send.send_nowait(Hint(EVE, (at("10.0.0.7:4000"),)))
-    discovery = network.discovery(AddressSources(peers=(mute, missing, BOBS), hints=hints))
+    discovery = network.discovery(AddressSources(peers=(unresponsive, missing, BOBS), hints=hints))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(discovery.run, HERE)
         await trio.sleep(20)
-        told = dict(discovery.statistics().unreached)
-        assert told == {mute: "timed out after 5 s", missing: "[Errno 111] Connection refused"}
+        reasons = dict(discovery.statistics().unreached)
+        assert reasons == {unresponsive: "timed out after 5 s", missing: "[Errno 111] Connection refused"}
         network.nodes[missing] = EVE
         await trio.sleep(60)
-        assert [address for address, _ in discovery.statistics().unreached] == [mute]
+        assert [address for address, _ in discovery.statistics().unreached] == [unresponsive]
         nursery.cancel_scope.cancel()
-    said = [line for line in capsys.readouterr().out.splitlines() if "failed to connect to a peer address" in line]
-    assert len(said) == 2
+    warnings = [
+        line for line in capsys.readouterr().out.splitlines() if "failed to connect to a peer address" in line
+    ]
+    assert len(warnings) == 2
 
 
 async def test_saved_members_are_ordered_latest_first(autojump_clock: trio.testing.MockClock, data: Path) -> None:
-    end = Endpoint("10.0.0.2", 4000)
+    endpoint = Endpoint("10.0.0.2", 4000)
     remembered = KnownPeers(data, "tag")
-    remembered.write([KnownPeer(BOB, (end,)), KnownPeer(EVE, (end,))])
+    remembered.write([KnownPeer(BOB, (endpoint,)), KnownPeer(EVE, (endpoint,))])
     discovery = Network({}).discovery(AddressSources(remembered=remembered))
-    discovery.met(EVE, [end])
-    discovery.met(node("new"), [end])
-    discovery.met(EVE)  # its addresses stay
+    discovery.met(EVE, [endpoint])
+    discovery.met(node("new"), [endpoint])
+    discovery.met(EVE)  # Eve's addresses are kept.
     await run_for(1, discovery)
     assert [member.node_id for member in remembered.read()] == [EVE, node("new"), BOB]
 
@@ -253,10 +255,10 @@ async def test_offline_start_keeps_remembered_members(autojump_clock: trio.testi
         nursery.cancel_scope.cancel()
 
 
-async def test_silent_addresses_do_not_block_others(autojump_clock: trio.testing.MockClock) -> None:
-    silent = [at(f"10.0.0.{n}:4000") for n in range(100, 120)]
-    network = Network({BOBS: BOB}, silent=set(silent))
-    discovery = network.discovery(AddressSources(peers=(*silent, BOBS)))
+async def test_unresponsive_addresses_do_not_block_others(autojump_clock: trio.testing.MockClock) -> None:
+    unresponsive = [at(f"10.0.0.{n}:4000") for n in range(100, 120)]
+    network = Network({BOBS: BOB}, silent=set(unresponsive))
+    discovery = network.discovery(AddressSources(peers=(*unresponsive, BOBS)))
     await run_for(20, discovery)
     assert network.members == {BOB}
 
@@ -271,7 +273,7 @@ async def test_simultaneous_start_needs_few_dials(
 
     async def dial(address: Address, expect: str | None) -> str:
         found = await Network.dial(network, address, expect)
-        network.members.update(network.nodes.values())  # membership tells of all others
+        network.members.update(network.nodes.values())  # The membership protocol reveals all other nodes.
         return found
 
     network.dial = dial  # type: ignore[method-assign]
@@ -280,42 +282,42 @@ async def test_simultaneous_start_needs_few_dials(
 
 
 async def test_ipv6_address_keeps_its_scope(autojump_clock: trio.testing.MockClock, data: Path) -> None:
-    there = Address("fe80::2%eth0", 4000)
-    network = Network({there: BOB})
+    address = Address("fe80::2%eth0", 4000)
+    network = Network({address: BOB})
     send, hints = trio.open_memory_channel[Hint](10)
-    send.send_nowait(Hint(BOB, (there,)))
+    send.send_nowait(Hint(BOB, (address,)))
     remembered = KnownPeers(data, "tag")
     await run_for(1, network.discovery(AddressSources(hints=hints, remembered=remembered)))
     assert network.members == {BOB}
-    assert remembered.read() == ()  # it means nothing in another run
+    assert remembered.read() == ()  # A scope is meaningless in another run.
 
 
 async def test_dns_is_queried_once_on_each_network(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    network, asked = Network({BOBS: BOB}), []
+    network, queries = Network({BOBS: BOB}), []
 
     async def ask(here: Presence) -> tuple[Address, ...]:
         await trio.lowlevel.checkpoint()
-        asked.append(here)
+        queries.append(here)
         return (BOBS,)
 
     discovery = network.discovery(AddressSources(service=ask))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(discovery.run, HERE)
         await trio.sleep(100)
-        assert asked == [HERE]
+        assert queries == [HERE]
         assert network.members == {BOB}
         elsewhere = presence([interface("eth0", InterfaceKind.WIRED, "10.0.7.1/24")], "", 4000)
         discovery.move(elsewhere)
         await trio.sleep(100)
-        assert asked == [HERE, elsewhere]
+        assert queries == [HERE, elsewhere]
         nursery.cancel_scope.cancel()
 
 
 @pytest.mark.parametrize("was_reached", [True, False])
 @pytest.mark.parametrize("configured", [BOBS, at("bob.example.com:4000")], ids=["address", "name"])
-async def test_a_configured_peer_that_dialled_us_is_not_reported_as_unreached(
+async def test_configured_peer_that_dialed_us_is_not_reported_as_unreachable(
     autojump_clock: trio.testing.MockClock, configured: Address, was_reached: bool
 ) -> None:
     trio.socket.set_custom_hostname_resolver(Resolver(BOBS.host))
@@ -346,7 +348,7 @@ async def test_a_configured_peer_that_dialled_us_is_not_reported_as_unreached(
     ],
     ids=str,
 )
-async def test_only_an_announced_node_that_was_never_reachable_counts_against_the_network(
+async def test_only_announced_nodes_that_were_never_reachable_count_as_unresponsive(
     autojump_clock: trio.testing.MockClock, story: list[str], silent: int
 ) -> None:
     network = Network({}, silent={BOBS} if "drops" in story else set())

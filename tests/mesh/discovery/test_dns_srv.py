@@ -1,4 +1,4 @@
-"""Nodes from DNS SRV records, and harmless handling of bad answers."""
+"""Tests for discovery through DNS SRV records, including bad responses."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ NAME = "_p2pmods._tcp.example.org."
 
 @dataclass
 class NameServer:
-    """`records` are SRV data. `spoil` changes an answer; None sends none."""
+    """A fake DNS server that serves `records`. `corrupt` alters each response, or returns None to drop it."""
 
     records: list[str] = field(default_factory=list)
     kind: str = "SRV"
@@ -45,11 +45,11 @@ class NameServer:
     hosts: dict[str, list[str]] = field(default_factory=dict)
 
     def resolver(self) -> dns.resolver.Resolver:
-        made = dns.resolver.Resolver(configure=False)
-        made.nameservers, made.port = ["127.0.0.1"], self.port
-        made.search = [dns.name.from_text(domain) for domain in self.search]
-        made.domain = dns.name.root
-        return made
+        resolver = dns.resolver.Resolver(configure=False)
+        resolver.nameservers, resolver.port = ["127.0.0.1"], self.port
+        resolver.search = [dns.name.from_text(domain) for domain in self.search]
+        resolver.domain = dns.name.root
+        return resolver
 
     async def serve(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         with trio.socket.socket(trio.socket.AF_INET, trio.socket.SOCK_DGRAM) as sock:
@@ -71,7 +71,7 @@ class NameServer:
             response.answer.append(dns.rrset.from_text_list(name, 60, "IN", self.kind, self.records))
         return response.to_wire()
 
-    # Of host names.
+    # The host name resolver interface
 
     async def getaddrinfo(self, host: bytes | str, *_: object, **__: object) -> list[Any]:
         await trio.lowlevel.checkpoint()
@@ -165,7 +165,7 @@ def with_flags(data: bytes, flags: int) -> bytes:
 
 
 def looping(data: bytes) -> bytes:
-    """A name whose compression pointer points to itself."""
+    """Replace the answer's name with a compression pointer to itself."""
     at = len(data.partition(b"\x07example\x03org\x00")[0]) + len(b"\x07example\x03org\x00") + 4
     return data[:at] + (0xC000 | at).to_bytes(2, "big") + data[at + 2 :]
 
@@ -179,15 +179,15 @@ def looping(data: bytes) -> bytes:
         lambda data: data[:20],
         lambda data: data[:-1],
         lambda data: data + b"\x00" * 40,
-        lambda data: bytes([data[0] ^ 1]) + data[1:],  # the id of another question
+        lambda data: bytes([data[0] ^ 1]) + data[1:],  # the ID of another query
         lambda data: data.replace(b"\x07example", b"\x07elsewhe"),
-        lambda data: with_flags(data, dns.flags.TC),  # come again by TCP, where nobody is
+        lambda data: with_flags(data, dns.flags.TC),  # asks for a retry over TCP, where nothing is listening
         lambda data: data[:4] + b"\xff" * 8 + data[12:],
         looping,
     ],
     ids=["silence", "nothing", "zeros", "cut", "cut at the end", "longer", "id", "question", "tc", "counts", "loop"],
 )
-async def test_malformed_dns_answers_are_ignored(spoil: Callable[[bytes], bytes | None]) -> None:
+async def test_malformed_dns_responses_are_ignored(spoil: Callable[[bytes], bytes | None]) -> None:
     async with name_server("0 0 4001 seed.example.org.", hosts=HOSTS, spoil=spoil) as server:
         with trio.fail_after(10):
             assert await named_nodes(LAN, server.resolver) == ()
@@ -204,12 +204,12 @@ async def test_other_record_types_are_ignored() -> None:
         assert await named_nodes(LAN, server.resolver) == ()
 
 
-# When it is asked.
+# When DNS discovery is enabled
 
 
 def settings(tmp_path: Path, environ: dict[str, str], **flags: object) -> Any:
-    given = {"data": str(tmp_path), "upstream": "off", "sumdb": "off", "private": "", **flags}
-    return load_config({**given, "module_cache": "off", "gopath": str(tmp_path)}, environ, lambda: None)
+    values = {"data": str(tmp_path), "upstream": "off", "sumdb": "off", "private": "", **flags}
+    return load_config({**values, "module_cache": "off", "gopath": str(tmp_path)}, environ, lambda: None)
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""The kind of an interface, by /sys/class/net or by name."""
+"""Tests for classifying network interfaces by /sys/class/net, by adapter type or by name."""
 
 from __future__ import annotations
 
@@ -27,16 +27,16 @@ class Sysfs:
     def add(
         self, name: str, index: int, *has: str, flags: int = UP, peer: int = 0, devtype: str = "", arp: int = 1
     ) -> Path:
-        """`peer` is the iflink if it is another interface's index. `has` are entries that exist."""
-        place = self.root / name
-        place.mkdir()
+        """Add an interface. `peer` is its iflink if that differs from `index`. `entries` are subdirectories."""
+        directory = self.root / name
+        directory.mkdir()
         values = {"ifindex": index, "iflink": peer or index, "flags": hex(flags), "type": arp}
         for file, value in values.items():
-            (place / file).write_text(f"{value}\n")
-        (place / "uevent").write_text((f"DEVTYPE={devtype}\n" if devtype else "") + f"INTERFACE={name}\n")
+            (directory / file).write_text(f"{value}\n")
+        (directory / "uevent").write_text((f"DEVTYPE={devtype}\n" if devtype else "") + f"INTERFACE={name}\n")
         for entry in has:
-            (place / entry).mkdir(parents=True)
-        return place
+            (directory / entry).mkdir(parents=True)
+        return directory
 
     def kind(self, name: str) -> InterfaceKind | None:
         return kind_by_sysfs(self.root, name, int((self.root / name / "ifindex").read_text()))
@@ -61,12 +61,12 @@ def test_interfaces_of_a_laptop(sysfs: Sysfs) -> None:
 
 
 @pytest.mark.parametrize("name", ["eth7", "work"])
-def test_tunnels_are_recognised_under_any_name(sysfs: Sysfs, name: str) -> None:
+def test_tunnels_are_recognized_under_any_name(sysfs: Sysfs, name: str) -> None:
     sysfs.add(f"{name}-tun", 2, "tun_flags", flags=0x10D1, arp=65534)
     sysfs.add(f"{name}-tap", 3, "tun_flags")
     sysfs.add(f"{name}-wg", 4, flags=0xD1, arp=65534, devtype="wireguard")
     sysfs.add(f"{name}-ppp", 5, flags=0x10D1, arp=512)
-    assert {sysfs.kind(place.name) for place in sysfs.root.iterdir()} == {InterfaceKind.VPN}
+    assert {sysfs.kind(directory.name) for directory in sysfs.root.iterdir()} == {InterfaceKind.VPN}
 
 
 def test_veth_pairs_on_a_host_are_containers(sysfs: Sysfs) -> None:
@@ -82,7 +82,7 @@ def test_veth_pairs_on_a_host_are_containers(sysfs: Sysfs) -> None:
 def test_veth_in_a_namespace_is_wired(sysfs: Sysfs) -> None:
     sysfs.add("lo", 1, flags=0x9, arp=772)
     sysfs.add("eth0", 2, peer=9)
-    sysfs.add("eth1", 3)  # its other end happens to have the same number there
+    sysfs.add("eth1", 3)  # Its other end happens to have the same index in the other namespace.
     assert sysfs.kind("eth0") is InterfaceKind.WIRED
     assert sysfs.kind("eth1") is InterfaceKind.WIRED
 
@@ -151,7 +151,7 @@ def test_kind_by_name(name: str, kind: InterfaceKind) -> None:
     assert kind_by_name(name) is kind
 
 
-def test_only_lans_are_ordinary() -> None:
+def test_only_wired_wifi_and_lan_kinds_count_as_lan() -> None:
     assert {kind for kind in InterfaceKind if kind.is_ordinary} == {
         InterfaceKind.WIRED,
         InterfaceKind.WIFI,
@@ -184,11 +184,11 @@ SOFTWARE = Adapter(6, b"its own", is_hardware=False)
         ("VirtualBox Host-Only Ethernet Adapter", replace(SOFTWARE, is_hardware=True), "bridge"),
     ],
 )
-def test_windows_tells_the_kind_by_more_than_a_name(description, adapter, kind):
+def test_windows_kind_depends_on_adapter_type_and_mac_address(description, adapter, kind):
     assert kind_on_windows(description, adapter, [CARD, RADIO, adapter]) == kind
 
 
-def test_a_windows_without_any_card_uses_what_it_has():
+def test_windows_without_a_physical_card_uses_its_virtual_adapter():
     assert kind_on_windows("Hyper-V Virtual Ethernet Adapter", SOFTWARE, [SOFTWARE]).is_ordinary
 
 
@@ -198,11 +198,15 @@ def test_the_address_of_an_unplugged_card_is_not_announced(monkeypatch):
     monkeypatch.setattr(
         interfaces, "windows_adapters", lambda: {1: replace(CARD, is_up=False), 2: RADIO, 3: SOFTWARE}
     )
-    here, _ = interfaces.current_presence(None, 3071)
-    assert (here.announced, here.tunnels) == (("10.0.2.1",), {"10.0.3.1"})
+    local, _ = interfaces.current_presence(None, 3071)
+    assert (local.announced, local.tunnels) == (("10.0.2.1",), {"10.0.3.1"})
 
 
 @pytest.mark.windows("its table of adapters")
-def test_windows_is_asked():
-    (loopback,) = (one for one in interfaces.read_interfaces() if any(ip.ip.is_loopback for ip in one.addresses))
+def test_windows_adapter_table_includes_loopback():
+    (loopback,) = (
+        interface
+        for interface in interfaces.read_interfaces()
+        if any(ip.ip.is_loopback for ip in interface.addresses)
+    )
     assert windows_adapters()[loopback.index] == Adapter(24, b"", is_hardware=False)

@@ -1,4 +1,4 @@
-"""A node publishes those of this machine's addresses that neighbours can use."""
+"""Tests that a node publishes only those of its addresses that peers can use."""
 
 from __future__ import annotations
 
@@ -61,46 +61,47 @@ def test_one_multicast_address_per_interface() -> None:
 
 
 def test_announced_addresses_match_the_record() -> None:
-    here = presence([LO, ETH, WIFI], "", 4000)
-    assert here.announced == tuple(endpoint.host for endpoint in here.endpoints)
+    local = presence([LO, ETH, WIFI], "", 4000)
+    assert local.announced == tuple(endpoint.host for endpoint in local.endpoints)
 
 
 def test_network_with_link_local_addresses_only() -> None:
-    here = presence([LO, interface("eth0", InterfaceKind.WIRED, "fe80::5/64")], "", 4000)
-    assert here.endpoints == ()
-    assert here.announced == here.multicast == ("fe80::5",)
+    local = presence([LO, interface("eth0", InterfaceKind.WIRED, "fe80::5/64")], "", 4000)
+    assert local.endpoints == ()
+    assert local.announced == local.multicast == ("fe80::5",)
 
 
-def test_near_means_same_subnet() -> None:
-    here = presence([LO, ETH, VPN], "", 4000)
-    assert here.is_near("192.168.1.77")
-    assert here.is_near("fe80::1%3")
-    assert not here.is_near("192.168.2.77")
-    assert not here.is_near("10.8.0.9")
-    assert not here.is_near("example.com")
+def test_is_on_local_subnet() -> None:
+    local = presence([LO, ETH, VPN], "", 4000)
+    assert local.is_near("192.168.1.77")
+    assert local.is_near("fe80::1%3")
+    assert not local.is_near("192.168.2.77")
+    assert not local.is_near("10.8.0.9")
+    assert not local.is_near("example.com")
 
 
-def test_vpn_addresses_are_tunnels_unless_chosen() -> None:
+def test_vpn_addresses_exclude_the_listening_address() -> None:
     other = interface("wg0", InterfaceKind.VPN, "10.99.0.2/24", "fd00::2/64")
     assert presence([LO, ETH, VPN, other], "", 4000).tunnels == {"10.8.0.2", "10.99.0.2", "fd00::2"}
     assert presence([LO, ETH, VPN, other], "10.99.0.2", 4000).tunnels == {"10.8.0.2", "fd00::2"}
     assert presence([LO, ETH], "", 4000).tunnels == frozenset()
 
 
-def test_containers_do_not_change_the_presence() -> None:
+def test_container_interfaces_do_not_change_local_addresses() -> None:
     veth = interface("veth1a2b", InterfaceKind.CONTAINER, "fe80::7/64")
     assert presence([LO, ETH, DOCKER, veth], "", 4000) == presence([LO, ETH], "", 4000)
     assert presence([LO, ETH, WIFI], "", 4000) != presence([LO, ETH], "", 4000)
     assert presence([LO, ETH, VPN], "", 4000) != presence([LO, ETH], "", 4000)
 
 
-def test_address_is_same_while_its_interface_is_unchanged() -> None:
+def test_is_interface_unchanged() -> None:
     before = presence([LO, ETH, WIFI], "", 4000)
     without_scopes = interface("eth0", InterfaceKind.WIRED, "192.168.1.5/24", "fd00::5/64")
     now = presence([LO, without_scopes, WIFI, VPN], "", 4000)
     assert now.is_same_at("192.168.2.5", before)
     assert now.is_same_at("::1", before)
-    assert not now.is_same_at("192.168.1.5", before)  # it was down, say, and is up again
+    # The interface has changed, for example by going down and up again.
+    assert not now.is_same_at("192.168.1.5", before)
     assert not now.is_same_at("10.8.0.2", before)
     assert not now.is_same_at("fe80::5%eth0", before)
     assert not now.is_same_at("", before)
@@ -108,7 +109,7 @@ def test_address_is_same_while_its_interface_is_unchanged() -> None:
 
 
 def test_this_machine_has_a_loopback_interface() -> None:
-    assert any(one.kind is InterfaceKind.LOOPBACK and not one.is_used for one in read_interfaces())
+    assert any(iface.kind is InterfaceKind.LOOPBACK and not iface.is_used for iface in read_interfaces())
 
 
 def test_user_can_choose_the_interfaces(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
@@ -117,8 +118,8 @@ def test_user_can_choose_the_interfaces(monkeypatch: pytest.MonkeyPatch, tmp_pat
         ifaddr.Adapter("tun0", "tun0", [ifaddr.IP(("fd00::1%4", 0, 4), 64, "tun0")], index=3),
     ]
     monkeypatch.setattr(ifaddr, "get_adapters", lambda: adapters)
-    assert [one.name for one in read_interfaces(sysfs=tmp_path) if one.is_used] == ["eth0"]
-    assert [one.name for one in read_interfaces(frozenset({"tun0"}), sysfs=tmp_path) if one.is_used] == ["tun0"]
+    assert [iface.name for iface in read_interfaces(sysfs=tmp_path) if iface.is_used] == ["eth0"]
+    assert [iface.name for iface in read_interfaces(frozenset({"tun0"}), sysfs=tmp_path) if iface.is_used] == ["tun0"]
 
 
 def test_many_containers_do_not_hide_the_lan(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
@@ -129,7 +130,7 @@ def test_many_containers_do_not_hide_the_lan(monkeypatch: pytest.MonkeyPatch, tm
     monkeypatch.setattr(ifaddr, "get_adapters", lambda: adapters)
     found = read_interfaces(sysfs=tmp_path)
     assert len(found) == 256
-    assert [one.name for one in found if one.is_used] == ["eth0"]
+    assert [iface.name for iface in found if iface.is_used] == ["eth0"]
 
 
 @pytest.mark.parametrize(
@@ -156,7 +157,7 @@ def test_machine_without_battery_is_on_mains(tmp_path: Path, monkeypatch: pytest
     assert on_mains(tmp_path) is None
 
 
-def test_record_flags_need_certainty() -> None:
+def test_record_flags_are_set_only_when_certain() -> None:
     assert record_flags([ETH, WIFI], mains=True) == WIRED | MAINS
     assert record_flags([WIFI, VPN], mains=None) == 0
     assert record_flags([interface("en0", InterfaceKind.LAN, "10.0.0.1/8")], mains=False) == 0

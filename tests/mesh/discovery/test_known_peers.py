@@ -1,4 +1,4 @@
-"""The file of members known from earlier runs."""
+"""Tests for the file of peers that are known from earlier runs."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def test_swarms_have_separate_files(data: Path) -> None:
     assert "10.0.0.1" not in str([path.name for path in data.rglob("*")])
 
 
-def test_missing_file_is_empty(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_file_reads_as_empty(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     logs = captured_log(monkeypatch, known_peers)
     assert KnownPeers(data, "tag").read() == ()
     assert logs == []
@@ -55,7 +55,7 @@ def test_missing_file_is_empty(data: Path, monkeypatch: pytest.MonkeyPatch) -> N
     ],
     ids=["empty", "noise", "too long", "something else", "cut"],
 )
-def test_damaged_file_is_empty(data: Path, content: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_damaged_file_reads_as_empty(data: Path, content: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
     logs = captured_log(monkeypatch, known_peers)
     remembered = KnownPeers(data, "tag")
     remembered.write(MEMBERS)
@@ -66,7 +66,7 @@ def test_damaged_file_is_empty(data: Path, content: bytes, monkeypatch: pytest.M
     assert remembered.read() == MEMBERS
 
 
-def test_invalid_node_id_means_damaged(data: Path) -> None:
+def test_file_with_an_invalid_node_id_reads_as_empty(data: Path) -> None:
     remembered = KnownPeers(data, "tag")
     remembered.write(MEMBERS)
     remembered.path.write_bytes(remembered.path.read_bytes().replace(BOB.encode(), BOB.upper().encode()))
@@ -74,8 +74,8 @@ def test_invalid_node_id_means_damaged(data: Path) -> None:
 
 
 def test_members_are_limited_and_stay_readable(data: Path) -> None:
-    ends = tuple(Endpoint(f"2001:db8:1111:2222:3333:4444:5555:{n:04x}", 65535) for n in range(0x1111, 0x1119))
-    many = [KnownPeer(node(str(n)), ends) for n in range(MAX_MEMBERS + 50)]
+    endpoints = tuple(Endpoint(f"2001:db8:1111:2222:3333:4444:5555:{n:04x}", 65535) for n in range(0x1111, 0x1119))
+    many = [KnownPeer(node(str(n)), endpoints) for n in range(MAX_MEMBERS + 50)]
     KnownPeers(data, "tag").write(many)
     assert KnownPeers(data, "tag").read() == tuple(many[:MAX_MEMBERS])
 
@@ -87,12 +87,12 @@ def test_left_over_temporary_file_is_replaced(data: Path) -> None:
 
 
 def test_write_failure_is_only_logged(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    def full(*_: object) -> int:
+    def disk_full(*_: object) -> int:
         raise OSError(28, "No space left on device")
 
     remembered = KnownPeers(data, "tag")
     remembered.write(MEMBERS)
-    monkeypatch.setattr("p2pmods.system.files.pwrite", full)
+    monkeypatch.setattr("p2pmods.system.files.pwrite", disk_full)
     with pytest.raises(StoreError, match="the disk is full"):
         remembered.write(())
     logs = captured_log(monkeypatch, known_peers)

@@ -1,4 +1,4 @@
-"""Discovery by multicast DNS, on the loopback interface. False announcements make hints at most."""
+"""Tests for mDNS discovery on the loopback interface. A forged announcement can produce at most a hint."""
 
 from __future__ import annotations
 
@@ -31,11 +31,12 @@ from p2pmods.mesh.limits import DiscoveryLimits
 from p2pmods.protocol.identity.key import id_of_public
 from p2pmods.protocol.roles.discovery_effort import Looking
 from tests.mesh.samples import captured_log, interface
+from tests.polling import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator
 
-PATIENCE = 20.0  # seconds; everything here takes a tenth of one
+PATIENCE = 20.0  # seconds; each step normally takes about 0.1 s
 NOWHERE = presence([interface("tun0", InterfaceKind.VPN, "10.8.0.2/24")], "", 4000)
 
 
@@ -44,7 +45,7 @@ def here(port: int) -> Presence:
 
 
 def somebody() -> str:
-    """A unique node id, as tests run in parallel."""
+    """Return a unique node ID, because tests run in parallel."""
     return id_of_public(secrets.token_bytes(32))
 
 
@@ -55,7 +56,7 @@ def tag() -> str:
 
 @asynccontextmanager
 async def announced(tag: str, port: int, **limits: Any) -> AsyncIterator[tuple[Mdns, str]]:
-    """A node that announces itself on the loopback interface, and its id."""
+    """Run a node that announces itself on the loopback interface, and yield it with its ID."""
     node_id = somebody()
     mdns = Mdns(node_id, tag, DiscoveryLimits(**limits))
     async with trio.open_nursery() as nursery:
@@ -70,14 +71,8 @@ async def heard(mdns: Mdns) -> tuple[str, Address]:
     return hint.node_id, hint.addresses[0]
 
 
-async def until(condition: Callable[[], bool]) -> None:
-    with trio.fail_after(PATIENCE):
-        while not condition():  # noqa: ASYNC110 - another thread makes it true
-            await trio.sleep(0.001)
-
-
 class Liar:
-    """Sends arbitrary mDNS packets."""
+    """Sends arbitrary mDNS announcements on the loopback interface."""
 
     def __init__(self) -> None:
         self.socket = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
@@ -86,12 +81,12 @@ class Liar:
     def say(
         self, node_id: str, text: dict[str, Any], port: int = 4666, host: str = "127.0.0.1", *, name: bytes = b""
     ) -> None:
-        """`name` replaces the node id, and must have its length."""
+        """Announce a node. `name` replaces the node ID in the packet, and must have the same length."""
         full = instance_name(node_id)
         info = zeroconf.ServiceInfo(
             SERVICE, full, port=port, server=full, properties=text, parsed_addresses=[host]
         )  # fmt: skip
-        out = zeroconf.DNSOutgoing(0x8400)  # type: ignore[attr-defined]  # an authoritative answer
+        out = zeroconf.DNSOutgoing(0x8400)  # type: ignore[attr-defined]  # an authoritative response
         for record in (info.dns_pointer(), info.dns_service(), info.dns_text(), *info.dns_addresses()):
             out.add_answer_at_time(record, 0)
         for packet in out.packets():
@@ -100,9 +95,9 @@ class Liar:
 
 @pytest.fixture
 def liar() -> Iterator[Liar]:
-    liar = Liar()
-    with liar.socket:
-        yield liar
+    forger = Liar()
+    with forger.socket:
+        yield forger
 
 
 async def test_two_nodes_on_one_machine_find_each_other(tag: str) -> None:
@@ -117,17 +112,17 @@ async def test_swarms_do_not_see_each_other(tag: str) -> None:
         assert ann.statistics().hints == 1
 
 
-async def test_moved_node_is_found_again(tag: str) -> None:
+async def test_node_is_found_again_after_its_address_changes(tag: str) -> None:
     async with announced(tag, 4001) as (ann, _), announced(tag, 4002) as (bob, bobs_id):
         assert await heard(ann) == (bobs_id, Address("127.0.0.1", 4002))
         bob.move(here(4003))
         assert await heard(ann) == (bobs_id, Address("127.0.0.1", 4003))
 
 
-async def test_moved_node_finds_the_others_again(tag: str) -> None:
+async def test_node_finds_the_others_again_after_a_network_change(tag: str) -> None:
     async with announced(tag, 4001) as (ann, _), announced(tag, 4002) as (_, bobs_id):
         assert await heard(ann) == (bobs_id, Address("127.0.0.1", 4002))
-        ann.move(here(4001))  # as after a sleep
+        ann.move(here(4001))  # as after a resume from sleep
         assert await heard(ann) == (bobs_id, Address("127.0.0.1", 4002))
 
 
@@ -137,7 +132,7 @@ async def test_the_goodbye_of_a_stopping_node_is_reported(tag: str) -> None:
         ann.on_goodbye = goodbyes.append
         async with announced(tag, 4002) as (_, bob):
             await heard(ann)
-        await until(lambda: bob in goodbyes)
+        await wait_until(lambda: bob in goodbyes)
 
 
 async def test_stopping_node_withdraws_its_announcement(tag: str) -> None:
@@ -193,7 +188,7 @@ async def test_real_node_is_found_despite_a_flood(tag: str, liar: Liar) -> None:
             await heard(bob)
         for _ in range(500):
             liar.say(somebody(), text_of(tag))
-        await until(lambda: ann.statistics().dropped > 0)
+        await wait_until(lambda: ann.statistics().dropped > 0)
         assert ann.hints.statistics().current_buffer_used <= MAX_WAITING
         async with announced(tag, 4003) as (eve, _):
             with trio.fail_after(PATIENCE):
@@ -209,31 +204,31 @@ async def test_lookups_during_a_flood_are_rate_limited(tag: str, liar: Liar) -> 
             await heard(ann)
             for _ in range(10):
                 liar.say(somebody(), text_of(tag))
-            await until(lambda: eve.statistics().hints == 12)
+            await wait_until(lambda: eve.statistics().hints == 12)
             assert ann.statistics().hints <= 2
 
 
 async def test_address_queries_are_limited(tag: str, liar: Liar, monkeypatch: pytest.MonkeyPatch) -> None:
-    asked: list[str] = []
+    queries: list[str] = []
     known: list[str] = []
 
-    class Silent(zeroconf.asyncio.AsyncServiceInfo):
+    class UnresponsiveServiceInfo(zeroconf.asyncio.AsyncServiceInfo):
         def load_from_cache(self, *_: object) -> bool:
             known.append(self.name)
             return False
 
         async def async_request(self, *_: object) -> bool:
-            asked.append(self.name)
+            queries.append(self.name)
             await asyncio.sleep(3600)
             return False
 
     async with announced(tag, 4001) as (ann, _), announced(tag, 4002):
         await heard(ann)
-        monkeypatch.setattr(zeroconf.asyncio, "AsyncServiceInfo", Silent)
+        monkeypatch.setattr(zeroconf.asyncio, "AsyncServiceInfo", UnresponsiveServiceInfo)
         for _ in range(40):
             liar.say(somebody(), text_of(tag))
-        await until(lambda: len(known) >= 80)  # both nodes look
-    assert len(asked) == 2 * DiscoveryLimits().asking
+        await wait_until(lambda: len(known) >= 80)  # Both nodes check their caches.
+    assert len(queries) == 2 * DiscoveryLimits().asking
 
 
 async def test_announcements_are_resolved_again_later(tag: str) -> None:
@@ -243,7 +238,7 @@ async def test_announcements_are_resolved_again_later(tag: str) -> None:
 
 
 class BusyTrio:
-    """The token of a trio loop that is busy."""
+    """A fake token for a trio loop that is too busy to run callbacks."""
 
     def __init__(self) -> None:
         self.later: list[tuple[Callable[..., None], tuple[object, ...]]] = []
@@ -255,20 +250,20 @@ class BusyTrio:
 
 def test_hints_are_bounded_while_trio_is_busy() -> None:
     trio_token = BusyTrio()
-    taken: list[Hint] = []
-    lost: list[int] = []
-    bridge = ThreadBridge(trio_token, lambda: None, taken.append, lambda: lost.append(1))  # type: ignore[arg-type]
+    received: list[Hint] = []
+    dropped: list[int] = []
+    bridge = ThreadBridge(trio_token, lambda: None, received.append, lambda: dropped.append(1))  # type: ignore[arg-type]
     for _ in range(1000):
         bridge.heard(Hint(somebody(), ()))
     assert len(trio_token.later) == 2
     for call, args in trio_token.later:
         call(*args)
-    assert len(taken) == MAX_WAITING
-    assert lost
+    assert len(received) == MAX_WAITING
+    assert dropped
 
 
 class Refusing:
-    """A zeroconf that fails to start, once or always."""
+    """A fake zeroconf that fails to start."""
 
     def __init__(self, error: Exception) -> None:
         self.error = error
@@ -285,17 +280,17 @@ class Refusing:
 async def test_missing_multicast_is_logged_once_and_retried(
     tag: str, error: Exception, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    refusing = Refusing(error)
-    monkeypatch.setattr(zeroconf.asyncio, "AsyncZeroconf", refusing)
+    failing = Refusing(error)
+    monkeypatch.setattr(zeroconf.asyncio, "AsyncZeroconf", failing)
     logs = captured_log(monkeypatch, mdns_module)
     async with announced(tag, 4001, try_again=0.001) as (ann, _):
-        await until(lambda: refusing.calls >= 3)
+        await wait_until(lambda: failing.calls >= 3)
         assert ann.statistics().problem == words(error)
     assert [entry["log_level"] for entry in logs if entry["log_level"] != "debug"] == ["warning"]
 
 
 class Deaf:
-    """A zeroconf without any usable interface."""
+    """A fake zeroconf that has no usable interface."""
 
     def __init__(self, **_: object) -> None:
         self.zeroconf = self.engine = self
@@ -309,7 +304,7 @@ class Deaf:
 async def test_interfaces_without_multicast_are_reported(tag: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(zeroconf.asyncio, "AsyncZeroconf", Deaf)
     async with announced(tag, 4001) as (ann, _):
-        await until(lambda: ann.statistics().problem == "no network interface supports multicast")
+        await wait_until(lambda: ann.statistics().problem == "no network interface supports multicast")
         monkeypatch.undo()
         ann.move(here(4001))
         async with announced(tag, 4002) as (_, bobs_id):
@@ -324,10 +319,10 @@ async def test_no_session_without_an_interface(autojump_clock: trio.testing.Mock
     assert "no network interface" in mdns.statistics().problem
 
 
-async def test_a_node_that_is_not_needed_answers_nobody_until_it_is(tag: str) -> None:
+async def test_node_responds_to_queries_only_while_it_announces_itself(tag: str) -> None:
     async with announced(tag, 4001) as (ann, anns_id):
         ann.look(Looking(announces=False, listens=False))
-        await until(lambda: ann._session is None)
+        await wait_until(lambda: ann._session is None)
         async with announced(tag, 4002) as (bob, bobs_id):
             ann.look(Looking(announces=False))
             assert (await heard(ann))[0] == bobs_id

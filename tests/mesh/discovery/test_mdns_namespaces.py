@@ -1,4 +1,4 @@
-"""Real multicast between machines: network namespaces with veth pairs into one bridge."""
+"""Tests for real multicast between machines, which are network namespaces connected to one bridge by veth pairs."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def ip(*arguments: str) -> None:
 
 
 def why_not() -> str:
-    """Why network namespaces do not work here, "" if they do."""
+    """Return why network namespaces are unavailable here, or "" if they work."""
     if sys.platform != "linux" or shutil.which("ip") is None:
         return "needs Linux and iproute2"
     if os.geteuid() != 0:
@@ -45,7 +45,7 @@ pytestmark = pytest.mark.skipif(bool(why_not()), reason=why_not())
 
 @dataclass
 class Lan:
-    """A switch, in its own namespace, and the machines on it. Nothing of it is visible outside."""
+    """A switch in its own namespace and the machines connected to it. None of this is visible to the host."""
 
     name: str
     nodes: list[subprocess.Popen[str]] = field(default_factory=list)
@@ -78,7 +78,7 @@ class Lan:
         return node
 
     def start_node(self, machine: str, directory: Path, listen: str, *peers: str) -> subprocess.Popen[str]:
-        """Start a real node that takes commands."""
+        """Start a real node that reads commands from its standard input."""
         command = [sys.executable, "-m", "tests.mesh.node_process", str(directory / machine), listen, *peers]
         (directory / machine).mkdir()
         node = subprocess.Popen(
@@ -125,7 +125,7 @@ def tell(node: subprocess.Popen[str], word: str) -> None:
 
 
 def wait_for(node: subprocess.Popen[str], *words: str) -> str:
-    """Wait for the first line that starts with these words."""
+    """Read the process's output until a line starts with these words, and return that line."""
     assert node.stdout is not None
     for line in node.stdout:
         sys.stdout.write(line)
@@ -182,7 +182,7 @@ def test_mdns_port_in_use_is_reported(lan: Lan) -> None:
 
 
 def test_unreachable_machines_share_through_a_director(lan: Lan, tmp_path: Path) -> None:
-    """There is no route between them, and each would reach itself at the other's address."""
+    """There is no route between Ann and Bob, and each would reach itself at the other's address."""
     lan.namespace("dan")
     for machine, address in (("ann", "10.78.1.2/24"), ("bob", "10.78.2.2/24")):
         lan.run(machine, "ip", "address", "flush", "dev", "eth0")
@@ -190,18 +190,18 @@ def test_unreachable_machines_share_through_a_director(lan: Lan, tmp_path: Path)
     lan.plug_in("dan", "10.78.1.1/24")
     lan.plug_in("dan", "10.78.2.1/24", cable="eth1")
     dan = lan.start_node("dan", tmp_path, ":4000")
-    middle = wait_for(dan, "ready").split()[1]
+    director = wait_for(dan, "ready").split()[1]
     ann, bob = (
         lan.start_node(machine, tmp_path, "127.0.0.1:4000", f"{at}:4000")
         for machine, at in (("ann", "10.78.1.1"), ("bob", "10.78.2.1"))
     )
     for node in (ann, bob):
         wait_for(node, "ready")
-        wait_for(node, "knows", middle)
+        wait_for(node, "knows", director)
     tell(ann, "get")
     wait_for(ann, "got", "upstream")
     wait_for(ann, "proven")
     for node in (ann, bob, dan):
         tell(node, "offline")
     tell(bob, "get")
-    wait_for(bob, "got", "peer", middle)
+    wait_for(bob, "got", "peer", director)

@@ -1,4 +1,4 @@
-"""Checks on records from multicast DNS."""
+"""Tests for the validation of mDNS records."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def test_txt_record_hides_the_swarms_name() -> None:
     assert sum(len(key) + len(value) + 2 for key, value in text.items()) <= MAX_TEXT
 
 
-def test_the_protocol_page_shows_what_is_on_the_wire() -> None:
+def test_protocol_docs_show_the_actual_txt_record() -> None:
     info = ServiceInfo(SERVICE, instance_name(ANN), properties=text_of(PUBLIC.discovery_tag))
     page = (Path(__file__).parents[3] / "docs" / "protocol" / "membership.md").read_text("utf-8")
     assert info.text.hex(" ") in page
@@ -88,7 +88,7 @@ def test_other_version_or_tag_is_ignored(text: dict[bytes, bytes | None]) -> Non
     assert not says_swarm(text, "tag")
 
 
-def test_near_and_private_addresses_are_accepted() -> None:
+def test_local_and_private_addresses_are_accepted() -> None:
     assert believed("198.51.100.7", "10.1.2.3", "2001:db8:1::7", "fd00::1") == [
         "198.51.100.7",
         "10.1.2.3",
@@ -104,7 +104,7 @@ def test_public_addresses_are_rejected() -> None:
 def test_loopback_addresses_are_rejected() -> None:
     assert believed("127.0.0.1", "::1", "127.9.9.9") == []
     hint = hint_of(BOB, ["127.0.0.1"], 4000, LOOPBACK)
-    assert hint is not None  # but several nodes on one machine find one another
+    assert hint is not None  # Several nodes on a machine without a network can still find each other.
 
 
 def test_multicast_and_unspecified_are_rejected() -> None:

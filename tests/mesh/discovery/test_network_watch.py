@@ -1,4 +1,4 @@
-"""Detection of sleep and of network changes."""
+"""Tests for detecting sleep and network changes."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def test_sleep_is_detected_once() -> None:
     assert detector.slept() == 0
 
 
-def test_clock_correction_is_no_sleep() -> None:
+def test_clock_correction_is_not_a_sleep() -> None:
     machine = Machine()
     detector = machine.detector()
     machine.asleep += 4.9

@@ -1,4 +1,4 @@
-"""The port for peers: the same for TCP and UDP and from run to run, with a clear error when it is taken."""
+"""Tests for the peer port: it is the same for TCP and UDP and across runs, and a conflict gives a clear error."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def test_port_is_kept_from_run_to_run(data: Path) -> None:
     assert (data / PORT_FILE).read_text() == f"{first}\n"
 
 
-def test_the_usual_port_is_taken_where_it_is_free(data: Path, taken: int) -> None:
+def test_preferred_port_is_used_if_it_is_free(data: Path, taken: int) -> None:
     with closing(open_sockets(LOOPBACK, data)) as sockets:
         free = sockets.port
     (data / PORT_FILE).unlink()

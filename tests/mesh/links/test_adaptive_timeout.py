@@ -1,4 +1,4 @@
-"""Where all answers are late a node waits longer, instead of asking ever more nodes. For dead ones it does not."""
+"""Tests that timeouts grow when all responses are late, but not because of a dead node."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from p2pmods.mesh.links.adaptive_timeout import PROMPT, RECENT, SLOWEST, Pace
 from p2pmods.mesh.links.dialer import HEAD_START
 from p2pmods.protocol.wire import mux
 from tests.mesh.world import Echo, Unheard, ask, world
+from tests.polling import wait_until
 
 
 @pytest.mark.parametrize(
@@ -23,51 +24,50 @@ from tests.mesh.world import Echo, Unheard, ask, world
         ([900] * 3, SLOWEST / PROMPT),
     ],
 )
-def test_two_of_the_last_three_answers_set_the_pace_for_a_while(took, stretch):
-    pace = Pace()
+def test_median_of_last_three_responses_scales_timeouts_until_it_expires(took, stretch):
+    timeout = Pace()
     for seconds in took:
-        pace.answered(asked=-seconds, now=0)
-    assert pace.stretch(now=RECENT) == stretch
-    assert pace.stretch(now=RECENT + 1) == 1
+        timeout.answered(asked=-seconds, now=0)
+    assert timeout.stretch(now=RECENT) == stretch
+    assert timeout.stretch(now=RECENT + 1) == 1
 
 
 def answer_when(links, event):
-    async def answer(call):
+    async def respond(call):
         await event.wait()
         await call.reply(call.message)
 
-    links.on(Unheard, answer)
+    links.on(Unheard, respond)
 
 
-async def test_an_answer_that_nobody_waits_for_any_more_makes_the_next_question_wait_longer(tmp_path):
+async def test_late_response_to_an_abandoned_request_extends_later_timeouts(tmp_path):
     async with world(tmp_path) as w:
-        ann, bob, is_late = await w.start(), await w.start(), trio.Event()
-        answer_when(bob, is_late)
+        ann, bob, may_respond = await w.start(), await w.start(), trio.Event()
+        answer_when(bob, may_respond)
         await ask(ann, bob)
         with pytest.raises(PeerSilent):
             await ann.ask(bob.node_id, Unheard(), 2 * PROMPT)
-        assert ann.pace.stretch(now=trio.current_time()) == 1  # it might be dead
-        is_late.set()
-        while not ann.pace.usual(now=trio.current_time()):  # noqa: ASYNC110 - nobody is told
-            await trio.sleep(0.01)
+        assert ann.pace.stretch(now=trio.current_time()) == 1  # Bob might be dead.
+        may_respond.set()
+        await wait_until(lambda: ann.pace.usual(now=trio.current_time()))
         assert ann.pace.stretch(now=trio.current_time()) >= 2
 
 
-async def test_a_question_under_way_waits_longer_when_others_are_answered_late(tmp_path, nursery):
+async def test_request_in_flight_waits_longer_when_other_responses_are_late(tmp_path, nursery):
     async with world(tmp_path) as w:
-        ann, bob, is_late = await w.start(), await w.start(), trio.Event()
-        answer_when(bob, is_late)
+        ann, bob, may_respond = await w.start(), await w.start(), trio.Event()
+        answer_when(bob, may_respond)
 
-        async def jam():
+        async def congest():
             ann.pace.answered(asked=trio.current_time() - SLOWEST, now=trio.current_time())
             await trio.sleep(0.7)
-            is_late.set()
+            may_respond.set()
 
-        nursery.start_soon(jam)
+        nursery.start_soon(congest)
         assert await ann.ask(bob.node_id, Unheard(), 0.5) == Unheard()
 
 
-async def test_a_question_gets_its_answer_or_the_refusal(tmp_path):
+async def test_ask_returns_the_response_or_raises_the_refusal(tmp_path):
     async with world(tmp_path) as w:
         ann, bob = await w.start(), await w.start()
         assert await ann.ask(bob.node_id, Echo("hello"), 30) == Echo("hello")
@@ -76,7 +76,7 @@ async def test_a_question_gets_its_answer_or_the_refusal(tmp_path):
 
 
 @pytest.mark.parametrize("is_jammed", [False, True])
-async def test_a_dial_that_is_as_slow_as_everything_else_needs_no_introduction(tmp_path, is_jammed):
+async def test_slow_dial_on_a_congested_network_needs_no_introduction(tmp_path, is_jammed):
     async with world(tmp_path) as w:
         ann, bob, introduced = await w.start(), await w.start(), trio.Event()
 
@@ -94,15 +94,15 @@ async def test_a_dial_that_is_as_slow_as_everything_else_needs_no_introduction(t
         assert introduced.is_set() != is_jammed
 
 
-async def test_a_link_is_not_given_up_for_a_ping_that_is_as_slow_as_everything_else(tmp_path, monkeypatch):
+async def test_slow_ping_on_a_congested_network_does_not_close_the_link(tmp_path, monkeypatch):
     async with world(tmp_path) as w:
         ann, bob = await w.start(), await w.start()
         await ask(ann, bob)
         monkeypatch.setattr(mux, "EAGER_IDLE", 0.0)
         monkeypatch.setattr(mux, "EAGER_PATIENCE", 1.0)
         ann.pace.answered(asked=trio.current_time() - SLOWEST, now=trio.current_time())
-        theirs = bob.table.find(ann.node_id)
-        theirs._is_blocked = True
+        bobs_link = bob.table.find(ann.node_id)
+        bobs_link._is_blocked = True
         w.nursery.start_soon(ask, ann, bob)
         await trio.sleep(1.3)
         assert ann.is_linked(bob.node_id)

@@ -1,4 +1,4 @@
-"""Peers that break the protocol: only their request fails, and its resources are freed."""
+"""Tests with peers that violate the protocol: only their own request fails, and its resources are freed."""
 
 from __future__ import annotations
 
@@ -27,14 +27,14 @@ HEAD = encode(Want(100))
 
 
 class Wire:
-    """Sends and receives single frames of one connection."""
+    """Sends and receives individual frames on one connection."""
 
     def __init__(self, stream: trio.SSLStream[trio.SocketStream]) -> None:
         self.stream = stream
         self._decoder = FrameDecoder()
 
     async def hear(self, kind: FrameKind) -> int:
-        """Wait for the next frame of this kind and return its id. Other frames are ignored."""
+        """Wait for the next frame of this kind and return its ID. Ignore other frames."""
         while data := await self.stream.receive_some():
             for frame in self._decoder.receive(bytes(data)):
                 if frame.kind is kind:
@@ -47,7 +47,7 @@ class Wire:
 
 @asynccontextmanager
 async def eve_who(w: World, acts: Callable[[Wire], Awaitable[None]]) -> AsyncIterator[str]:
-    """Eve's node id. Each connection to her is passed to `acts`, and closed when that returns."""
+    """Run Eve and yield her node ID. Each connection to her is passed to `script`, and closed when that returns."""
     context = contexts(SWARM, EVE, w.directory).server
 
     async def serve(stream: trio.SocketStream) -> None:
@@ -69,7 +69,7 @@ async def eve_who(w: World, acts: Callable[[Wire], Awaitable[None]]) -> AsyncIte
         nursery.cancel_scope.cancel()
 
 
-async def test_peer_dies_at_99_per_cent_of_a_body(tmp_path: Path) -> None:
+async def test_peer_dies_at_99_percent_of_a_body(tmp_path: Path) -> None:
     async def die(wire: Wire) -> None:
         request = await wire.hear(FrameKind.REQUEST)
         await wire.say(
@@ -79,10 +79,10 @@ async def test_peer_dies_at_99_per_cent_of_a_body(tmp_path: Path) -> None:
 
     async with world(tmp_path) as w, eve_who(w, die) as eve:
         ann = await w.start()
-        answer = await ann.request(eve, Want(100), deadline=soon())
-        assert await anext(answer) == bytes(99)
+        response = await ann.request(eve, Want(100), deadline=soon())
+        assert await anext(response) == bytes(99)
         with pytest.raises(PeerError, match="connection closed"):
-            await anext(answer)
+            await anext(response)
         assert ann.statistics().held == 0
         assert ann.linked() == frozenset()
 
@@ -100,38 +100,38 @@ async def test_peer_dies_at_99_per_cent_of_a_body(tmp_path: Path) -> None:
     ],
 )
 async def test_protocol_violation_closes_the_link_with_a_reason(tmp_path: Path, said: bytes, reason: str) -> None:
-    heard = bytearray()
+    received = bytearray()
     done = trio.Event()
 
-    async def break_it(wire: Wire) -> None:
+    async def violate_protocol(wire: Wire) -> None:
         await wire.hear(FrameKind.REQUEST)
         await wire.say(said)
         try:
             while data := await wire.stream.receive_some():
-                heard.extend(data)
+                received.extend(data)
         except trio.BrokenResourceError:
             pass
         done.set()
 
-    async with world(tmp_path) as w, eve_who(w, break_it) as eve:
+    async with world(tmp_path) as w, eve_who(w, violate_protocol) as eve:
         ann, bob = await w.start(), await w.start()
         with pytest.raises(PeerError, match=reason):
             async for _ in await ann.request(eve, Want(100), deadline=soon()):
                 pass
         await done.wait()
-        assert reason.encode() in heard
+        assert reason.encode() in received
         assert ann.statistics().held == 0
         assert await ask(ann, bob) == Echo("hello")
 
 
 @pytest.mark.parametrize("answer", [b"\xc1", b"\x91\xcd\x03\xe7", bytes([0x91] * 1000), b"\xdd\xff\xff\xff\xff"])
-async def test_malformed_answer_fails_only_its_request(tmp_path: Path, answer: bytes) -> None:
-    async def babble(wire: Wire) -> None:
+async def test_malformed_response_fails_only_its_request(tmp_path: Path, answer: bytes) -> None:
+    async def send_garbage(wire: Wire) -> None:
         for _ in range(2):
             request = await wire.hear(FrameKind.REQUEST)
             await wire.say(encode_frame(FrameKind.ANSWER, request, answer))
 
-    async with world(tmp_path) as w, eve_who(w, babble) as eve:
+    async with world(tmp_path) as w, eve_who(w, send_garbage) as eve:
         ann = await w.start()
         for _ in range(2):
             with pytest.raises(PeerError, match="malformed message"):
@@ -153,7 +153,7 @@ async def test_retries_on_closing_links_are_limited(tmp_path: Path) -> None:
         assert ann.statistics().held == 0
 
 
-async def test_going_away_mid_answer_is_a_peer_error(tmp_path: Path) -> None:
+async def test_goaway_during_a_response_is_a_peer_error(tmp_path: Path) -> None:
     async def leave(wire: Wire) -> None:
         request = await wire.hear(FrameKind.REQUEST)
         await wire.say(
@@ -165,12 +165,12 @@ async def test_going_away_mid_answer_is_a_peer_error(tmp_path: Path) -> None:
 
     async with world(tmp_path) as w, eve_who(w, leave) as eve:
         ann = await w.start()
-        answer = await ann.request(eve, Want(100), deadline=soon())
+        response = await ann.request(eve, Want(100), deadline=soon())
         with pytest.raises(PeerError, match="closed in the middle of the response"):
-            await anext(answer)
+            await anext(response)
 
 
-async def test_death_before_the_answer_is_a_peer_error(tmp_path: Path) -> None:
+async def test_disconnect_before_the_response_is_a_peer_error(tmp_path: Path) -> None:
     async def die(wire: Wire) -> None:
         await wire.hear(FrameKind.REQUEST)
 

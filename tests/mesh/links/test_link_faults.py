@@ -1,4 +1,4 @@
-"""Faults in handlers and links are contained, and rare limits hold."""
+"""Tests that internal errors in handlers and links are contained, and that rarely reached limits hold."""
 
 from __future__ import annotations
 
@@ -59,12 +59,12 @@ async def test_second_handler_for_a_message_is_an_error(tmp_path: Path) -> None:
             ann.on(Echo, ann.handler_for(Echo))  # type: ignore[arg-type]
 
 
-async def test_cancelled_handler_with_failing_tasks_is_contained(tmp_path: Path) -> None:
+async def test_canceled_handler_with_failing_tasks_is_contained(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann, bob = await w.start(), await w.start()
-        begun, over = trio.Event(), trio.Event()
+        started, finished = trio.Event(), trio.Event()
 
-        async def stubborn() -> None:
+        async def fail_on_cancel() -> None:
             try:
                 await trio.sleep_forever()
             finally:
@@ -73,45 +73,47 @@ async def test_cancelled_handler_with_failing_tasks_is_contained(tmp_path: Path)
         async def handler(_: PeerRequest) -> None:
             try:
                 async with trio.open_nursery() as nursery:
-                    nursery.start_soon(stubborn)
-                    begun.set()
+                    nursery.start_soon(fail_on_cancel)
+                    started.set()
                     await trio.sleep_forever()
             finally:
-                over.set()
+                finished.set()
 
         bob.on(Unheard, handler)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(lambda: ann.request(bob.node_id, Unheard(), deadline=soon()))
-            await begun.wait()
+            await started.wait()
             nursery.cancel_scope.cancel()
-        await over.wait()
+        await finished.wait()
         assert await ask(ann, bob) == Echo("hello")
         assert ann.statistics().dialled == 1
 
 
-async def test_handler_without_answer_is_a_refusal(tmp_path: Path) -> None:
+async def test_request_is_refused_if_its_handler_does_not_respond(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann, bob = await w.start(), await w.start()
 
-        async def forgetful(_: PeerRequest) -> None:
+        async def never_respond(_: PeerRequest) -> None:
             await trio.lowlevel.checkpoint()
 
-        bob.on(Unheard, forgetful)
+        bob.on(Unheard, never_respond)
         with pytest.raises(PeerRefused, match="request failed") as caught:
             await ann.request(bob.node_id, Unheard(), deadline=soon())
         assert caught.value.code == Code.FAILED
 
 
-async def test_fault_in_one_link_ends_only_that_link(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_internal_error_in_one_link_ends_only_that_link(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async with world(tmp_path) as w:
         ann, bob, carl = [await w.start() for _ in range(3)]
         await ask(ann, carl)
-        take = Link._dispatch
+        original = Link._dispatch
 
         def fail(self: Link, events: list[object]) -> None:
             if self.peer == bob.node_id and events:
                 raise RuntimeError("a bug")
-            take(self, events)  # type: ignore[arg-type]
+            original(self, events)  # type: ignore[arg-type]
 
         monkeypatch.setattr(Link, "_dispatch", fail)
         with pytest.raises(PeerError):
@@ -119,7 +121,7 @@ async def test_fault_in_one_link_ends_only_that_link(tmp_path: Path, monkeypatch
         assert await ask(ann, carl) == Echo("hello")
 
 
-async def test_fault_in_address_lookup_fails_only_the_dial(tmp_path: Path) -> None:
+async def test_internal_error_in_address_lookup_fails_only_the_dial(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann, bob = await w.start(), await w.start()
         known = ann.addresses
@@ -150,7 +152,7 @@ async def test_peer_that_stops_reading_loses_the_link(tmp_path: Path) -> None:
         await trio.aclose_forcefully(secure)
 
 
-async def test_full_node_does_not_dial(tmp_path: Path) -> None:
+async def test_node_at_its_connection_limit_does_not_dial(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann, bob, carl = await w.start(limits=LinkLimits(links=1)), await w.start(), await w.start()
         body = await ann.request(bob.node_id, Want(10_000_000), deadline=soon())
@@ -170,7 +172,7 @@ async def test_stopped_node_cannot_send_requests(tmp_path: Path) -> None:
 async def test_second_link_serves_when_the_first_closes(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann, bob = await w.start(is_known=False), await w.start()
-        for _ in range(2):  # at bob both stay for a moment: ann dialled, ann says which goes
+        for _ in range(2):  # Bob briefly has both links: Ann dialed them, so she decides which one closes.
             await ann.dial(w.places[bob.node_id][0], deadline=soon())
         for number in range(20):
             assert await ask(bob, ann, str(number)) == Echo(str(number))

@@ -1,4 +1,4 @@
-"""Each pair of nodes keeps one link, and dropping the other fails no request."""
+"""Tests that each pair of nodes keeps one link, and that dropping a duplicate fails no request."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ if TYPE_CHECKING:
 
 
 async def wait_links(links: Links, count: int) -> None:
-    """Wait until only `count` links are left."""
-    while len(every := list(links.table)) != count or links.statistics().links != count:
-        going = [link for link in every if not link.is_usable]
-        if going:
-            await going[0].ended.wait()
+    """Wait until exactly `count` links are left."""
+    while len(all_links := list(links.table)) != count or links.statistics().links != count:
+        closing = [link for link in all_links if not link.is_usable]
+        if closing:
+            await closing[0].ended.wait()
         await wait_all_tasks_blocked(0.001)
 
 
@@ -33,20 +33,20 @@ def ways(links: Links) -> list[bool]:
 
 
 async def test_restarted_node_replaces_its_old_link(tmp_path: Path) -> None:
-    """The other side has not noticed the restart, and would keep the old link that it dialled."""
+    """The other side has not noticed the restart, and would otherwise keep the old link that it dialed."""
     async with world(tmp_path) as w:
         low, high = await w.start(key=KEYS[0], limits=LinkLimits(same_moment=0)), await w.start(key=KEYS[1])
         assert await low.dial(place_of(high), deadline=soon()) == high.node_id
-        again = await w.start(key=KEYS[1], is_known=False)
-        assert await again.dial(place_of(low), deadline=soon()) == low.node_id
+        restarted = await w.start(key=KEYS[1], is_known=False)
+        assert await restarted.dial(place_of(low), deadline=soon()) == low.node_id
         await wait_links(low, 1)
         assert ways(low) == [False]
-        assert await ask(again, low) == Echo("hello")
-        assert await ask(low, again) == Echo("hello")
+        assert await ask(restarted, low) == Echo("hello")
+        assert await ask(low, restarted) == Echo("hello")
 
 
 @pytest.mark.parametrize("order", ["lower first", "higher first", "together"])
-async def test_link_dialled_by_the_lower_id_survives(tmp_path: Path, order: str) -> None:
+async def test_link_dialed_by_the_lower_id_survives(tmp_path: Path, order: str) -> None:
     async with world(tmp_path) as w:
         low, high = await w.start(key=KEYS[0]), await w.start(key=KEYS[1])
         assert low.node_id < high.node_id
@@ -71,21 +71,21 @@ async def test_link_dialled_by_the_lower_id_survives(tmp_path: Path, order: str)
 async def test_requests_on_the_dropped_link_are_answered(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         low, high = await w.start(key=KEYS[0]), await w.start(key=KEYS[1])
-        gate, begun = trio.Event(), trio.Event()
+        gate, started = trio.Event(), trio.Event()
 
         async def wait(call: PeerRequest) -> None:
-            begun.set()
+            started.set()
             await gate.wait()
             await call.reply(call.message)
 
         low.on(Unheard, wait)
 
-        async def held() -> None:
+        async def blocked_request() -> None:
             assert (await high.request(low.node_id, Unheard(), deadline=soon())).message == Unheard()
 
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(held)
-            await begun.wait()
+            nursery.start_soon(blocked_request)
+            await started.wait()
             body = await high.request(low.node_id, Want(30_000_000), deadline=soon())
             await low.dial(place_of(high), deadline=soon())
             for number in range(50):
@@ -101,10 +101,10 @@ async def test_simultaneous_dials_lose_no_request(tmp_path: Path) -> None:
         nodes = [await w.start() for _ in range(4)]
         async with trio.open_nursery() as nursery:
             for _ in range(5):
-                for one in nodes:
+                for dialer in nodes:
                     for other in nodes:
-                        if one is not other:
-                            nursery.start_soon(ask, one, other)
+                        if dialer is not other:
+                            nursery.start_soon(ask, dialer, other)
         for node in nodes:
             await wait_links(node, 3)
             assert len(node.linked()) == 3
@@ -181,20 +181,20 @@ async def test_stopping_node_fails_its_open_requests(tmp_path: Path) -> None:
         assert ann.statistics().held == 0
 
 
-async def test_small_answer_overtakes_bulk_data(tmp_path: Path) -> None:
-    """While bodies fill the link both ways, an answer waits only for bytes already in the kernel and in TLS."""
+async def test_small_response_overtakes_bulk_data(tmp_path: Path) -> None:
+    """While bodies fill the link, a response waits only for the bytes that are already in the kernel and in TLS."""
     async with world(tmp_path) as w:
         ann, bob = await w.start(), await w.start()
         gate = trio.Event()
 
-        async def read_when_told() -> int:
+        async def read_after_gate() -> int:
             body = await ann.request(bob.node_id, Want(40_000_000), deadline=soon())
             await gate.wait()
             return await read_all(body)
 
         async with trio.open_nursery() as nursery:
             for _ in range(4):
-                nursery.start_soon(read_when_told)
+                nursery.start_soon(read_after_gate)
             for number in range(20):
                 assert await ask(ann, bob, str(number)) == Echo(str(number))
             before = ann.statistics().peers[0].received

@@ -1,4 +1,4 @@
-"""What links guarantee to services, on loopback."""
+"""Tests for the guarantees that links give to their users, on loopback."""
 
 from __future__ import annotations
 
@@ -38,15 +38,15 @@ async def test_both_sides_request_over_one_link(tmp_path: Path) -> None:
         assert bob.statistics().dialled == 0
 
 
-async def test_what_the_peer_asks_is_no_part_of_the_work_that_dialled(tmp_path: Path) -> None:
-    """Else it would be offline with that command, and shared work that it joins could wait for itself."""
+async def test_handlers_do_not_inherit_the_context_of_the_request_that_dialed(tmp_path: Path) -> None:
+    """Otherwise the handler would be offline along with that command, and shared work could wait for itself."""
 
-    async def tell(call: PeerRequest) -> None:
+    async def report_context(call: PeerRequest) -> None:
         await call.reply(Echo(f"{is_awaited()} {is_command_offline()}"))
 
     async with world(tmp_path) as w:
         ann, bob = await w.start(), await w.start()
-        ann.on(Unheard, tell)
+        ann.on(Unheard, report_context)
         with client_waits(), offline_command(is_offline=True):
             await ask(ann, bob)
             assert await bob.ask(ann.node_id, Unheard(), 30) == Echo("False False")
@@ -62,7 +62,7 @@ async def test_simultaneous_requests_share_one_dial(tmp_path: Path) -> None:
         assert bob.statistics().peers[0].answered == 300
 
 
-async def test_cancelled_request_does_not_stop_a_shared_dial(tmp_path: Path) -> None:
+async def test_canceled_request_does_not_stop_a_shared_dial(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann, bob = await w.start(), await w.start()
         first, has_left, dials = trio.CancelScope(), trio.Event(), []
@@ -92,11 +92,11 @@ async def test_cancelled_request_does_not_stop_a_shared_dial(tmp_path: Path) -> 
 async def test_a_body_arrives_whole(tmp_path: Path, size: int) -> None:
     async with world(tmp_path) as w:
         ann, bob = await w.start(), await w.start()
-        answer = await ann.request(bob.node_id, Want(size), deadline=soon())
-        assert answer.message == Want(size)
-        assert answer.length == size
-        assert answer.node_id == bob.node_id
-        assert await read_all(answer) == size
+        response = await ann.request(bob.node_id, Want(size), deadline=soon())
+        assert response.message == Want(size)
+        assert response.length == size
+        assert response.node_id == bob.node_id
+        assert await read_all(response) == size
         assert ann.statistics().held == 0
 
 
@@ -114,20 +114,20 @@ async def test_discarded_body_frees_its_budget(tmp_path: Path) -> None:
                 stopped.set()
 
         bob.on(Unheard, endless)
-        answer = await ann.request(bob.node_id, Unheard(), deadline=soon())
-        await anext(answer)
-        await answer.discard()
+        response = await ann.request(bob.node_id, Unheard(), deadline=soon())
+        await anext(response)
+        await response.discard()
         await stopped.wait()
         assert ann.statistics().held == 0
         with pytest.raises(PeerError, match="discarded"):
-            await anext(answer)
+            await anext(response)
         assert await ask(ann, bob) == Echo("hello")
 
 
 async def test_unhandled_message_is_refused(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann, bob = await w.start(), await w.start()
-        with pytest.raises(PeerRefused, match="unsupported message Unheard") as caught:
+        with pytest.raises(PeerRefused, match=f"unsupported message {Unheard.__name__}") as caught:
             await ann.request(bob.node_id, Unheard(), deadline=soon())
         assert caught.value.code == Code.UNKNOWN
         assert list(ann.outdated) == [bob.node_id]
@@ -178,26 +178,26 @@ async def test_short_body_is_an_error(tmp_path: Path) -> None:
             await call.end()
 
         bob.on(Unheard, short)
-        answer = await ann.request(bob.node_id, Unheard(), deadline=soon())
+        response = await ann.request(bob.node_id, Unheard(), deadline=soon())
         with pytest.raises(PeerRefused):
-            await read_all(answer)
+            await read_all(response)
 
 
-async def test_notice_is_handled_without_answer(tmp_path: Path) -> None:
+async def test_notice_is_handled_without_a_response(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann, bob = await w.start(), await w.start()
-        heard: list[str] = []
+        senders: list[str] = []
         done = trio.Event()
 
-        async def hear(call: PeerRequest) -> None:
-            heard.append(call.peer)
+        async def record_sender(call: PeerRequest) -> None:
+            senders.append(call.peer)
             await call.refuse(Code.FAILED, "in vain")
             done.set()
 
-        bob.on(Unheard, hear)
+        bob.on(Unheard, record_sender)
         await ann.notify(bob.node_id, Unheard())
         await done.wait()
-        assert heard == [ann.node_id]
+        assert senders == [ann.node_id]
 
 
 async def test_notice_to_unreachable_node_is_dropped(tmp_path: Path) -> None:
@@ -218,8 +218,8 @@ async def test_dead_address_does_not_block_the_next(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann, bob = await w.start(), await w.start()
         with listening() as closed:
-            nowhere = Endpoint("127.0.0.1", closed.getsockname()[1])
-        w.places[bob.node_id].insert(0, nowhere)
+            dead_address = Endpoint("127.0.0.1", closed.getsockname()[1])
+        w.places[bob.node_id].insert(0, dead_address)
         assert await ask(ann, bob) == Echo("hello")
 
 
@@ -269,13 +269,13 @@ async def test_deadline_fails_request_and_cancels_handler(tmp_path: Path) -> Non
         assert await ask(ann, bob) == Echo("hello")
 
 
-async def test_cancelled_request_cancels_its_handler(tmp_path: Path) -> None:
+async def test_canceled_request_cancels_its_handler(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann, bob = await w.start(), await w.start()
-        begun, stopped = trio.Event(), trio.Event()
+        started, stopped = trio.Event(), trio.Event()
 
         async def never(_: PeerRequest) -> None:
-            begun.set()
+            started.set()
             try:
                 await trio.sleep_forever()
             finally:
@@ -285,19 +285,19 @@ async def test_cancelled_request_cancels_its_handler(tmp_path: Path) -> None:
         with trio.CancelScope() as scope:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(lambda: ann.request(bob.node_id, Unheard(), deadline=soon()))
-                await begun.wait()
+                await started.wait()
                 scope.cancel()
         await stopped.wait()
         assert ann.statistics().held == 0
         assert await ask(ann, bob) == Echo("hello")
 
 
-async def test_cancelled_reader_discards_the_body(tmp_path: Path) -> None:
+async def test_canceled_reader_discards_the_body(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann, bob = await w.start(), await w.start()
-        answer = await ann.request(bob.node_id, Want(50_000_000), deadline=soon())
+        response = await ann.request(bob.node_id, Want(50_000_000), deadline=soon())
         with trio.CancelScope() as scope:
-            async for _ in answer:
+            async for _ in response:
                 scope.cancel()
         assert ann.statistics().held == 0
         assert await ask(ann, bob) == Echo("hello")
@@ -307,22 +307,22 @@ async def test_too_many_handlers_are_refused(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann, bob = await w.start(), await w.start(limits=LinkLimits(handlers=3))
         full, codes = trio.Event(), list[int]()
-        begun = 0
+        started = 0
 
         async def hold(call: PeerRequest) -> None:
-            nonlocal begun
-            begun += 1
-            if begun == 3:
+            nonlocal started
+            started += 1
+            if started == 3:
                 full.set()
             await trio.sleep_forever()
 
-        async def one() -> None:
+        async def send_request() -> None:
             await ann.request(bob.node_id, Unheard(), deadline=soon())
 
         bob.on(Unheard, hold)
         async with trio.open_nursery() as nursery:
             for _ in range(3):
-                nursery.start_soon(one)
+                nursery.start_soon(send_request)
             await full.wait()
             with pytest.raises(PeerRefused) as caught:
                 await ask(ann, bob)
@@ -335,12 +335,12 @@ async def test_requests_beyond_128_are_queued(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann, bob = await w.start(), await w.start()
         gate, full = trio.Event(), trio.Event()
-        begun = 0
+        started = 0
 
         async def hold(call: PeerRequest) -> None:
-            nonlocal begun
-            begun += 1
-            if begun == 128:
+            nonlocal started
+            started += 1
+            if started == 128:
                 full.set()
             await gate.wait()
             await call.reply(call.message)
@@ -351,5 +351,5 @@ async def test_requests_beyond_128_are_queued(tmp_path: Path) -> None:
                 nursery.start_soon(lambda: ann.request(bob.node_id, Unheard(), deadline=soon()))
             await full.wait()
             gate.set()
-        assert begun == 200
+        assert started == 200
         assert ann.statistics().dialled == 1

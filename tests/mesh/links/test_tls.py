@@ -1,4 +1,4 @@
-"""Links need TLS 1.3 between two members of the swarm."""
+"""Tests that a link requires TLS 1.3 between two members of the swarm."""
 
 from __future__ import annotations
 
@@ -33,14 +33,14 @@ def bob(tmp_path: Path) -> Contexts:
 
 
 def shake(client: ssl.SSLContext, server: ssl.SSLContext) -> tuple[TlsMachine, TlsMachine]:
-    """Both ends after the handshake. Raises ssl.SSLError."""
-    ends = dialler, dialled = TlsMachine(client), TlsMachine(server, server_side=True)
+    """Perform a handshake and return both ends. Raise ssl.SSLError on failure."""
+    ends = dialer, acceptor = TlsMachine(client), TlsMachine(server, server_side=True)
     is_done = False
     while not is_done:
-        is_done = dialler.handshake()
-        dialled.receive(dialler.to_send())
-        is_done &= dialled.handshake()
-        dialler.receive(dialled.to_send())
+        is_done = dialer.handshake()
+        acceptor.receive(dialer.to_send())
+        is_done &= acceptor.handshake()
+        dialer.receive(acceptor.to_send())
     return ends
 
 
@@ -60,10 +60,10 @@ def test_older_tls_is_refused_on_both_sides(ann: Contexts, bob: Contexts) -> Non
 
 
 def test_missing_certificate_is_refused(ann: Contexts) -> None:
-    nobody = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    nobody.check_hostname = False
-    nobody.verify_mode = ssl.CERT_NONE
-    client, server = TlsMachine(nobody), TlsMachine(ann.server, server_side=True)
+    anonymous = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    anonymous.check_hostname = False
+    anonymous.verify_mode = ssl.CERT_NONE
+    client, server = TlsMachine(anonymous), TlsMachine(ann.server, server_side=True)
     client.handshake()
     server.receive(client.to_send())
     server.handshake()
@@ -74,7 +74,7 @@ def test_missing_certificate_is_refused(ann: Contexts) -> None:
         server.handshake()
 
 
-def test_wrong_alpn_is_no_peer(ann: Contexts, bob: Contexts) -> None:
+def test_wrong_alpn_is_rejected(ann: Contexts, bob: Contexts) -> None:
     bob.server.set_alpn_protocols(["http/1.1"])
     client, _ = shake(ann.client, bob.server)
     with pytest.raises(PeerError, match="incompatible protocol"):

@@ -1,4 +1,4 @@
-"""Addresses named by other nodes are dialled only if a node answers there."""
+"""Tests that an address from another node is dialed only if a node of the swarm responds there."""
 
 import socket
 from contextlib import asynccontextmanager
@@ -25,36 +25,37 @@ from p2pmods.protocol.wire.seal import seal
 from tests.mesh.hostile_peer import TOKEN, digest, replying
 from tests.mesh.samples import interface
 from tests.mesh.world import KEYS
+from tests.polling import wait_until
 
 
 @asynccontextmanager
 async def bystander():
-    """A program that is no node: its address, and the connections to it."""
+    """Run a server that is not a node, and yield its address and the list of connections to it."""
     connected = []
 
-    async def note(stream):
+    async def accept(stream):
         connected.append(stream)
         await trio.sleep_forever()
 
     async with trio.open_nursery() as nursery:
         listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
-        nursery.start_soon(trio.serve_listeners, note, listeners)
+        nursery.start_soon(trio.serve_listeners, accept, listeners)
         yield Endpoint("127.0.0.1", listeners[0].socket.getsockname()[1]), connected
         nursery.cancel_scope.cancel()
 
 
 def made_up_node(there):
-    """A record with the address `there`, signed with a new key."""
+    """Return the ID and record of a fake node at `endpoint`, signed with a new key."""
     key = Ed25519PrivateKey.generate()
     return node_id(key), sign_record(NodeRecord(public_bytes(key), b"12345678", 1, (there,), DIRECTOR), key).raw
 
 
 @pytest.mark.parametrize("how", ["holds it", "fetches it"])
-async def test_home_cannot_redirect_nodes_to_a_stranger(scene, how):
+async def test_home_cannot_redirect_nodes_to_a_third_party(scene, how):
     module = scene.next_version()
     data = scene.world.zips[module]
-    async with bystander() as (there, connected):
-        node, record = made_up_node(there)
+    async with bystander() as (endpoint, connected):
+        node, record = made_up_node(endpoint)
         scene.eve.answers[Claim] = replying(
             Providers((Holder(node, digest(data), len(data), 0),), (record,))
             if how == "holds it"
@@ -64,9 +65,9 @@ async def test_home_cannot_redirect_nodes_to_a_stranger(scene, how):
         assert connected == []
 
 
-async def test_forged_director_lists_redirect_nobody(scene):
-    async with bystander() as (there, connected):
-        node, record = made_up_node(there)
+async def test_forged_director_list_causes_no_connection(scene):
+    async with bystander() as (endpoint, connected):
+        node, record = made_up_node(endpoint)
         scene.eve.answers[WhoDirects] = replying(Directors((scene.eve.record, record)))
         await scene.ask_for_directors_again()
         with trio.fail_after(10):
@@ -81,42 +82,40 @@ async def test_forged_director_lists_redirect_nobody(scene):
         assert connected == []
 
 
-async def test_director_cannot_redirect_nodes_to_a_stranger(scene):
-    async with bystander() as (there, connected):
-        _, record = made_up_node(there)
-        answer = await scene.eve.ask(scene.ann, DialFor(record, (there,)))
-        assert isinstance(answer.message, Introduced)
+async def test_director_cannot_redirect_nodes_to_a_third_party(scene):
+    async with bystander() as (endpoint, connected):
+        _, record = made_up_node(endpoint)
+        response = await scene.eve.ask(scene.ann, DialFor(record, (endpoint,)))
+        assert isinstance(response.message, Introduced)
         assert connected == []
 
 
 async def test_only_confirmed_addresses_are_remembered(scene):
-    own, victim = scene.eve.links.port, Endpoint("10.66.0.1", 80)
-    endpoints = (victim, Endpoint("127.0.0.1", own))
+    port, victim = scene.eve.links.port, Endpoint("10.66.0.1", 80)
+    endpoints = (victim, Endpoint("127.0.0.1", port))
     scene.eve.publish(endpoints, DIRECTOR)
-    with trio.fail_after(10):
-        while victim not in scene.mesh.own_record.addresses(scene.eve.node_id):  # noqa: ASYNC110
-            await trio.sleep(0.02)
+    await wait_until(lambda: victim in scene.mesh.own_record.addresses(scene.eve.node_id))
     scene.mesh._discovery._save()
     [eve] = KnownPeers(scene.ann.node.config.data, scene.mesh.swarm.discovery_tag).read()
-    assert eve.endpoints == (Endpoint("127.0.0.1", own),)
+    assert eve.endpoints == (Endpoint("127.0.0.1", port),)
 
 
-# The check alone.
+# AddressCheck in isolation
 
 
 @asynccontextmanager
 async def checking(place="127.0.0.1", *neighbours):
-    """The AddressCheck of a node at `place`, with a socket on loopback. `neighbours` are sockets of real nodes."""
+    """Yield the AddressCheck of a node at `host`, whose socket is on loopback. Real nodes run on `neighbors`."""
     async with trio.open_nursery() as nursery:
         members = None
         for number, sock in enumerate([udp(), *neighbours]):
             machine = Membership(KEYS[number], bytes(32), Random(number), now=trio.current_time(), hearsay_only=True)
             links = SimpleNamespace(on=lambda *_: None)
-            made = SwimDriver(machine, links, [sock], lambda _event: None)
-            members = members or made
-            await nursery.start(made.run)
-        here = presence([interface("eth0", InterfaceKind.WIRED, f"{place}/8")], "", 7000)
-        yield AddressCheck(members, lambda: here)
+            driver = SwimDriver(machine, links, [sock], lambda _event: None)
+            members = members or driver
+            await nursery.start(driver.run)
+        local = presence([interface("eth0", InterfaceKind.WIRED, f"{place}/8")], "", 7000)
+        yield AddressCheck(members, lambda: local)
         nursery.cancel_scope.cancel()
 
 
@@ -129,39 +128,42 @@ def udp():
 
 async def test_leaf_answers_address_probes_of_unknown_nodes():
     sock = udp()
-    there = Endpoint(*sock.getsockname())
+    endpoint = Endpoint(*sock.getsockname())
     async with checking("127.0.0.1", sock) as check:
-        assert await check.may_dial(there)
+        assert await check.may_dial(endpoint)
 
 
-async def test_foreign_loopback_and_link_local_are_not_dialled(monkeypatch):
+async def test_foreign_loopback_and_link_local_are_not_dialed(monkeypatch):
     sock = udp()
-    there = Endpoint(*sock.getsockname())
+    endpoint = Endpoint(*sock.getsockname())
     async with checking("10.0.0.1", sock) as check:
-        monkeypatch.setattr(check._members, "answers_at", None)  # nothing is sent there either
-        assert not await check.may_dial(there)
+        monkeypatch.setattr(check._members, "answers_at", None)  # Not even a datagram is sent.
+        assert not await check.may_dial(endpoint)
         assert not await check.may_dial(Endpoint("169.254.0.9", 80))
 
 
-async def test_without_datagrams_a_few_addresses_are_dialled(autojump_clock, monkeypatch):
+async def test_unchecked_dials_are_rate_limited_when_datagrams_are_blocked(autojump_clock, monkeypatch):
     async with checking("10.0.0.1") as check:
-        silent = [Endpoint("10.255.255.1", port) for port in range(1, 100)]
-        monkeypatch.setattr(check._members, "_send", lambda: None)  # as behind a firewall
-        assert sum([await check.may_dial(there) for there in silent]) <= SILENT_BURST + 100 * 2 * SILENT_RATE
+        unresponsive = [Endpoint("10.255.255.1", port) for port in range(1, 100)]
+        monkeypatch.setattr(check._members, "_send", lambda: None)  # as if behind a firewall
+        assert (
+            sum([await check.may_dial(endpoint) for endpoint in unresponsive]) <= SILENT_BURST + 100 * 2 * SILENT_RATE
+        )
         await trio.sleep(1 / SILENT_RATE)
-        assert await check.may_dial(silent[0])
-        check._members.machine._core.sources.prove(("10.0.0.2", 7000), trio.current_time())  # now one got through
+        assert await check.may_dial(unresponsive[0])
+        # Now one datagram got through.
+        check._members.machine._core.sources.prove(("10.0.0.2", 7000), trio.current_time())
         await trio.sleep(1 / SILENT_RATE)
-        assert not await check.may_dial(silent[0])
+        assert not await check.may_dial(unresponsive[0])
 
 
 async def test_linked_addresses_need_no_probe(autojump_clock):
     async with checking("10.0.0.1") as check:
-        own, other = Endpoint("10.0.0.7", 7000), Endpoint("10.0.0.8", 22)
+        confirmed, other = Endpoint("10.0.0.7", 7000), Endpoint("10.0.0.8", 22)
         check._members.machine._core.sources.prove(("10.0.0.2", 7000), trio.current_time())
-        assert check.linked("10.0.0.7", [own, other]) == (own,)
-        assert await check.may_dial(own)
+        assert check.linked("10.0.0.7", [confirmed, other]) == (confirmed,)
+        assert await check.may_dial(confirmed)
         assert not await check.may_dial(other)
         check.forget()
         assert not check._members.machine.is_answered
-        assert own not in check._reached
+        assert confirmed not in check._reached

@@ -1,4 +1,4 @@
-"""Strikes against peers, and lifting them."""
+"""Tests for banning peers and lifting the bans."""
 
 from __future__ import annotations
 
@@ -16,52 +16,52 @@ from p2pmods.protocol.directory.bans import SILENT_FOR, Strikes
 from tests.world import WIDGET
 
 
-async def test_what_is_lifted_when_a_node_is_back_and_when_the_network_changes() -> None:
-    blame, now = Penalties("me", frozenset), trio.current_time()
-    roles = {name: strikes for name, strikes in vars(blame).items() if isinstance(strikes, Strikes)}
+async def test_reconnect_and_network_change_lift_different_bans() -> None:
+    bans, now = Penalties("me", frozenset), trio.current_time()
+    roles = {name: ban_list for name, ban_list in vars(bans).items() if isinstance(ban_list, Strikes)}
 
-    def against(node):
-        return {name for name, strikes in roles.items() if strikes.has(node, now=now)}
+    def banned_roles(node):
+        return {name for name, ban_list in roles.items() if ban_list.has(node, now=now)}
 
-    for strikes in roles.values():
-        strikes.strike("ann", now=now)
-    blame.strike("liar")
-    assert against("ann") == set(roles)
-    for node in ("ann", "liar"):
-        blame.pardon(node)
-    assert against("ann") == {"unreached", "mute", "apart", "unknown"}
-    blame.pardon_all()
-    assert (against("ann"), against("liar")) == (set(), {"homes", "givers"})
+    for ban_list in roles.values():
+        ban_list.strike("ann", now=now)
+    bans.strike("eve")
+    assert banned_roles("ann") == set(roles)
+    for node in ("ann", "eve"):
+        bans.pardon(node)
+    assert banned_roles("ann") == {"unreached", "mute", "apart", "unknown"}
+    bans.pardon_all()
+    assert (banned_roles("ann"), banned_roles("eve")) == (set(), {"homes", "givers"})
 
 
-async def test_a_link_shows_that_a_node_is_within_reach() -> None:
-    blame = Penalties("me", lambda: frozenset({"ann"}))
+async def test_linked_node_counts_as_reachable_despite_a_ban() -> None:
+    bans = Penalties("me", lambda: frozenset({"ann"}))
     for node in ("ann", "bob"):
-        blame.apart.strike(node, now=trio.current_time())
-        blame.unreached.strike(node, now=trio.current_time())
-    assert blame.out_of_reach() == blame.absent() == {"bob"}
+        bans.apart.strike(node, now=trio.current_time())
+        bans.unreached.strike(node, now=trio.current_time())
+    assert bans.out_of_reach() == bans.absent() == {"bob"}
 
 
 @pytest.mark.parametrize("kind", [PeerSilent, PeerError])
-async def test_a_late_tile_is_no_lie_about_the_file_that_it_was_to_prove(kind) -> None:
+async def test_timeout_on_a_tile_is_not_treated_as_bad_data(kind) -> None:
     async def receive(*_):
         raise kind("ann", "…")
 
-    blame, small = Penalties("me", frozenset), SimpleNamespace(files=SimpleNamespace(mod=b""), record=object())
+    bans, metadata = Penalties("me", frozenset), SimpleNamespace(files=SimpleNamespace(mod=b""), record=object())
     with pytest.raises(PeerError):
         await take_peer_small(
-            None, SimpleNamespace(receive=receive), blame, FileKey(WIDGET, FileKind.MOD), "ann", small, at=0
+            None, SimpleNamespace(receive=receive), bans, FileKey(WIDGET, FileKind.MOD), "ann", metadata, at=0
         )
-    assert blame.is_struck("ann") == (kind is PeerError)
+    assert bans.is_struck("ann") == (kind is PeerError)
 
 
-async def test_a_home_whose_tree_head_does_not_come_is_avoided_only_for_a_moment() -> None:
+async def test_home_that_sends_no_tree_head_is_banned_only_briefly() -> None:
     async def ask(node, *_):
         raise PeerError(node, "connection closed by peer")
 
-    strikes, links = Strikes(), SimpleNamespace(on=lambda *_: None, ask=ask)
-    await ChecksumPeers(links, None, strikes, None, SimpleNamespace(database="sum.example.org")).compare_heads(
+    ban_list, links = Strikes(), SimpleNamespace(on=lambda *_: None, ask=ask)
+    await ChecksumPeers(links, None, ban_list, None, SimpleNamespace(database="sum.example.org")).compare_heads(
         "ann", None
     )
     now = trio.current_time()
-    assert (strikes.has("ann", now=now), strikes.has("ann", now=now + SILENT_FOR)) == (True, False)
+    assert (ban_list.has("ann", now=now), ban_list.has("ann", now=now + SILENT_FOR)) == (True, False)

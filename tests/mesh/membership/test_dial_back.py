@@ -1,4 +1,4 @@
-"""Directors make undialable nodes dial a requester, and cannot make them dial anybody else."""
+"""Tests that directors can make an unreachable node dial a requester, but nobody else."""
 
 from __future__ import annotations
 
@@ -28,6 +28,7 @@ from p2pmods.protocol.identity.records import Endpoint, NodeRecord, sign_record
 from p2pmods.util.token_bucket import MAX_PEERS
 from tests.mesh.fakes import FakeCall
 from tests.mesh.world import KEYS, Echo, ask, place_of, world
+from tests.polling import wait_until
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -46,25 +47,25 @@ def record_of(key: Ed25519PrivateKey, *endpoints: Endpoint) -> bytes:
     return sign_record(NodeRecord(public_bytes(key), bytes(8), 1, endpoints, 0), key).raw
 
 
-# With real links.
+# With real links
 
 
 def introduce_with(links: Links, key: Ed25519PrivateKey, directors: set[str], *endpoints: Endpoint) -> Introductions:
     raw = record_of(key, *endpoints)
-    made = Introductions(
+    introductions = Introductions(
         links, Penalties("", links.linked), directors=lambda: frozenset(directors), record=lambda: raw
     )
-    links.introduce = made.ask
-    return made
+    links.introduce = introductions.ask
+    return introductions
 
 
 async def start_three(w: World, *, is_reachable: bool = True) -> tuple[Links, Links, Links]:
-    """Ann, Dan and Bob. Dan is a director, and Bob, whose address is unknown, has dialled him."""
+    """Start Ann, Dan and Bob. Dan is a director, and Bob, whose address is unknown, has dialed him."""
     ann = await w.start(key=KEYS[0])
     dan = await w.start(key=KEYS[3])
     bob = await w.start(key=KEYS[1], is_known=False)
-    place = place_of(ann) if is_reachable else Endpoint("127.0.0.1", 1)
-    introduce_with(ann, KEYS[0], {dan.node_id}, place)
+    endpoint = place_of(ann) if is_reachable else Endpoint("127.0.0.1", 1)
+    introduce_with(ann, KEYS[0], {dan.node_id}, endpoint)
     introduce_with(dan, KEYS[3], {dan.node_id}, place_of(dan))
     introduce_with(bob, KEYS[1], {dan.node_id}, place_of(bob))
     await ask(bob, dan)
@@ -80,7 +81,7 @@ async def test_undialable_node_dials_the_requester(tmp_path: Path) -> None:
         ]
 
 
-async def test_unlinked_director_is_dialled(tmp_path: Path) -> None:
+async def test_unlinked_director_is_dialed(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann, dan, bob = await start_three(w)
         assert dan.node_id not in ann.linked()
@@ -88,46 +89,45 @@ async def test_unlinked_director_is_dialled(tmp_path: Path) -> None:
         assert dan.node_id in ann.linked()
 
 
-async def test_silent_address_delays_only_briefly(tmp_path: Path) -> None:
+async def test_unresponsive_address_delays_only_briefly(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann, _, bob = await start_three(w)
-        silent = await trio.open_tcp_listeners(0, host="127.0.0.1")  # accepts, and says nothing
-        w.places[bob.node_id] = [Endpoint("127.0.0.1", silent[0].socket.getsockname()[1])]
+        unresponsive = await trio.open_tcp_listeners(0, host="127.0.0.1")  # accepts connections but never responds
+        w.places[bob.node_id] = [Endpoint("127.0.0.1", unresponsive[0].socket.getsockname()[1])]
         with trio.fail_after(3):
             assert await ask(ann, bob) == Echo("hello")
-        await silent[0].aclose()
+        await unresponsive[0].aclose()
 
 
 async def test_mutually_unreachable_nodes_fail_fast(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann, _, bob = await start_three(w, is_reachable=False)
-        silent = await trio.open_tcp_listeners(0, host="127.0.0.1")
-        w.places[bob.node_id] = [Endpoint("127.0.0.1", silent[0].socket.getsockname()[1])]
+        unresponsive = await trio.open_tcp_listeners(0, host="127.0.0.1")
+        w.places[bob.node_id] = [Endpoint("127.0.0.1", unresponsive[0].socket.getsockname()[1])]
         with trio.fail_after(ann.limits.handshake - 1), pytest.raises(PeerNotReached):
             await ask(ann, bob)
-        await silent[0].aclose()
+        await unresponsive[0].aclose()
 
 
 async def test_node_unknown_to_all_directors_is_not_found(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann, dan, bob = await start_three(w)
         bob.reset("it went away")
-        while bob.node_id in dan.linked():  # noqa: ASYNC110 - the link's end is seen when it is read
-            await trio.sleep(0.01)
+        await wait_until(lambda: bob.node_id not in dan.linked())
         with pytest.raises(PeerError):
             await ask(ann, bob)
 
 
-# Whom it asks, and when.
+# As the requester
 
 
 @dataclass
 class FakeLinks:
-    """Ann's links. `outcomes` are the directors' answers, None for no answer."""
+    """Ann's fake links. `outcomes` has each director's response, or None if it does not respond."""
 
     node_id: str = ANN
     outcomes: dict[str, Any] = field(default_factory=dict)
-    near: set[str] = field(default_factory=set)  # those with a link
+    near: set[str] = field(default_factory=set)  # the nodes that have a link
     places: dict[str, list[Endpoint]] = field(default_factory=dict)
     handlers: dict[type, Any] = field(default_factory=dict)
     asked: list[tuple[str, object]] = field(default_factory=list)
@@ -156,12 +156,12 @@ class FakeLinks:
         outcome = self.outcomes.get(node)
         if outcome is None:
             raise PeerError(node, "does not answer")
-        answer = Introduced(outcome) if isinstance(outcome, int) else outcome
-        return SimpleNamespace(message=answer, discard=trio.lowlevel.checkpoint)
+        response = Introduced(outcome) if isinstance(outcome, int) else outcome
+        return SimpleNamespace(message=response, discard=trio.lowlevel.checkpoint)
 
 
 class Case:
-    """Ann's introductions, with fake links. All of KEYS are directors."""
+    """Ann's `Introductions` with fake links. Every key in KEYS belongs to a director."""
 
     def __init__(self) -> None:
         self.links = FakeLinks()
@@ -176,7 +176,7 @@ class Case:
         )
 
     def directors_near(self, node: str = BOB) -> tuple[str, ...]:
-        """The directors to ask for Bob, all linked."""
+        """Return the directors that Ann would ask about `node`, and mark them as linked."""
         found = homes(node.encode(), self.directors - {ANN, node}, MOST_TRIED)
         self.links.near |= set(found)
         return found
@@ -199,8 +199,8 @@ async def test_directors_are_asked_in_rendezvous_order(case: Case) -> None:
     first, second, *_ = case.directors_near()
     case.links.outcomes = {first: NOT_HERE, second: LINKED}
     await case.ask()
-    question = Introduce(BOB, case.own)
-    assert case.links.asked == [(first, question), (second, question)]
+    request = Introduce(BOB, case.own)
+    assert case.links.asked == [(first, request), (second, request)]
 
 
 async def test_failing_directors_are_skipped(case: Case) -> None:
@@ -218,7 +218,7 @@ async def test_at_most_six_directors_are_asked(case: Case) -> None:
     assert len(case.links.asked) == MOST_TRIED
 
 
-async def test_unlinked_director_is_dialled_by_address(case: Case) -> None:
+async def test_unlinked_director_is_dialed_by_address(case: Case) -> None:
     first, *_ = case.directors_near()
     case.links.near.clear()
     case.links.places[first] = [HOME]
@@ -239,7 +239,7 @@ async def test_failed_introduction_is_not_repeated_at_once(autojump_clock: MockC
     assert BOB in case.introductions.unreachable()
     with pytest.raises(PeerError):
         await case.ask()
-    assert len(case.links.asked) == 1  # and no other director is asked to have it tried again
+    assert len(case.links.asked) == 1  # No other director is asked to retry.
     await trio.sleep(EXCLUDED_FOR + 1)
     assert BOB not in case.introductions.unreachable()
     case.links.outcomes[first] = LINKED
@@ -276,7 +276,7 @@ async def test_remembered_failures_are_limited(case: Case) -> None:
     assert len(case.blame.unknown.blamed(now=trio.current_time())) == MOST
 
 
-# As a director.
+# As a director
 
 
 async def test_director_forwards_over_an_existing_link(case: Case) -> None:
@@ -293,7 +293,7 @@ async def test_director_makes_no_link_to_forward(case: Case, node: str) -> None:
     assert case.links.asked == []
 
 
-async def test_silent_node_counts_as_not_here(case: Case) -> None:
+async def test_unresponsive_target_is_reported_as_not_connected(case: Case) -> None:
     case.links.near = {EVE}
     assert await case.receive(Introduce(EVE, record_of(KEYS[1], HOME))) == Introduced(NOT_HERE)
 
@@ -309,17 +309,19 @@ async def test_record_must_be_the_requesters_own(case: Case) -> None:
 
 async def test_public_address_must_match_the_link(case: Case) -> None:
     case.links.near, case.links.outcomes = {EVE}, {EVE: LINKED}
-    strangers = [Endpoint("198.41.0.4", 443), Endpoint("127.0.0.1", 22), Endpoint("2001:500:200::b", 443)]
-    assert await case.receive(Introduce(EVE, record_of(KEYS[1], *strangers))) == Introduced(UNREACHED)
+    third_parties = [Endpoint("198.41.0.4", 443), Endpoint("127.0.0.1", 22), Endpoint("2001:500:200::b", 443)]
+    assert await case.receive(Introduce(EVE, record_of(KEYS[1], *third_parties))) == Introduced(UNREACHED)
     assert case.links.asked == []
 
 
 async def test_peer_over_its_rate_limit_is_refused(case: Case) -> None:
     case.links.near, case.links.outcomes = {EVE}, {EVE: UNREACHED}
     record = record_of(KEYS[1], HOME)
-    answers = [await case.receive(Introduce(EVE, record)) for _ in range(int(MemberLimits().dials_burst_of_peer) + 3)]
-    assert answers.count(Introduced(UNREACHED)) == MemberLimits().dials_burst_of_peer
-    assert answers[-1] == REFUSED
+    responses = [
+        await case.receive(Introduce(EVE, record)) for _ in range(int(MemberLimits().dials_burst_of_peer) + 3)
+    ]
+    assert responses.count(Introduced(UNREACHED)) == MemberLimits().dials_burst_of_peer
+    assert responses[-1] == REFUSED
     assert len(case.links.asked) == MemberLimits().dials_burst_of_peer
 
 
@@ -345,19 +347,19 @@ def test_only_private_or_observed_addresses_are_dialable(
 
 
 def test_introductions_have_a_common_rate_limit() -> None:
-    keeper = IntroductionLimits(MemberLimits())
-    admitted = sum(keeper.admits(f"peer {number}", now=0.0) for number in range(1000))
+    limiter = IntroductionLimits(MemberLimits())
+    admitted = sum(limiter.admits(f"peer {number}", now=0.0) for number in range(1000))
     assert admitted == MemberLimits().dials_burst
 
 
-def test_rate_limited_peers_are_bounded() -> None:
-    keeper = IntroductionLimits(MemberLimits())
+def test_rate_limiter_tracks_a_bounded_number_of_peers() -> None:
+    limiter = IntroductionLimits(MemberLimits())
     for number in range(MAX_PEERS + 10):
-        keeper.admits(f"peer {number}", now=0.0)
-    assert len(keeper._each) == MAX_PEERS
+        limiter.admits(f"peer {number}", now=0.0)
+    assert len(limiter._each) == MAX_PEERS
 
 
-# As the one that is to dial.
+# As the node that dials back
 
 
 async def dial_for(case: Case, *endpoints: Endpoint, peer: str = DAN, host: str = "10.9.0.9") -> Any:
@@ -369,32 +371,32 @@ async def dial_for(case: Case, *endpoints: Endpoint, peer: str = DAN, host: str 
 async def test_node_dials_for_a_director_and_reports(case: Case, *, is_reached: bool, outcome: int) -> None:
     case.links.is_reached = is_reached
     assert await dial_for(case, HOME) == Introduced(outcome)
-    assert case.links.dialled == [(HOME, BOB)]  # and whoever is there must be Bob
+    assert case.links.dialled == [(HOME, BOB)]  # The node at that address must be Bob.
 
 
-async def test_only_directors_can_make_it_dial(case: Case) -> None:
+async def test_only_directors_can_request_a_dial_back(case: Case) -> None:
     case.directors.remove(DAN)
     assert await dial_for(case, HOME) == REFUSED
     assert case.links.dialled == []
 
 
-async def test_dialled_endpoint_must_be_in_the_record(case: Case) -> None:
+async def test_dialed_endpoint_must_be_in_the_record(case: Case) -> None:
     assert await dial_for(case, Endpoint("10.9.0.66", 80), Endpoint(HOME.host, 22)) == REFUSED
     assert await dial_for(case) == REFUSED
-    assert await dial_for(case, Endpoint("127.0.0.1", 7000)) == REFUSED  # that would be this machine
+    assert await dial_for(case, Endpoint("127.0.0.1", 7000)) == REFUSED  # That address is this machine.
     assert case.links.dialled == []
 
 
-async def test_local_director_may_name_loopback(case: Case) -> None:
+async def test_local_director_may_request_a_loopback_address(case: Case) -> None:
     assert await dial_for(case, Endpoint("127.0.0.1", 7000), host="127.0.0.1") == Introduced(LINKED)
 
 
-async def test_malformed_record_is_not_dialled(case: Case) -> None:
+async def test_malformed_record_is_not_dialed(case: Case) -> None:
     assert await case.receive(DialFor(b"\xc1", (HOME,)), peer=DAN) == REFUSED
 
 
 async def test_director_over_its_rate_limit_is_refused(case: Case, mock_clock: MockClock) -> None:
-    assert mock_clock.rate == 0  # a busy machine takes long enough to be let in again
-    answers = [await dial_for(case, HOME) for _ in range(int(MemberLimits().dials_burst_of_peer) + 3)]
-    assert answers[-1] == REFUSED
+    assert mock_clock.rate == 0  # On a busy machine, real time would refill the rate limiter.
+    responses = [await dial_for(case, HOME) for _ in range(int(MemberLimits().dials_burst_of_peer) + 3)]
+    assert responses[-1] == REFUSED
     assert len(case.links.dialled) == MemberLimits().dials_burst_of_peer

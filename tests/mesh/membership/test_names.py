@@ -1,4 +1,4 @@
-"""A machine's name reaches colleagues and its own network, and nobody else; a hostile one does no harm."""
+"""Tests that a machine's name reaches only teammates and its own network, and that hostile names are rejected."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ from p2pmods.mesh.messages import Identify
 from p2pmods.protocol.roles import discovery_effort
 from p2pmods.protocol.wire.codec import decode, encode
 from tests.mesh.samples import ANN, BOB, EVE
-from tests.mesh.test_crowd import until
 from tests.mesh.test_private_swarms import join, wait_members
 from tests.mesh.world import world as links_world
+from tests.polling import wait_until
 
 if TYPE_CHECKING:
     from tests.world import Client, Room, World
@@ -29,7 +29,7 @@ NOWHERE = Path("/nowhere")
 HOSTILE = (
     "<script>alert(1)</script>",
     "ada\x1b[31m",
-    "ada\u202egnp.exe",  # turns the text after it round
+    "ada\u202egnp.exe",  # reverses the text that follows it
     "ada\nALARM",
     "ada\u200b",
     " ada",
@@ -47,14 +47,16 @@ def told(**names: str | None) -> MachineNames:
 
 
 async def peers_of(client: Client, condition: Any) -> Any:
-    """The peers of the node, once they are as wanted."""
-    with trio.fail_after(20):
-        while not condition(found := (await client.control("GET", "peers"))["peers"]):  # noqa: ASYNC110
-            await trio.sleep(0.02)
-    return found
+    """Wait until the node's list of peers satisfies `condition`, and return the list."""
+
+    async def matching_peers() -> Any:
+        found = (await client.control("GET", "peers"))["peers"]
+        return found if condition(found) else None
+
+    return await wait_until(matching_peers)
 
 
-async def test_colleagues_see_each_others_names_and_versions(world: World, room: Room) -> None:
+async def test_teammates_see_each_others_names_and_versions(world: World, room: Room) -> None:
     ann = await room.start("ann", name="Ada's laptop")
     bob = await room.start("bob", ann)
     [seen] = await peers_of(bob, lambda found: found and found[0]["name"])
@@ -67,7 +69,7 @@ async def test_colleagues_see_each_others_names_and_versions(world: World, room:
 @pytest.mark.parametrize(
     ("changes", "name"), [({}, "ada"), ({"subnets": ()}, None), ({"tunnels": frozenset({"127.0.0.1"})}, None)]
 )
-async def test_in_the_public_swarm_only_this_network_is_told_a_name(
+async def test_public_swarm_exchanges_names_only_on_the_local_network(
     world: World, room: Room, changes: dict[str, Any], name: str | None
 ) -> None:
     ann = await room.start("ann", name="ada")
@@ -78,11 +80,11 @@ async def test_in_the_public_swarm_only_this_network_is_told_a_name(
     [seen] = await peers_of(bob, lambda found: found and found[0]["version"])
     assert seen["name"] == name
     [seen] = await peers_of(ann, lambda found: found and found[0]["version"])
-    assert seen["name"] == (name and "bob"), "nor may a stranger call itself as a colleague"
+    assert seen["name"] == (name and "bob"), "a remote peer may not impersonate a nearby one"
 
 
-async def test_a_colleague_keeps_its_name_where_it_tells_none(world: World, room: Room) -> None:
-    """The two also meet in a swarm in which the name is not told."""
+async def test_teammate_keeps_its_name_in_a_swarm_where_it_withholds_it(world: World, room: Room) -> None:
+    """The two nodes also share a swarm in which the name is withheld."""
     ann = await room.start("ann", name="ada")
     assert ann.node.mesh is not None
     ann.node.mesh.policy.is_public = True
@@ -97,21 +99,21 @@ async def test_a_colleague_keeps_its_name_where_it_tells_none(world: World, room
     assert [node["name"] for node in office["nodes"]] == ["ada"]
 
 
-async def test_with_enough_links_all_members_are_still_listed_and_get_their_names(
+async def test_unlinked_members_are_listed_and_identified(
     world: World, room: Room, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(discovery_effort, "ENOUGH_LINKS", 1)
     ann = await room.start("ann", name="ada")
     bob, eve = await room.start("bob", ann), await room.start("eve", ann, name="eve")
     mesh, names = bob.node.mesh, bob.node.mesh.context.names
-    await until(lambda: len(mesh.peers.known) == 2)
+    await wait_until(lambda: len(mesh.peers.known) == 2)
 
-    def is_apart() -> bool:
+    def is_unlinked() -> bool:
         if (link := mesh.links.table.find(eve.node_id)) is not None:
             link.end("idle")
         return link is None
 
-    await until(is_apart)
+    await wait_until(is_unlinked)
     for table in (names._names, names._versions):
         table.pop(eve.node_id, None)
     [swarm] = (await bob.status())["swarms"]
@@ -119,28 +121,26 @@ async def test_with_enough_links_all_members_are_still_listed_and_get_their_name
         mesh.peers.known, "127.0.0.1"
     )
     nursery.start_soon(mesh._identification.meet_the_rest, 0.01, 0.01)
-    await until(lambda: names.shown([eve.node_id]) == {eve.node_id: "eve"})
+    await wait_until(lambda: names.shown([eve.node_id]) == {eve.node_id: "eve"})
 
 
-async def test_a_new_host_name_is_told_while_the_node_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_changed_host_name_is_sent_while_the_node_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(socket, "gethostname", lambda: "old.example.org")
     async with links_world(tmp_path) as w, trio.open_nursery() as nursery:
         ann, bob = await w.start(), await w.start()
         known = MachineNames(tmp_path, "")
         Identification(bob, known, lambda _here, _host: True)
-        of_ann = Identification(ann, MachineNames(tmp_path, None), lambda _here, _host: True)
+        identification = Identification(ann, MachineNames(tmp_path, None), lambda _here, _host: True)
         await ann.dial(w.places[bob.node_id][0], deadline=trio.current_time() + 5)
-        of_ann.tell(bob.node_id)
-        nursery.start_soon(of_ann.run, 0.01)
+        identification.tell(bob.node_id)
+        nursery.start_soon(identification.run, 0.01)
         for name in ("old", "new"):
             monkeypatch.setattr(socket, "gethostname", lambda name=name: f"{name}.example.org")
-            with trio.fail_after(10):
-                while known.shown([ann.node_id]) != {ann.node_id: name}:  # noqa: ASYNC110 - no event tells
-                    await trio.sleep(0.01)
+            await wait_until(lambda name=name: known.shown([ann.node_id]) == {ann.node_id: name})
         nursery.cancel_scope.cancel()
 
 
-def test_the_id_stands_beside_a_name_that_could_mean_another() -> None:
+def test_ambiguous_name_is_shown_with_the_node_id() -> None:
     everybody = (ANN, BOB, EVE)
     assert told(ann="ada", bob="bob", eve="").shown(everybody) == {ANN: "ada", BOB: "bob"}
     assert told(ann="ada", bob="Ada").shown(everybody) == {ANN: f"ada ({ANN[:8]})", BOB: f"Ada ({BOB[:8]})"}
@@ -149,7 +149,7 @@ def test_the_id_stands_beside_a_name_that_could_mean_another() -> None:
         assert told(ann=name).shown(everybody) == {ANN: f"{name} ({ANN[:8]})"}
 
 
-def test_a_machine_that_tells_no_name_any_more_has_none() -> None:
+def test_empty_name_clears_the_known_name_but_a_withheld_one_does_not() -> None:
     known = told(ann="ada")
     known.learn(ANN, Identify("1.1", None))
     assert (known.shown([ANN]), known.version(ANN)) == ({ANN: "ada"}, "1.1")
@@ -158,7 +158,7 @@ def test_a_machine_that_tells_no_name_any_more_has_none() -> None:
 
 
 @pytest.mark.parametrize("name", HOSTILE)
-def test_a_name_that_is_no_plain_line_is_refused(name: str) -> None:
+def test_name_that_is_not_plain_text_is_rejected(name: str) -> None:
     with pytest.raises(ValueError):
         Identify("1.0", name)
     good = encode(Identify("1.0", "ada"))
@@ -169,6 +169,6 @@ def test_a_name_that_is_no_plain_line_is_refused(name: str) -> None:
 
 
 @pytest.mark.parametrize("version", ["", "1.0 <b>", "1" * 33, "\x1b[m"])
-def test_a_version_that_is_none_is_refused(version: str) -> None:
+def test_invalid_version_is_rejected(version: str) -> None:
     with pytest.raises(ValueError):
         Identify(version, None)

@@ -1,4 +1,4 @@
-"""A node's own record, and what it remembers of addresses and seeds."""
+"""Tests for the records from which a node learns peers' addresses and finds seeds."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ def key(number: int) -> Ed25519PrivateKey:
 def record(
     number: int, incarnation: int = 1, port: int = 4000, flags: int = DIRECTOR, session: bytes = b"12345678"
 ) -> SignedRecord:
-    said = NodeRecord(public_bytes(key(number)), session, incarnation, (Endpoint("192.0.2.1", port),), flags)
-    return sign_record(said, key(number))
+    unsigned = NodeRecord(public_bytes(key(number)), session, incarnation, (Endpoint("192.0.2.1", port),), flags)
+    return sign_record(unsigned, key(number))
 
 
 @pytest.fixture
@@ -56,7 +56,7 @@ async def test_newest_seeds_are_kept(own_record: OwnRecord) -> None:
     assert node_id(key(1 + 2 * MAX_SEEDS)) not in own_record.seeds
 
 
-async def test_a_restarted_node_is_found_though_it_counts_from_the_start(own_record: OwnRecord) -> None:
+async def test_restarted_node_replaces_its_record_despite_a_lower_incarnation(own_record: OwnRecord) -> None:
     own_record.know(record(2, incarnation=5, port=5005))
     own_record.know(record(2, incarnation=1, port=4004, session=b"87654321"))
     assert ports(own_record, 2) == [4004]

@@ -1,4 +1,4 @@
-"""Directors and leaves: dial-backs, and lists of directors."""
+"""Tests for the roles of director and leaf: dial-backs and lists of directors."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def record_of(key: Ed25519PrivateKey, flags: int = DIRECTOR, number: int = 1) ->
 
 @dataclass
 class FakeLinks:
-    """Ann's links, with the nodes' addresses. `answers` are each node's answers by class of request."""
+    """Ann's fake links. `hosts` has the linked nodes' addresses, and `responses` their responses by request class."""
 
     node_id: str = ANN
     port: int = 7000
@@ -81,19 +81,19 @@ class FakeLinks:
     async def ask(self, node: str, message: object, seconds: float) -> Any:
         await trio.lowlevel.checkpoint()
         self.asked.append((node, message))
-        answer = self.answers.get((node, type(message)))
-        if answer is None and isinstance(message, ListDirectors) and (node, WhoDirects) in self.answers:
+        response = self.answers.get((node, type(message)))
+        if response is None and isinstance(message, ListDirectors) and (node, WhoDirects) in self.answers:
             raise PeerRefused(node, Code.UNKNOWN, "a number that is not known here")
-        if answer is None:
+        if response is None:
             raise PeerError(node, "does not answer")
-        if isinstance(answer, trio.Event):
-            await answer.wait()
-            answer = DialledBack(None)
-        return answer
+        if isinstance(response, trio.Event):
+            await response.wait()
+            response = DialledBack(None)
+        return response
 
 
 class Case:
-    """Ann's role, with fake links."""
+    """Ann's role machine and driver, with fake links."""
 
     def __init__(self) -> None:
         self.links = FakeLinks()
@@ -113,8 +113,8 @@ class Case:
         self.roles.settle()
 
     async def direct(self, *records: SignedRecord) -> None:
-        """Ann becomes a director beside these."""
-        self.links.answers[BOB, WhoDirects] = Directors(tuple(one.raw for one in records))
+        """Make Ann a director alongside the nodes with these records."""
+        self.links.answers[BOB, WhoDirects] = Directors(tuple(record.raw for record in records))
         self.links.answers[BOB, DialBack] = DialledBack(Endpoint("10.9.0.1", 7000))
         self.link(BOB)
         await run(self)
@@ -133,10 +133,10 @@ async def case() -> Case:
 
 @pytest.mark.parametrize("host", ["10.9.0.2", "fd00::2"])
 async def test_dial_back_goes_to_the_observed_address(case: Case, host: str) -> None:
-    """Not over an existing link: of two links between two nodes one is always being closed."""
+    """The dial-back opens a new connection, and one of two links between the same nodes is always closed."""
     endpoint = Endpoint(host, 7001)
     assert await case.ask(DialBack(7001), host=host) == DialledBack(endpoint)
-    assert case.links.dialled == [(endpoint, BOB)]  # and whoever is there must be Bob
+    assert case.links.dialled == [(endpoint, BOB)]  # The node at that address must be Bob.
 
 
 @pytest.mark.parametrize(("host", "port"), [("10.9.0.2", 1), ("fe80::2", 7001), ("nonsense", 7001)])
@@ -147,10 +147,10 @@ async def test_failed_dial_back_is_reported(case: Case, host: str, port: int) ->
 async def test_own_record_is_first_in_the_list_for_older_nodes(autojump_clock: MockClock, case: Case) -> None:
     records = [record_of(key) for key in KEYS[1:]]
     await case.direct(*records)
-    answer = await case.ask(WhoDirects(record_of(KEYS[1], 0).raw))
-    assert isinstance(answer, Directors)
-    assert answer.records[0] == case.machine.record.raw
-    assert set(answer.records[1:]) == {record.raw for record in records}
+    response = await case.ask(WhoDirects(record_of(KEYS[1], 0).raw))
+    assert isinstance(response, Directors)
+    assert response.records[0] == case.machine.record.raw
+    assert set(response.records[1:]) == {record.raw for record in records}
 
 
 async def test_requesters_record_is_learned(case: Case) -> None:
@@ -188,7 +188,7 @@ async def test_successful_dial_back_makes_a_director(autojump_clock: MockClock, 
 
 
 @pytest.mark.parametrize("answer", [DialledBack(None), DialledBack(Endpoint("10.9.0.66", 80)), Directors(())])
-async def test_other_answers_make_no_director(autojump_clock: MockClock, case: Case, answer: object) -> None:
+async def test_other_responses_do_not_make_a_director(autojump_clock: MockClock, case: Case, answer: object) -> None:
     case.link(BOB)
     answer_all(case, BOB)
     case.links.answers[BOB, DialBack] = answer
@@ -213,7 +213,7 @@ async def test_only_signed_director_records_are_learned(autojump_clock: MockCloc
     assert case.learned == [good]
 
 
-async def test_wrong_answer_type_is_ignored(autojump_clock: MockClock, case: Case) -> None:
+async def test_wrong_response_type_is_ignored(autojump_clock: MockClock, case: Case) -> None:
     case.link(BOB)
     case.links.answers[BOB, WhoDirects] = DialledBack(None)
     await run(case)
@@ -236,13 +236,13 @@ async def test_leaf_refreshes_from_three_nodes_less_and_less_often(autojump_cloc
     async with trio.open_nursery() as nursery:
         nursery.start_soon(case.roles.run)
         await wait_all_tasks_blocked()
-        assert rounds(case) == 6  # each might know others
+        assert rounds(case) == 6  # Each node might know different directors.
         await trio.sleep(FIRST_REFRESH + 0.2)
         assert rounds(case) == 9
         await trio.sleep(60)
-        seldom = rounds(case)
+        count_before = rounds(case)
         await trio.sleep(10 * REFRESH)
-        assert 3 * 9 <= rounds(case) - seldom <= 3 * 11
+        assert 3 * 9 <= rounds(case) - count_before <= 3 * 11
         nursery.cancel_scope.cancel()
 
 
@@ -279,15 +279,17 @@ async def test_slow_dial_back_does_not_delay_the_list(autojump_clock: MockClock,
 
 async def test_leaf_pins_links_by_rendezvous(autojump_clock: MockClock, case: Case) -> None:
     records = {node_id(key): record_of(key) for key in KEYS[1:]}
-    likely = homes(ANN.encode(), records, 4)
-    for node in likely[1:]:  # the first cannot be reached
-        case.links.answers[node, WhoDirects] = Directors(tuple(one.raw for one in records.values()))
-    case.link(likely[3])
+    preferred = homes(ANN.encode(), records, 4)
+    for node in preferred[1:]:  # The first one is unreachable.
+        case.links.answers[node, WhoDirects] = Directors(tuple(record.raw for record in records.values()))
+    case.link(preferred[3])
     await run(case)
-    assert set(case.machine.held) == set(likely[1:])
+    assert set(case.machine.held) == set(preferred[1:])
 
 
-async def test_director_pins_no_links_and_is_a_leaf_after_a_move(autojump_clock: MockClock, case: Case) -> None:
+async def test_director_pins_no_links_and_becomes_a_leaf_after_a_network_change(
+    autojump_clock: MockClock, case: Case
+) -> None:
     await case.direct(record_of(KEYS[1]))
     assert set(case.machine.held) == set()
     case.machine.moved((), 0, now=trio.current_time())
@@ -295,26 +297,26 @@ async def test_director_pins_no_links_and_is_a_leaf_after_a_move(autojump_clock:
     assert case.machine.view.directors == set()
 
 
-async def test_who_stands_makes_no_link_for_a_list_until_its_dial_back_has_failed(
+async def test_candidate_opens_no_link_for_a_list_until_its_dial_back_fails(
     autojump_clock: MockClock, case: Case
 ) -> None:
     records = {node_id(key): record_of(key) for key in (Ed25519PrivateKey.generate() for _ in range(6))}
-    likely, failing = homes(ANN.encode(), records, 6), trio.Event()
-    for node in likely:
-        case.links.answers[node, WhoDirects] = Directors(tuple(one.raw for one in records.values()))
+    preferred, failing = homes(ANN.encode(), records, 6), trio.Event()
+    for node in preferred:
+        case.links.answers[node, WhoDirects] = Directors(tuple(record.raw for record in records.values()))
         case.links.answers[node, DialBack] = failing
-    case.link(*likely[3:])
+    case.link(*preferred[3:])
     async with trio.open_nursery() as nursery:
         nursery.start_soon(case.roles.run)
         await wait_all_tasks_blocked()
-        assert case.machine.held == likely[3:]
+        assert case.machine.held == preferred[3:]
         failing.set()
         await wait_all_tasks_blocked()
-        assert case.machine.held == likely[:3]
+        assert case.machine.held == preferred[:3]
         nursery.cancel_scope.cancel()
 
 
-async def test_of_many_new_peers_few_are_asked_at_once_and_all_in_the_end(case: Case) -> None:
+async def test_many_new_peers_are_all_queried_with_limited_concurrency(case: Case) -> None:
     peers = {node_id(Ed25519PrivateKey.generate()) for _ in range(3 * ASKING)}
     case.link(*peers)
     asked: set[str] = set()
@@ -328,18 +330,20 @@ async def test_of_many_new_peers_few_are_asked_at_once_and_all_in_the_end(case: 
     assert asked == peers
 
 
-async def test_leaf_forgets_directors_that_nobody_names(autojump_clock: MockClock, case: Case) -> None:
+async def test_leaf_forgets_directors_that_no_peer_lists(autojump_clock: MockClock, case: Case) -> None:
     case.links.answers[BOB, WhoDirects] = Directors((record_of(KEYS[1]).raw, record_of(KEYS[0]).raw))
     case.link(BOB)
     await run(case)
-    assert case.machine.view.directors == {BOB}  # and not itself, by an old record
+    assert case.machine.view.directors == {BOB}  # Ann's own old record does not count.
     case.links.answers.clear()
     with trio.move_on_after(NAMED_FOR + 1):
         await case.roles.run()
     assert case.machine.view.directors == set()
 
 
-async def test_a_leaf_does_not_repeat_what_another_leaf_said(autojump_clock: MockClock, case: Case) -> None:
+async def test_leaf_does_not_forward_directors_learned_from_another_leaf(
+    autojump_clock: MockClock, case: Case
+) -> None:
     case.links.answers[BOB, WhoDirects] = Directors((record_of(KEYS[3]).raw,))
     case.link(BOB)
     await run(case)
@@ -347,7 +351,7 @@ async def test_a_leaf_does_not_repeat_what_another_leaf_said(autojump_clock: Moc
     assert await case.ask(WhoDirects(record_of(KEYS[1], 0).raw)) == Directors(())
 
 
-async def test_a_node_says_that_it_is_long_up_after_an_hour_in_one_network(autojump_clock, case: Case) -> None:
+async def test_long_uptime_flag_is_set_after_an_hour_on_one_network(autojump_clock, case: Case) -> None:
     with trio.move_on_after(LONG_UP_AFTER + 1):
         await case.roles.run()
     assert case.machine.record.record.flags & LONG_UP
@@ -356,19 +360,19 @@ async def test_a_node_says_that_it_is_long_up_after_an_hour_in_one_network(autoj
 
 
 @pytest.mark.parametrize(("after", "stays"), [(0, False), (ON_TRIAL, True)])
-async def test_only_a_new_director_steps_down_for_a_list_without_a_seat(autojump_clock, case: Case, after, stays):
+async def test_only_a_new_director_steps_down_when_all_seats_are_taken(autojump_clock, case: Case, after, stays):
     case.membership.seats = Seats(enough=2)
     case.listen(7000)
     await case.direct(record_of(KEYS[1]))
     await trio.sleep(after)
-    named = [record_of(key, DIRECTOR | SERVES_LEAVES).raw for key in KEYS[2:4]]
-    case.links.answers[EVE, WhoDirects] = Directors(tuple(named))
+    records = [record_of(key, DIRECTOR | SERVES_LEAVES).raw for key in KEYS[2:4]]
+    case.links.answers[EVE, WhoDirects] = Directors(tuple(records))
     case.link(EVE)
     await run(case)
     assert case.machine.is_director is stays
 
 
-async def test_a_leaf_that_meets_very_many_at_once_can_still_lose_its_director(autojump_clock, case: Case) -> None:
+async def test_leaf_can_lose_its_director_after_meeting_very_many_nodes(autojump_clock, case: Case) -> None:
     answer_all(case, BOB)
     case.link(BOB)
     await run(case)

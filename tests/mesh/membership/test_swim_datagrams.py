@@ -1,4 +1,4 @@
-"""The SWIM driver passes on datagrams, and sleeps while nothing happens."""
+"""Tests that the SWIM driver delivers datagrams, and sleeps while it is idle."""
 
 from __future__ import annotations
 
@@ -10,13 +10,14 @@ import trio
 import trio.testing
 
 from p2pmods.mesh.membership.swim_driver import SwimDriver
+from tests.polling import wait_until
 
 if TYPE_CHECKING:
     from p2pmods.protocol.membership.actions import Datagram
 
 
 class Machine:
-    """Has a timer every ten seconds, and counts the calls."""
+    """A fake membership machine that has a timer every ten seconds and counts the timer calls."""
 
     def __init__(self) -> None:
         self.calls = 0
@@ -79,9 +80,8 @@ async def test_datagrams_reach_the_machine() -> None:
     sock = udp()
     async with trio.open_nursery() as nursery:
         await nursery.start(members(machine, sock).run)
-        with udp() as other, trio.fail_after(5):
+        with udp() as other:
             other.sendto(b"hello", sock.getsockname())
-            while not machine.received:
-                await trio.lowlevel.checkpoint()
+            await wait_until(lambda: machine.received)
         nursery.cancel_scope.cancel()
     assert machine.received == [b"hello"]

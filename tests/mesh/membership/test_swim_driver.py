@@ -1,4 +1,4 @@
-"""The SWIM driver: datagrams, requests over links, and leaving."""
+"""Tests for the SWIM driver: datagrams, requests over links, and leaving the swarm."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ from p2pmods.protocol.membership.actions import AskByLink, Datagram, Died, MeetB
 from p2pmods.protocol.membership.messages import Ack, BucketContents, Missing, News, Ping, TableDigests
 from p2pmods.protocol.wire.codec import encode
 from p2pmods.protocol.wire.seal import MAX_DATAGRAM
+from tests.polling import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -32,7 +33,7 @@ PLACE = Endpoint("10.9.0.2", 7000)
 
 
 class Machine:
-    """Returns the actions in `wanted`. `heard` are the driver's calls."""
+    """A fake membership machine. It returns `pending_actions`, and records the driver's calls in `calls`."""
 
     def __init__(self) -> None:
         self.heard: list[Any] = []
@@ -46,12 +47,12 @@ class Machine:
         return self.timer
 
     def events(self) -> list[Any]:
-        happened, self.happened = self.happened, []
-        return happened
+        pending_events, self.happened = self.happened, []
+        return pending_events
 
     def actions(self) -> list[Any]:
-        wanted, self.wanted = self.wanted, []
-        return wanted
+        pending_actions, self.wanted = self.wanted, []
+        return pending_actions
 
     def datagrams_to_send(self, *, now: float) -> list[Datagram]:
         sent, self.datagrams = self.datagrams, []
@@ -65,14 +66,14 @@ class Machine:
         return self.answer
 
     def __getattr__(self, name: str) -> Any:
-        def hear(*args: object, now: float, **more: object) -> None:
+        def record_call(*args: object, now: float, **more: object) -> None:
             self.heard.append((name, *args))
 
-        return hear
+        return record_call
 
 
 class Links:
-    """`says` is every node's answer to a request, or an error."""
+    """Fake links. `response` is what every node returns for a request, or the error that it raises."""
 
     def __init__(self) -> None:
         self.handlers: dict[type, Any] = {}
@@ -109,7 +110,7 @@ class Case:
         self.members = SwimDriver(self.machine, self.links, sockets, self.events.extend)  # type: ignore[arg-type]
 
     async def act(self, action: object) -> list[Any]:
-        """The driver's calls after the machine returned this action."""
+        """Make the machine return `action`, and return the calls that the driver makes as a result."""
         self.machine.heard.clear()
         self.machine.wanted = [action]
         self.members.settle()
@@ -119,9 +120,9 @@ class Case:
 
 @pytest.fixture
 async def case(nursery: trio.Nursery) -> Case:
-    made = Case()
-    await nursery.start(made.members.run)
-    return made
+    case = Case()
+    await nursery.start(case.members.run)
+    return case
 
 
 async def test_probe_over_a_link_succeeds_or_fails(case: Case) -> None:
@@ -187,21 +188,21 @@ async def test_notice_over_a_link_reaches_the_machine(case: Case) -> None:
     assert case.machine.heard == [("receive_notice", "bob", MISSING)]
 
 
-# Datagrams.
+# Datagrams
 
 
 @pytest.fixture
 async def pair() -> AsyncIterator[tuple[socket.socket, socket.socket]]:
-    """The node's socket, which the driver closes, and another node's."""
-    made = []
+    """Yield the node's socket, which the driver closes, and another node's socket."""
+    sockets = []
     for _ in range(2):
         sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
         sock.bind(("127.0.0.1", 0))
-        made.append(sock)
-    made[0].setblocking(False)
-    made[1].settimeout(5)
-    yield made[0], made[1]
-    made[1].close()
+        sockets.append(sock)
+    sockets[0].setblocking(False)
+    sockets[1].settimeout(5)
+    yield sockets[0], sockets[1]
+    sockets[1].close()
 
 
 @pytest.mark.posix("a long datagram is cut, not dropped")
@@ -212,12 +213,10 @@ async def test_datagrams_are_received_and_sent(pair: tuple[socket.socket, socket
         await nursery.start(case.members.run)
         other.sendto(b"hello", mine.getsockname())
         other.sendto(bytes(MAX_DATAGRAM + 500), mine.getsockname())
-        with trio.fail_after(5):
-            while len(case.machine.heard) < 2:  # noqa: ASYNC110 - the kernel tells nobody else
-                await trio.sleep(0.01)
+        await wait_until(lambda: len(case.machine.heard) >= 2)
         host, port = other.getsockname()
         assert case.machine.heard[0] == ("receive_datagram", b"hello", (host, port))
-        assert len(case.machine.heard[1][1]) == MAX_DATAGRAM + 1  # enough to see that it is too long
+        assert len(case.machine.heard[1][1]) == MAX_DATAGRAM + 1  # enough to detect that it is too long
         unreachable = Datagram(b"lost", ("255.255.255.255", 9))
         case.machine.datagrams = [unreachable, Datagram(b"other family", ("::1", 9)), Datagram(b"bye", (host, port))]
         case.members.settle()
@@ -237,7 +236,7 @@ async def test_leaving_is_announced(pair: tuple[socket.socket, socket.socket]) -
     assert await trio.to_thread.run_sync(other.recv, 100) == b"farewell"
     assert mine.fileno() == -1
     case.machine.wanted = [TellByLink("bob", MISSING)]
-    case.members.settle()  # in vain, and no harm
+    case.members.settle()  # This does nothing after the driver has stopped.
 
 
 def test_messages_of_this_test_are_valid() -> None:
