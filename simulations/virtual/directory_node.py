@@ -1,7 +1,8 @@
-"""A node with the directory's machines on the virtual network, and a minimal model of downloads.
+"""A node that runs the directory's state machines on the virtual network, with a minimal model of downloads.
 
-A download from upstream grows as fast as the upstream and the lines allow. Who receives from a peer asks it at each
-tick how much there is, and gets what the lines carry of that. A `Lie` makes a node misbehave.
+A download from the upstream grows as fast as the upstream and the channels allow. A node that downloads from a peer
+asks it on each tick how much it has, and gets as much of that as the channels carry. A `Misbehavior` makes a node
+malicious.
 """
 
 from __future__ import annotations
@@ -52,35 +53,35 @@ if TYPE_CHECKING:
     from simulations.virtual.network import Network
     from simulations.virtual.program import Action, Address
 
-_ROUNDING: Final = 1e-6  # seconds by which a timer may fire too early on a clock with an offset
+_ROUNDING: Final = 1e-6  # Seconds by which a timer may fire early on a clock with an offset.
 
 
 class Lie(Enum):
     """How a node misbehaves."""
 
-    ALWAYS_WAIT = auto()  # as a home: always names a random node as the fetcher
-    DEAF = auto()  # as a home: does not answer
-    SENDS_NOTHING = auto()  # as a fetcher: renews its lease, and sends no byte
-    PROMISES = auto()  # as a fetcher: says that it makes progress, whatever it has and gives
-    FORGES = auto()  # as a giver: sends other bytes
+    ALWAYS_WAIT = auto()  # As a home: always names a random node as the fetcher.
+    DEAF = auto()  # As a home: never responds.
+    SENDS_NOTHING = auto()  # As a fetcher: renews its lease but sends no data.
+    PROMISES = auto()  # As a fetcher: reports progress regardless of what it has or sends.
+    FORGES = auto()  # As a provider: sends tampered data.
 
 
 @dataclass(slots=True)
 class RoomMember:
-    """What a node keeps when it restarts."""
+    """The state of a node that survives a restart."""
 
     key: Ed25519PrivateKey
     id: str
     record: bytes
     ability: Ability
     lie: Lie | None = None
-    answers: Callable[[], object] | None = None  # as a home, to every claim
-    download: Line = field(default_factory=Line)  # from upstream
-    upload: Line = field(default_factory=Line)  # to peers
+    answers: Callable[[], object] | None = None  # If set, produces its response to every claim as a home.
+    download: Line = field(default_factory=Line)  # From the upstream.
+    upload: Line = field(default_factory=Line)  # To peers.
 
 
 class Room(Protocol):
-    """What a node needs to know of its room; see `VirtualRoom`."""
+    """What a node needs to know about its cluster. See `DirectoryCluster`."""
 
     network: Network
     limits: DirectoryLimits
@@ -105,25 +106,28 @@ class Room(Protocol):
 
 @dataclass(slots=True)
 class RoomDownload:
-    """One claim of a node, and its download: `source` is a fetcher, a list of holders, or None for upstream."""
+    """One claim of a node, and its download.
+
+    `source` is a fetcher, a list of providers, or None for the upstream.
+    """
 
     claimant: Claimant
     began: float
-    got: int = 0  # bytes of the zip
-    carried: float = 0.0  # bytes that the present source has sent
-    seen: int = 0  # those of them that count: of a large zip whole pieces
-    received: int = 0  # bytes that all sources have sent
-    last: float = -math.inf  # when bytes last came
+    got: int = 0  # Bytes of the zip that have arrived.
+    carried: float = 0.0  # Bytes that the current source has sent.
+    seen: int = 0  # The part of `carried` that counts: only whole pieces of a large zip.
+    received: int = 0  # Bytes that all sources have sent.
+    last: float = -math.inf  # When data last arrived.
     source: BeingFetched | list[str] | None = None
     pull_at: float = math.inf
     fetch: UpstreamFetch | None = None
-    copies: int = 0  # downloads from upstream that were begun
-    sent: float = 0.0  # what upstream sent for these until they ended, in zips
+    copies: int = 0  # Upstream downloads that were started.
+    sent: float = 0.0  # What the upstream sent for those downloads, in zips.
     ended: float = math.inf
 
 
 class RoomNode:
-    """The program of one member, started at `now`."""
+    """The Program of one member, started at `now`."""
 
     def __init__(self, room: Room, member: RoomMember, now: float, rng: Random) -> None:
         self.member = member
@@ -152,7 +156,7 @@ class RoomNode:
         self._rng = rng
         self._links = RoomLinks(member.id, self._handle_request, self._handle_notice)
 
-    # For tests.
+    # Methods for tests.
 
     def want(self, module: str, *, now: float) -> None:
         """Claim the zip of `module`."""
@@ -162,7 +166,7 @@ class RoomNode:
         self._pursue(key, download.claimant.handle_timer(now=now), now)
 
     def see(self, directors: Iterable[str], *, now: float) -> None:
-        """The membership reports the directors."""
+        """Update the node's view of the directors, as the membership would."""
         for _ in frozenset(directors) - self.rendezvous.directors:
             self.cold_start.newcomer(now=now)
         self.rendezvous.see(View(frozenset(directors)))
@@ -170,27 +174,27 @@ class RoomNode:
         self._advertise(now)
 
     def leave(self, *, now: float) -> None:
-        """The node shuts down."""
+        """Shut the node down gracefully."""
         for key, download in self.downloads.items():
             self._pursue(key, download.claimant.leave(), now)
 
     def send(self, node: str, message: object, *, now: float) -> None:
-        """Send a claim, an advert or a notice that no machine of this node made."""
+        """Send a claim, an advert or a notice that none of this node's state machines produced."""
         if isinstance(message, Claim | Advert):
             self._links.ask(Ask(0, node, message, 1.0), lambda _answer, _now: None, now)
         else:
             self._links.tell(node, message, now)
 
     def link_broke(self, peer: str, *, now: float) -> None:
-        """The link to `peer` broke: downloads from it fail."""
+        """Fail the downloads from `peer`, whose link has broken."""
         self._links.broke(peer, now)
 
     def end_upstream(self, download: RoomDownload, now: float) -> None:
-        """End the download from upstream, if there is one, and count what was sent."""
+        """End the upstream download, if there is one, and count what was sent."""
         download.sent += self._fetched(download.fetch, now) / self._room.size
         download.fetch = None
 
-    # Program.
+    # The Program interface.
 
     def receive_datagram(self, data: bytes, sender: Address, *, now: float) -> None:
         raise NotImplementedError("the directory uses only links")
@@ -235,7 +239,7 @@ class RoomNode:
         for key, download in self.downloads.items():
             self._pursue(key, download.claimant.wake(now=now), now)
 
-    # The home.
+    # The node as a home.
 
     def _handle_request(self, peer: str, message: object, call: int, now: float) -> None:
         if self.member.lie is Lie.DEAF:
@@ -276,7 +280,7 @@ class RoomNode:
     def _home_callback(self, ask: int) -> Callable[[Any, float], None]:
         return lambda answer, now: self._manage(self.home.answered(ask, answer, now=now), now)
 
-    # The claims.
+    # The node as a claimant.
 
     def _pursue(self, key: bytes, actions: Iterable[ClaimAction], now: float) -> None:
         download = self.downloads[key]
@@ -317,8 +321,8 @@ class RoomNode:
             return
         peer = source.fetcher if isinstance(source, BeingFetched) else source[0]
 
-        patience = STALLED if self._room.is_up(peer) else self._room.link_breaks_after
-        self._links.pull(peer, key, partial(self._pulled, key, source, peer), patience)
+        timeout = STALLED if self._room.is_up(peer) else self._room.link_breaks_after
+        self._links.pull(peer, key, partial(self._pulled, key, source, peer), timeout)
 
     def _pulled(self, key: bytes, source: object, peer: str, data: bytes | None, now: float) -> None:
         download = self.downloads[key]
@@ -327,66 +331,67 @@ class RoomNode:
         if data is None:
             self._source_failed(key, now)
             return
-        has = self._carry(key, peer, int.from_bytes(data, "big"))
-        if has > download.seen:  # bytes that were here already count like new ones
-            download.received, download.last = download.received + has - download.seen, now
-            download.claimant.received(has - download.seen, now=now)
-            download.seen, download.got = has, max(download.got, has)
+        size = self._carry(key, peer, int.from_bytes(data, "big"))
+        if size > download.seen:  # Bytes that the node already had count like new ones.
+            download.received, download.last = download.received + size - download.seen, now
+            download.claimant.received(size - download.seen, now=now)
+            download.seen, download.got = size, max(download.got, size)
         if download.got >= self._room.size:
             self._arrived(key, download, now)
         else:
             download.pull_at = next_tick(now)
 
     def _chosen(self, holders: list[str], now: float) -> list[str]:
-        """The providers that are asked."""
+        """Return the providers to ask."""
         return holders
 
     def _source_failed(self, key: bytes, now: float) -> None:
         self._pursue(key, self.downloads[key].claimant.lost(now=now), now)
 
     def _lines_from(self, peer: str | None) -> Iterable[Line]:
-        """What carries bytes from `peer` to this node, besides the peer's upload; None for the upstream."""
+        """Return the channels from `peer`, or from the upstream if None, to this node, without the peer's upload."""
         return (self._room.uplink, self.member.download) if peer is None else (self._room.lan,)
 
     def _carry(self, key: bytes, peer: str, offered: int) -> int:
-        """How many of the bytes that `peer` offers are here after one more tick."""
-        room, download = self._room, self.downloads[key]
+        """Advance the transfer by one tick, and return how many of the `offered` bytes have arrived."""
+        cluster, download = self._room, self.downloads[key]
         is_in_pieces = offered >= LARGE
         if offered > download.carried:
-            transfer, now = (key, self.member.id), room.network.now
-            upload = room.member(peer).upload.share(key if is_in_pieces else transfer, now)  # pieces are passed on
-            rate = min(upload, *(line.share(transfer, now) for line in self._lines_from(peer)))
+            transfer, now = (key, self.member.id), cluster.network.now
+            # Receivers forward pieces, so they share one upload.
+            upload = cluster.member(peer).upload.share(key if is_in_pieces else transfer, now)
+            rate = min(upload, *(channel.share(transfer, now) for channel in self._lines_from(peer)))
             download.carried = min(download.carried + TICK * rate, offered)
-        has = int(download.carried)
-        return has - has % PIECE if is_in_pieces and has < room.size else has
+        size = int(download.carried)
+        return size - size % PIECE if is_in_pieces and size < cluster.size else size
 
     def _give(self, key: bytes, now: float) -> bytes | None:
-        """How many bytes of `key` this node can send, or None."""
+        """Return how many bytes of `key` this node can send, encoded, or None if it has no such download."""
         if (download := self.downloads.get(key)) is None:
             return None
-        has = download.got if download.fetch is None else self._fetched(download.fetch, now)
-        if self.member.lie is Lie.SENDS_NOTHING or (self._room.only_whole and has < self._room.size):
-            has = 0
-        return has.to_bytes(8, "big")
+        size = download.got if download.fetch is None else self._fetched(download.fetch, now)
+        if self.member.lie is Lie.SENDS_NOTHING or (self._room.only_whole and size < self._room.size):
+            size = 0
+        return size.to_bytes(8, "big")
 
     def _fetch_on(self, key: bytes, fetch: UpstreamFetch, now: float) -> None:
-        """A tick of the download from upstream. The claim hears of it as from an `IncomingFile`."""
-        room, download, has = self._room, self.downloads[key], self._fetched(fetch, now)
-        if has >= room.size:
+        """Advance the upstream download by one tick, and report progress to the claimant as `IncomingFile` does."""
+        cluster, download, size = self._room, self.downloads[key], self._fetched(fetch, now)
+        if size >= cluster.size:
             self._arrived(key, download, now)
             return
-        time, transfer = room.network.now, (key, self.member.id)
-        if time < max(room.silent_until, room.refuses_until):
+        time, transfer = cluster.network.now, (key, self.member.id)
+        if time < max(cluster.silent_until, cluster.refuses_until):
             fetch.tick(0.0, now)
         else:
-            shares = [line.share(transfer, time) for line in self._lines_from(None)]
-            fetch.tick(min(room.size / room.upstream_takes, *shares), now)
-        shown = 0 if room.only_whole else has
-        if time < room.refuses_until or self.member.lie is Lie.PROMISES:
-            download.claimant.progress(has, shown, math.inf, now=now)
-        elif has > fetch.reported:
-            download.claimant.progress(has, shown, ADVANCING * room.only_whole, now=now)
-        fetch.reported = has
+            shares = [channel.share(transfer, time) for channel in self._lines_from(None)]
+            fetch.tick(min(cluster.size / cluster.upstream_takes, *shares), now)
+        shown = 0 if cluster.only_whole else size
+        if time < cluster.refuses_until or self.member.lie is Lie.PROMISES:
+            download.claimant.progress(size, shown, math.inf, now=now)
+        elif size > fetch.reported:
+            download.claimant.progress(size, shown, ADVANCING * cluster.only_whole, now=now)
+        fetch.reported = size
 
     def _fetched(self, fetch: UpstreamFetch | None, now: float) -> int:
         return 0 if fetch is None or now < fetch.since + self._room.first_byte else fetch.has(now)
@@ -398,7 +403,7 @@ class RoomNode:
         self._pursue(key, download.claimant.finished(holding), now)
         self.advertiser.hold(holding)
 
-    # The links.
+    # Sending messages.
 
     def _ask(self, ask: Ask, on_answer: Callable[[Any, float], None], now: float) -> None:
         self._links.ask(ask, on_answer, now)
@@ -421,11 +426,11 @@ class RoomNode:
 
     @property
     def fetching(self) -> set[bytes]:
-        """The keys that it fetches under a lease."""
+        """The keys that the node is fetching under a lease."""
         return {key for key, d in self.downloads.items() if d.claimant.state is ClaimState.FETCHING}
 
     @property
     def is_asking_again(self) -> bool:
-        """Whether it has a source and asks a home about it."""
+        """Whether the node is querying a home again although it has a source."""
         claims = [download.claimant for download in self.downloads.values()]
         return any(claim.state is ClaimState.RECEIVING and claim.is_asking for claim in claims)
