@@ -23,7 +23,7 @@ async def test_the_delay_doubles_up_to_a_limit_and_a_success_resets_it(autojump_
     assert retry.failed("no") == 1
 
 
-async def test_a_lasting_failure_is_logged_at_growing_intervals_and_so_is_the_recovery(
+async def test_persistent_failure_is_logged_at_growing_intervals_and_recovery_is_logged(
     autojump_clock: MockClock,
 ) -> None:
     failure_log = FailureLog("failed", "recovered")
@@ -45,7 +45,7 @@ async def test_alternating_failures_and_successes_do_not_flood_the_log(autojump_
     assert [event["event"] for event in events] == ["failed", "recovered"]
 
 
-async def test_a_task_that_ran_for_long_is_restarted_quickly_again(autojump_clock: MockClock) -> None:
+async def test_long_run_resets_the_restart_delay(autojump_clock: MockClock) -> None:
     restarts = Restarts("task", Backoff(1, 100))
     with capture_logs() as events:
         for lifetime in (0, 0, 0, 101):

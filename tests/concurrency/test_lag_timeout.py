@@ -1,4 +1,4 @@
-"""A node that is held up itself does not blame the others for it."""
+"""A node's own scheduling lag does not count toward its timeouts."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from p2pmods.upstream.net.reachability import OfflineState
 
 
 async def held_up(clock, rounds):
-    """Work that passes through so many rounds of a second each."""
+    """Run for `rounds` iterations of the event loop, each of which takes a second."""
     for _ in range(rounds):
         await trio.lowlevel.checkpoint()
         clock.jump(1)
@@ -21,21 +21,21 @@ async def held_up(clock, rounds):
 
 
 @pytest.mark.parametrize(("rounds", "lasts"), [(0, 2), (3, 5 - 3 * ROUND)])
-async def test_a_wait_lasts_longer_by_what_the_node_was_held_up(autojump_clock, rounds, lasts):
+async def test_timeout_is_extended_by_the_lag(autojump_clock, rounds, lasts):
     with waiting(2):
         await held_up(autojump_clock, rounds)
         await trio.sleep_forever()
     assert trio.current_time() == pytest.approx(lasts)
 
 
-async def test_a_wait_ends_though_the_node_is_held_up_for_ever(autojump_clock):
+async def test_timeout_expires_eventually_under_constant_lag(autojump_clock):
     with waiting(2) as scope:
         await held_up(autojump_clock, 1000)
     assert scope.cancelled_caught
     assert trio.current_time() <= 2 * MOST + 1
 
 
-async def test_waits_end_in_any_order_and_leave_nothing_behind(autojump_clock):
+async def test_timeouts_may_end_in_any_order_and_leave_no_state(autojump_clock):
     async def wait(seconds):
         with waiting(seconds):
             await trio.sleep_forever()
@@ -48,18 +48,18 @@ async def test_waits_end_in_any_order_and_leave_nothing_behind(autojump_clock):
     assert trio.current_time() == 6
 
 
-async def test_no_second_attempt_begins_because_the_node_is_slow(autojump_clock):
+async def test_lag_does_not_start_the_next_attempt_of_a_race(autojump_clock):
     async def second():
         return "second"
 
     assert await race([Attempt(lambda: held_up(autojump_clock, 5), 1), Attempt(second)]) == "answered"
 
 
-async def test_a_slow_node_does_not_think_that_there_is_no_network(autojump_clock):
-    offline = OfflineState()
+async def test_lag_does_not_mark_the_network_as_down(autojump_clock):
+    reachability = OfflineState()
     with in_haste():
-        await Contact(offline, "host:443", silence=1.5, patience=10).make(lambda: held_up(autojump_clock, 5))
-        assert not offline.offline
+        await Contact(reachability, "host:443", silence=1.5, patience=10).make(lambda: held_up(autojump_clock, 5))
+        assert not reachability.offline
         with pytest.raises(NoAnswer):
-            await Contact(offline, "host:443", silence=1.5, patience=10).make(trio.sleep_forever)
-    assert offline.offline
+            await Contact(reachability, "host:443", silence=1.5, patience=10).make(trio.sleep_forever)
+    assert reachability.offline

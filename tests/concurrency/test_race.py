@@ -1,4 +1,4 @@
-"""Of calls that run at the same time one result is kept, and the others are given back."""
+"""A race returns the first result of its staggered attempts and closes the others."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from p2pmods.concurrency.supervision import open_tasks
 
 @pytest.mark.quick
 @pytest.mark.parametrize("is_cancelled", [False, True])
-async def test_nothing_stays_open_when_the_caller_is_cancelled_while_the_others_end(is_cancelled: bool) -> None:
+async def test_result_is_closed_if_the_caller_is_canceled_while_other_attempts_finish(is_cancelled: bool) -> None:
     closed: list[str] = []
     caller = trio.CancelScope()
 
@@ -58,7 +58,7 @@ def after(seconds, outcome, *more, **named):
         ([after(1, ValueError), after(1, "b")], ValueError, 1),
     ],
 )
-async def test_who_wins_and_when(autojump_clock, attempts, outcome, seconds):
+async def test_race_outcome_and_duration(autojump_clock, attempts, outcome, seconds):
     try:
         found = await race(attempts, losing=OSError)
     except (OSError, ValueError, NoOffer) as error:
@@ -66,7 +66,7 @@ async def test_who_wins_and_when(autojump_clock, attempts, outcome, seconds):
     assert (found, trio.current_time()) == (outcome, seconds)
 
 
-async def test_a_lasting_attempt_goes_on_when_it_has_lost(autojump_clock):
+async def test_background_attempt_continues_after_losing(autojump_clock):
     async with open_tasks() as tasks:
         assert await race([after(9, "a", 2, lasting=tasks), after(1, "b")]) == "b"
         assert trio.current_time() == 3

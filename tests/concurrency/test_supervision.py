@@ -1,4 +1,4 @@
-"""A fault fails one piece of work, is logged with its place, and is survived."""
+"""An internal error fails one unit of work and is logged with its location, and the node keeps running."""
 
 from __future__ import annotations
 
@@ -37,24 +37,24 @@ if TYPE_CHECKING:
     from tests.world import World
 
 
-async def test_background_work_that_fails_is_begun_again(
+async def test_failed_background_task_is_restarted_with_backoff(
     autojump_clock: trio.testing.MockClock, faults: list[str]
 ) -> None:
-    begun: list[float] = []
+    start_times: list[float] = []
 
     async def work(*, task_status: trio.TaskStatus[None]) -> None:
-        begun.append(trio.current_time())
-        if len(begun) < 3:
+        start_times.append(trio.current_time())
+        if len(start_times) < 3:
             raise RuntimeError("a fault of ours")
         task_status.started()
 
     async with trio.open_nursery() as nursery:
         await nursery.start(supervised, "work", work)
-    assert [round(at - begun[0]) for at in begun] == [0, AGAIN_AFTER, 3 * AGAIN_AFTER]
+    assert [round(at - start_times[0]) for at in start_times] == [0, AGAIN_AFTER, 3 * AGAIN_AFTER]
     assert "internal error in work: a fault of ours" in faults[0]
 
 
-async def test_a_task_that_fails_ends_no_other(faults: list[str]) -> None:
+async def test_failing_task_does_not_cancel_the_others(faults: list[str]) -> None:
     done = []
 
     async def fail(error: Exception) -> None:
@@ -66,10 +66,10 @@ async def test_a_task_that_fails_ends_no_other(faults: list[str]) -> None:
         await trio.testing.wait_all_tasks_blocked()
         done.append(1)
     assert done
-    assert len(faults) == 2  # of two from the same line one is logged
+    assert len(faults) == 2  # two errors come from the same line, and only one of them is logged
 
 
-async def test_a_fault_beside_a_cancellation_ends_alone(faults: list[str]) -> None:
+async def test_error_grouped_with_a_cancellation_is_caught_and_the_cancellation_propagates(faults: list[str]) -> None:
     async def fail_when_cancelled() -> None:
         try:
             await trio.sleep_forever()
@@ -91,7 +91,7 @@ async def test_a_fault_beside_a_cancellation_ends_alone(faults: list[str]) -> No
 
 
 @pytest.mark.parametrize("error", [KeyboardInterrupt(), SystemExit(3)])
-def test_what_is_no_fault_passes(error: BaseException) -> None:
+def test_keyboard_interrupt_and_system_exit_propagate(error: BaseException) -> None:
     with pytest.raises(type(error)), border("work"):
         raise error
     with pytest.raises(BaseExceptionGroup) as caught, border("work", lambda _fault: None):
@@ -99,7 +99,7 @@ def test_what_is_no_fault_passes(error: BaseException) -> None:
     assert caught.value.exceptions == (error,)
 
 
-async def test_a_call_from_a_thread_that_fails_ends_nothing(faults: list[str]) -> None:
+async def test_failing_callback_from_a_thread_is_contained(faults: list[str]) -> None:
     token, done = trio.lowlevel.current_trio_token(), trio.Event()
 
     def fail() -> None:
@@ -111,7 +111,7 @@ async def test_a_call_from_a_thread_that_fails_ends_nothing(faults: list[str]) -
     assert len(faults) == 1
 
 
-def test_a_fault_is_logged_with_its_innermost_line_of_p2pmods_and_once(faults: list[str]) -> None:
+def test_internal_error_is_logged_once_with_its_innermost_p2pmods_line(faults: list[str]) -> None:
     for _ in range(3):
         with border("reading"):
             parse_info(None)  # type: ignore[arg-type]
@@ -120,21 +120,21 @@ def test_a_fault_is_logged_with_its_innermost_line_of_p2pmods_and_once(faults: l
 
 
 @pytest.mark.parametrize("error", [StoreError("expected"), RuntimeError("a fault of ours")])
-async def test_shared_work_that_fails_fails_its_waiters_and_not_the_node(error: Exception, faults: list[str]) -> None:
+async def test_failed_shared_work_fails_its_waiters_but_not_the_node(error: Exception, faults: list[str]) -> None:
     async def make() -> int:
         await trio.lowlevel.checkpoint()
         raise error
 
     async with trio.open_nursery() as nursery:
-        sharing: Singleflight[int] = Singleflight(Tasks(nursery), StoreError)
+        singleflight: Singleflight[int] = Singleflight(Tasks(nursery), StoreError)
         for _ in range(2):
             with pytest.raises(type(error), match=str(error)):
-                await sharing.get("key", make)
-        assert len(sharing) == 0
+                await singleflight.get("key", make)
+        assert len(singleflight) == 0
     assert len(faults) == isinstance(error, RuntimeError)
 
 
-async def test_what_one_waiter_does_not_wait_for_the_others_still_get() -> None:
+async def test_shared_work_continues_after_a_waiter_is_canceled() -> None:
     done = trio.Event()
 
     async def make() -> int:
@@ -142,30 +142,30 @@ async def test_what_one_waiter_does_not_wait_for_the_others_still_get() -> None:
         return 42
 
     async with open_tasks() as tasks:
-        sharing: Singleflight[int] = Singleflight(tasks, StoreError)
+        singleflight: Singleflight[int] = Singleflight(tasks, StoreError)
         with trio.move_on_after(0):
-            await sharing.get("key", make)
-        work = sharing.start("key", make)
+            await singleflight.get("key", make)
+        work = singleflight.start("key", make)
         assert not work.is_done
         done.set()
         assert await work.wait() == 42
 
 
-async def test_work_that_fails_after_its_answer_fails_nobody(faults: list[str]) -> None:
-    go_on = trio.Event()
+async def test_error_after_started_is_only_logged(faults: list[str]) -> None:
+    proceed = trio.Event()
 
     async def work(*, task_status: trio.TaskStatus[int]) -> None:
         task_status.started(42)
-        await go_on.wait()
+        await proceed.wait()
         raise RuntimeError("a fault of ours")
 
     async with open_tasks() as tasks:
         assert await tasks.start(work) == 42
-        go_on.set()
+        proceed.set()
     assert len(faults) == 1
 
 
-async def test_work_that_fails_before_its_answer_fails_who_waits_for_it() -> None:
+async def test_error_before_started_propagates_to_the_caller() -> None:
     async def work(*, task_status: trio.TaskStatus[int]) -> None:
         await trio.lowlevel.checkpoint()
         raise StoreError("no room")
@@ -175,7 +175,7 @@ async def test_work_that_fails_before_its_answer_fails_who_waits_for_it() -> Non
             await tasks.start(work)
 
 
-# What runs for as long as the node does, and what each message, datagram and file goes through.
+# The long-running loops of a node, and the methods that every message, datagram and file passes through.
 FAULTY: Final = (
     (Advertiser, "due"),
     (Discovery, "_dial_all"),
@@ -196,20 +196,20 @@ FAULTY: Final = (
 
 
 def _failing(work: Callable[..., object], times: int) -> tuple[Callable[..., object], list[object]]:
-    """`work` that raises at its first calls, and a list that is empty once it has."""
-    left: list[object] = [None] * times
+    """Return a wrapper of `work` whose first `times` calls raise, and a list that is empty once they all have."""
+    remaining: list[object] = [None] * times
 
     def fail(*args: object, **named: object) -> object:
-        if left:
-            left.pop()
+        if remaining:
+            remaining.pop()
             raise ValueError("a fault of ours")
         return work(*args, **named)
 
-    return fail, left
+    return fail, remaining
 
 
 @pytest.mark.limits(mesh=MeshLimits(swarms=SwarmLimits(again_after=0.0)))
-async def test_a_fault_in_the_mesh_ends_neither_the_node_nor_its_mesh(
+async def test_internal_error_in_the_mesh_stops_neither_the_node_nor_the_mesh(
     world: World, monkeypatch: pytest.MonkeyPatch, faults: list[str]
 ) -> None:
     monkeypatch.setattr("p2pmods.concurrency.supervision.AGAIN_AFTER", 0.0)
@@ -218,26 +218,26 @@ async def test_a_fault_in_the_mesh_ends_neither_the_node_nor_its_mesh(
         ann = await room.start("ann")
         await download(ann)
         await ann.wait_proven()
-        left = {}
+        remaining = {}
         with monkeypatch.context() as faulty:
             for owner, name in FAULTY:
-                failing, left[f"{owner.__name__}.{name}"] = _failing(getattr(owner, name), 2)
+                failing, remaining[f"{owner.__name__}.{name}"] = _failing(getattr(owner, name), 2)
                 faulty.setattr(owner, name, failing)
             bob = await room.start("bob", ann)
             with trio.move_on_after(20):
-                while any(left.values()):  # some begin after a while
+                while any(remaining.values()):  # some begin after a while
                     if bob.node.mesh is not None:
                         bob.node.mesh.links.notify_nowait(ann.node_id, TableDigests(bytes(512), 0))
                     await trio.sleep(0.02)
-            assert [name for name, times in left.items() if times] == []
+            assert [name for name, times in remaining.items() if times] == []
         await wait_met(ann, bob)
-        # After so many faults either may take the other for a bad home for a while.
+        # After so many errors, either node may have temporarily banned the other as a home.
         assert (await download(bob))["zip"] in ("peer", "upstream")
     assert faults
 
 
 @pytest.mark.parametrize("name", ["take_peer_small", "take_peer_zip", "claim"])
-async def test_a_fault_over_what_a_peer_sends_stops_no_build(
+async def test_internal_error_while_handling_peer_data_does_not_fail_the_build(
     world: World, monkeypatch: pytest.MonkeyPatch, faults: list[str], name: str
 ) -> None:
     world.publish()

@@ -1,4 +1,4 @@
-"""A header block seen before is not parsed again, and that never shows."""
+"""The fast path skips parsing a repeated header block, without any visible difference."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def known(target, _ends):
 
 
 async def handler(request: Request) -> Response:
-    """Says the same of what is known as the ready-made answers do."""
+    """Respond like the pre-rendered responses for the known targets, and with 404 otherwise."""
     if request.method == "GET" and request.target in ("/a", "/b"):
         return text(200, request.target[1:].upper())
     return text(404, f"{request.method} {request.target} {request.body!r}")
@@ -52,8 +52,8 @@ REQUESTS = st.one_of(
 
 @settings(max_examples=50, deadline=None)
 @given(st.lists(st.lists(REQUESTS, min_size=1, max_size=4).map(b"".join), min_size=1, max_size=6))
-def test_answers_are_the_same_with_and_without_it(writes: list[bytes]) -> None:
-    async def answers(fast: bool) -> bytes:
+def test_responses_are_identical_with_and_without_the_fast_path(writes: list[bytes]) -> None:
+    async def responses(fast: bool) -> bytes:
         hooks = {"fast": known} if fast else {}
         limits = ServerLimits(linger_timeout=5, target_bytes=100)
         async with (
@@ -67,23 +67,23 @@ def test_answers_are_the_same_with_and_without_it(writes: list[bytes]) -> None:
             return await client.rest()
 
     async def both() -> None:
-        assert await answers(True) == await answers(False)
+        assert await responses(True) == await responses(False)
 
     trio.run(both)
 
 
 def learned(data: bytes, fast: Fast = known) -> FastPath:
-    shortcut = FastPath(fast, 1000, "")
-    shortcut.learn(data, {"host": "localhost"})
-    return shortcut
+    fast_path = FastPath(fast, 1000, "")
+    fast_path.learn(data, {"host": "localhost"})
+    return fast_path
 
 
 GET = b"GET /%s HTTP/1.1\r\n" + HOST + b"\r\n"
 
 
-def test_pipelined_answers_go_out_together_and_the_rest_is_left() -> None:
-    answers, request, rest = learned(GET % b"a").take(GET % b"a" + GET % b"b" + GET % b"c" + GET % b"a")
-    assert answers == [KNOWN[b"/a"], KNOWN[b"/b"]]
+def test_pipelined_responses_are_batched_and_the_rest_is_returned() -> None:
+    responses, request, rest = learned(GET % b"a").take(GET % b"a" + GET % b"b" + GET % b"c" + GET % b"a")
+    assert responses == [KNOWN[b"/a"], KNOWN[b"/b"]]
     assert request is not None
     assert (request.path, request.headers) == ("/c", {"host": "localhost"})
     assert rest == GET % b"a"
@@ -96,7 +96,7 @@ def test_other_headers_are_left_to_the_parser(fields: bytes) -> None:
 
 
 @given(st.one_of(st.binary(max_size=30), st.text(st.characters(max_codepoint=127), max_size=10).map(str.encode)))
-def test_a_target_is_taken_as_the_parser_takes_it_or_left_to_it(end: bytes) -> None:
+def test_target_is_parsed_like_the_parser_or_left_to_it(end: bytes) -> None:
     data = GET % end
     _, request, rest = learned(GET % b"c", lambda *_: None).take(data)
     assert rest == (b"" if request else data)
@@ -107,13 +107,13 @@ def test_a_target_is_taken_as_the_parser_takes_it_or_left_to_it(end: bytes) -> N
         assert request == parsed
 
 
-def test_pipelined_answers_are_bounded() -> None:
+def test_pipelined_responses_are_bounded() -> None:
     large = bytes(200 << 10)
-    answers, request, rest = learned(GET % b"a", lambda *_: large).take(GET % b"a" * 10)
-    assert (len(answers), request, rest) == (2, None, GET % b"a" * 8)
+    responses, request, rest = learned(GET % b"a", lambda *_: large).take(GET % b"a" * 10)
+    assert (len(responses), request, rest) == (2, None, GET % b"a" * 8)
 
 
-async def test_a_pair_of_requests_seen_before_is_still_two() -> None:
+async def test_repeated_pair_of_pipelined_requests_gets_two_responses() -> None:
     async with serving(handler, fast=known) as world, world.client() as client:
         for _ in range(3):
             await client.send(GET % b"a" + GET % b"b")
@@ -121,7 +121,7 @@ async def test_a_pair_of_requests_seen_before_is_still_two() -> None:
             await trio.testing.wait_all_tasks_blocked()
 
 
-async def test_a_host_that_is_not_ours_gets_no_ready_made_answer() -> None:
+async def test_disallowed_host_gets_no_prerendered_response() -> None:
     allowed = allowed_hosts(3070)
 
     def admit(headers: dict[str, str]) -> Response | None:
@@ -136,7 +136,7 @@ async def test_a_host_that_is_not_ours_gets_no_ready_made_answer() -> None:
         assert world.server.statistics().ready_made == 3
 
 
-async def test_ranges_and_conditions_are_not_answered_from_ready_made_bytes() -> None:
+async def test_range_and_conditional_requests_bypass_the_fast_path() -> None:
     async def file(_request: Request) -> Response:
         return Response(200, [("ETag", '"x"')], b"A\n")
 

@@ -1,4 +1,4 @@
-"""Web pages in the user's browser, and paths that would be read twice."""
+"""The checks against DNS rebinding, cross-site requests and ambiguous paths."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ ALLOWED = allowed_hosts(3070, ["host.docker.internal", "Proxy.example:8080"])
         "host.docker.internal", "host.docker.internal:3070", "proxy.example:8080",
     ],
 )  # fmt: skip
-def test_our_names_are_allowed(host: str) -> None:
+def test_loopback_and_configured_hosts_are_allowed(host: str) -> None:
     assert is_host_allowed(host, ALLOWED)
 
 
@@ -31,7 +31,7 @@ def test_our_names_are_allowed(host: str) -> None:
         "2130706433", "localhost:3070:3070", " localhost", "localhost@evil.example", "proxy.example",
     ],
 )  # fmt: skip
-def test_a_name_that_was_made_to_resolve_to_us_is_not(host: str | None) -> None:
+def test_other_hosts_are_not_allowed(host: str | None) -> None:
     assert not is_host_allowed(host, ALLOWED)
 
 
@@ -55,11 +55,11 @@ def test_a_name_that_was_made_to_resolve_to_us_is_not(host: str | None) -> None:
         ({"host": "localhost:3070", "sec-fetch-site": "anything new"}, False),
     ],
 )
-def test_another_origin_may_change_nothing(headers: dict[str, str], same: bool) -> None:
+def test_cross_origin_requests_are_detected(headers: dict[str, str], same: bool) -> None:
     assert is_same_origin(headers) is same
 
 
-def test_the_go_api_only_reads() -> None:
+def test_only_get_and_head_are_read_methods() -> None:
     assert [method for method in ("GET", "HEAD", "POST", "PUT", "DELETE", "OPTIONS", "get") if is_read(method)] == [
         "GET",
         "HEAD",
@@ -102,7 +102,7 @@ def test_a_path_is_decoded_exactly_once(sent: str, meant: str) -> None:
         "/☃%20",
     ],
 )
-def test_a_path_with_two_readings_is_refused(sent: str) -> None:
+def test_ambiguous_path_is_rejected(sent: str) -> None:
     with pytest.raises(MalformedData):
         decode_path(sent)
 

@@ -1,4 +1,4 @@
-"""What a hostile, broken or mistaken client gets, and that nobody else notices."""
+"""The responses to hostile or broken clients, which must not affect other clients."""
 
 from __future__ import annotations
 
@@ -73,44 +73,44 @@ def small_bodies(_method: str, path: str, _headers: Headers) -> int:
 
 
 @pytest.mark.parametrize("name", REFUSED)
-async def test_it_is_refused_and_the_connection_ends(name: str) -> None:
+async def test_invalid_request_is_refused_and_the_connection_closes(name: str) -> None:
     data, status = REFUSED[name]
     async with serving(hello, SMALL, body_limit=small_bodies) as world:
         async with world.client() as client:
             await client.send(data)
-            answer = await client.answer()
-            assert (answer.status, answer.headers["connection"]) == (status, "close")
-            assert answer.headers["content-type"] == "text/plain; charset=utf-8"
+            response = await client.answer()
+            assert (response.status, response.headers["connection"]) == (status, "close")
+            assert response.headers["content-type"] == "text/plain; charset=utf-8"
             assert await client.rest() == b""
         assert await world.is_alive()
         assert world.errors == []
 
 
-async def test_answers_due_come_before_the_refusal() -> None:
+async def test_pending_responses_are_sent_before_the_refusal() -> None:
     async with serving(hello) as world, world.client() as client:
         await client.send(GET + HOST + b"\r\n" + b"GET /2 HTTP/1.1\r\n" + HOST + b"\r\n" + b"nonsense\r\n\r\n")
         assert [(await client.answer()).status for _ in range(3)] == [200, 200, 400]
 
 
-async def test_an_upgrade_is_declined_by_an_ordinary_answer() -> None:
+async def test_upgrade_is_declined_with_an_ordinary_response() -> None:
     async with serving(hello) as world, world.client() as client:
         fields = (
             b"Connection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\nHTTP2-Settings: AAMAAABkAAQAoAAAAAIAAAAA\r\n"
         )
         await client.send(GET + HOST + fields + b"\r\nPRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
-        answer = await client.answer()
-        assert (answer.status, answer.headers["connection"]) == (200, "close")
+        response = await client.answer()
+        assert (response.status, response.headers["connection"]) == (200, "close")
         assert await client.rest() == b""
 
 
-async def test_what_follows_a_close_is_not_answered() -> None:
+async def test_request_after_connection_close_is_ignored() -> None:
     async with serving(hello) as world, world.client() as client:
         await client.send(GET + HOST + b"Connection: close\r\n\r\n" + GET + HOST + b"\r\n")
         assert (await client.answer()).headers["connection"] == "close"
         assert await client.rest() == b""
 
 
-async def test_an_old_client_is_answered_and_may_stay() -> None:
+async def test_http_1_0_client_is_served_and_may_keep_alive() -> None:
     async with serving(hello) as world, world.client() as client:
         await client.send(b"GET / HTTP/1.0\r\nConnection: keep-alive\r\n\r\n")
         assert (await client.answer()).headers["connection"] == "keep-alive"
@@ -119,7 +119,7 @@ async def test_an_old_client_is_answered_and_may_stay() -> None:
         assert await client.rest() == b""
 
 
-async def test_a_handler_that_fails_is_a_500_and_the_connection_goes_on() -> None:
+async def test_failing_handler_gives_500_and_keeps_the_connection() -> None:
     async def fail(request: Request) -> Response:
         if request.path == "/group":
             raise ExceptionGroup("two", [ValueError("secret"), OSError("secret")])
@@ -131,10 +131,10 @@ async def test_a_handler_that_fails_is_a_500_and_the_connection_goes_on() -> Non
 
     async with serving(fail) as world, world.client() as client:
         for target in ("/fail", "/group", "/injection"):
-            answer = await client.get(target)
-            assert answer.status == 500
-            assert answer.body.count(b"\n") == 1
-            assert b"secret" not in answer.body
+            response = await client.get(target)
+            assert response.status == 500
+            assert response.body.count(b"\n") == 1
+            assert b"secret" not in response.body
         assert (await client.get("/")).status == 200
         assert [type(error) for error in world.errors] == [ConnectionError, ExceptionGroup, ValueError]
 
@@ -151,7 +151,7 @@ async def test_a_handler_that_fails_is_a_500_and_the_connection_goes_on() -> Non
         ("Content-Length", "1"),
     ],
 )
-def test_a_header_cannot_break_out_of_its_line(header: tuple[str, str]) -> None:
+def test_header_injection_is_rejected(header: tuple[str, str]) -> None:
     with pytest.raises(ValueError, match="invalid header"):
         Response(200, [header])
 
@@ -174,7 +174,7 @@ PIECES = st.sampled_from(
 @given(
     st.lists(st.lists(st.one_of(PIECES, st.binary(max_size=40)), max_size=5).map(b"".join), min_size=1, max_size=6)
 )
-def test_no_bytes_take_the_server_down(streams: list[bytes]) -> None:
+def test_arbitrary_bytes_never_crash_the_server(streams: list[bytes]) -> None:
     async def attack() -> None:
         known = {b"/known": ready_made(text(200, "known"))}
         async with serving(hello, SMALL, body_limit=small_bodies, fast=lambda target, _: known.get(target)) as world:
@@ -190,14 +190,14 @@ def test_no_bytes_take_the_server_down(streams: list[bytes]) -> None:
 
 
 @pytest.mark.parametrize(("hook", "asked"), [("fast", GET), ("admit", GET), ("body_limit", POST)])
-async def test_a_hook_that_fails_is_a_500_too(hook: str, asked: bytes) -> None:
+async def test_failing_hook_gives_500(hook: str, asked: bytes) -> None:
     def fail(*_: object) -> None:
         raise ValueError("a fault of ours")
 
     async with serving(hello, **{hook: fail}) as world:
         async with world.client() as client:
             await client.send(asked + (HOST + b"\r\n" if asked == GET else b"Content-Length: 1\r\n\r\nx"))
-            answer = await client.answer()
-        assert answer.status == 500
-        assert b"internal error at " in answer.body
+            response = await client.answer()
+        assert response.status == 500
+        assert b"internal error at " in response.body
         assert world.errors

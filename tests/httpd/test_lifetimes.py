@@ -1,4 +1,4 @@
-"""Slow, vanishing and too many clients; running out of descriptors; stopping."""
+"""Connection lifetimes: slow and disconnecting clients, connection limits, descriptor exhaustion and shutdown."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 SHORT = 0.05
 
 
-async def test_headers_must_arrive_in_time_even_when_they_drip() -> None:
+async def test_trickled_headers_time_out() -> None:
     async with serving(hello, ServerLimits(head_timeout=SHORT)) as world, world.client() as client:
         answered = trio.Event()
 
@@ -46,7 +46,7 @@ async def test_headers_must_arrive_in_time_even_when_they_drip() -> None:
             nursery.cancel_scope.cancel()
 
 
-async def test_who_is_too_slow_is_not_reset_before_it_has_read_why() -> None:
+async def test_slow_client_can_read_the_408_before_the_connection_closes() -> None:
     async with serving(hello, ServerLimits(head_timeout=SHORT, linger_timeout=60)) as world, world.client() as client:
         await client.send(b"GET / HTTP/1.1\r\nX: ")
         await trio.lowlevel.wait_readable(client.stream.socket)
@@ -54,7 +54,7 @@ async def test_who_is_too_slow_is_not_reset_before_it_has_read_why() -> None:
         assert (await client.answer()).status == 408
 
 
-async def test_a_body_must_arrive_in_time() -> None:
+async def test_slow_body_times_out() -> None:
     limits = ServerLimits(body_timeout=SHORT)
     async with serving(hello, limits, body_limit=lambda _m, _p, _h: 10) as world, world.client() as client:
         await client.send(b"POST / HTTP/1.1\r\n" + HOST + b"Content-Length: 10\r\n\r\nabc")
@@ -62,7 +62,7 @@ async def test_a_body_must_arrive_in_time() -> None:
         assert await client.rest() == b""
 
 
-async def test_a_handler_may_take_longer_than_any_client() -> None:
+async def test_client_timeouts_do_not_apply_to_the_handler() -> None:
     async def slow(request: Request) -> Response:
         await trio.sleep(5 * SHORT)
         return await hello(request)
@@ -72,7 +72,7 @@ async def test_a_handler_may_take_longer_than_any_client() -> None:
         assert (await client.get("/")).status == 200
 
 
-async def test_an_idle_connection_is_closed_without_a_word() -> None:
+async def test_idle_connection_is_closed_without_a_response() -> None:
     async with serving(hello, ServerLimits(idle_timeout=SHORT)) as world, world.client() as client:
         assert (await client.get("/")).status == 200
         assert await client.rest() == b""
@@ -83,7 +83,7 @@ async def test_an_idle_connection_is_closed_without_a_word() -> None:
 async def test_a_client_that_does_not_read_is_dropped(
     kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """12 MB is more than the socket buffers of both ends hold."""
+    """A 12 MB body is larger than the socket buffers of both ends."""
     monkeypatch.setattr("p2pmods.httpd.answering.CAN_SENDFILE", kind == "sendfile" and hasattr(os, "sendfile"))
     (tmp_path / "file").write_bytes(bytes(12_000_000))
     bodies: list[FileBody] = []
@@ -116,22 +116,22 @@ async def test_a_client_that_does_not_read_is_dropped(
         assert world.errors == []
 
 
-async def test_a_refused_client_that_stays_is_cut_off() -> None:
+async def test_refused_client_is_disconnected_after_the_linger_timeout() -> None:
     async with serving(hello, ServerLimits(linger_timeout=SHORT)) as world, world.client() as client:
         await client.send(b"nonsense\r\n\r\n")
         assert (await client.answer()).status == 400
         await world.server.wait_no_connections()
 
 
-async def test_a_client_that_vanishes_does_not_stop_its_handler(tmp_path: Path) -> None:
+async def test_disconnect_does_not_cancel_a_short_handler(tmp_path: Path) -> None:
     (tmp_path / "file").write_bytes(bytes(100_000))
-    asked, gone, finished = trio.Event(), trio.Event(), trio.Event()
+    requested, gone, finished = trio.Event(), trio.Event(), trio.Event()
     body = FileBody.open(tmp_path / "file")
 
     async def slow(request: Request) -> Response:
         if request.path == "/alive":
             return text(200, "alive")
-        asked.set()
+        requested.set()
         await gone.wait()
         finished.set()
         return Response(200, [], body)
@@ -139,7 +139,7 @@ async def test_a_client_that_vanishes_does_not_stop_its_handler(tmp_path: Path) 
     async with serving(slow) as world:
         async with world.client() as client:
             await client.send(b"GET / HTTP/1.1\r\n" + HOST + b"\r\n")
-            await asked.wait()
+            await requested.wait()
             reset(client)
         gone.set()
         await finished.wait()
@@ -150,13 +150,13 @@ async def test_a_client_that_vanishes_does_not_stop_its_handler(tmp_path: Path) 
 
 
 def reset(client: Client) -> None:
-    """Makes the close that follows a reset, as when the process is killed."""
+    """Make the next close send a TCP reset, as when the process is killed."""
     client.stream.setsockopt(
         socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("hh" if sys.platform == "win32" else "ii", 1, 0)
     )
 
 
-async def test_a_file_cut_short_ends_its_connection_only(tmp_path: Path) -> None:
+async def test_truncated_file_closes_only_its_connection(tmp_path: Path) -> None:
     (tmp_path / "file").write_bytes(bytes(100_000))
 
     async def cut(request: Request) -> Response:
@@ -174,7 +174,7 @@ async def test_a_file_cut_short_ends_its_connection_only(tmp_path: Path) -> None
         assert len(world.errors) == 1
 
 
-async def test_a_stream_that_fails_ends_its_connection_only() -> None:
+async def test_failing_stream_closes_only_its_connection() -> None:
     async def broken() -> AsyncIterator[bytes]:
         yield b"first\n"
         raise ValueError("broken")
@@ -190,7 +190,7 @@ async def test_a_stream_that_fails_ends_its_connection_only() -> None:
         assert [str(error) for error in world.errors] == ["broken"]
 
 
-async def test_when_full_the_longest_idle_connection_makes_room() -> None:
+async def test_full_server_evicts_the_longest_idle_connection() -> None:
     async with (
         serving(hello, ServerLimits(connections=2)) as world,
         world.client() as first,
@@ -205,17 +205,17 @@ async def test_when_full_the_longest_idle_connection_makes_room() -> None:
         assert (await second.get("/")).status == 200
 
 
-async def test_when_full_of_busy_connections_others_are_turned_away() -> None:
-    asked, release = trio.Event(), trio.Event()
+async def test_server_full_of_busy_connections_rejects_new_ones() -> None:
+    requested, release = trio.Event(), trio.Event()
 
     async def slow(request: Request) -> Response:
-        asked.set()
+        requested.set()
         await release.wait()
         return await hello(request)
 
     async with serving(slow, ServerLimits(connections=1)) as world, world.client() as busy:
         await busy.send(b"GET / HTTP/1.1\r\n" + HOST + b"\r\n")
-        await asked.wait()
+        await requested.wait()
         async with world.client() as client:
             assert (await client.answer()).status == 503
         release.set()
@@ -231,17 +231,18 @@ async def test_one_address_cannot_take_all_connections() -> None:
         assert (await first.get("/")).status == 200
 
 
-async def test_a_request_that_was_not_read_yet_makes_no_connection_idle() -> None:
+async def test_connection_with_an_unread_request_is_not_idle() -> None:
     async with serving(hello, ServerLimits(connections=1)) as world, world.client() as first:
         await trio.testing.wait_all_tasks_blocked()
         (connection,) = world.server._connections
         assert connection.is_idle
-        first.stream.socket._sock.send(b"GET / HTTP/1.1\r\n" + HOST + b"\r\n")  # and no task runs in between
+        # Send synchronously, so that no task runs before the next line.
+        first.stream.socket._sock.send(b"GET / HTTP/1.1\r\n" + HOST + b"\r\n")
         assert not connection.is_idle
         assert (await first.answer()).status == 200
 
 
-async def test_a_connection_that_makes_room_before_its_first_request_is_told() -> None:
+async def test_connection_evicted_before_its_first_request_gets_503() -> None:
     async with serving(hello, ServerLimits(connections=1)) as world, world.client() as first:
         await trio.testing.wait_all_tasks_blocked()
         assert await world.is_alive()
@@ -249,25 +250,25 @@ async def test_a_connection_that_makes_room_before_its_first_request_is_told() -
         assert (await first.answer()).status == 503
 
 
-async def test_of_many_that_come_at_once_each_gets_an_answer() -> None:
-    answers: list[int] = []
+async def test_every_client_in_a_burst_gets_a_response() -> None:
+    statuses: list[int] = []
     async with serving(hello, ServerLimits(connections=4)) as world:
 
-        async def ask() -> None:
+        async def request() -> None:
             async with world.client() as client:
                 await client.send(b"GET / HTTP/1.1\r\n" + HOST + b"\r\n")
-                answers.append((await client.answer()).status)
+                statuses.append((await client.answer()).status)
 
         async with trio.open_nursery() as nursery:
             for _ in range(100):
-                nursery.start_soon(ask)
-        assert len(answers) == 100
-        assert set(answers) <= {200, 503}
-        assert 200 in answers
+                nursery.start_soon(request)
+        assert len(statuses) == 100
+        assert set(statuses) <= {200, 503}
+        assert 200 in statuses
 
 
 class Exhausted(socket.socket):
-    """A listener in a process that has no file descriptors left for a while."""
+    """A listener whose first few `accept` calls fail because the process is out of file descriptors."""
 
     failures = 3
 
@@ -278,7 +279,7 @@ class Exhausted(socket.socket):
         return super().accept()
 
 
-async def test_out_of_descriptors_it_waits_and_goes_on() -> None:
+async def test_accept_is_retried_after_running_out_of_descriptors() -> None:
     (plain,) = await listen("127.0.0.1", 0)
     listener = Exhausted(fileno=plain.detach())
     listener.setblocking(False)
@@ -293,7 +294,7 @@ async def test_out_of_descriptors_it_waits_and_goes_on() -> None:
     assert [event["event"] for event in events] == ["failed to accept a connection; will retry"]
 
 
-async def test_a_connection_that_cannot_be_begun_costs_itself_alone(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_failure_to_set_up_a_connection_affects_only_that_connection(monkeypatch: pytest.MonkeyPatch) -> None:
     def out_of_memory(*_: object, **__: object) -> None:
         raise MemoryError
 
@@ -306,12 +307,12 @@ async def test_a_connection_that_cannot_be_begun_costs_itself_alone(monkeypatch:
         assert await world.is_alive()
 
 
-async def test_stopping_finishes_what_is_under_way_and_closes_what_is_idle() -> None:
-    asked, release = trio.Event(), trio.Event()
+async def test_shutdown_finishes_requests_in_progress_and_closes_idle_connections() -> None:
+    requested, release = trio.Event(), trio.Event()
 
     async def slow(request: Request) -> Response:
         if request.path == "/slow":
-            asked.set()
+            requested.set()
             await release.wait()
         return await hello(request)
 
@@ -319,36 +320,36 @@ async def test_stopping_finishes_what_is_under_way_and_closes_what_is_idle() -> 
     async with serving(slow, limits) as world, world.client() as busy, world.client() as idle:
         assert (await idle.get("/")).status == 200
         await busy.send(b"GET /slow HTTP/1.1\r\n" + HOST + b"\r\nGET /second HTTP/1.1\r\n" + HOST + b"\r\n")
-        await asked.wait()
+        await requested.wait()
         world.stop()
         assert await idle.rest() == b""
         with pytest.raises(OSError, match="connect"):
             await trio.open_tcp_stream(*world.address)
         release.set()
-        answer = await busy.answer()
-        assert (answer.status, answer.headers["connection"]) == (200, "close")
+        response = await busy.answer()
+        assert (response.status, response.headers["connection"]) == (200, "close")
         assert await busy.rest() == b""
         await world.stopped.wait()
 
 
-async def test_stopping_does_not_wait_longer_than_the_grace() -> None:
-    asked = trio.Event()
+async def test_shutdown_waits_no_longer_than_its_timeout() -> None:
+    requested = trio.Event()
 
     async def endless(_request: Request) -> Response:
-        asked.set()
+        requested.set()
         await trio.sleep_forever()
         raise AssertionError
 
     async with serving(endless, ServerLimits(grace=SHORT)) as world, world.client() as client:
         await client.send(b"GET / HTTP/1.1\r\n" + HOST + b"\r\n")
-        await asked.wait()
+        await requested.wait()
         world.stop()
         await world.stopped.wait()
         assert await client.rest() == b""
 
 
-async def test_a_failure_while_stopping_does_not_hide_the_stop() -> None:
-    asked = trio.Event()
+async def test_error_during_shutdown_does_not_swallow_the_cancellation() -> None:
+    requested = trio.Event()
 
     async def fails_when_cancelled() -> None:
         try:
@@ -360,18 +361,18 @@ async def test_a_failure_while_stopping_does_not_hide_the_stop() -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(fails_when_cancelled)
             nursery.start_soon(trio.sleep_forever)
-            asked.set()
+            requested.set()
         raise AssertionError
 
     async with serving(handler, ServerLimits(grace=SHORT)) as world, world.client() as client:
         await client.send(b"GET / HTTP/1.1\r\n" + HOST + b"\r\n")
-        await asked.wait()
+        await requested.wait()
         world.stop()
         await world.stopped.wait()
         assert world.errors != []
 
 
-async def test_a_listener_that_is_gone_ends_the_server() -> None:
+async def test_broken_listener_stops_the_server() -> None:
     (plain,) = await listen("127.0.0.1", 0)
     listener = Gone(fileno=plain.detach())
     listener.setblocking(False)
@@ -383,13 +384,13 @@ async def test_a_listener_that_is_gone_ends_the_server() -> None:
 
 
 class Gone(socket.socket):
-    """A listener whose interface went away under it."""
+    """A listener whose network interface has disappeared."""
 
     def accept(self) -> tuple[socket.socket, tuple[str, int]]:
         raise OSError(errno.EBADF, "Bad file descriptor")
 
 
-async def test_a_taken_port_is_said_with_its_address() -> None:
+async def test_port_in_use_is_reported_with_its_address() -> None:
     (taken,) = await listen("127.0.0.1", 0)
     with taken:
         port = taken.getsockname()[1]
@@ -426,13 +427,13 @@ async def test_ipv6_loopback_serves() -> None:
             nursery.cancel_scope.cancel()
 
 
-async def test_a_client_that_hangs_up_ends_a_long_wait_for_it() -> None:
-    begun, cancelled = trio.Event(), trio.Event()
+async def test_disconnect_cancels_a_long_running_handler() -> None:
+    started, cancelled = trio.Event(), trio.Event()
 
     async def handler(request: Request) -> Response:
         if request.path == "/alive":
             return text(200, "alive")
-        begun.set()
+        started.set()
         try:
             await trio.sleep_forever()
         finally:
@@ -441,7 +442,7 @@ async def test_a_client_that_hangs_up_ends_a_long_wait_for_it() -> None:
     async with serving(handler, ServerLimits(hangup_after=0.0, linger_timeout=0.04)) as world:
         async with world.client() as client:
             await client.stream.send_all(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
-            await begun.wait()
+            await started.wait()
             assert await world.is_alive()
             assert not cancelled.is_set()
         await cancelled.wait()

@@ -1,4 +1,4 @@
-"""Listening sockets: what a loopback one does not need, and what an address of the network keeps."""
+"""Loopback listeners disable TCP pacing, and other listeners keep the system's congestion control."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def control(sock: socket.socket) -> bytes:
 
 @choosing
 @pytest.mark.parametrize("host", ["127.0.0.1", "127.0.0.2", "::1"])
-async def test_what_a_loopback_address_accepts_is_not_paced(host: str) -> None:
+async def test_loopback_connections_are_not_paced(host: str) -> None:
     try:
         (listener,) = await listen(host, 0)
     except CannotListen:
@@ -51,7 +51,7 @@ async def test_what_a_loopback_address_accepts_is_not_paced(host: str) -> None:
 
 @pytest.fixture
 def choices(monkeypatch: pytest.MonkeyPatch) -> Choices:
-    """Every congestion control that a socket asks for from now on."""
+    """Record every congestion control that a socket requests from now on."""
     choices = Choices()
 
     class Watched(socket.socket):
@@ -68,22 +68,22 @@ def choices(monkeypatch: pytest.MonkeyPatch) -> Choices:
 
 @choosing
 @pytest.mark.parametrize(("host", "made"), [("127.0.0.1", [b"reno"]), ("0.0.0.0", [])])
-async def test_where_the_network_reaches_the_systems_choice_stands(
-    host: str, made: list[bytes], choices: Choices
-) -> None:
+async def test_other_addresses_keep_the_system_default(host: str, made: list[bytes], choices: Choices) -> None:
     (listener,) = await listen(host, 0)
     listener.close()
     assert choices.made == made
 
 
 @choosing
-async def test_where_the_choice_is_forbidden_files_are_served_all_the_same(tmp_path: Path, choices: Choices) -> None:
+async def test_files_are_served_if_setting_the_congestion_control_is_forbidden(
+    tmp_path: Path, choices: Choices
+) -> None:
     choices.forbidden = True
     await check_a_large_file_arrives(tmp_path / "large")
     assert choices.made == [b"reno"]
 
 
-async def test_where_there_is_no_choice_files_are_served_all_the_same(
+async def test_files_are_served_if_the_system_has_no_congestion_control_option(
     tmp_path: Path, choices: Choices, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delattr(socket, "TCP_CONGESTION", raising=False)

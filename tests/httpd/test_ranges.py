@@ -1,4 +1,4 @@
-"""Which part of a file a client gets."""
+"""Which part of a file is sent for Range and conditional requests."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.httpd.world import serving
 ETAG = '"abc"'
 
 PARTS = [
-    # Range, status, first byte, length; of ten bytes
+    # The Range header, then the expected status, offset and length for a 10-byte body.
     ("bytes=0-0", 206, 0, 1),
     ("bytes=0-9", 206, 0, 10),
     ("bytes=3-", 206, 3, 7),
@@ -42,7 +42,7 @@ PARTS = [
 
 
 @pytest.mark.parametrize(("asked", "status", "offset", "length"), PARTS)
-def test_a_range_is_the_part_that_it_says(asked: str, status: int, offset: int, length: int) -> None:
+def test_range_selects_the_expected_part(asked: str, status: int, offset: int, length: int) -> None:
     part = choose_part({"range": asked}, ETAG, 10)
     assert (part.status, part.offset, part.length) == (status, offset, length)
     if status == 206:
@@ -52,7 +52,7 @@ def test_a_range_is_the_part_that_it_says(asked: str, status: int, offset: int, 
 
 
 @given(st.text(alphabet="bytes=0123456789-, ", max_size=20), st.integers(0, 50))
-def test_no_range_reaches_outside_of_the_file(asked: str, size: int) -> None:
+def test_range_never_exceeds_the_file(asked: str, size: int) -> None:
     part = choose_part({"range": asked}, ETAG, size)
     assert 0 <= part.offset <= part.offset + part.length <= size
     assert part.status != 206 or part.length > 0
@@ -61,7 +61,7 @@ def test_no_range_reaches_outside_of_the_file(asked: str, size: int) -> None:
 @pytest.mark.parametrize(
     ("if_range", "status"), [(ETAG, 206), ('"other"', 200), ('W/"abc"', 200), ("Wed, 21 Oct 2015 07:28:00 GMT", 200)]
 )
-def test_a_range_of_another_file_is_the_whole_of_this_one(if_range: str, status: int) -> None:
+def test_mismatched_if_range_selects_the_whole_file(if_range: str, status: int) -> None:
     assert choose_part({"range": "bytes=0-0", "if-range": if_range}, ETAG, 10).status == status
 
 
@@ -69,12 +69,12 @@ def test_a_range_of_another_file_is_the_whole_of_this_one(if_range: str, status:
     ("held", "unmodified"),
     [(ETAG, True), ('W/"abc"', True), ('"x", "abc"', True), ("*", True), ('"x"', False), ("abc", False), ("", False)],
 )
-def test_what_the_client_holds_is_not_sent_again(held: str, unmodified: bool) -> None:
+def test_matching_if_none_match_gives_304(held: str, unmodified: bool) -> None:
     assert is_unmodified(held, ETAG) is unmodified
     assert choose_part({"if-none-match": held, "range": "bytes=0-0"}, ETAG, 10).status == (304 if unmodified else 206)
 
 
-async def test_only_a_200_with_an_etag_has_parts() -> None:
+async def test_ranges_apply_only_to_a_200_with_an_etag() -> None:
     async def plain(request: Request) -> Response:
         return Response(
             404 if request.path == "/404" else 200, [("ETag", ETAG)][: request.path == "/404"], b"0123456789"
@@ -82,9 +82,9 @@ async def test_only_a_200_with_an_etag_has_parts() -> None:
 
     async with serving(plain) as world, world.client() as client:
         for target, status in (("/", 200), ("/404", 404)):
-            answer = await client.get(target, "Range: bytes=0-0", f"If-None-Match: {ETAG}")
-            assert (answer.status, answer.body) == (status, b"0123456789")
-            assert "accept-ranges" not in answer.headers
+            response = await client.get(target, "Range: bytes=0-0", f"If-None-Match: {ETAG}")
+            assert (response.status, response.body) == (status, b"0123456789")
+            assert "accept-ranges" not in response.headers
 
 
 async def test_a_file_that_is_not_sent_is_closed() -> None:

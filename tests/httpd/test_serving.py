@@ -1,4 +1,4 @@
-"""What a well-behaved client gets."""
+"""The responses to well-behaved clients."""
 
 from __future__ import annotations
 
@@ -17,15 +17,15 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-async def test_one_connection_answers_many_requests() -> None:
+async def test_one_connection_serves_many_requests() -> None:
     async with serving(hello) as world, world.client() as client:
         for number in range(5):
-            answer = await client.get(f"/{number}?q=%20")
-            assert answer.body == f"GET /{number}?q=%20\n".encode()
+            response = await client.get(f"/{number}?q=%20")
+            assert response.body == f"GET /{number}?q=%20\n".encode()
         assert world.server.statistics().accepted == 1
 
 
-async def test_blanks_after_a_value_are_no_part_of_it() -> None:
+async def test_trailing_whitespace_is_stripped_from_header_values() -> None:
     async def echo(request: Request) -> Response:
         return text(200, repr([request.headers["host"], request.headers["x"]]))
 
@@ -34,7 +34,7 @@ async def test_blanks_after_a_value_are_no_part_of_it() -> None:
         assert (await client.answer()).body == b"['a.example', 'one two, three']\n"
 
 
-async def test_pipelined_requests_are_answered_in_their_order() -> None:
+async def test_pipelined_requests_get_responses_in_order() -> None:
     async def slow_first(request: Request) -> Response:
         if request.path == "/0":
             await trio.testing.wait_all_tasks_blocked()
@@ -45,7 +45,7 @@ async def test_pipelined_requests_are_answered_in_their_order() -> None:
         assert [(await client.answer()).body for _ in range(400)] == [b"/%d\n" % i for i in range(400)]
 
 
-async def test_a_body_arrives_whole_with_a_length_or_in_chunks() -> None:
+async def test_request_body_is_received_with_content_length_or_chunked() -> None:
     async def echo(request: Request) -> Response:
         return Response(200, [], request.body)
 
@@ -58,7 +58,7 @@ async def test_a_body_arrives_whole_with_a_length_or_in_chunks() -> None:
         assert (await client.answer()).body == b"abcde"
 
 
-async def test_a_large_body_is_taken_where_the_route_allows_it() -> None:
+async def test_large_body_is_accepted_if_the_route_allows_it() -> None:
     async def size(request: Request) -> Response:
         return text(200, str(len(request.body)))
 
@@ -69,7 +69,7 @@ async def test_a_large_body_is_taken_where_the_route_allows_it() -> None:
         assert (await client.answer()).body == b"16777216\n"
 
 
-async def test_a_client_that_asks_first_is_told_to_go_on() -> None:
+async def test_expect_100_continue_is_honored() -> None:
     async def echo(request: Request) -> Response:
         return Response(200, [], request.body)
 
@@ -80,7 +80,7 @@ async def test_a_client_that_asks_first_is_told_to_go_on() -> None:
         assert (await client.answer()).body == b"ok"
 
 
-async def test_a_stream_goes_out_as_it_comes() -> None:
+async def test_iterator_body_is_streamed() -> None:
     async def stream(_request: Request) -> Response:
         async def lines() -> AsyncIterator[bytes]:
             yield b"one\n"
@@ -130,8 +130,8 @@ async def test_a_file_arrives_unchanged(
         for _ in range(2):
             assert (await client.get("/")).body == content
         if size > 20:
-            answer = await client.get("/", "Range: bytes=10-19")
-            assert (answer.status, answer.body) == (206, content[10:20])
+            response = await client.get("/", "Range: bytes=10-19")
+            assert (response.status, response.body) == (206, content[10:20])
             assert (await client.get("/", "Range: bytes=7-")).body == content[7:]
         head = await client.get("/", method="HEAD")
         assert head.headers["content-length"] == str(size)
@@ -139,7 +139,7 @@ async def test_a_file_arrives_unchanged(
         assert (await client.get("/", "Range: bytes=0-0", method="HEAD")).status == (206 if size else 416)
 
 
-async def test_ready_made_answers_come_without_the_handler() -> None:
+async def test_prerendered_responses_bypass_the_handler() -> None:
     async def refuse(request: Request) -> Response:
         return text(404, "no " + request.path)
 
@@ -156,7 +156,7 @@ async def test_ready_made_answers_come_without_the_handler() -> None:
 
 
 @pytest.mark.parametrize("kind", ["bytes", "ready", "sendfile", "read", "stream"])
-async def test_a_client_that_reads_late_gets_it_all(
+async def test_client_that_reads_late_gets_the_whole_body(
     kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if kind == "read":
@@ -181,7 +181,7 @@ async def test_a_client_that_reads_late_gets_it_all(
             assert (await client.answer()).body == content
 
 
-async def test_head_of_a_stream_starts_nothing() -> None:
+async def test_head_request_does_not_start_the_body_iterator() -> None:
     closed = trio.Event()
 
     class Stream:
@@ -203,13 +203,13 @@ async def test_head_of_a_stream_starts_nothing() -> None:
         assert (await client.get("/", method="HEAD")).status == 200
 
 
-def test_only_bytes_can_be_made_ready() -> None:
+def test_only_in_memory_bodies_can_be_prerendered() -> None:
     with pytest.raises(TypeError):
         ready_made(Response(200, [], FileBody(-1, 0)))
     assert ready_made(Response(304, [("ETag", '"x"')])) == b'HTTP/1.1 304 Not Modified\r\nETag: "x"\r\n\r\n'
 
 
-async def test_ready_made_bytes_are_what_the_server_itself_would_send() -> None:
+async def test_prerendered_response_equals_the_normal_response() -> None:
     response = Response(200, [("Content-Type", "text/plain"), ("ETag", '"x"')], b"body")
 
     async def plain(_request: Request) -> Response:

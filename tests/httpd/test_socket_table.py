@@ -1,4 +1,4 @@
-"""Whose a connection is, by Linux's own tables: both ends count, address and port."""
+"""Finding the owner of a connection on Linux, by the address and port of both ends."""
 
 from __future__ import annotations
 
@@ -19,24 +19,24 @@ def accept(server):
     return accepted, Ends(End.of(*address[:2]), End.of(*accepted.getsockname()[:2]))
 
 
-def test_who_shares_a_port_with_a_user_is_not_taken_for_him() -> None:
+def test_sockets_with_the_same_port_on_different_addresses_are_distinguished() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server, ExitStack() as stack:
         port, inodes = 0, {}
-        for number in range(1, 100):  # more than one datagram of the kernel tells of
+        for number in range(1, 100):  # more sockets than fit in one datagram from the kernel
             client = socket.create_connection(server.getsockname(), source_address=(f"127.0.9.{number}", port))
             port = stack.enter_context(client).getsockname()[1]
-            accepted, ends = accept(server)
+            accepted, endpoints = accept(server)
             stack.enter_context(accepted)
-            inodes[ends] = os.fstat(client.fileno()).st_ino
-        assert {ends: client_socket(ends)[1] for ends in inodes} == inodes
-        assert client_socket(Ends(End.of("127.0.9.200", port), ends.server)) == (None, None)
+            inodes[endpoints] = os.fstat(client.fileno()).st_ino
+        assert {endpoints: client_socket(endpoints)[1] for endpoints in inodes} == inodes
+        assert client_socket(Ends(End.of("127.0.9.200", port), endpoints.server)) == (None, None)
 
 
 @pytest.mark.parametrize(("family", "host"), [("AF_INET", "127.0.0.1"), ("AF_INET6", "::ffff:127.0.0.1")])
-def test_a_connection_of_this_machine_has_a_user(family: str, host: str) -> None:
+def test_local_connection_reports_its_user_and_inode(family: str, host: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server, socket.socket(getattr(socket, family)) as client:
         client.connect((host, server.getsockname()[1]))
-        accepted, ends = accept(server)
+        accepted, endpoints = accept(server)
         with accepted:
-            assert client_socket(ends) == (os.getuid(), os.fstat(client.fileno()).st_ino)
-            assert client_socket(Ends(ends.client, End.of("127.0.0.2", ends.server.port))) == (None, None)
+            assert client_socket(endpoints) == (os.getuid(), os.fstat(client.fileno()).st_ino)
+            assert client_socket(Ends(endpoints.client, End.of("127.0.0.2", endpoints.server.port))) == (None, None)

@@ -20,7 +20,7 @@ LIMITS = ServerLimits(grace_stall=3)
 
 
 class Endless:
-    """A handler that never answers /slow."""
+    """A handler that never responds to /slow."""
 
     def __init__(self) -> None:
         self.started = trio.Event()
@@ -80,7 +80,7 @@ async def test_a_stalled_request_is_dropped_and_logged(mock_clock: MockClock) ->
 
 
 @pytest.mark.parametrize("cause", ["abort", "hang-up"])
-async def test_the_wait_ends_early(cause: str) -> None:
+async def test_abort_or_disconnect_ends_the_shutdown_wait(cause: str) -> None:
     handler = Endless()
     limits = ServerLimits(grace_stall=300, hangup_after=300, linger_timeout=0.1)
     async with serving(handler, limits) as world, world.client() as client:
@@ -95,7 +95,7 @@ async def test_the_wait_ends_early(cause: str) -> None:
         assert world.server.statistics().open == 0
 
 
-async def test_a_full_server_answers_only_urgent_requests() -> None:
+async def test_full_server_serves_only_urgent_requests() -> None:
     handler = Endless()
     limits = ServerLimits(connections=1, grace=0)
     async with serving(handler, limits, is_urgent=lambda head: b"/urgent" in head) as world, world.client() as busy:
@@ -103,5 +103,5 @@ async def test_a_full_server_answers_only_urgent_requests() -> None:
         await handler.started.wait()
         for path, status in (("/other", 503), ("/urgent", 200)):
             async with world.client() as client:
-                answer = await client.get(path)
-                assert (answer.status, answer.headers["connection"]) == (status, "close")
+                response = await client.get(path)
+                assert (response.status, response.headers["connection"]) == (status, "close")

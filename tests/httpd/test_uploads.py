@@ -1,4 +1,4 @@
-"""A body that is written as it arrives: never whole in memory, bounded, and gone when it is not wanted."""
+"""Streamed request bodies are never fully in memory, have a size limit, and are always discarded at the end."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ CHUNKED = b"Transfer-Encoding: chunked\r\n\r\n"
 
 
 class Kept:
-    """Keeps what came; `room` is that of its disk."""
+    """An Upload that records its data, on a simulated disk with `free_bytes` of space."""
 
     def __init__(self, limit: int = 100_000, room: int = 1 << 30) -> None:
         self.limit = limit
@@ -40,27 +40,27 @@ async def answer(request: Request) -> Response:
     return text(201, f"{sum(map(len, request.upload.parts))} {len(request.body)}")
 
 
-async def test_it_comes_in_parts_and_the_connection_ends() -> None:
-    kept = Kept()
-    async with serving(answer, body_limit=kept) as world:
+async def test_upload_arrives_in_parts_and_closes_the_connection() -> None:
+    upload = Kept()
+    async with serving(answer, body_limit=upload) as world:
         async with world.client() as client:
             await client.send(PUT + b"Content-Length: 100000\r\n\r\n" + bytes(100_000) + b"GET /2 HTTP/1.1\r\n\r\n")
-            said = await client.answer()
-            assert (said.status, said.body, said.headers["connection"]) == (201, b"100000 0\n", "close")
+            response = await client.answer()
+            assert (response.status, response.body, response.headers["connection"]) == (201, b"100000 0\n", "close")
             assert await client.rest() == b""
         await world.server.wait_no_connections()
-    assert max(map(len, kept.parts)) < 20_000
-    assert kept.discarded == 1
+    assert max(map(len, upload.parts)) < 20_000
+    assert upload.discarded == 1
 
 
-async def test_a_second_one_behind_it_gets_into_neither() -> None:
-    kept = Kept()
-    one = PUT + b"Content-Length: 3\r\n\r\n"
-    async with serving(answer, body_limit=kept) as world, world.client() as client:
-        await client.send(one + b"abc" + one + b"def")
+async def test_pipelined_second_upload_is_ignored() -> None:
+    upload = Kept()
+    put_head = PUT + b"Content-Length: 3\r\n\r\n"
+    async with serving(answer, body_limit=upload) as world, world.client() as client:
+        await client.send(put_head + b"abc" + put_head + b"def")
         assert (await client.answer()).body == b"3 0\n"
         assert await client.rest() == b""
-    assert kept.parts == [b"abc"]
+    assert upload.parts == [b"abc"]
 
 
 @pytest.mark.parametrize(
@@ -72,38 +72,38 @@ async def test_a_second_one_behind_it_gets_into_neither() -> None:
     ],
     ids=["stated", "asked first", "in chunks"],
 )
-async def test_one_that_is_too_large_is_refused_and_dropped(request_: bytes) -> None:
-    kept = Kept()
-    async with serving(answer, body_limit=kept) as world:
+async def test_oversized_upload_is_refused_and_discarded(request_: bytes) -> None:
+    upload = Kept()
+    async with serving(answer, body_limit=upload) as world:
         async with world.client() as client:
             await client.send(PUT + request_)
             assert (await client.answer()).status == 413
         await world.server.wait_no_connections()
-    assert kept.discarded == 1
+    assert upload.discarded == 1
 
 
-async def test_a_full_disk_ends_it_with_its_reason() -> None:
+async def test_full_disk_gives_507_with_the_reason() -> None:
     async with serving(answer, body_limit=Kept(room=10)) as world, world.client() as client:
         await client.send(PUT + b"Content-Length: 20\r\n\r\n" + bytes(20))
-        said = await client.answer()
-        assert (said.status, said.body) == (507, b"the disk is full\n")
+        response = await client.answer()
+        assert (response.status, response.body) == (507, b"the disk is full\n")
 
 
-async def test_a_refusal_comes_before_the_body() -> None:
+async def test_refusal_is_sent_before_the_body() -> None:
     def refuse(_method: str, _path: str, _headers: Headers) -> Refusal:
         return Refusal(401, "who are you?")
 
     async with serving(hello, body_limit=refuse) as world, world.client() as client:
         await client.send(PUT + b"Expect: 100-continue\r\nContent-Length: 20\r\n\r\n")
-        said = await client.answer()
-        assert (said.status, said.headers["www-authenticate"]) == (401, "Basic")
+        response = await client.answer()
+        assert (response.status, response.headers["www-authenticate"]) == (401, "Basic")
 
 
-async def test_who_sends_less_than_a_mib_in_time_is_cut_off() -> None:
-    kept, limits = Kept(4 << 20), ServerLimits(body_timeout=0.3, linger_timeout=0.3)
-    async with serving(answer, limits, body_limit=kept) as world:
+async def test_upload_times_out_if_a_mib_takes_too_long() -> None:
+    upload, limits = Kept(4 << 20), ServerLimits(body_timeout=0.3, linger_timeout=0.3)
+    async with serving(answer, limits, body_limit=upload) as world:
         async with world.client() as client:
             await client.send(PUT + b"Content-Length: 2000000\r\n\r\n" + bytes(1_500_000))
             assert (await client.answer()).status == 408
         await world.server.wait_no_connections()
-    assert kept.discarded == 1
+    assert upload.discarded == 1

@@ -1,4 +1,4 @@
-"""A server on a real loopback socket, and a client that speaks raw bytes to it."""
+"""A server on a real loopback socket, and a client that sends it raw bytes."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class Answer:
 
 
 class Client:
-    """Raw bytes out, answers in."""
+    """A minimal client that sends raw bytes and parses the responses."""
 
     def __init__(self, stream: trio.SocketStream) -> None:
         self.stream = stream
@@ -56,7 +56,7 @@ class Client:
         return Answer(status, headers, await self._exactly(int(headers["content-length"])))
 
     async def rest(self) -> bytes:
-        """Everything up to the end of the connection."""
+        """Return all remaining bytes up to the end of the connection."""
         data, self._buffer = self._buffer, b""
         try:
             while more := await self.stream.receive_some():
@@ -123,7 +123,7 @@ class World:
 
 @asynccontextmanager
 async def serving(handler: Handler, limits: ServerLimits | None = None, **hooks: Any) -> AsyncIterator[World]:
-    """A server with this handler; a test that takes longer than 20 s fails."""
+    """Run a server with this handler. A test that takes longer than 20 s fails."""
     (listener,) = await listen("127.0.0.1", 0)
     errors: list[BaseException] = []
     server = Server(handler, limits=limits, on_error=lambda _request, error: errors.append(error), **hooks)
@@ -136,5 +136,5 @@ async def serving(handler: Handler, limits: ServerLimits | None = None, **hooks:
 
 
 async def hello(request: Request) -> Response:
-    """Says what was asked."""
+    """Respond with the method and target of the request."""
     return text(200, f"{request.method} {request.target}")

@@ -1,4 +1,4 @@
-"""An upstream on loopback that serves one module, and a client with little patience."""
+"""Fixtures: a fake upstream on loopback that serves one module, and a client with short timeouts."""
 
 from __future__ import annotations
 

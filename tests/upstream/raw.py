@@ -1,4 +1,4 @@
-"""A server that says what it is told to, byte for byte, whatever is asked of it."""
+"""A server that sends scripted bytes, whatever the request."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 class RawServer:
-    """Each request, on any connection, gets the next of `answers`; after one that ends in `end`, the end."""
+    """Replies to each request, on any connection, with the next of `responses`. With `close`, it then disconnects."""
 
     def __init__(self, *answers: bytes, end: bool = False) -> None:
         self.answers = list(answers)
@@ -33,8 +33,8 @@ class RawServer:
     async def _serve(self, stream: trio.SocketStream) -> None:
         self.connections += 1
         try:
-            while asked := await stream.receive_some(65536):
-                self.asked.append(bytes(asked))
+            while request := await stream.receive_some(65536):
+                self.asked.append(bytes(request))
                 await stream.send_all(self.answers.pop(0))
                 if self.end:
                     return

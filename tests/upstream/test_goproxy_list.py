@@ -1,4 +1,4 @@
-"""The upstream list is walked as the go command walks it, and what is told is what go would tell."""
+"""The GOPROXY list is tried in the same order as by the `go` command, and the same error is reported."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
     from p2pmods.upstream.goproxy_list import Upstream
 
-DEAD = "http://127.0.0.1:9"  # nobody listens there
+DEAD = "http://127.0.0.1:9"  # nothing listens on this port
 
 
 @pytest.fixture
@@ -43,7 +43,7 @@ async def mod_through(walk: Upstream) -> str:
     return (await walk.fetch_file(MOD, BytesSink(), delivered)).id
 
 
-async def test_the_first_that_has_it_is_the_source(
+async def test_first_proxy_that_has_the_file_is_the_source(
     fake: FakeUpstream, second: FakeUpstream, client: ProxyClient
 ) -> None:
     source = await upstream(f"{fake.url},{second.url}", client).fetch_file(ZIP_KEY, sink := BytesSink(), delivered)
@@ -56,20 +56,20 @@ async def test_the_first_that_has_it_is_the_source(
     ("separator", "status", "goes_on"),
     [(",", 404, True), (",", 410, True), (",", 403, False), (",", 500, False), ("|", 404, True), ("|", 403, True)],
 )
-async def test_a_comma_is_passed_only_on_not_found_and_a_bar_on_anything(
+async def test_comma_falls_through_only_on_not_found_and_pipe_on_any_error(
     fake: FakeUpstream, second: FakeUpstream, client: ProxyClient, separator: str, status: int, goes_on: bool
 ) -> None:
     fake.fault("/", faults.status(status))
-    walk = upstream(f"{fake.url}{separator}{second.url}", client)
+    upstreams = upstream(f"{fake.url}{separator}{second.url}", client)
     if goes_on:
-        assert await mod_through(walk) == second.url
+        assert await mod_through(upstreams) == second.url
     else:
         with pytest.raises(UpstreamFailed) as caught:
-            await mod_through(walk)
+            await mod_through(upstreams)
         assert [attempt.status for attempt in caught.value.attempts] == [status]
 
 
-async def test_half_a_file_from_one_step_is_not_glued_to_another(
+async def test_partial_file_is_discarded_before_the_next_entry(
     fake: FakeUpstream, second: FakeUpstream, client: ProxyClient
 ) -> None:
     fake.fault(".zip", faults.truncated(200_000))
@@ -80,13 +80,13 @@ async def test_half_a_file_from_one_step_is_not_glued_to_another(
 @pytest.mark.parametrize(
     ("statuses", "told"),
     [
-        ((404, 404), NotFound),  # the last not-found
-        ((500, 404), Unavailable),  # a proxy in trouble says more than one without the file
-        ((500, 403), Refused),  # the last of those
+        ((404, 404), NotFound),  # the last "not found"
+        ((500, 404), Unavailable),  # a proxy error takes precedence over "not found"
+        ((500, 403), Refused),  # the last proxy error
         ((403, 500), Unavailable),
     ],
 )
-async def test_of_several_failures_the_telling_one_is_told_and_all_are_named(
+async def test_most_informative_error_is_raised_with_all_attempts(
     fake: FakeUpstream,
     second: FakeUpstream,
     client: ProxyClient,
@@ -110,69 +110,69 @@ async def test_off_ends_the_list_as_not_found(client: ProxyClient) -> None:
     assert upstream("off", client).statistics().state == "off"
 
 
-async def test_off_does_not_hide_a_proxys_trouble(fake: FakeUpstream, client: ProxyClient) -> None:
+async def test_off_does_not_hide_a_proxy_error(fake: FakeUpstream, client: ProxyClient) -> None:
     fake.fault("/", faults.status(500))
     with pytest.raises(Unavailable):
         await mod_through(upstream(f"{fake.url}|off", client))
 
 
-async def test_direct_without_a_go_command_says_so(fake: FakeUpstream, client: ProxyClient) -> None:
+async def test_direct_reports_a_missing_go_command(fake: FakeUpstream, client: ProxyClient) -> None:
     fake.fault("/", faults.status(404))
     with pytest.raises(Unavailable, match="`go` command is required"):
         await mod_through(upstream(f"{fake.url},direct", client))
 
 
-async def test_paths_of_no_proxy_are_never_named_to_one(fake: FakeUpstream, client: ProxyClient) -> None:
-    walk = upstream(fake.url, client, no_proxy="example.com")
+async def test_gonoproxy_paths_are_never_sent_to_a_proxy(fake: FakeUpstream, client: ProxyClient) -> None:
+    upstreams = upstream(fake.url, client, no_proxy="example.com")
     with pytest.raises(Unavailable, match="`go` command is required"):
-        await mod_through(walk)
+        await mod_through(upstreams)
     with pytest.raises(Unavailable):
-        await walk.fetch_list(WIDGET.path)
+        await upstreams.fetch_list(WIDGET.path)
     assert fake.requests == []
 
 
 async def test_lists_latest_and_queries(fake: FakeUpstream, client: ProxyClient) -> None:
-    walk = upstream(fake.url, client)
-    assert (await walk.fetch_list(WIDGET.path))[0] == b"v1.2.3\n"
-    assert b'"v1.2.3"' in (await walk.fetch_latest(WIDGET.path))[0]
+    upstreams = upstream(fake.url, client)
+    assert (await upstreams.fetch_list(WIDGET.path))[0] == b"v1.2.3\n"
+    assert b'"v1.2.3"' in (await upstreams.fetch_latest(WIDGET.path))[0]
     fake.files["/example.com/!widget/@v/main.info"] = b'{"Version":"v1.2.3"}'
-    assert (await walk.fetch_query(WIDGET.path, "main"))[0] == b'{"Version":"v1.2.3"}'
+    assert (await upstreams.fetch_query(WIDGET.path, "main"))[0] == b'{"Version":"v1.2.3"}'
     with pytest.raises(InvalidVersion):
-        await walk.fetch_query(WIDGET.path, "../../x")
+        await upstreams.fetch_query(WIDGET.path, "../../x")
 
 
-async def test_set_offline_the_node_asks_nobody_not_even_a_directory(fake: FakeUpstream, tmp_path: Path) -> None:
+async def test_offline_mode_uses_no_upstream_not_even_a_directory(fake: FakeUpstream, tmp_path: Path) -> None:
     client = ProxyClient(OfflineState(forced=True), limits=QUICK, environ={}, netrc={})
-    walk = upstream(f"{fake.url}|{tmp_path.as_uri()}|direct", client)
+    upstreams = upstream(f"{fake.url}|{tmp_path.as_uri()}|direct", client)
     with pytest.raises(Unavailable, match="offline mode"):
-        await mod_through(walk)
+        await mod_through(upstreams)
     with pytest.raises(Unavailable, match="offline mode"):
-        await walk.fetch_sumdb("sum.example.org", "latest")
+        await upstreams.fetch_sumdb("sum.example.org", "latest")
     assert fake.requests == []
-    assert walk.statistics().state == "offline"
+    assert upstreams.statistics().state == "offline"
 
 
-async def test_an_upstream_out_of_reach_is_waited_for_once_and_makes_the_node_offline(client: ProxyClient) -> None:
-    walk = upstream(DEAD, client)
+async def test_unreachable_upstream_makes_the_node_offline_and_then_fails_fast(client: ProxyClient) -> None:
+    upstreams = upstream(DEAD, client)
     with pytest.raises(Unavailable):
-        await mod_through(walk)
-    assert walk.statistics().state == "offline"
+        await mod_through(upstreams)
+    assert upstreams.statistics().state == "offline"
     with pytest.raises(Unavailable, match=r"unreachable \(next attempt in"):
-        await mod_through(walk)
+        await mod_through(upstreams)
 
 
-async def test_a_dead_proxy_before_a_bar_costs_its_wait_once(second: FakeUpstream, client: ProxyClient) -> None:
-    walk = upstream(f"{DEAD}|{second.url}", client)
-    assert await mod_through(walk) == second.url
-    assert await mod_through(walk) == second.url
+async def test_dead_proxy_before_a_pipe_is_tried_only_once(second: FakeUpstream, client: ProxyClient) -> None:
+    upstreams = upstream(f"{DEAD}|{second.url}", client)
+    assert await mod_through(upstreams) == second.url
+    assert await mod_through(upstreams) == second.url
     assert client.statistics()[0].retries == 0
-    assert walk.statistics().state == "online"
+    assert upstreams.statistics().state == "online"
 
 
 @pytest.mark.parametrize(
     ("goproxy", "asked"), [("{0}|{1}", 1), ("{0},{1}", QUICK.attempts), ("{0}|", QUICK.attempts)]
 )
-async def test_where_another_follows_a_proxy_in_trouble_is_asked_once(
+async def test_failing_proxy_is_not_retried_if_there_is_a_fallback(
     fake: FakeUpstream, second: FakeUpstream, client: ProxyClient, goproxy: str, asked: int
 ) -> None:
     fake.fault("/", faults.status(503))
@@ -181,48 +181,48 @@ async def test_where_another_follows_a_proxy_in_trouble_is_asked_once(
     assert len(fake.requests) == asked
 
 
-async def test_a_zip_that_breaks_off_goes_on_where_it_was_though_another_follows(
+async def test_interrupted_zip_resumes_even_if_there_is_a_fallback(
     fake: FakeUpstream, second: FakeUpstream, client: ProxyClient
 ) -> None:
     fake.fault(".zip", faults.truncated(1000), times=1)
-    walk = upstream(f"{fake.url}|{second.url}", client)
-    source = await walk.fetch_file(ZIP_KEY, sink := BytesSink(), delivered)
+    upstreams = upstream(f"{fake.url}|{second.url}", client)
+    source = await upstreams.fetch_file(ZIP_KEY, sink := BytesSink(), delivered)
     assert (sink.getvalue(), source.id) == (ZIP, fake.url)
 
 
 class TestDirectories:
     @pytest.fixture
     def directory(self, tmp_path: Path) -> Path:
-        place = tmp_path / "a b%c"
-        (place / "example.com/!widget/@v").mkdir(parents=True)
-        (place / ZIP_KEY.url_path).write_bytes(ZIP)
-        (place / MOD.url_path).write_bytes(b"module example.com/Widget\n")
-        return place
+        root = tmp_path / "a b%c"
+        (root / "example.com/!widget/@v").mkdir(parents=True)
+        (root / ZIP_KEY.url_path).write_bytes(ZIP)
+        (root / MOD.url_path).write_bytes(b"module example.com/Widget\n")
+        return root
 
     async def test_a_directory_is_an_upstream(self, directory: Path, client: ProxyClient) -> None:
-        walk = upstream(directory.as_uri(), client)
-        source = await walk.fetch_file(ZIP_KEY, sink := BytesSink(), delivered)
+        upstreams = upstream(directory.as_uri(), client)
+        source = await upstreams.fetch_file(ZIP_KEY, sink := BytesSink(), delivered)
         assert sink.getvalue() == ZIP
         assert source.id == directory.as_uri()
 
-    async def test_what_is_not_there_is_not_found(self, directory: Path, client: ProxyClient) -> None:
+    async def test_missing_file_is_not_found(self, directory: Path, client: ProxyClient) -> None:
         with pytest.raises(NotFound):
             await upstream(directory.as_uri(), client).fetch_file(INFO, BytesSink(), delivered)
 
-    async def test_a_directory_in_its_place_is_not_found(self, directory: Path, client: ProxyClient) -> None:
+    async def test_directory_instead_of_a_file_is_not_found(self, directory: Path, client: ProxyClient) -> None:
         (directory / INFO.url_path).mkdir()
         with pytest.raises((NotFound, Refused)):  # Windows refuses to open it
             await upstream(directory.as_uri(), client).fetch_file(INFO, BytesSink(), delivered)
 
     @pytest.mark.posix("POSIX pipes")
-    async def test_a_pipe_in_its_place_is_not_found_and_not_waited_for(
+    async def test_fifo_instead_of_a_file_is_not_found_and_does_not_block(
         self, directory: Path, client: ProxyClient
     ) -> None:
         os.mkfifo(directory / INFO.url_path)
         with pytest.raises(NotFound):
             await upstream(directory.as_uri(), client).fetch_file(INFO, BytesSink(), delivered)
 
-    async def test_what_may_not_be_read_is_refused(
+    async def test_unreadable_file_is_refused(
         self, directory: Path, client: ProxyClient, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         def denied(path: Path, *_: object) -> None:
@@ -232,24 +232,24 @@ class TestDirectories:
         with pytest.raises(Refused, match="permission denied"):
             await upstream(f"{directory.as_uri()},off", client).fetch_file(MOD, BytesSink(), delivered)
 
-    def test_paths_are_decoded_once_and_drives_are_found(self) -> None:
+    def test_paths_are_decoded_once_and_support_windows_drives(self) -> None:
         assert file_path("file:///a%20b/%2541", "x/@v/list", windows=False) == "/a b/%41/x/@v/list"
         assert file_path("file:///C:/go/mod", "x/@v/list", windows=True) == "C:/go/mod/x/@v/list"
 
-    async def test_nothing_leads_out_of_it(self, directory: Path, client: ProxyClient) -> None:
+    async def test_path_traversal_is_not_found(self, directory: Path, client: ProxyClient) -> None:
         (directory.parent / "secret").write_text("secret")
         with pytest.raises(NotFound):
             await upstream(directory.as_uri(), client).fetch_sumdb("x", "../../secret", url=directory.as_uri())
 
-    async def test_a_partial_tile_is_the_beginning_of_the_full_one(self, tmp_path: Path, client: ProxyClient) -> None:
+    async def test_partial_tile_is_cut_from_the_full_tile(self, tmp_path: Path, client: ProxyClient) -> None:
         tiles = tmp_path / "sumdb/sum.example.org/tile/8/0"
         tiles.mkdir(parents=True)
         (tmp_path / "sumdb/sum.example.org/supported").touch()
         (tiles / "000").write_bytes(bytes(range(256)) * 32)
-        walk = upstream(tmp_path.as_uri(), client)
-        assert await walk.fetch_sumdb("sum.example.org", "tile/8/0/000.p/3") == bytes(range(96))
+        upstreams = upstream(tmp_path.as_uri(), client)
+        assert await upstreams.fetch_sumdb("sum.example.org", "tile/8/0/000.p/3") == bytes(range(96))
         with pytest.raises(NotFound):
-            await walk.fetch_sumdb("sum.example.org", "tile/8/0/001.p/3")
+            await upstreams.fetch_sumdb("sum.example.org", "tile/8/0/001.p/3")
 
 
 class TestChecksumDatabase:
@@ -267,16 +267,16 @@ class TestChecksumDatabase:
         async with server.running():
             yield server
 
-    async def test_the_first_proxy_that_supports_it_is_asked_and_asked_once(
+    async def test_first_supporting_proxy_is_chosen_and_cached(
         self, fake: FakeUpstream, helper: FakeUpstream, client: ProxyClient, log: ForkableLog
     ) -> None:
-        walk = upstream(f"{fake.url},{helper.url}", client)
-        assert await walk.fetch_sumdb(self.NAME, "latest") == log.head()
-        assert await walk.fetch_sumdb(self.NAME, "latest") == log.head()
+        upstreams = upstream(f"{fake.url},{helper.url}", client)
+        assert await upstreams.fetch_sumdb(self.NAME, "latest") == log.head()
+        assert await upstreams.fetch_sumdb(self.NAME, "latest") == log.head()
         assert len(fake.requests) == 1
         assert [path.rpartition("/")[2] for path in helper.requests] == ["supported", "latest", "latest"]
 
-    async def test_a_proxy_in_trouble_ends_the_search_at_a_comma(
+    async def test_proxy_error_before_a_comma_ends_the_search(
         self, fake: FakeUpstream, helper: FakeUpstream, client: ProxyClient
     ) -> None:
         fake.fault("/supported", faults.status(403))
@@ -285,15 +285,15 @@ class TestChecksumDatabase:
         await upstream(f"{fake.url}|{helper.url}", client).fetch_sumdb(self.NAME, "latest")
 
     @pytest.mark.parametrize("status", [400, 501])
-    async def test_a_proxy_that_has_no_such_thing_is_passed(
+    async def test_proxy_that_responds_400_or_501_is_skipped(
         self, fake: FakeUpstream, helper: FakeUpstream, client: ProxyClient, log: ForkableLog, status: int
     ) -> None:
         fake.fault("/supported", faults.status(status))
-        walk = upstream(f"{fake.url},{helper.url}", client)
-        assert await walk.fetch_sumdb(self.NAME, "latest") == log.head()
+        upstreams = upstream(f"{fake.url},{helper.url}", client)
+        assert await upstreams.fetch_sumdb(self.NAME, "latest") == log.head()
 
     @pytest.mark.parametrize("status", [400, 501])
-    async def test_when_no_proxy_has_it_the_database_itself_is_asked(
+    async def test_database_is_contacted_directly_if_no_proxy_supports_it(
         self, fake: FakeUpstream, client: ProxyClient, status: int
     ) -> None:
         fake.fault("/supported", faults.status(status))
@@ -301,41 +301,37 @@ class TestChecksumDatabase:
             await upstream(fake.url, client).fetch_sumdb("sum.invalid", "latest")
         assert failed.value.source == "https://sum.invalid"
 
-    async def test_with_a_url_of_its_own_no_proxy_hears_of_it(
+    async def test_explicit_url_bypasses_the_proxies(
         self, fake: FakeUpstream, helper: FakeUpstream, client: ProxyClient, log: ForkableLog
     ) -> None:
         url = f"{helper.url}/sumdb/{self.NAME}"
         assert await upstream(fake.url, client).fetch_sumdb(self.NAME, "latest", url=url) == log.head()
         assert fake.requests == []
 
-    async def test_an_uppercase_module_is_asked_for_with_a_bare_bang(
-        self, helper: FakeUpstream, client: ProxyClient
-    ) -> None:
+    async def test_case_escape_is_not_percent_encoded(self, helper: FakeUpstream, client: ProxyClient) -> None:
         with pytest.raises(NotFound):
             await upstream(helper.url, client).fetch_sumdb(self.NAME, "lookup/github.com/!azure/x@v1.0.0")
         assert helper.requests[-1].endswith("/lookup/github.com/!azure/x@v1.0.0")
 
-    async def test_a_proxy_that_fails_later_is_chosen_anew(
+    async def test_route_is_chosen_again_after_the_proxy_fails(
         self, fake: FakeUpstream, helper: FakeUpstream, client: ProxyClient, log: ForkableLog
     ) -> None:
-        walk = upstream(f"{helper.url}|{fake.url}", client)
-        await walk.fetch_sumdb(self.NAME, "latest")
+        upstreams = upstream(f"{helper.url}|{fake.url}", client)
+        await upstreams.fetch_sumdb(self.NAME, "latest")
         helper.fault("/", faults.status(403))
         with pytest.raises(Refused):
-            await walk.fetch_sumdb(self.NAME, "latest")
+            await upstreams.fetch_sumdb(self.NAME, "latest")
         fake._sumdb = log.answer
-        assert await walk.fetch_sumdb(self.NAME, "latest") == log.head()
+        assert await upstreams.fetch_sumdb(self.NAME, "latest") == log.head()
         assert fake.requests[-1].endswith("/latest")
 
 
-async def test_a_path_for_version_control_alone_is_looked_up_at_the_database_itself(
-    fake: FakeUpstream, client: ProxyClient
-) -> None:
-    fake._sumdb = lambda _path: (200, b"")  # a proxy that has every database
-    walk = upstream(fake.url, client, no_proxy="example.com/secret")
+async def test_gonoproxy_path_is_looked_up_at_the_database_directly(fake: FakeUpstream, client: ProxyClient) -> None:
+    fake._sumdb = lambda _path: (200, b"")  # a proxy that supports every database
+    upstreams = upstream(fake.url, client, no_proxy="example.com/secret")
     with pytest.raises(SourceError) as failed:
-        await walk.fetch_sumdb("sum.invalid", "lookup/example.com/secret/x@v1.0.0")
+        await upstreams.fetch_sumdb("sum.invalid", "lookup/example.com/secret/x@v1.0.0")
     assert failed.value.source.startswith("https://sum.invalid")
     assert fake.requests == []
-    await walk.fetch_sumdb("sum.invalid", "lookup/example.com/open/x@v1.0.0")
+    await upstreams.fetch_sumdb("sum.invalid", "lookup/example.com/open/x@v1.0.0")
     assert fake.requests[-1] == "/sumdb/sum.invalid/lookup/example.com/open/x@v1.0.0"

@@ -1,4 +1,4 @@
-"""The probes of one prefix search do not arrive at the same instant."""
+"""The probes of one prefix search may arrive at slightly different times."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ async def test_a_probe_that_overtakes_the_others_does_not_start_version_control(
         if path != MODULE:
             raise UpstreamNotFound("mirror", "not found")
 
-    async def no():
+    async def never():
         return False
 
     async def handle(path):
@@ -34,8 +34,8 @@ async def test_a_probe_that_overtakes_the_others_does_not_start_version_control(
             except UpstreamNotFound:
                 sources[path] = "version control"
 
-        with search.probing(path, LIST, None, no), suppress(UpstreamNotFound):
-            await Probe(search, path, LIST, None, no).walk(walk, lambda step: request(step, path), request, STEPS)
+        with search.probing(path, LIST, None, never), suppress(UpstreamNotFound):
+            await Probe(search, path, LIST, None, never).walk(walk, lambda step: request(step, path), request, STEPS)
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(handle, "example.org")

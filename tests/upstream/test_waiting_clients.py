@@ -1,4 +1,4 @@
-"""While a client waits an upstream may take as long as it likes; nobody else is so patient."""
+"""Upstream timeouts are suspended while a client is waiting, and apply to all other requests."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ BODY = b"module example.com/Widget\n"
 
 
 class Slow:
-    """An upstream that answers when it is told to."""
+    """A fault that delays the response until `release` is set."""
 
     def __init__(self) -> None:
         self.asked = trio.Event()
@@ -54,53 +54,53 @@ def slow(fake: FakeUpstream) -> Slow:
 
 @pytest.fixture
 async def patient(mock_clock: MockClock) -> AsyncIterator[ProxyClient]:
-    """With the limits of a real node, and a clock that stands still unless it is told to jump."""
+    """A client with the default timeouts, and a clock that advances only when the test makes it jump."""
     client = ProxyClient(OfflineState(), limits=replace(UpstreamLimits(), attempts=1), environ={}, netrc={})
     yield client
     client.close()
 
 
-async def test_a_client_gets_what_the_upstream_had_to_make_first(
+async def test_waiting_client_gets_a_response_that_takes_an_hour(
     fake: FakeUpstream, slow: Slow, patient: ProxyClient, mock_clock: MockClock
 ) -> None:
-    got: list[bytes] = []
+    bodies: list[bytes] = []
 
-    async def ask() -> None:
+    async def fetch() -> None:
         with client_waits():
-            got.append(await patient.get(fake.url, MOD.url_path, Want.MOD))
+            bodies.append(await patient.get(fake.url, MOD.url_path, Want.MOD))
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(ask)
+        nursery.start_soon(fetch)
         await slow.asked.wait()
         mock_clock.jump(HOUR)
         slow.answers.set()
-    assert got == [BODY]
+    assert bodies == [BODY]
 
 
 @pytest.mark.parametrize("anonymous", [False, True])
-async def test_for_whoever_else_asks_it_has_a_minute(
+async def test_request_without_a_waiting_client_times_out_after_a_minute(
     fake: FakeUpstream, slow: Slow, patient: ProxyClient, mock_clock: MockClock, anonymous: bool
 ) -> None:
-    async def ask() -> None:
+    async def fetch() -> None:
         with client_waits() if anonymous else nullcontext(), pytest.raises(Unreachable, match="timed out after 60 s"):
             await patient.fetch(fake.url, MOD.url_path, Want.MOD, BytesSink(), anonymous=anonymous)
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(ask)
+        nursery.start_soon(fetch)
         await slow.asked.wait()
         mock_clock.jump(61)
 
 
-async def test_the_log_says_once_what_is_waited_for(
+async def test_slow_request_is_logged_once(
     fake: FakeUpstream, slow: Slow, patient: ProxyClient, mock_clock: MockClock
 ) -> None:
-    async def ask() -> None:
+    async def fetch() -> None:
         with client_waits():
             await patient.get(fake.url, MOD.url_path, Want.MOD)
 
     with capture_logs() as logs:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(ask)
+            nursery.start_soon(fetch)
             await slow.asked.wait()
             for seconds in (LONG - 1, 1, LONG):
                 mock_clock.jump(seconds)
@@ -110,7 +110,7 @@ async def test_the_log_says_once_what_is_waited_for(
 
 
 class Stalling(Slow):
-    """The beginning of a body, and the rest when it is told to."""
+    """A fault that sends the start of the body, and the rest once `release` is set."""
 
     async def __call__(self, exchange: faults.Exchange) -> None:
         await exchange.head(exchange.answer)
@@ -120,69 +120,69 @@ class Stalling(Slow):
         await exchange.stream.send_all(exchange.answer.body[10:])
 
 
-async def test_a_body_that_stalls_is_waited_for_as_go_waits(
+async def test_stalled_body_does_not_time_out_while_a_client_waits(
     fake: FakeUpstream, patient: ProxyClient, mock_clock: MockClock
 ) -> None:
     fake.fault(".mod", stalling := Stalling())
-    got: list[bytes] = []
+    bodies: list[bytes] = []
 
-    async def ask() -> None:
+    async def fetch() -> None:
         with client_waits():
-            got.append(await patient.get(fake.url, MOD.url_path, Want.MOD))
+            bodies.append(await patient.get(fake.url, MOD.url_path, Want.MOD))
 
     with capture_logs() as logs:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(ask)
+            nursery.start_soon(fetch)
             await stalling.asked.wait()
             await trio.testing.wait_all_tasks_blocked()
             for _ in range(2):
                 mock_clock.jump(29.9)
                 patient.log_long_waits()
             stalling.answers.set()
-    assert got == [BODY]
+    assert bodies == [BODY]
     assert len(fake.requests) == 1
-    # The rest comes below the floor, which is told only where the stall was not.
+    # The rest arrives below the minimum rate, but that is not logged because the stall already was.
     assert [line["event"] for line in logs] == ["upstream download stalled"]
 
 
 @pytest.mark.parametrize("has_ranges", [True, False])
-async def test_what_stands_still_for_a_minute_is_taken_up_on_another_connection(
+async def test_body_stalled_for_a_minute_resumes_on_a_new_connection(
     fake: FakeUpstream, patient: ProxyClient, mock_clock: MockClock, has_ranges: bool
 ) -> None:
-    """But a zip that would have to begin again."""
+    """The exception is a zip that would have to be downloaded again from the start."""
 
     class Zip(Stalling):
         async def __call__(self, exchange: faults.Exchange) -> None:
             ranges = {"Accept-Ranges": "bytes" if has_ranges else ""}
-            answer = replace(exchange.answer, headers={**exchange.answer.headers, **ranges})
-            await super().__call__(replace(exchange, answer=answer))
+            response = replace(exchange.answer, headers={**exchange.answer.headers, **ranges})
+            await super().__call__(replace(exchange, answer=response))
 
     fake.fault(".zip", stalling := Zip(), times=1)
-    got: list[bytes] = []
+    bodies: list[bytes] = []
 
-    async def ask() -> None:
+    async def fetch() -> None:
         with client_waits():
-            got.append(await patient.get(fake.url, ZIP_KEY.url_path, Want.ZIP))
+            bodies.append(await patient.get(fake.url, ZIP_KEY.url_path, Want.ZIP))
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(ask)
+        nursery.start_soon(fetch)
         await stalling.asked.wait()
         await trio.testing.wait_all_tasks_blocked()
         mock_clock.jump(61)
         if not has_ranges:
             mock_clock.jump(HOUR)
             stalling.answers.set()
-    assert got == [ZIP]
-    assert [asked.headers.get("range") for asked in fake.log] == [None, "bytes=10-"][: 1 + has_ranges]
+    assert bodies == [ZIP]
+    assert [request.headers.get("range") for request in fake.log] == [None, "bytes=10-"][: 1 + has_ranges]
 
 
 @pytest.mark.parametrize("anonymous", [False, True])
-async def test_a_body_that_stalls_is_given_up_where_no_client_waits(
+async def test_stalled_body_times_out_without_a_waiting_client(
     fake: FakeUpstream, patient: ProxyClient, mock_clock: MockClock, anonymous: bool
 ) -> None:
     fake.fault(".mod", stalling := Stalling())
 
-    async def ask() -> None:
+    async def fetch() -> None:
         with (
             client_waits() if anonymous else nullcontext(),
             pytest.raises(UpstreamUnavailable, match="timed out: no data for 15 s"),
@@ -190,14 +190,14 @@ async def test_a_body_that_stalls_is_given_up_where_no_client_waits(
             await patient.fetch(fake.url, MOD.url_path, Want.MOD, BytesSink(), anonymous=anonymous)
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(ask)
+        nursery.start_soon(fetch)
         await stalling.asked.wait()
         await trio.testing.wait_all_tasks_blocked()
         mock_clock.jump(16)
 
 
 @pytest.mark.parametrize("waits", [False, True])
-async def test_a_slow_body_is_taken_for_a_client_alone(fake: FakeUpstream, waits: bool) -> None:
+async def test_slow_body_is_tolerated_only_while_a_client_waits(fake: FakeUpstream, waits: bool) -> None:
     fake.fault(".mod", faults.trickle(2, every=0.02))
     client = ProxyClient(OfflineState(), limits=replace(QUICK, silence=5.0), environ={}, netrc={})
     with client_waits() if waits else nullcontext(), capture_logs() as logs:
@@ -210,10 +210,10 @@ async def test_a_slow_body_is_taken_for_a_client_alone(fake: FakeUpstream, waits
     client.close()
 
 
-async def test_a_line_that_is_down_for_a_while_ends_no_body_under_way(
+async def test_download_survives_a_temporary_network_outage(
     fake: FakeUpstream, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As the system says it when nothing more was heard of the other end; then there is no connection to be had."""
+    """The read fails with a timeout, as when TCP keepalives go unanswered, and then connections fail for a while."""
     reads, retries = 0, 0
     down, up = trio.Event(), trio.Event()
     read = UpstreamConnection.read
@@ -239,30 +239,30 @@ async def test_a_line_that_is_down_for_a_while_ends_no_body_under_way(
     client = ProxyClient(OfflineState(), limits=limits, environ={}, netrc={}, random_fraction=count)
     server = FakeUpstream()
     server.files = fake.files
-    got: list[bytes] = []
+    bodies: list[bytes] = []
 
-    async def ask(scope: trio.CancelScope) -> None:
+    async def fetch(scope: trio.CancelScope) -> None:
         with client_waits():
-            got.append(await client.get(server.url, MOD.url_path, Want.MOD))
+            bodies.append(await client.get(server.url, MOD.url_path, Want.MOD))
         scope.cancel()
 
     async with trio.open_nursery() as nursery:
         async with trio.open_nursery() as first:
             await first.start(server.serve)
-            nursery.start_soon(ask, nursery.cancel_scope)
+            nursery.start_soon(fetch, nursery.cancel_scope)
             await down.wait()
             first.cancel_scope.cancel()
         await up.wait()
         await nursery.start(server.serve)
-    assert got == [BODY]
+    assert bodies == [BODY]
     client.close()
 
 
-async def test_when_the_client_hangs_up_the_deadline_holds_again(autojump_clock: MockClock) -> None:
+async def test_deadline_applies_again_after_the_client_disconnects(autojump_clock: MockClock) -> None:
     work = Demand()
     ended: list[float] = []
 
-    async def do_it() -> None:
+    async def run_work() -> None:
         work.begin()
         with patience(60):
             await trio.sleep_forever()
@@ -275,13 +275,13 @@ async def test_when_the_client_hangs_up_the_deadline_holds_again(autojump_clock:
     for waits, lasts in (([], 60), ([10], 60), ([100, 300], 300)):
         start = trio.current_time()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(do_it)
+            nursery.start_soon(run_work)
             for seconds in waits:
                 nursery.start_soon(wait_for, seconds)
         assert ended.pop() - start == pytest.approx(lasts)
 
 
-async def test_what_work_waits_for_is_waited_for_by_its_clients(autojump_clock: MockClock) -> None:
+async def test_waiting_clients_propagate_to_nested_work(autojump_clock: MockClock) -> None:
     outer, inner = Demand(), Demand()
 
     async def wait_for_inner() -> None:

@@ -1,4 +1,4 @@
-"""What the tests of upstreams share."""
+"""Constants and helpers shared by the upstream tests."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from p2pmods.upstream.proxy.client import ProxyClient
     from p2pmods.upstream.vcs.client import VersionControl
 
-# Patience in hundredths of a second, so that every way to be too slow is soon over.
+# Very short timeouts, so that the tests of slow upstreams finish quickly.
 QUICK = UpstreamLimits(
     connect=5.0,
     answer=0.3,
@@ -29,17 +29,17 @@ QUICK = UpstreamLimits(
 )
 WIDGET = ModuleVersion("example.com/Widget", "v1.2.3")
 INFO, MOD, ZIP_KEY = (FileKey(WIDGET, kind) for kind in FileKind)
-# Not a zip that anyone could open, but it begins like one, and that is all an upstream's client looks at.
+# Not a valid zip, but it starts like one, which is all that the upstream client checks.
 ZIP = b"PK\x03\x04" + random.Random(7).randbytes(300_000)
 
 
 def upstream(goproxy: str, client: ProxyClient, *, no_proxy: str = "", vcs: VersionControl | None = None) -> Upstream:
-    """The walk over a GOPROXY list."""
+    """Return an `Upstream` for the given GOPROXY list."""
     return Upstream(
         parse_goproxy(goproxy), no_proxy=Patterns(no_proxy), client=client, vcs=vcs, offline=client.offline
     )
 
 
 async def delivered(source: Source) -> Source:
-    """The `accept` of a test that takes whatever comes."""
+    """Accept any file. Pass this as the `accept` argument of `fetch_file`."""
     return source

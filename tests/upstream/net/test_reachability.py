@@ -1,4 +1,4 @@
-"""Being offline is noticed, costs little, and is forgotten by itself."""
+"""The per-host circuit breaker: it detects outages, makes requests fail fast, and recovers by itself."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ HOST, OTHER = "proxy.example.com:443", "git.example.com:443"
 
 
 def lost(state: OfflineState, host: str = HOST, *, now: float) -> None:
-    """One request that begins, and fails at once."""
+    """Start one request and make it fail at once."""
     assert state.wait(host, now=now) == 0
     state.failed(host, started=now, now=now)
 
 
-def test_a_host_that_fails_is_left_alone_for_a_while_and_longer_if_a_probe_fails_too() -> None:
+def test_failed_host_is_blocked_and_a_failed_probe_extends_the_block() -> None:
     state = OfflineState()
     lost(state, now=0)
     assert state.wait(HOST, now=1) == LEFT_ALONE - 1
@@ -35,7 +35,7 @@ def test_a_host_that_fails_is_left_alone_for_a_while_and_longer_if_a_probe_fails
     assert state.wait(HOST, now=LEFT_ALONE) == 4
 
 
-def test_while_one_request_tries_again_those_in_haste_fail_and_the_others_wait_with_it() -> None:
+def test_during_a_trial_fail_fast_requests_fail_and_others_wait() -> None:
     state = OfflineState()
     lost(state, now=0)
     assert state.wait(HOST, now=LEFT_ALONE) == 0
@@ -48,7 +48,7 @@ def test_while_one_request_tries_again_those_in_haste_fail_and_the_others_wait_w
         assert state.wait(HOST, now=LEFT_ALONE + 2) == 0
 
 
-def test_an_attempt_that_never_returns_does_not_block_for_ever() -> None:
+def test_trial_that_never_reports_does_not_block_forever() -> None:
     state = OfflineState()
     state.silent(HOST, started=0)
     with in_haste():
@@ -56,7 +56,7 @@ def test_an_attempt_that_never_returns_does_not_block_for_ever() -> None:
         assert state.wait(HOST, now=TRIAL) == 0
 
 
-def test_many_that_fail_together_count_once() -> None:
+def test_concurrent_failures_count_once() -> None:
     state = OfflineState()
     lost(state, now=0)
     for _ in range(100):
@@ -64,7 +64,7 @@ def test_many_that_fail_together_count_once() -> None:
     assert state.wait(HOST, now=3) == LEFT_ALONE - 3
 
 
-def test_a_silent_host_that_accepts_a_connection_is_in_reach_and_the_line_is_known_to_be_slow() -> None:
+def test_unresponsive_host_that_accepts_a_connection_recovers_and_raises_the_timeout() -> None:
     state = OfflineState()
     state.silent(HOST, started=0)
     assert state.offline
@@ -75,14 +75,14 @@ def test_a_silent_host_that_accepts_a_connection_is_in_reach_and_the_line_is_kno
     assert state.patience(1.5) == 1.5
 
 
-def test_one_that_got_through_later_outweighs_one_that_began_before() -> None:
+def test_later_success_overrides_failure_of_an_earlier_request() -> None:
     state = OfflineState()
     state.succeeded(HOST, now=5)
     state.failed(HOST, started=4, now=6)
     assert state.wait(HOST, now=6) == 0
 
 
-def test_the_node_is_offline_when_nothing_is_in_reach_and_online_for_all_when_one_is_again() -> None:
+def test_node_is_offline_when_all_hosts_fail_and_one_response_resets_them_all() -> None:
     state = OfflineState()
     lost(state, HOST, now=0)
     lost(state, OTHER, now=1)
@@ -92,7 +92,7 @@ def test_the_node_is_offline_when_nothing_is_in_reach_and_online_for_all_when_on
     assert [state.offline] == [False]
 
 
-def test_one_host_down_is_not_offline_and_does_not_get_forgotten() -> None:
+def test_outage_of_one_host_persists_without_making_the_node_offline() -> None:
     state = OfflineState()
     state.succeeded(OTHER, now=0)
     lost(state, HOST, now=0)
@@ -101,7 +101,7 @@ def test_one_host_down_is_not_offline_and_does_not_get_forgotten() -> None:
     assert state.wait(HOST, now=1) > 0
 
 
-def test_where_only_a_proxy_is_in_reach_there_is_a_network_though_a_code_host_is_silent() -> None:
+def test_node_stays_online_if_the_proxy_responds_but_a_vcs_host_does_not() -> None:
     state = OfflineState()
     state.succeeded(HOST, now=10)
     state.silent(OTHER, started=11)
@@ -110,7 +110,7 @@ def test_where_only_a_proxy_is_in_reach_there_is_a_network_though_a_code_host_is
     assert state.offline
 
 
-def test_a_host_that_answered_long_ago_tells_whether_the_network_is_gone_or_only_one_host() -> None:
+def test_previously_healthy_host_is_probed_to_tell_a_network_outage_from_a_host_outage() -> None:
     state = OfflineState()
     state.succeeded(OTHER, now=0)
     later = 10 * WANTED_FOR
@@ -123,43 +123,43 @@ def test_a_host_that_answered_long_ago_tells_whether_the_network_is_gone_or_only
     assert state.is_out(HOST)
 
 
-def test_that_nothing_is_in_reach_and_that_something_is_again_is_told_once_each() -> None:
-    state, told = OfflineState(), []
-    state.on_lost = lambda: told.append("lost")
-    state.on_back = lambda: told.append("back")
+def test_offline_and_online_callbacks_are_each_called_once() -> None:
+    state, events = OfflineState(), []
+    state.on_lost = lambda: events.append("lost")
+    state.on_back = lambda: events.append("back")
     state.succeeded(HOST, now=0)
     state.silent(HOST, started=1)
     lost(state, HOST, now=1)
     lost(state, OTHER, now=1)
     state.succeeded(HOST, now=2)
     state.succeeded(OTHER, now=3)
-    assert told == ["lost", "back"]
+    assert events == ["lost", "back"]
 
 
-def test_that_one_host_of_several_is_in_reach_again_is_not_told() -> None:
-    state, told = OfflineState(), []
-    state.on_back = lambda: told.append("back")
+def test_recovery_of_one_host_does_not_call_the_online_callback() -> None:
+    state, events = OfflineState(), []
+    state.on_back = lambda: events.append("back")
     state.succeeded(OTHER, now=0)
     lost(state, HOST, now=1)
     state.succeeded(OTHER, now=2)
     state.succeeded(HOST, now=3)
-    assert told == []
+    assert events == []
 
 
-def test_hosts_out_of_reach_are_looked_after_in_turn_while_they_are_wanted() -> None:
+def test_unreachable_hosts_are_probed_in_turn_while_recently_requested() -> None:
     state = OfflineState()
     known = [HOST, OTHER, "never.example.com:443"]
     lost(state, HOST, now=0)
     lost(state, OTHER, now=0)
     assert [state.next_to_probe(known, now=at) for at in (1, 2, 3)] == [HOST, OTHER, HOST]
     assert state.next_to_probe([OTHER], now=4) == OTHER
-    assert state.wait(HOST, now=100) == 0  # somebody wants something of it once more
+    assert state.wait(HOST, now=100) == 0  # a new request extends the probing
     assert state.next_to_probe(known, now=WANTED_FOR + 1) == HOST
     assert state.next_to_probe(known, now=WANTED_FOR + 2) == HOST
     assert state.next_to_probe(known, now=100 + WANTED_FOR) is None
 
 
-def test_nothing_is_looked_after_behind_a_portal_or_against_the_setting() -> None:
+def test_no_probes_behind_a_captive_portal_or_in_offline_mode() -> None:
     for state in (OfflineState(forced=True), OfflineState()):
         lost(state, now=0)
         state.met_portal(now=0)
@@ -167,7 +167,7 @@ def test_nothing_is_looked_after_behind_a_portal_or_against_the_setting() -> Non
     assert OfflineState(forced=True).next_to_probe([HOST], now=PORTAL_FOR + 1) is None
 
 
-def test_another_network_begins_anew() -> None:
+def test_network_change_ends_all_outages() -> None:
     state = OfflineState()
     lost(state, now=0)
     state.network_changed()
@@ -175,13 +175,13 @@ def test_another_network_begins_anew() -> None:
     assert not state.offline
 
 
-def test_the_setting_wins() -> None:
+def test_offline_mode_overrides_a_successful_request() -> None:
     state = OfflineState(forced=True)
     state.succeeded(HOST, now=0)
     assert state.offline
 
 
-def test_a_portal_is_forgotten_after_a_while_and_on_another_network() -> None:
+def test_captive_portal_is_forgotten_after_its_ttl_or_a_network_change() -> None:
     state = OfflineState()
     assert not state.is_captive(now=0)
     state.met_portal(now=0)
@@ -192,7 +192,7 @@ def test_a_portal_is_forgotten_after_a_while_and_on_another_network() -> None:
     assert not state.is_captive(now=1000)
 
 
-async def test_who_wants_the_database_does_not_wait_for_the_one_that_looks_whether_it_is_back(
+async def test_sumdb_request_does_not_wait_for_the_trial_request(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     state = OfflineState()

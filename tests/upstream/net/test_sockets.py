@@ -1,4 +1,4 @@
-"""The reasons that users are given for a failed connection."""
+"""The error messages for failed connections."""
 
 from __future__ import annotations
 

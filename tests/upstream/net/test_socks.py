@@ -1,4 +1,4 @@
-"""A SOCKS proxy of the environment is used as net/http uses it: it looks the names up itself."""
+"""A SOCKS proxy from the environment is used as net/http uses it, with the proxy resolving host names."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ CONNECTED = b"\x05\0\0\x01\0\0\0\0\0\0"
 
 
 class SocksProxy:
-    """Connects everything to `upstream`, once it has the login that it `wants`."""
+    """A SOCKS5 proxy that connects every request to `upstream`, after checking `expected_login` if that is set."""
 
     def __init__(self, upstream: FakeUpstream, wants: bytes = b"") -> None:
         self.asked: list[bytes] = []
@@ -46,14 +46,14 @@ class SocksProxy:
             await stream.send_all(b"\x01\0" if is_right else b"\x01\x01")
         else:
             await stream.send_all(b"\x05\0")
-        if not (asked := await stream.receive_some()):
+        if not (request := await stream.receive_some()):
             return
-        self.asked.append(bytes(asked))
+        self.asked.append(bytes(request))
         async with (
             await trio.open_tcp_stream("127.0.0.1", self._upstream.port) as upstream,
             trio.open_nursery() as nursery,
         ):
-            for byte in CONNECTED:  # in as many pieces as it likes
+            for byte in CONNECTED:  # the reply may arrive in any number of pieces
                 await stream.send_all(bytes([byte]))
             nursery.start_soon(pump, stream, upstream)
             await pump(upstream, stream)
@@ -62,15 +62,15 @@ class SocksProxy:
 
 @asynccontextmanager
 async def listening(serve) -> AsyncIterator[str]:
-    """`host:port` of what serves so."""
+    """Run `serve` on a loopback port, and yield its `host:port`."""
 
-    async def one(stream: trio.SocketStream) -> None:
+    async def handle(stream: trio.SocketStream) -> None:
         with suppress(trio.BrokenResourceError):
             await serve(stream)
         await trio.aclose_forcefully(stream)
 
     async with trio.open_nursery() as nursery:
-        (listener,) = await nursery.start(partial(trio.serve_tcp, one, 0, host="127.0.0.1"))
+        (listener,) = await nursery.start(partial(trio.serve_tcp, handle, 0, host="127.0.0.1"))
         yield f"127.0.0.1:{listener.socket.getsockname()[1]}"
         nursery.cancel_scope.cancel()
 
@@ -82,7 +82,7 @@ def client_through(url: str, **environ: str) -> ProxyClient:
 
 
 @pytest.mark.parametrize("scheme", ["http", "https"])
-async def test_it_connects_to_a_name_that_only_it_can_look_up(tmp_path: Path, scheme: str) -> None:
+async def test_proxy_resolves_the_host_name(tmp_path: Path, scheme: str) -> None:
     authority = trustme.CA()
     authority.cert_pem.write_to_path(str(tmp_path / "ca.pem"))
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -90,8 +90,8 @@ async def test_it_connects_to_a_name_that_only_it_can_look_up(tmp_path: Path, sc
     upstream = FakeUpstream(tls=tls if scheme == "https" else None)
     upstream.files[f"/{MOD}"] = b"module x\n"
     proxy = SocksProxy(upstream, wants=b"\x01\x02me\x06s3cret")
-    async with upstream.running(), listening(proxy.serve) as place:
-        client = client_through(f"socks5h://me:s3%63ret@{place}", SSL_CERT_FILE=str(tmp_path / "ca.pem"))
+    async with upstream.running(), listening(proxy.serve) as address:
+        client = client_through(f"socks5h://me:s3%63ret@{address}", SSL_CERT_FILE=str(tmp_path / "ca.pem"))
         assert await client.get(f"{scheme}://proxy.example:8080", MOD, Want.MOD) == b"module x\n"
         client.close()
     assert proxy.asked == [b"\x05\x01\0\x03\x0dproxy.example\x1f\x90"]
@@ -99,15 +99,15 @@ async def test_it_connects_to_a_name_that_only_it_can_look_up(tmp_path: Path, sc
     assert "proxy-authorization" not in upstream.log[0].headers
 
 
-async def test_its_password_is_used_for_nobody_else() -> None:
+async def test_proxy_password_is_not_used_for_peers() -> None:
     upstream = FakeUpstream()
     proxy = SocksProxy(upstream)
-    async with upstream.running(), listening(proxy.serve) as place:
-        client = client_through(f"socks5://me:s3cret@{place}")
+    async with upstream.running(), listening(proxy.serve) as address:
+        client = client_through(f"socks5://me:s3cret@{address}")
         assert not client.is_anonymous("http://proxy.example")
         with pytest.raises(Refused, match="on behalf of peers"):
             await client.fetch("http://proxy.example", MOD, Want.MOD, BytesSink(), anonymous=True)
-        assert client_through(f"socks5://{place}").is_anonymous("http://proxy.example")
+        assert client_through(f"socks5://{address}").is_anonymous("http://proxy.example")
     assert proxy.asked == []
 
 
@@ -124,14 +124,14 @@ async def test_its_password_is_used_for_nobody_else() -> None:
         ([b"\x05\x00", CONNECTED + b"and more"], "invalid reply"),
     ],
 )
-async def test_whatever_it_answers_the_reason_is_told(answers: list[bytes], reason: str) -> None:
+async def test_each_proxy_failure_is_reported_with_its_reason(answers: list[bytes], reason: str) -> None:
     async def serve(stream: trio.SocketStream) -> None:
         for answer in answers:
             await stream.receive_some()
             await stream.send_all(answer)
 
-    async with listening(serve) as place:
-        client = client_through(f"socks5://me:s3cret@{place}")
+    async with listening(serve) as address:
+        client = client_through(f"socks5://me:s3cret@{address}")
         with pytest.raises(Unreachable, match=reason) as failed:
             await client.get("http://proxy.example", MOD, Want.MOD)
         client.close()

@@ -1,4 +1,4 @@
-"""SSL_CERT_FILE and SSL_CERT_DIR name the trusted certificates where they do so for go."""
+"""SSL_CERT_FILE and SSL_CERT_DIR are honored exactly where the `go` command honors them."""
 
 from __future__ import annotations
 
@@ -25,11 +25,13 @@ if TYPE_CHECKING:
         ("devel", "darwin", True),
     ],
 )
-def test_the_go_command_here_says_whether_named_certificates_count(
+def test_cert_variables_are_honored_depending_on_go_version_and_platform(
     tmp_path: Path, version: str, platform: str, counts: bool
 ) -> None:
     (tmp_path / "go").write_text(f"#!/bin/sh\necho '{json.dumps({'GOVERSION': version})}'\n")
     (tmp_path / "go").chmod(0o700)
-    for named in ({"SSL_CERT_FILE": "/ca.pem"}, {"SSL_CERT_DIR": "/certs"}):
-        found = named_roots({"PATH": str(tmp_path), **named}, platform)
-        assert found == ((named.get("SSL_CERT_FILE", ""), named.get("SSL_CERT_DIR", "")) if counts else ("", ""))
+    for variables in ({"SSL_CERT_FILE": "/ca.pem"}, {"SSL_CERT_DIR": "/certs"}):
+        found = named_roots({"PATH": str(tmp_path), **variables}, platform)
+        assert found == (
+            (variables.get("SSL_CERT_FILE", ""), variables.get("SSL_CERT_DIR", "")) if counts else ("", "")
+        )

@@ -1,4 +1,4 @@
-"""A host that answers nothing is noticed after a moment, for all who want something of it; a slow one is borne."""
+"""An unresponsive host is detected quickly, once for all requests, while a slow host is tolerated."""
 
 from __future__ import annotations
 
@@ -39,29 +39,29 @@ def asking(limits: Any = LIMITS, **settings: Any) -> Iterator[ProxyClient]:
 
 
 @on_linux
-async def test_who_can_ask_others_learns_at_once_that_nobody_answers() -> None:
+async def test_fail_fast_request_to_an_unresponsive_host_fails_at_once() -> None:
     with swallowing() as host, asking() as client, in_haste():
         with trio.fail_after(1), pytest.raises(Silent):
             await client.get(url_of(host), MODULE, Want.MOD)
         assert client.offline.offline
-        began = trio.current_time()
+        started = trio.current_time()
         for _ in range(20):
             with pytest.raises(Silent):
                 await client.get(url_of(host), MODULE, Want.MOD)
-        assert trio.current_time() - began < 0.1
+        assert trio.current_time() - started < 0.1
 
 
 @on_linux
-async def test_who_has_nobody_else_to_ask_waits_once_for_all() -> None:
+async def test_requests_without_a_fallback_share_one_timeout() -> None:
     with swallowing() as host, asking(replace(LIMITS, connect=0.5)) as client:
-        began = trio.current_time()
+        started = trio.current_time()
         async with trio.open_nursery() as nursery:
             for _ in range(20):
                 nursery.start_soon(_fail, client, url_of(host))
-        assert 0.5 <= trio.current_time() - began < 2
-        began = trio.current_time()
+        assert 0.5 <= trio.current_time() - started < 2
+        started = trio.current_time()
         await _fail(client, url_of(host))
-        assert trio.current_time() - began < 0.1
+        assert trio.current_time() - started < 0.1
 
 
 async def _fail(client: ProxyClient, url: str) -> None:
@@ -70,7 +70,7 @@ async def _fail(client: ProxyClient, url: str) -> None:
 
 
 @on_linux
-async def test_a_host_that_wakes_up_serves_who_waited_for_it() -> None:
+async def test_host_that_recovers_serves_the_waiting_requests() -> None:
     server = FakeUpstream()
     server.files = {f"/{MODULE}": b"module x\n"}
     with swallowing() as host, asking() as client:
@@ -92,7 +92,7 @@ async def _succeed(client: ProxyClient, url: str) -> None:
         assert await client.get(url, MODULE, Want.MOD) == b"module x\n"
 
 
-async def test_a_resolver_that_never_answers_is_a_silent_host(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_hanging_resolver_makes_the_host_unresponsive(monkeypatch: pytest.MonkeyPatch) -> None:
     async def getaddrinfo(*_: Any, **__: Any) -> None:
         await trio.sleep_forever()
 
@@ -104,7 +104,7 @@ async def test_a_resolver_that_never_answers_is_a_silent_host(monkeypatch: pytes
 
 
 @on_linux
-async def test_a_command_of_goauth_is_not_waited_for_when_its_network_is_dead() -> None:
+async def test_goauth_command_is_abandoned_when_the_host_is_unresponsive() -> None:
     environ = {"PATH": "/usr/bin:/bin"}
     with swallowing() as host:
         client = ProxyClient(OfflineState(), limits=LIMITS, environ=environ, netrc={}, goauth=lambda: "sleep 1000")
@@ -113,19 +113,19 @@ async def test_a_command_of_goauth_is_not_waited_for_when_its_network_is_dead() 
         client.close()
 
 
-async def test_an_idle_connection_whose_other_end_is_gone_costs_a_second_and_no_retry(fake: FakeUpstream) -> None:
+async def test_dead_idle_connection_is_hedged_without_a_retry(fake: FakeUpstream) -> None:
     fake.files = {f"/{MODULE}": b"module x\n"}
     with asking() as client:
         await client.get(fake.url, MODULE, Want.MOD)
-        fake.fault("", faults.hang(), times=1)  # on the connection that is idle now
-        began = trio.current_time()
+        fake.fault("", faults.hang(), times=1)  # affects the connection that is now idle
+        started = trio.current_time()
         await _succeed(client, fake.url)
-        assert LIMITS.race_after <= trio.current_time() - began < 3
+        assert LIMITS.race_after <= trio.current_time() - started < 3
         assert fake.connections == 2
         assert client.statistics()[0].retries == 0
 
 
-async def test_a_host_that_is_only_slow_gets_few_requests_twice(fake: FakeUpstream) -> None:
+async def test_slow_host_gets_few_hedged_requests(fake: FakeUpstream) -> None:
     fake.files = {f"/{MODULE}": b"module x\n"}
     with asking(replace(LIMITS, race_after=0.05)) as client:
         await client.get(fake.url, MODULE, Want.MOD)
@@ -136,7 +136,7 @@ async def test_a_host_that_is_only_slow_gets_few_requests_twice(fake: FakeUpstre
 
 
 @pytest.mark.parametrize("is_for_stranger", [False, True])
-async def test_a_name_that_only_the_web_proxy_resolves_does_not_make_its_host_silent(
+async def test_name_that_only_the_web_proxy_resolves_does_not_mark_the_host_unresponsive(
     is_for_stranger: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def resolve(_resolver: object, _host: str) -> tuple[str, ...]:

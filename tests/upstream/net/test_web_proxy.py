@@ -1,4 +1,4 @@
-"""Web proxies of the environment are used as the go command uses them."""
+"""Web proxies from the environment are used in the same way as by the `go` command."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def via(environ: Mapping[str, str], host: str, scheme: str = "https", port: int 
     return net_proxies(environ).proxy_for(scheme, host, port)
 
 
-def test_each_scheme_has_its_own() -> None:
+def test_each_scheme_has_its_own_proxy() -> None:
     environ = {"HTTP_PROXY": "http://a:1", "https_proxy": "b:2"}
     assert via(environ, "x.example.com", "http") == "http://a:1"
     assert via(environ, "x.example.com") == "http://b:2"
@@ -39,7 +39,7 @@ def test_each_scheme_has_its_own() -> None:
 
 
 @pytest.mark.parametrize("host", ["localhost", "127.0.0.1", "127.8.8.8", "::1"])
-def test_loopback_never_goes_through_one(host: str) -> None:
+def test_loopback_bypasses_the_proxy(host: str) -> None:
     assert via({"HTTPS_PROXY": "http://a:1"}, host) is None
 
 
@@ -57,12 +57,12 @@ def test_loopback_never_goes_through_one(host: str) -> None:
         ("10.0.0.0/99,,", [], ["10.1.2.3"]),
     ],
 )
-def test_exceptions(exception: str, direct: list[str], proxied: list[str]) -> None:
+def test_no_proxy_entries(exception: str, direct: list[str], proxied: list[str]) -> None:
     environ = {"HTTPS_PROXY": "http://a:1", "NO_PROXY": exception}
     assert [host for host in direct + proxied if via(environ, host)] == proxied
 
 
-async def test_a_plain_request_goes_through_it_with_its_whole_url() -> None:
+async def test_plain_http_request_is_forwarded_with_its_absolute_url() -> None:
     server = FakeUpstream()
     server.fault("/", faults.body(b"module x\n"))
     async with server.running():
@@ -78,7 +78,7 @@ async def test_a_plain_request_goes_through_it_with_its_whole_url() -> None:
     ("host", "sent"),
     [("a" * 63, "a" * 63), ("BÜCHER.example", "xn--bcher-kva.example"), ("[2001:DB8::1]", "[2001:db8::1]")],
 )
-async def test_a_name_is_sent_in_ascii_and_may_be_as_long_as_a_name_may_be(host: str, sent: str) -> None:
+async def test_host_names_are_sent_in_ascii_up_to_the_maximum_label_length(host: str, sent: str) -> None:
     server = FakeUpstream()
     server.fault("/", faults.body(b"v1.0.0\n"))
     async with server.running():
@@ -91,26 +91,26 @@ async def test_a_name_is_sent_in_ascii_and_may_be_as_long_as_a_name_may_be(host:
     assert server.requests[:2] == [f"http://{sent}:8080/x/@v/list", f"{sent}:8443"]
 
 
-async def test_a_proxy_we_cannot_speak_to_is_named() -> None:
+async def test_unsupported_proxy_scheme_is_reported_with_the_variable_name() -> None:
     client = ProxyClient(OfflineState(), limits=QUICK, environ={"HTTPS_PROXY": "socks4://a:1"}, netrc={})
     with pytest.raises(Refused, match="HTTPS_PROXY"):
         await client.get("https://proxy.example.com", "x/@v/list", Want.LIST)
 
 
 class WebProxy:
-    """Connects to wherever it is asked, or answers `refusal`."""
+    """A web proxy that tunnels every CONNECT request, or responds with `refusal` if that is set."""
 
     def __init__(self, refusal: bytes = b"") -> None:
         self.asked: list[bytes] = []
         self._refusal = refusal
 
     async def serve(self, stream: trio.abc.Stream) -> None:
-        asked = bytes(await stream.receive_some())
-        self.asked.append(asked)
+        request = bytes(await stream.receive_some())
+        self.asked.append(request)
         if self._refusal:
             await stream.send_all(self._refusal)
             return
-        host, _, port = asked.split()[1].rpartition(b":")
+        host, _, port = request.split()[1].rpartition(b":")
         async with await trio.open_tcp_stream(host.decode(), int(port)) as upstream, trio.open_nursery() as nursery:
             await stream.send_all(b"HTTP/1.1 200 Connection established\r\n\r\n")
             nursery.start_soon(pump, stream, upstream)
@@ -126,7 +126,7 @@ async def pump(source: trio.abc.ReceiveStream, target: trio.abc.SendStream) -> N
 
 @asynccontextmanager
 async def web_proxy(proxy: WebProxy, tls: ssl.SSLContext | None) -> AsyncIterator[str]:
-    """Its URL with a login, over TLS if there is a context."""
+    """Run `proxy`, over TLS if `tls` is given, and yield its URL with credentials."""
 
     async def serve(tcp: trio.SocketStream) -> None:
         stream = tcp if tls is None else trio.SSLStream(tcp, tls, server_side=True, https_compatible=True)
@@ -151,10 +151,10 @@ def server_context(tmp_path: Path) -> ssl.SSLContext:
 
 
 @pytest.mark.parametrize("proxy_over_tls", [False, True])
-async def test_https_goes_through_a_tunnel_of_it_end_to_end(
+async def test_https_is_tunneled_end_to_end(
     tmp_path: Path, server_context: ssl.SSLContext, monkeypatch: pytest.MonkeyPatch, *, proxy_over_tls: bool
 ) -> None:
-    monkeypatch.setattr(NetProxies, "_is_direct", lambda *_: False)  # loopback too
+    monkeypatch.setattr(NetProxies, "_is_direct", lambda *_: False)  # use the proxy even for loopback
     proxy, upstream = WebProxy(), FakeUpstream(tls=server_context)
     upstream.files = {"/x/@v/v1.0.0.zip": ZIP, "/x/@v/v1.0.0.mod": b"module x\n"}
     async with upstream.running(), web_proxy(proxy, server_context if proxy_over_tls else None) as url:
@@ -163,13 +163,13 @@ async def test_https_goes_through_a_tunnel_of_it_end_to_end(
         assert await client.get(upstream.url, "x/@v/v1.0.0.zip", Want.ZIP) == ZIP
         assert await client.get(upstream.url, "x/@v/v1.0.0.mod", Want.MOD) == b"module x\n"
         client.close()
-    (asked,) = proxy.asked  # the second request used the tunnel again
-    assert asked.startswith(b"CONNECT 127.0.0.1:%d HTTP/1.1\r\n" % upstream.port)
-    assert b"Proxy-Authorization: Basic bWU6czNjcmV0\r\n" in asked
+    (request,) = proxy.asked  # the second request reused the tunnel
+    assert request.startswith(b"CONNECT 127.0.0.1:%d HTTP/1.1\r\n" % upstream.port)
+    assert b"Proxy-Authorization: Basic bWU6czNjcmV0\r\n" in request
     assert all("proxy-authorization" not in entry.headers for entry in upstream.log)
 
 
-async def test_a_tunnel_that_is_refused_is_no_connection(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_rejected_tunnel_is_reported_as_unreachable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(NetProxies, "_is_direct", lambda *_: False)
     proxy = WebProxy(b"HTTP/1.1 407 Proxy Authentication Required\r\nContent-Length: 0\r\n\r\n")
     async with web_proxy(proxy, None) as url:

@@ -1,4 +1,4 @@
-"""What is asked of an upstream for other nodes: as anybody could ask it, or not at all."""
+"""Requests on behalf of peers are made without the user's credentials or network access, or not at all."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def environ(authority: trustme.CA, tmp_path: Path) -> dict[str, str]:
 
 @pytest.fixture
 async def secure(authority: trustme.CA) -> AsyncIterator[FakeUpstream]:
-    """A proxy over https, which credentials go to, with the checksum database behind it."""
+    """An HTTPS proxy, to which credentials may be sent, that also serves the checksum database."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.issue_cert("127.0.0.1").configure_cert(context)
     server = FakeUpstream(tls=context, sumdb=LOG.answer)
@@ -62,7 +62,7 @@ def client_with(environ: dict[str, str], netrc: str = "", **settings: Any) -> Pr
 
 
 async def ask_all(walk: Upstream, *, anonymous: bool) -> None:
-    """A file, and what proves it."""
+    """Fetch a module file and the checksum database's tree head."""
     await walk.fetch_file(MOD, BytesSink(), delivered, anonymous=anonymous)
     await walk.fetch_sumdb(LOG.name, "latest", anonymous=anonymous)
 
@@ -76,57 +76,57 @@ async def is_refused_for_others(walk: Upstream) -> bool:
     return True
 
 
-async def test_where_nothing_is_known_of_the_user_others_are_served(
-    secure: FakeUpstream, environ: dict[str, str]
-) -> None:
+async def test_proxy_without_credentials_is_used_for_peers(secure: FakeUpstream, environ: dict[str, str]) -> None:
     client = client_with(environ, "machine elsewhere.example login me password pw\ndefault login me password pw\n")
     await ask_all(upstream(secure.url, client), anonymous=True)
     assert len(secure.log) == 3
-    assert not any("authorization" in asked.headers for asked in secure.log)
+    assert not any("authorization" in request.headers for request in secure.log)
     client.close()
 
 
 @pytest.mark.parametrize("place", ["{host}", "{host}/", "{host}/example.com", "{host}/example.com/!widget/@v"])
-async def test_a_proxy_with_an_entry_in_netrc_is_the_users_alone(
+async def test_proxy_with_a_netrc_entry_is_not_used_for_peers(
     secure: FakeUpstream, environ: dict[str, str], place: str
 ) -> None:
-    """Also when the entry is for a part of it: of whose modules there are none for others to ask."""
+    """This holds even if the entry covers only some of the proxy's paths."""
     machine = place.format(host=f"127.0.0.1:{secure.port}")
     client = client_with(environ, f"machine {machine} login me password pw\n")
-    walk = upstream(secure.url, client)
-    assert await is_refused_for_others(walk)
+    upstreams = upstream(secure.url, client)
+    assert await is_refused_for_others(upstreams)
     assert secure.log == []
-    await ask_all(walk, anonymous=False)
+    await ask_all(upstreams, anonymous=False)
     assert "authorization" in secure.log[0].headers
     client.close()
 
 
-async def test_a_proxy_with_a_password_in_its_url_is_the_users_alone(
+async def test_proxy_with_a_password_in_its_url_is_not_used_for_peers(
     secure: FakeUpstream, environ: dict[str, str]
 ) -> None:
     client = client_with(environ)
-    walk = upstream(secure.url.replace("://", "://me:pw@"), client)
-    assert await is_refused_for_others(walk)
+    upstreams = upstream(secure.url.replace("://", "://me:pw@"), client)
+    assert await is_refused_for_others(upstreams)
     assert secure.log == []
-    await ask_all(walk, anonymous=False)
-    assert all("authorization" in asked.headers for asked in secure.log)
+    await ask_all(upstreams, anonymous=False)
+    assert all("authorization" in request.headers for request in secure.log)
     client.close()
 
 
-async def test_so_is_a_database_with_one(secure: FakeUpstream, environ: dict[str, str]) -> None:
+async def test_sumdb_with_a_password_in_its_url_is_not_used_for_peers(
+    secure: FakeUpstream, environ: dict[str, str]
+) -> None:
     client = client_with(environ)
     url = f"{secure.url.replace('://', '://me:pw@')}/sumdb/{LOG.name}"
-    walk = upstream("off", client)
+    upstreams = upstream("off", client)
     with pytest.raises(Refused):
-        await walk.fetch_sumdb(LOG.name, "latest", url=url, anonymous=True)
+        await upstreams.fetch_sumdb(LOG.name, "latest", url=url, anonymous=True)
     assert secure.log == []
-    assert await walk.fetch_sumdb(LOG.name, "latest", url=url) == LOG.head()
+    assert await upstreams.fetch_sumdb(LOG.name, "latest", url=url) == LOG.head()
     client.close()
 
 
 @pytest.mark.parametrize("scheme", ["http", "https"])
-async def test_what_a_web_proxy_wants_a_password_for_is_the_users_alone(fake: FakeUpstream, scheme: str) -> None:
-    """No name of this test is looked up: whatever leaves goes to the web proxy, which is `fake`."""
+async def test_web_proxy_with_a_password_is_not_used_for_peers(fake: FakeUpstream, scheme: str) -> None:
+    """No name is resolved in this test, because every request goes to the web proxy, which is `fake`."""
     via = fake.url.replace("://", "://me:pw@")
     client = client_with({f"{scheme.upper()}_PROXY": via})
     assert await is_refused_for_others(upstream(f"{scheme}://mirror.invalid", client))
@@ -137,7 +137,7 @@ async def test_what_a_web_proxy_wants_a_password_for_is_the_users_alone(fake: Fa
     client.close()
 
 
-async def test_a_redirect_to_where_a_web_proxy_wants_a_password_is_not_followed(fake: FakeUpstream) -> None:
+async def test_redirect_through_a_web_proxy_with_a_password_is_not_followed_for_peers(fake: FakeUpstream) -> None:
     web_proxy = FakeUpstream()
     async with web_proxy.running():
         client = client_with({"HTTPS_PROXY": web_proxy.url.replace("://", "://me:pw@")})
@@ -148,40 +148,40 @@ async def test_a_redirect_to_where_a_web_proxy_wants_a_password_is_not_followed(
         client.close()
 
 
-async def test_no_credential_goes_to_where_a_redirect_leads(
+async def test_redirect_target_gets_no_credentials(
     fake: FakeUpstream, secure: FakeUpstream, environ: dict[str, str]
 ) -> None:
     fake.fault("/", faults.redirect(f"{secure.url}/{MOD.url_path}"))
     client = client_with(environ, f"machine 127.0.0.1:{secure.port} login me password pw\n")
     await upstream(fake.url, client).fetch_file(MOD, BytesSink(), delivered, anonymous=True)
-    assert [asked.headers.get("authorization") for asked in secure.log] == [None]
+    assert [request.headers.get("authorization") for request in secure.log] == [None]
     client.close()
 
 
-async def test_a_directory_is_the_users_alone(client: ProxyClient, tmp_path: Path) -> None:
+async def test_file_url_is_not_used_for_peers(client: ProxyClient, tmp_path: Path) -> None:
     file = tmp_path / MOD.url_path
     file.parent.mkdir(parents=True)
     file.write_bytes(b"module example.com/Widget\n")
     (tmp_path / "sumdb" / LOG.name).mkdir(parents=True)
     for name in ("supported", "latest"):
         (tmp_path / "sumdb" / LOG.name / name).write_bytes(b"")
-    walk = upstream(tmp_path.as_uri(), client)
-    assert await is_refused_for_others(walk)
-    await ask_all(walk, anonymous=False)
+    upstreams = upstream(tmp_path.as_uri(), client)
+    assert await is_refused_for_others(upstreams)
+    await ask_all(upstreams, anonymous=False)
 
 
-async def test_version_control_is_the_users_alone(client: ProxyClient) -> None:
+async def test_version_control_is_not_used_for_peers(client: ProxyClient) -> None:
     class Vcs:
         async def fetch_file(self, *_: object) -> None:
             raise AssertionError("asked for another node")
 
     vcs: Any = Vcs()
-    for walk in (upstream("direct", client, vcs=vcs), upstream("off", client, no_proxy="example.com", vcs=vcs)):
+    for upstreams in (upstream("direct", client, vcs=vcs), upstream("off", client, no_proxy="example.com", vcs=vcs)):
         with pytest.raises(Refused, match="on behalf of peers"):
-            await walk.fetch_file(MOD, BytesSink(), delivered, anonymous=True)
+            await upstreams.fetch_file(MOD, BytesSink(), delivered, anonymous=True)
 
 
-async def test_for_others_a_list_goes_on_past_what_is_the_users_alone_only_where_it_would_anyway(
+async def test_refused_entry_is_skipped_for_peers_only_before_a_pipe(
     fake: FakeUpstream, secure: FakeUpstream, environ: dict[str, str]
 ) -> None:
     private = secure.url.replace("://", "://me:pw@")
@@ -195,37 +195,39 @@ async def test_for_others_a_list_goes_on_past_what_is_the_users_alone_only_where
     client.close()
 
 
-# Strangers: whoever is in the public swarm.
+# Peers in the public swarm
 
 
-async def test_strangers_do_not_get_to_ask_hosts_inside_this_network(fake: FakeUpstream) -> None:
+async def test_internal_hosts_are_not_contacted_for_public_peers(fake: FakeUpstream) -> None:
     client = client_with({}, strangers=True)
-    walk = upstream(fake.url, client)
-    assert await is_refused_for_others(walk)
+    upstreams = upstream(fake.url, client)
+    assert await is_refused_for_others(upstreams)
     assert fake.connections == 0
-    await walk.fetch_file(MOD, BytesSink(), delivered)  # the user does
+    await upstreams.fetch_file(MOD, BytesSink(), delivered)  # the user's own request succeeds
     client.close()
 
 
-async def test_nor_by_a_redirect(fake: FakeUpstream, monkeypatch: pytest.MonkeyPatch) -> None:
-    inside = FakeUpstream()
+async def test_redirect_to_an_internal_host_is_not_followed_for_public_peers(
+    fake: FakeUpstream, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    internal = FakeUpstream()
 
     async def is_inside(_connections: Connections, origin: Origin) -> bool:
         await trio.lowlevel.checkpoint()
-        return origin.port == inside.port
+        return origin.port == internal.port
 
     monkeypatch.setattr(Connections, "is_inside", is_inside)
-    async with inside.running():
-        fake.fault("/", faults.redirect(f"{inside.url}/{MOD.url_path}"))
+    async with internal.running():
+        fake.fault("/", faults.redirect(f"{internal.url}/{MOD.url_path}"))
         client = client_with({}, strangers=True)
         with pytest.raises(Refused, match=r"internal (host|address)"):
             await upstream(fake.url, client).fetch_file(MOD, BytesSink(), delivered, anonymous=True)
-        assert inside.connections == 0
+        assert internal.connections == 0
         client.close()
 
 
 class Resolver(trio.abc.HostnameResolver):
-    """Knows one name, and asks nobody."""
+    """A fake resolver that returns the same addresses for every name."""
 
     def __init__(self, *addresses: str) -> None:
         self.addresses = addresses
@@ -246,7 +248,7 @@ class Resolver(trio.abc.HostnameResolver):
         ("proxy.example", ["142.250.1.141"], False),
         ("proxy.example", ["2607:f8b0::8d"], False),
         ("athens.corp.example", ["10.1.2.3"], True),
-        ("athens.corp.example", ["142.250.1.141", "192.168.1.2"], True),  # one of them is enough
+        ("athens.corp.example", ["142.250.1.141", "192.168.1.2"], True),  # one internal address is enough
         ("athens", ["172.16.0.9"], True),
         ("athens.corp.example", ["100.64.0.1"], True),
         ("athens.corp.example", ["fd00::1"], True),
@@ -254,12 +256,12 @@ class Resolver(trio.abc.HostnameResolver):
         ("athens.internal", ["142.250.1.141"], True),
     ],
 )
-async def test_what_is_inside(host: str, addresses: list[str], inside: bool) -> None:
+async def test_internal_host_detection(host: str, addresses: list[str], inside: bool) -> None:
     trio.socket.set_custom_hostname_resolver(Resolver(*addresses))
     assert await Connections({}, QUICK.idle).is_inside(parse_origin(f"https://{host}", "", {})) is inside
 
 
-async def test_a_name_that_only_a_web_proxy_knows_may_be_inside(fake: FakeUpstream) -> None:
+async def test_name_that_only_a_web_proxy_resolves_is_treated_as_internal(fake: FakeUpstream) -> None:
     trio.socket.set_custom_hostname_resolver(Resolver())
     client = client_with({"HTTP_PROXY": fake.url}, strangers=True)
     assert await is_refused_for_others(upstream("http://mirror.invalid", client))
@@ -267,39 +269,39 @@ async def test_a_name_that_only_a_web_proxy_knows_may_be_inside(fake: FakeUpstre
     client.close()
 
 
-# The user's own builds go on as before.
+# Requests for peers do not affect the user's own builds
 
 
-async def test_a_question_that_takes_too_long_puts_no_upstream_out_of_reach(
+async def test_timeout_of_a_peer_request_does_not_mark_the_upstream_unreachable(
     fake: FakeUpstream, client: ProxyClient
 ) -> None:
     fake.fault("/", faults.hang(), times=1)
-    walk = upstream(fake.url, client)
+    upstreams = upstream(fake.url, client)
     with pytest.raises(Unavailable, match="timed out"):
-        await walk.fetch_file(MOD, BytesSink(), delivered, anonymous=True)
-    assert walk.statistics().state == "online"
-    await walk.fetch_file(MOD, BytesSink(), delivered)
+        await upstreams.fetch_file(MOD, BytesSink(), delivered, anonymous=True)
+    assert upstreams.statistics().state == "online"
+    await upstreams.fetch_file(MOD, BytesSink(), delivered)
 
 
-async def test_who_asks_for_others_is_never_the_one_that_looks_whether_an_upstream_is_back(
+async def test_peer_request_is_never_the_trial_after_an_outage(
     fake: FakeUpstream, offline: OfflineState, client: ProxyClient, autojump_clock: trio.testing.MockClock
 ) -> None:
     now = trio.current_time()
     offline.failed(f"127.0.0.1:{fake.port}", started=now, now=now)
-    await trio.sleep(5)  # the user's next request may try
+    await trio.sleep(5)  # the user's next request may now try the host
     with pytest.raises(Unavailable, match="unreachable"):
         await upstream(fake.url, client).fetch_file(MOD, BytesSink(), delivered, anonymous=True)
     assert offline.wait(f"127.0.0.1:{fake.port}", now=trio.current_time()) == 0.0
     assert fake.log == []
 
 
-async def test_however_much_others_ask_for_there_are_places_left(fake: FakeUpstream, client: ProxyClient) -> None:
-    walk = upstream(fake.url, client)
+async def test_peer_requests_leave_slots_for_the_user(fake: FakeUpstream, client: ProxyClient) -> None:
+    upstreams = upstream(fake.url, client)
     fake.fault("/others/", faults.hang())
 
     async def ask(number: int) -> None:
         with pytest.raises(Unavailable):
-            await walk.fetch_sumdb("x", f"others/{number}", url=fake.url, anonymous=True)
+            await upstreams.fetch_sumdb("x", f"others/{number}", url=fake.url, anonymous=True)
 
     async with trio.open_nursery() as nursery:
         for number in range(QUICK.small * 2):
@@ -307,4 +309,4 @@ async def test_however_much_others_ask_for_there_are_places_left(fake: FakeUpstr
         await trio.testing.wait_all_tasks_blocked(0.02)
         assert sum("/others/" in path for path in fake.requests) == QUICK.for_peers < QUICK.small
         with trio.fail_after(0.2):
-            await walk.fetch_file(MOD, BytesSink(), delivered)
+            await upstreams.fetch_file(MOD, BytesSink(), delivered)

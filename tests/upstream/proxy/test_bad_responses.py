@@ -1,4 +1,4 @@
-"""Whatever an upstream answers, the node says what was wrong, takes no more than it should, and waits no longer."""
+"""For any upstream response, the client reports what was wrong and stays within its size and time limits."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ async def failure(fake: FakeUpstream, client: ProxyClient, key: FileKey = ZIP_KE
     return caught.value
 
 
-async def test_a_good_answer_is_delivered(fake: FakeUpstream, client: ProxyClient) -> None:
+async def test_valid_response_is_delivered(fake: FakeUpstream, client: ProxyClient) -> None:
     assert await fetch(fake, client) == ZIP
     assert await fetch(fake, client, MOD) == b"module example.com/Widget\n"
     assert fake.requests[0] == "/example.com/!widget/@v/v1.2.3.zip"
@@ -43,7 +43,7 @@ async def test_a_good_answer_is_delivered(fake: FakeUpstream, client: ProxyClien
 
 
 @pytest.mark.parametrize(("code", "kind"), [(404, NotFound), (410, NotFound), (403, Refused), (451, Refused)])
-async def test_a_no_is_passed_on_with_its_reason_and_not_asked_twice(
+async def test_not_found_and_refusal_are_reported_with_their_reason_and_not_retried(
     fake: FakeUpstream, client: ProxyClient, code: int, kind: type[SourceError]
 ) -> None:
     fake.fault(".mod", faults.status(code, "gone fishing\x1b[2J\n\nsecret second paragraph"))
@@ -54,14 +54,14 @@ async def test_a_no_is_passed_on_with_its_reason_and_not_asked_twice(
     assert len(fake.requests) == 1
 
 
-async def test_401_says_that_credentials_are_missing(fake: FakeUpstream, client: ProxyClient) -> None:
+async def test_401_reports_missing_credentials(fake: FakeUpstream, client: ProxyClient) -> None:
     fake.fault(".mod", faults.status(401))
     error = await failure(fake, client, MOD)
     assert isinstance(error, Refused)
     assert "credentials are required (netrc or GOAUTH)" in error.reason
 
 
-async def test_an_error_body_is_shown_only_as_plain_text_and_in_small_amounts(
+async def test_error_body_is_shown_only_if_plain_text_and_is_truncated(
     fake: FakeUpstream, client: ProxyClient
 ) -> None:
     fake.fault(".mod", faults.status(404, "x" * 100_000), times=1)
@@ -71,35 +71,35 @@ async def test_an_error_body_is_shown_only_as_plain_text_and_in_small_amounts(
 
 
 @pytest.mark.parametrize("code", [429, 500, 502, 503, 504])
-async def test_a_passing_failure_is_tried_again(fake: FakeUpstream, client: ProxyClient, code: int) -> None:
+async def test_transient_failure_is_retried(fake: FakeUpstream, client: ProxyClient, code: int) -> None:
     fake.fault(".zip", faults.status(code, retry_after="0"), times=3)
     assert await fetch(fake, client) == ZIP
     assert client.statistics()[0].retries == 3
 
 
 @pytest.mark.parametrize(("wish", "told"), [("1", 1), ("0", 0), ("", 0)])
-async def test_who_waits_is_told_that_the_upstream_wants_a_pause(
+async def test_listener_is_notified_of_retry_after(
     fake: FakeUpstream, client: ProxyClient, wish: str, told: int
 ) -> None:
     fake.fault(".zip", faults.status(429, retry_after=wish), times=1)
-    heard: list[int | None] = []
+    events: list[int | None] = []
 
-    class Heard(TransferListener):
+    class Recorder(TransferListener):
         def limited(self) -> None:
-            heard.append(sink.size)
+            events.append(sink.size)
 
         def expects(self, length: int | None) -> None:
-            heard.append(length)
+            events.append(length)
 
     sink = BytesSink()
-    patient = ProxyClient(client.offline, limits=replace(QUICK, retry_after=2.0), environ={}, netrc={})
-    await patient.fetch(fake.url, ZIP_KEY.url_path, Want.ZIP, sink, Heard())
-    patient.close()
+    tolerant_client = ProxyClient(client.offline, limits=replace(QUICK, retry_after=2.0), environ={}, netrc={})
+    await tolerant_client.fetch(fake.url, ZIP_KEY.url_path, Want.ZIP, sink, Recorder())
+    tolerant_client.close()
     assert sink.getvalue() == ZIP
-    assert heard == [0] * told + [len(ZIP)]
+    assert events == [0] * told + [len(ZIP)]
 
 
-async def test_a_failure_that_does_not_pass_is_given_up_soon(fake: FakeUpstream, client: ProxyClient) -> None:
+async def test_persistent_failure_stops_after_max_attempts(fake: FakeUpstream, client: ProxyClient) -> None:
     fake.fault(".zip", faults.status(500, "out of order"))
     error = await failure(fake, client)
     assert isinstance(error, Unavailable)
@@ -107,41 +107,44 @@ async def test_a_failure_that_does_not_pass_is_given_up_soon(fake: FakeUpstream,
     assert len(fake.requests) == QUICK.attempts
 
 
-async def test_a_long_retry_after_is_not_waited_for(fake: FakeUpstream, client: ProxyClient) -> None:
+async def test_long_retry_after_fails_the_request(fake: FakeUpstream, client: ProxyClient) -> None:
     fake.fault(".zip", faults.status(429, retry_after="3600"))
     assert isinstance(await failure(fake, client), Unavailable)
     assert len(fake.requests) == 1
 
 
 @pytest.mark.parametrize("more", [1, 5000])
-async def test_a_body_shorter_than_stated_is_no_body(fake: FakeUpstream, client: ProxyClient, more: int) -> None:
+async def test_body_shorter_than_content_length_fails(fake: FakeUpstream, client: ProxyClient, more: int) -> None:
     fake.fault(".mod", faults.wrong_length(more))
     assert isinstance(await failure(fake, client, MOD), Unavailable)
 
 
-async def test_a_body_longer_than_stated_ends_where_it_was_said_to(fake: FakeUpstream, client: ProxyClient) -> None:
+async def test_body_longer_than_content_length_is_truncated(fake: FakeUpstream, client: ProxyClient) -> None:
     fake.fault(".zip", faults.wrong_length(-1000), times=1)
-    assert await fetch(fake, client) == ZIP[:-1000]  # its hash will tell; the next request is not disturbed
+    # The hash check will catch this later. The next request is unaffected.
+    assert await fetch(fake, client) == ZIP[:-1000]
     assert await fetch(fake, client) == ZIP
 
 
 @pytest.mark.parametrize(
     "fault", [faults.reset(), faults.reset(200_000), faults.truncated(200_000), faults.stall(99)]
 )
-async def test_what_breaks_off_is_completed(fake: FakeUpstream, client: ProxyClient, fault: faults.Fault) -> None:
+async def test_interrupted_download_is_completed(
+    fake: FakeUpstream, client: ProxyClient, fault: faults.Fault
+) -> None:
     fake.fault(".zip", fault, times=1)
     assert await fetch(fake, client) == ZIP
 
 
-async def test_an_interrupted_zip_goes_on_where_it_stopped(fake: FakeUpstream, client: ProxyClient) -> None:
+async def test_interrupted_zip_resumes_with_a_range_request(fake: FakeUpstream, client: ProxyClient) -> None:
     fake.fault(".zip", faults.truncated(200_000), times=1)
     assert await fetch(fake, client) == ZIP
-    again = fake.log[1].headers
-    assert again["range"] == "bytes=200000-"
-    assert again["if-range"].startswith('"')
+    resume_headers = fake.log[1].headers
+    assert resume_headers["range"] == "bytes=200000-"
+    assert resume_headers["if-range"].startswith('"')
 
 
-async def test_a_zip_that_changed_meanwhile_is_begun_again(fake: FakeUpstream, client: ProxyClient) -> None:
+async def test_zip_that_changes_during_resumption_is_restarted(fake: FakeUpstream, client: ProxyClient) -> None:
     other = ZIP[:1000] + b"!" + ZIP[1000:]
 
     async def cut_and_change(exchange: faults.Exchange) -> None:
@@ -152,15 +155,13 @@ async def test_a_zip_that_changed_meanwhile_is_begun_again(fake: FakeUpstream, c
     assert await fetch(fake, client) == other
 
 
-async def test_a_server_that_ignores_ranges_is_taken_from_the_start(fake: FakeUpstream, client: ProxyClient) -> None:
+async def test_download_restarts_if_the_server_ignores_range(fake: FakeUpstream, client: ProxyClient) -> None:
     fake.fault(".zip", faults.truncated(200_000), times=1)
     fake.fault(".zip", faults.ignore_range())
     assert await fetch(fake, client) == ZIP
 
 
-async def test_a_server_that_sends_another_range_is_taken_from_the_start(
-    fake: FakeUpstream, client: ProxyClient
-) -> None:
+async def test_download_restarts_if_the_server_sends_the_wrong_range(fake: FakeUpstream, client: ProxyClient) -> None:
     async def wrong_part(exchange: faults.Exchange) -> None:
         headers = {"Content-Range": f"bytes 5-{len(ZIP) - 1}/{len(ZIP)}"}
         await faults.send(replace_answer(exchange, faults.FakeResponse(206, ZIP[5:], headers)))
@@ -172,7 +173,7 @@ async def test_a_server_that_sends_another_range_is_taken_from_the_start(
 
 
 @pytest.mark.parametrize("rest", [ZIP[200_000:-5], ZIP[200_000:] + b"more"], ids=["shorter", "longer"])
-async def test_a_rest_of_another_length_than_announced_is_not_taken_for_the_end(
+async def test_resumed_body_of_the_wrong_length_is_not_accepted(
     fake: FakeUpstream, client: ProxyClient, rest: bytes
 ) -> None:
     async def wrong_length(exchange: faults.Exchange) -> None:
@@ -184,14 +185,16 @@ async def test_a_rest_of_another_length_than_announced_is_not_taken_for_the_end(
     assert await fetch(fake, client) == ZIP
 
 
-async def test_a_refused_range_is_taken_from_the_start(fake: FakeUpstream, client: ProxyClient) -> None:
+async def test_download_restarts_after_416(fake: FakeUpstream, client: ProxyClient) -> None:
     fake.fault(".zip", faults.truncated(200_000), times=1)
     fake.fault(".zip", faults.status(416), times=1)
     assert await fetch(fake, client) == ZIP
 
 
 @pytest.mark.parametrize("key", [INFO, MOD, ZIP_KEY])
-async def test_a_login_page_is_not_an_answer(fake: FakeUpstream, client: ProxyClient, key: FileKey) -> None:
+async def test_login_page_is_reported_as_a_captive_portal(
+    fake: FakeUpstream, client: ProxyClient, key: FileKey
+) -> None:
     fake.fault("/", faults.login_page())
     error = await failure(fake, client, key)
     assert isinstance(error, Unreachable)
@@ -200,28 +203,30 @@ async def test_a_login_page_is_not_an_answer(fake: FakeUpstream, client: ProxyCl
 
 
 @pytest.mark.parametrize("portal", [faults.login_page(), faults.status(511)], ids=["a page", "511"])
-async def test_a_portal_is_remembered_until_the_upstream_delivers_again(
+async def test_captive_portal_is_remembered_until_a_file_arrives(
     fake: FakeUpstream, client: ProxyClient, portal: faults.Fault
 ) -> None:
     fake.fault(".zip", portal, times=1)
     await failure(fake, client, ZIP_KEY)
-    there = upstream(fake.url, client)
-    assert there.statistics().is_captive
+    upstreams = upstream(fake.url, client)
+    assert upstreams.statistics().is_captive
     host = fake.url.removeprefix("http://")
-    client.offline.succeeded(host, now=trio.current_time())  # it answers; whether with files is not known yet
-    assert there.statistics().is_captive
+    client.offline.succeeded(host, now=trio.current_time())  # the host responds, but has not sent a file yet
+    assert upstreams.statistics().is_captive
     assert await fetch(fake, client) == ZIP
-    assert not there.statistics().is_captive
+    assert not upstreams.statistics().is_captive
 
 
 @pytest.mark.parametrize("fault", [faults.status(404), faults.status(503), faults.status(403)])
-async def test_other_failures_are_no_portal(fake: FakeUpstream, client: ProxyClient, fault: faults.Fault) -> None:
+async def test_other_failures_are_not_a_captive_portal(
+    fake: FakeUpstream, client: ProxyClient, fault: faults.Fault
+) -> None:
     fake.fault(".zip", fault)
     await failure(fake, client, ZIP_KEY)
     assert not upstream(fake.url, client).statistics().is_captive
 
 
-async def test_a_list_is_no_login_page_either(fake: FakeUpstream, client: ProxyClient) -> None:
+async def test_login_page_is_not_accepted_as_a_version_list(fake: FakeUpstream, client: ProxyClient) -> None:
     fake.fault("/", faults.login_page())
     with pytest.raises(Unreachable):
         await upstream(fake.url, client).fetch_list("example.com/Widget")
@@ -231,7 +236,7 @@ async def test_a_list_is_no_login_page_either(fake: FakeUpstream, client: ProxyC
     ("key", "body"),
     [(ZIP_KEY, b"hello"), (ZIP_KEY, b""), (INFO, b"v1.2.3"), (INFO, b"{"), (INFO, b""), (INFO, b"[]")],
 )
-async def test_nonsense_with_200_is_not_an_answer(
+async def test_invalid_body_with_200_is_rejected(
     fake: FakeUpstream, client: ProxyClient, key: FileKey, body: bytes
 ) -> None:
     fake.fault("/", faults.body(body))
@@ -249,7 +254,7 @@ async def test_a_redirect_is_followed(fake: FakeUpstream, client: ProxyClient) -
     assert fake.requests[1] == "/blob?sig=a%20b"
 
 
-async def test_redirects_in_a_circle_end(fake: FakeUpstream, client: ProxyClient) -> None:
+async def test_redirect_loop_is_stopped(fake: FakeUpstream, client: ProxyClient) -> None:
     fake.fault(".zip", faults.redirect_loop())
     error = await failure(fake, client)
     assert "stopped after 10 redirects" in error.reason
@@ -257,46 +262,50 @@ async def test_redirects_in_a_circle_end(fake: FakeUpstream, client: ProxyClient
 
 
 @pytest.mark.parametrize("location", ["", "file:///etc/passwd", "ftp://x/y", "http://:80/", "//"])
-async def test_a_redirect_to_nowhere_is_not_followed(fake: FakeUpstream, client: ProxyClient, location: str) -> None:
+async def test_redirect_to_an_invalid_location_is_not_followed(
+    fake: FakeUpstream, client: ProxyClient, location: str
+) -> None:
     fake.fault(".zip", faults.redirect(location))
     assert isinstance(await failure(fake, client), Unavailable)
 
 
-async def test_an_endless_body_is_cut_at_what_its_kind_may_have(fake: FakeUpstream, client: ProxyClient) -> None:
+async def test_endless_body_is_cut_off_at_the_size_limit(fake: FakeUpstream, client: ProxyClient) -> None:
     fake.fault(".info", faults.endless(b"{"))
     error = await failure(fake, client, INFO)
     assert isinstance(error, Unavailable)
     assert "exceeds the limit of 1048576 bytes" in error.reason
 
 
-async def test_a_body_that_says_it_is_too_large_is_not_read(fake: FakeUpstream, client: ProxyClient) -> None:
+async def test_oversized_content_length_is_refused_without_reading_the_body(
+    fake: FakeUpstream, client: ProxyClient
+) -> None:
     fake.fault(".zip", faults.wrong_length(500 << 20))
     error = await failure(fake, client)
     assert isinstance(error, Refused)
     assert "exceeds the limit of 524288000 bytes" in error.reason
 
 
-async def test_one_byte_at_a_time_is_given_up(fake: FakeUpstream, client: ProxyClient) -> None:
+async def test_body_below_the_minimum_rate_is_aborted(fake: FakeUpstream, client: ProxyClient) -> None:
     fake.fault(".zip", faults.trickle(1, every=0.01))
     error = await failure(fake, client)
     assert isinstance(error, Unavailable)
     assert "slower than 4 KiB/s" in error.reason
 
 
-async def test_a_slow_line_is_borne_as_long_as_it_is_above_the_floor(fake: FakeUpstream, client: ProxyClient) -> None:
+async def test_slow_body_above_the_minimum_rate_succeeds(fake: FakeUpstream, client: ProxyClient) -> None:
     fake.fault(".zip", faults.trickle(30_000, every=0.01))
     assert await fetch(fake, client) == ZIP
 
 
 @pytest.mark.parametrize("came", [0, 1000])
-async def test_silence_in_a_body_is_given_up(fake: FakeUpstream, client: ProxyClient, came: int) -> None:
+async def test_stalled_body_times_out(fake: FakeUpstream, client: ProxyClient, came: int) -> None:
     fake.fault(".zip", faults.stall(came))
     error = await failure(fake, client)
     assert isinstance(error, Unavailable)
     assert "timed out: no data for" in error.reason
 
 
-async def test_no_answer_at_all_is_given_up(fake: FakeUpstream, client: ProxyClient) -> None:
+async def test_missing_response_times_out(fake: FakeUpstream, client: ProxyClient) -> None:
     fake.fault(".zip", faults.hang())
     error = await failure(fake, client)
     assert isinstance(error, Unreachable)
@@ -312,9 +321,7 @@ def encoded(body: bytes, encoding: str = "gzip") -> faults.Fault:
 
 
 @pytest.mark.parametrize("members", [1, 3])
-async def test_a_gzipped_answer_is_read_though_nobody_asked_for_it(
-    fake: FakeUpstream, client: ProxyClient, members: int
-) -> None:
+async def test_unsolicited_gzip_is_decompressed(fake: FakeUpstream, client: ProxyClient, members: int) -> None:
     fake.fault(".mod", encoded(gzip.compress(b"module x\n") * members))
     assert await client.get(fake.url, MOD.url_path, Want.MOD) == b"module x\n" * members
 
@@ -328,7 +335,7 @@ async def test_a_gzipped_answer_is_read_though_nobody_asked_for_it(
         (encoded(b"", "br"), "unsupported Content-Encoding"),
     ],
 )
-async def test_what_is_packed_otherwise_cut_or_a_bomb_is_refused(
+async def test_invalid_truncated_oversized_or_unknown_encoding_is_rejected(
     fake: FakeUpstream, client: ProxyClient, fault: faults.Fault, reason: str
 ) -> None:
     fake.fault(".mod", fault)
@@ -339,7 +346,9 @@ async def test_what_is_packed_otherwise_cut_or_a_bomb_is_refused(
     "garbage",
     [b"\0\1\2\3" * 100, b"HTTP/1.1 abc\r\n\r\n", b"HTTP/1.1 200 OK\r\nContent-Length: -5\r\n\r\n"],
 )
-async def test_what_is_not_http_is_unavailable(fake: FakeUpstream, client: ProxyClient, garbage: bytes) -> None:
+async def test_non_http_response_is_reported_as_unavailable(
+    fake: FakeUpstream, client: ProxyClient, garbage: bytes
+) -> None:
     async def no_http(exchange: faults.Exchange) -> None:
         await exchange.stream.send_all(garbage)
         await exchange.stream.aclose()
@@ -353,14 +362,14 @@ def replace_answer(exchange: faults.Exchange, answer: faults.FakeResponse) -> fa
 
 
 @pytest.mark.parametrize("start", [b"<\x00hashes", b" \n<\x17", b"\xef\xbb\xbf<p"])
-def test_the_hashes_of_a_tile_may_begin_like_a_web_page(start: bytes) -> None:
+def test_tile_may_start_with_an_angle_bracket(start: bytes) -> None:
     check_start("upstream", Want.SUMDB, start)
     with pytest.raises(Unreachable):
         check_start("upstream", Want.MOD, start)
 
 
 @pytest.mark.parametrize("want", list(Want))
-def test_a_web_page_is_noticed_whatever_was_asked_for(want: Want) -> None:
+def test_web_page_is_detected_for_every_resource_kind(want: Want) -> None:
     for page in (b"<!DOCTYPE html><title>Log in", b"\r\n<html>", b"<HTML lang=en>"):
         with pytest.raises(Unreachable):
             check_start("upstream", want, page)

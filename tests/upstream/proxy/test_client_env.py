@@ -1,4 +1,4 @@
-"""Private modules come in the environment of the command that wants them, and nothing else does."""
+"""Private modules, and only those, are downloaded in the environment of the client that requests them."""
 
 from __future__ import annotations
 
@@ -21,6 +21,7 @@ from p2pmods.upstream.vcs.client import VersionControl
 from p2pmods.upstream.vcs.env import shell_environment
 from p2pmods.upstream.vcs.errors import HostRule
 from simulations.virtual.git_repos import GitHost
+from tests.polling import wait_until
 from tests.scripts import need_git
 
 if TYPE_CHECKING:
@@ -32,7 +33,7 @@ posix = pytest.mark.posix("a script with a #! line")
 
 
 def shell(**environ: str) -> CommandShell:
-    """A shell to which `github.com/corp` is private."""
+    """Return a client environment in which `github.com/corp` is private."""
     return CommandShell({"PATH": os.environ["PATH"], **environ}, Patterns("github.com/corp").matches)
 
 
@@ -42,7 +43,7 @@ async def nowhere(host: str) -> list[str]:
 
 @pytest.fixture
 async def vcs(tmp_path: Path) -> AsyncIterator[VersionControl]:
-    """Of a node with a go command that answers with its environment, in the place of versions."""
+    """A VersionControl whose fake `go` command prints its environment variables in place of versions."""
     go = tmp_path / "go"
     go.write_text(
         f"#!{sys.executable}\nimport json, os, time\n"
@@ -67,7 +68,7 @@ async def environ_for(vcs: VersionControl, path: str) -> str:
 
 
 @posix
-async def test_only_what_is_private_is_fetched_in_the_shell_of_its_command(vcs: VersionControl) -> None:
+async def test_only_private_modules_use_the_client_environment(vcs: VersionControl) -> None:
     with command_shell(shell(TOKEN="t0ken", GOAUTH="netrc")):
         assert "TOKEN=t0ken" in await environ_for(vcs, SECRET)
         assert "t0ken" not in await environ_for(vcs, "github.com/stranger/secret")
@@ -77,62 +78,61 @@ async def test_only_what_is_private_is_fetched_in_the_shell_of_its_command(vcs: 
 
 
 @posix
-async def test_a_shell_that_hangs_keeps_nobody_else_waiting(vcs: VersionControl) -> None:
+async def test_hanging_client_does_not_block_other_downloads(vcs: VersionControl) -> None:
     async with trio.open_nursery() as nursery:
         with command_shell(shell(SLEEP="600")):
             for i in range(module.MAX_DOWNLOADS):
                 nursery.start_soon(environ_for, vcs, f"{SECRET}{i}")
         with trio.fail_after(60):
-            while len(vcs._began) < module.MAX_DOWNLOADS:  # noqa: ASYNC110 - programs that start
-                await trio.sleep(0.01)
+            await wait_until(lambda: len(vcs._began) >= module.MAX_DOWNLOADS, timeout=60)
             assert await environ_for(vcs, SECRET)
         nursery.cancel_scope.cancel()
 
 
 @posix
-async def test_a_private_host_may_be_inside(vcs: VersionControl) -> None:
+async def test_private_module_may_be_on_an_internal_host(vcs: VersionControl) -> None:
     with command_shell(CommandShell({"PATH": os.environ["PATH"]}, Patterns("10.0.0.1").matches)):
         assert await vcs.versions("10.0.0.1/ours")
 
 
-def test_go_fetches_directly_whatever_the_shell_says(tmp_path: Path) -> None:
-    said = {"GOPROXY": "off", "GOFLAGS": "-mod=vendor", "GOMODCACHE": "/home/me/mod", "GOWORK": "/x/go.work"}
-    kept = {
+def test_client_cannot_override_the_direct_download_settings(tmp_path: Path) -> None:
+    overridden = {"GOPROXY": "off", "GOFLAGS": "-mod=vendor", "GOMODCACHE": "/home/me/mod", "GOWORK": "/x/go.work"}
+    preserved = {
         "HOME": "/home/me",
         "GOPRIVATE": "corp.example",
         "GOVCS": "*:all",
         "GOAUTH": "git /x",
         "BASH_FUNC_a%%": "\n",
     }
-    printed = {"GIT_TRACE_CURL": "1", "GIT_TRACE_REDACT": "0", "GIT_CURL_VERBOSE": "1"}
-    env = shell_environment(tmp_path, {**said, **kept, **printed, "PWD": "/x"})
-    assert kept.items() <= env.items()
+    tracing = {"GIT_TRACE_CURL": "1", "GIT_TRACE_REDACT": "0", "GIT_CURL_VERBOSE": "1"}
+    env = shell_environment(tmp_path, {**overridden, **preserved, **tracing, "PWD": "/x"})
+    assert preserved.items() <= env.items()
     assert env["GOPROXY"] == "direct"
     assert env["GOFLAGS"] == "-modcacherw"
     assert env["GOMODCACHE"].startswith(str(tmp_path))
     assert env["GOWORK"] == "off"
-    assert env.keys().isdisjoint({*printed, "PWD"})
+    assert env.keys().isdisjoint({*tracing, "PWD"})
 
 
 @pytest.mark.parametrize(("count", "then"), [("", "2"), ("1", "3"), ("-1", "-1"), ("9" * 5000, "9" * 5000)])
-def test_gits_variables_stay_as_they_are_beside_ours(tmp_path: Path, count: str, then: str) -> None:
-    said = {"GIT_CONFIG_COUNT": count, "GIT_CONFIG_KEY_0": "a.b", "GIT_CONFIG_VALUE_0": "c"}
-    env = shell_environment(tmp_path, said)
+def test_client_git_config_variables_are_preserved(tmp_path: Path, count: str, then: str) -> None:
+    environ = {"GIT_CONFIG_COUNT": count, "GIT_CONFIG_KEY_0": "a.b", "GIT_CONFIG_VALUE_0": "c"}
+    env = shell_environment(tmp_path, environ)
     assert env["GIT_CONFIG_COUNT"] == then
     assert env["GIT_CONFIG_KEY_0"] == ("a.b" if count else "gc.auto")
 
 
-def test_an_environment_is_gone_with_its_session() -> None:
-    mine = shell(TOKEN="t0ken")
-    assert "t0ken" not in repr(mine)
-    with command_shell(mine):
-        assert shell_for(SECRET) is mine
+def test_environment_is_released_with_its_session() -> None:
+    client_env = shell(TOKEN="t0ken")
+    assert "t0ken" not in repr(client_env)
+    with command_shell(client_env):
+        assert shell_for(SECRET) is client_env
         assert shell_for("github.com/other/x") is None
-        assert mine.goauth.known() is not None
-        of_a_task = copy_context()  # which goes on after the request
-    assert of_a_task.run(shell_for, SECRET) is mine
-    del mine
-    assert of_a_task.run(shell_for, SECRET) is None
+        assert client_env.goauth.known() is not None
+        task_context = copy_context()  # like a task that outlives the request
+    assert task_context.run(shell_for, SECRET) is client_env
+    del client_env
+    assert task_context.run(shell_for, SECRET) is None
 
 
 @pytest.mark.parametrize(
@@ -149,20 +149,20 @@ def test_an_environment_is_gone_with_its_session() -> None:
         {f"A{i}": "x" * 100_000 for i in range(100)},
     ],
 )
-def test_an_environment_that_no_program_can_have_is_refused(table: Any) -> None:
+def test_invalid_environment_is_rejected(table: Any) -> None:
     with pytest.raises(ValueError, match="environ ") as caught:
         parse_environ(table)
     assert "xx" not in str(caught.value)
 
 
-def test_odd_names_and_bytes_of_a_shell_are_kept() -> None:
+def test_unusual_variable_names_and_bytes_are_preserved() -> None:
     table = {"BASH_FUNC_a%%": "() {\n x\n}", "A\nB": "\udcff", "Ä": ""}
     assert parse_environ(json.loads(json.dumps(table))) == table
     assert module.MAX_ENVIRON > 6_000_000
 
 
 @pytest.mark.go
-async def test_no_command_inherits_that_another_cannot_reach_a_repository(tmp_path: Path) -> None:
+async def test_one_clients_unreachable_repository_does_not_affect_another(tmp_path: Path) -> None:
     need_git()
     host = GitHost(tmp_path / "host")
     host.commit(SECRET, {"go.mod": f"module {SECRET}\n"}, "v1.0.0")
@@ -173,12 +173,12 @@ async def test_no_command_inherits_that_another_cannot_reach_a_repository(tmp_pa
     empty = shell(
         HOME=str(tmp_path), **{**host.extra_env, "GIT_CONFIG_KEY_0": f"url.file://{tmp_path}/none/.insteadOf"}
     )
-    mine = shell(HOME=str(tmp_path), **host.extra_env)
+    client_env = shell(HOME=str(tmp_path), **host.extra_env)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(expect, vcs, refused, Unreachable)
         nursery.start_soon(expect, vcs, empty, NotFound)
-        nursery.start_soon(expect, vcs, mine, None)
-    await expect(vcs, mine, None)
+        nursery.start_soon(expect, vcs, client_env, None)
+    await expect(vcs, client_env, None)
     await vcs.aclose()
 
 

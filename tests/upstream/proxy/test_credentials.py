@@ -1,4 +1,4 @@
-"""Credentials reach the host they are for, over TLS, and nothing else."""
+"""Credentials are sent only to the host that they belong to, and only over TLS."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ async def other(authority: trustme.CA) -> AsyncIterator[FakeUpstream]:
 
 
 def client_with(environ: dict[str, str], netrc: dict[str, str] | None = None) -> ProxyClient:
-    headers = {place: authorization(value) for place, value in (netrc or {}).items()}
+    headers = {prefix: authorization(value) for prefix, value in (netrc or {}).items()}
     return ProxyClient(OfflineState(), limits=QUICK, environ=environ, netrc=headers)
 
 
@@ -74,14 +74,16 @@ async def get(client: ProxyClient, url: str, want: Want = Want.MOD) -> bytes:
         client.close()
 
 
-async def test_tls_works_with_what_ssl_cert_file_trusts(secure: FakeUpstream, environ: dict[str, str]) -> None:
+async def test_tls_trusts_ssl_cert_file(secure: FakeUpstream, environ: dict[str, str]) -> None:
     client = client_with(environ)
     zip_path = f"{MOD.url_path.removesuffix('mod')}zip"
     assert await client.get(secure.url, zip_path, Want.ZIP) == ZIP
     client.close()
 
 
-async def test_old_servers_that_go_talks_to_are_talked_to(authority: trustme.CA, environ: dict[str, str]) -> None:
+async def test_legacy_tls_servers_that_go_accepts_are_accepted(
+    authority: trustme.CA, environ: dict[str, str]
+) -> None:
     context = server_context(authority)
     context.maximum_version = ssl.TLSVersion.TLSv1_2
     context.set_ciphers("ECDHE-ECDSA-AES128-SHA")
@@ -91,40 +93,41 @@ async def test_old_servers_that_go_talks_to_are_talked_to(authority: trustme.CA,
         assert await get(client_with(environ), server.url)
 
 
-async def test_a_certificate_that_nobody_trusts_is_no_connection(secure: FakeUpstream) -> None:
+async def test_untrusted_certificate_fails_the_connection(secure: FakeUpstream) -> None:
     with pytest.raises(Unreachable, match="TLS certificate verification failed"):
         await get(client_with({}), secure.url)
     assert secure.requests == []
 
 
-async def test_a_name_that_the_certificate_is_not_for_is_no_connection(
+async def test_certificate_for_another_name_fails_the_connection(
     secure: FakeUpstream, environ: dict[str, str]
 ) -> None:
     with pytest.raises(Unreachable, match="TLS certificate verification failed"):
         await get(client_with(environ), secure.url.replace("127.0.0.1", "localhost"))
 
 
-async def test_a_cert_file_that_cannot_be_read_is_named(secure: FakeUpstream, tmp_path: Path) -> None:
+async def test_unreadable_cert_file_is_reported(secure: FakeUpstream, tmp_path: Path) -> None:
     with pytest.raises(Unavailable, match="SSL_CERT_FILE"):
         await get(client_with({"SSL_CERT_FILE": str(tmp_path), "SSL_CERT_DIR": "/nowhere"}), secure.url)
 
 
-async def test_certificates_are_found_where_go_finds_them(
+async def test_certificates_are_loaded_from_the_same_locations_as_go(
     secure: FakeUpstream, authority: trustme.CA, tmp_path: Path
 ) -> None:
     first, second = tmp_path / "first", tmp_path / "second"
     for directory in (first, second):
         directory.mkdir()
-    (first / "0a1b2c3d.0").write_bytes(trustme.CA().cert_pem.bytes())  # a hashed name does not hide the others
+    # a file with a hashed name must not hide the others
+    (first / "0a1b2c3d.0").write_bytes(trustme.CA().cert_pem.bytes())
     (first / "notes.txt").write_bytes(b"-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n")
     (second / "company.crt").write_bytes(b"# the company\n" + authority.cert_pem.bytes())
     if hasattr(os, "mkfifo"):
         os.mkfifo(second / "a pipe")
-    places = os.pathsep.join(map(str, (tmp_path / "missing", first, second)))
-    assert await get(client_with({"SSL_CERT_FILE": "/nowhere.pem", "SSL_CERT_DIR": places}), secure.url)
+    cert_dirs = os.pathsep.join(map(str, (tmp_path / "missing", first, second)))
+    assert await get(client_with({"SSL_CERT_FILE": "/nowhere.pem", "SSL_CERT_DIR": cert_dirs}), secure.url)
 
 
-async def test_a_query_of_the_upstream_is_sent_along_shown_to_nobody_and_for_the_user_alone(
+async def test_proxy_url_query_is_sent_but_never_shown_or_used_for_peers(
     fake: FakeUpstream, client: ProxyClient
 ) -> None:
     base = f"{fake.url}/go?sig=a%2Fb%3D&exp=1"
@@ -139,7 +142,7 @@ async def test_a_query_of_the_upstream_is_sent_along_shown_to_nobody_and_for_the
     assert len(fake.requests) == 1
 
 
-async def test_a_signed_redirect_may_be_long(fake: FakeUpstream, client: ProxyClient) -> None:
+async def test_long_signed_redirect_is_followed(fake: FakeUpstream, client: ProxyClient) -> None:
     signature = "x" * 10_000
     fake.fault(".mod", faults.redirect(f"/elsewhere?sig={signature}"))
     with pytest.raises(NotFound):
@@ -147,23 +150,21 @@ async def test_a_signed_redirect_may_be_long(fake: FakeUpstream, client: ProxyCl
     assert fake.requests[-1] == f"/elsewhere?sig={signature}"
 
 
-async def test_netrc_speaks_for_its_host(secure: FakeUpstream, environ: dict[str, str]) -> None:
+async def test_netrc_credentials_are_sent_to_their_host(secure: FakeUpstream, environ: dict[str, str]) -> None:
     netrc = {f"127.0.0.1:{secure.port}": AUTH}
     await get(client_with(environ, netrc), secure.url)
     assert secure.log[0].headers["authorization"] == AUTH
 
 
-async def test_credentials_in_the_url_go_along_and_are_not_shown(
-    secure: FakeUpstream, environ: dict[str, str]
-) -> None:
+async def test_url_credentials_are_sent_but_never_shown(secure: FakeUpstream, environ: dict[str, str]) -> None:
     client = client_with(environ)
-    walk = upstream(secure.url.replace("://", "://me:s3%63ret@"), client)
-    source = (await walk.fetch_list(WIDGET.path))[1]
+    upstreams = upstream(secure.url.replace("://", "://me:s3%63ret@"), client)
+    source = (await upstreams.fetch_list(WIDGET.path))[1]
     assert secure.log[0].headers["authorization"] == AUTH
     secure.fault("/", faults.status(403))
     with pytest.raises(Refused) as caught:
-        await walk.fetch_list(WIDGET.path)
-    for shown in (source.id, repr(caught.value), repr(caught.value.__dict__), repr(walk.statistics())):
+        await upstreams.fetch_list(WIDGET.path)
+    for shown in (source.id, repr(caught.value), repr(caught.value.__dict__), repr(upstreams.statistics())):
         assert "s3" not in shown
     client.close()
 
@@ -175,7 +176,7 @@ async def test_credentials_are_not_sent_without_tls(fake: FakeUpstream, client: 
     assert fake.requests == []
 
 
-def test_netrc_does_not_speak_over_plain_http() -> None:
+def test_netrc_is_not_used_over_plain_http() -> None:
     assert parse_origin("http://proxy.example.com", "x", {"proxy.example.com": HEADERS}).credentials == ()
 
 
@@ -192,14 +193,14 @@ def test_netrc_does_not_speak_over_plain_http() -> None:
         (["https://b.example/x", "https://a.example/x"], False),
     ],
 )
-def test_credentials_stay_with_their_host_as_they_do_with_go(locations: list[str], kept: bool) -> None:
+def test_redirects_keep_credentials_only_for_the_same_domain(locations: list[str], kept: bool) -> None:
     first = origin = parse_origin("https://a.example", "x", {"a.example": HEADERS})
     for location in locations:
         origin = redirected(origin, location, first)
     assert origin.credentials == (HEADERS if kept else ())
 
 
-async def test_a_redirect_to_another_port_of_the_host_takes_them_along(
+async def test_redirect_to_another_port_keeps_credentials(
     secure: FakeUpstream, other: FakeUpstream, environ: dict[str, str]
 ) -> None:
     secure.fault("/", faults.redirect(f"{other.url}/{MOD.url_path}"))
@@ -223,7 +224,7 @@ async def test_a_redirect_from_https_to_http_is_not_followed(
     assert fake.requests == []
 
 
-async def test_wrong_credentials_are_said_to_be_wrong(secure: FakeUpstream, environ: dict[str, str]) -> None:
+async def test_rejected_credentials_are_reported(secure: FakeUpstream, environ: dict[str, str]) -> None:
     secure.fault("/", faults.status(401))
     with pytest.raises(Refused, match="credentials were rejected"):
         await get(client_with(environ, {f"127.0.0.1:{secure.port}": AUTH}), secure.url)
@@ -244,19 +245,19 @@ machine three.example.com login me password s3cret
 """
 
 
-def test_netrc_is_read_as_go_reads_it() -> None:
+def test_netrc_is_parsed_like_go() -> None:
     found = parse_netrc(NETRC)
     assert found == dict.fromkeys(["one.example.com", "two.example.com/team", "three.example.com"], HEADERS)
 
 
-def test_a_credential_is_for_its_path_and_below_by_whole_elements() -> None:
+def test_credentials_match_whole_path_elements() -> None:
     netrc = {"x.example.com/team": HEADERS}
     assert find_credentials(netrc, "x.example.com/team/a/@v/list") == HEADERS
     assert find_credentials(netrc, "x.example.com/teams/a") == ()
     assert find_credentials(netrc, "x.example.com") == ()
 
 
-def test_where_netrc_is(tmp_path: Path) -> None:
+def test_netrc_location(tmp_path: Path) -> None:
     assert netrc_path({"NETRC": "/x/y"}, tmp_path, windows=False) == Path("/x/y")
     assert netrc_path({}, tmp_path, windows=True) == tmp_path / ".netrc"
     (tmp_path / "_netrc").touch()

@@ -1,4 +1,4 @@
-"""However slow an upstream is, and whatever it promises, a request ends when its time is up."""
+"""A request ends at its deadline, however slowly the upstream responds."""
 
 from __future__ import annotations
 
@@ -28,19 +28,19 @@ PATIENT = replace(QUICK, connect=60.0, answer=60.0, silence=60.0, small_total=60
 
 @contextmanager
 def client_with(limits: UpstreamLimits) -> Iterator[ProxyClient]:
-    """A test that waits for one of the other deadlines fails."""
+    """Yield a client with `limits`. The test fails if it ends up waiting for one of the long timeouts."""
     client = ProxyClient(OfflineState(), limits=limits, environ={}, netrc={})
     with trio.fail_after(20):
         yield client
     client.close()
 
 
-async def test_a_handshake_that_never_comes_is_not_waited_for() -> None:
-    async def say_nothing(stream: trio.SocketStream) -> None:
+async def test_tls_handshake_times_out() -> None:
+    async def hang(stream: trio.SocketStream) -> None:
         await trio.sleep_forever()
 
     async with trio.open_nursery() as nursery:
-        (listener,) = await nursery.start(partial(trio.serve_tcp, say_nothing, 0, host="127.0.0.1"))
+        (listener,) = await nursery.start(partial(trio.serve_tcp, hang, 0, host="127.0.0.1"))
         url = f"https://127.0.0.1:{listener.socket.getsockname()[1]}"
         with (
             client_with(replace(PATIENT, connect=SHORT)) as client,
@@ -51,14 +51,14 @@ async def test_a_handshake_that_never_comes_is_not_waited_for() -> None:
 
 
 @pytest.mark.parametrize("fault", [faults.hang(), faults.stall(1000), faults.trickle(1000, every=0.01)])
-async def test_a_whole_request_has_a_deadline_however_far_it_got(fake: FakeUpstream, fault: faults.Fault) -> None:
+async def test_total_timeout_applies_at_every_stage(fake: FakeUpstream, fault: faults.Fault) -> None:
     fake.fault(".zip", fault)
     limits = replace(PATIENT, zip_total=SHORT)
     with client_with(limits) as client, pytest.raises(Unavailable, match="download timed out after"):
         await client.get(fake.url, ZIP_KEY.url_path, Want.ZIP)
 
 
-async def test_a_pause_that_is_longer_than_we_bear_is_a_failure(fake: FakeUpstream) -> None:
+async def test_retry_after_above_the_limit_fails_the_request(fake: FakeUpstream) -> None:
     fake.fault(".zip", faults.status(503, retry_after="1"))
     with client_with(QUICK) as client, pytest.raises(Unavailable, match="503"):
         await client.get(fake.url, ZIP_KEY.url_path, Want.ZIP)

@@ -1,4 +1,4 @@
-"""An upstream that admits few connections serves a build as it serves go, which asks for less at once."""
+"""An upstream that accepts few connections works as well with the node as with `go`, which has less concurrency."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ WAYS = {
 
 
 @pytest.mark.parametrize("way", WAYS)
-async def test_all_files_come_from_a_host_that_admits_four_connections(fake: FakeUpstream, way: str) -> None:
+async def test_all_files_arrive_from_a_host_limited_to_four_connections(fake: FakeUpstream, way: str) -> None:
     fake.files = {f"/x/@v/v1.{n}.0.mod": b"module x\n" for n in range(FILES)}
     fake.fault("", faults.late(0.005))
     fake.admit(4, WAYS[way])
@@ -52,7 +52,7 @@ async def test_all_files_come_from_a_host_that_admits_four_connections(fake: Fak
     assert fake.refused < FILES / 2
 
 
-async def test_a_host_that_refuses_everybody_fails_soon(fake: FakeUpstream) -> None:
+async def test_host_that_rejects_everything_fails_quickly(fake: FakeUpstream) -> None:
     fake.fault("", faults.status(503, retry_after="3600"))
     limits = replace(UpstreamLimits(), retry_after=0.1, backoff=0.01)
     client = ProxyClient(OfflineState(), limits=limits, environ={}, netrc={})
@@ -69,7 +69,7 @@ async def test_a_host_that_refuses_everybody_fails_soon(fake: FakeUpstream) -> N
     assert len(fake.requests) <= 300
 
 
-async def test_a_file_that_a_host_refuses_for_good_fails_soon_and_slows_no_other(fake: FakeUpstream) -> None:
+async def test_permanently_rejected_file_fails_quickly_without_throttling_others(fake: FakeUpstream) -> None:
     fake.files = {f"/x/@v/v1.{n}.0.mod": b"module x\n" for n in range(400)}
     fake.fault("v1.0.0.mod", faults.status(503))
     fake.fault("", faults.late(0.01))
@@ -87,17 +87,17 @@ async def test_a_file_that_a_host_refuses_for_good_fails_soon_and_slows_no_other
                 nursery.start_soon(work, others)
             with client_waits(), pytest.raises(Unavailable, match="503"):
                 await client.get(fake.url, "x/@v/v1.0.0.mod", Want.MOD)
-            assert next(others, None) is not None  # others are still being served
+            assert next(others, None) is not None  # the other files are still being downloaded
     (host,) = client._hosts.values()
     limits = UpstreamLimits()
     assert host.load.allowed == limits.small + limits.zips + limits.zip_probes
     client.close()
 
 
-async def test_as_many_as_were_admitted_are_asked_for_and_more_again_later() -> None:
+async def test_limit_drops_to_the_accepted_count_and_then_doubles() -> None:
     load = HostLoad(32)
 
-    async def ask(*, is_admitted: bool) -> None:
+    async def request(*, is_admitted: bool) -> None:
         async with load.slots:
             await trio.testing.wait_all_tasks_blocked()
             if not is_admitted:
@@ -107,7 +107,7 @@ async def test_as_many_as_were_admitted_are_asked_for_and_more_again_later() -> 
 
     async with trio.open_nursery() as nursery:
         for number in range(32):
-            nursery.start_soon(partial(ask, is_admitted=number < 4))
+            nursery.start_soon(partial(request, is_admitted=number < 4))
         await trio.testing.wait_all_tasks_blocked(0.01)
         assert load.allowed == 4
         nursery.cancel_scope.cancel()

@@ -1,4 +1,4 @@
-"""Upstreams get the credentials that GOAUTH says, as go itself gives them; other nodes' questions get none."""
+"""Upstreams get the same GOAUTH credentials as from the `go` command. Requests for peers get none."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ async def secure(authority: trustme.CA) -> AsyncIterator[FakeUpstream]:
 
 
 class Login:
-    """An upstream that answers 401 until it sees `expected`."""
+    """A fault that responds with 401 unless the Authorization header equals `expected`."""
 
     def __init__(self, expected: str) -> None:
         self.expected = expected
@@ -64,7 +64,7 @@ class Login:
 
 
 class User:
-    """With a home, a GOAUTH, and programs that write down how they were run."""
+    """A user with a home directory, a GOAUTH setting, and helper programs that record how they were run."""
 
     def __init__(self, home: Path, authority: trustme.CA) -> None:
         self.home = home
@@ -78,7 +78,10 @@ class User:
         self.goauth = ""
 
     def program(self, name: str, text: str) -> None:
-        """`say(URL, VALUE)` gives an Authorization; `url` and `stdin` are what it was told."""
+        """Install a Python program whose body is `text`.
+
+        In it, `say(URL, VALUE)` prints an Authorization header, and `url` and `stdin` are its input.
+        """
         file = self.home / name
         file.write_text(
             f"#!{sys.executable}\nimport json, sys\n"
@@ -103,10 +106,10 @@ def user(tmp_path: Path, authority: trustme.CA) -> User:
 
 
 def sent(server: FakeUpstream) -> list[str | None]:
-    return [asked.headers.get("authorization") for asked in server.log]
+    return [request.headers.get("authorization") for request in server.log]
 
 
-async def test_off_means_that_netrc_is_not_used(user: User, secure: FakeUpstream) -> None:
+async def test_goauth_off_disables_netrc(user: User, secure: FakeUpstream) -> None:
     (user.home / "netrc").write_text(f"machine 127.0.0.1:{secure.port} login me password s3cret\n")
     client = user.client()
     for goauth in ("", "off", "netrc"):
@@ -117,7 +120,7 @@ async def test_off_means_that_netrc_is_not_used(user: User, secure: FakeUpstream
 
 
 @pytest.mark.parametrize("goauth", ["netrc", "login"])
-async def test_what_is_private_comes_with_the_credentials_of_the_commands_shell(
+async def test_private_modules_use_the_credentials_of_the_client_environment(
     user: User, secure: FakeUpstream, goauth: str
 ) -> None:
     user.program("login", f"say('{secure.url}', '{AUTH}')")
@@ -125,18 +128,18 @@ async def test_what_is_private_comes_with_the_credentials_of_the_commands_shell(
     node = ProxyClient(
         OfflineState(), limits=QUICK, environ={"SSL_CERT_FILE": user.environ["SSL_CERT_FILE"]}, netrc={}
     )
-    walk = upstream(secure.url, node)
+    upstreams = upstream(secure.url, node)
     for private in (WIDGET.path, "corp.example"):
-        shell = CommandShell({**user.environ, "GOAUTH": goauth}, Patterns(private).matches)
-        with command_shell(shell):
-            await walk.fetch_file(MOD, BytesSink(), delivered)
-            await walk.fetch_list(WIDGET.path)
-            await walk.fetch_file(MOD, BytesSink(), delivered, anonymous=True)
+        client_env = CommandShell({**user.environ, "GOAUTH": goauth}, Patterns(private).matches)
+        with command_shell(client_env):
+            await upstreams.fetch_file(MOD, BytesSink(), delivered)
+            await upstreams.fetch_list(WIDGET.path)
+            await upstreams.fetch_file(MOD, BytesSink(), delivered, anonymous=True)
     assert sent(secure) == [AUTH, AUTH, None, None, None, None]
     node.close()
 
 
-async def test_a_changed_netrc_holds_for_the_next_request(user: User, secure: FakeUpstream) -> None:
+async def test_changed_netrc_applies_to_the_next_request(user: User, secure: FakeUpstream) -> None:
     client = user.client()
     for password in ("old", "newer"):
         (user.home / "netrc").write_text(f"machine 127.0.0.1:{secure.port} login me password {password}\n")
@@ -147,7 +150,7 @@ async def test_a_changed_netrc_holds_for_the_next_request(user: User, secure: Fa
     client.close()
 
 
-async def test_a_command_is_run_once_and_its_headers_go_where_it_says(user: User, secure: FakeUpstream) -> None:
+async def test_command_headers_are_sent_only_to_their_url_prefix(user: User, secure: FakeUpstream) -> None:
     user.program(
         "login", f"say('{secure.url}/example.com', 'Bearer one')\nsay('https://elsewhere.example', 'Bearer 2')"
     )
@@ -157,25 +160,26 @@ async def test_a_command_is_run_once_and_its_headers_go_where_it_says(user: User
     with pytest.raises(NotFound):
         await client.get(secure.url, "other.example/x/@v/list", Want.LIST)
     assert sent(secure) == ["Bearer one", None]
-    assert [run[0][:2] for run in user.runs("login")] == [["--for", "a b"], ["--for", "a b"]]  # again after the 404
+    # the second run follows the 404
+    assert [run[0][:2] for run in user.runs("login")] == [["--for", "a b"], ["--for", "a b"]]
     client.close()
 
 
-async def test_after_a_4xx_it_is_asked_with_the_url_and_the_answer(user: User, secure: FakeUpstream) -> None:
+async def test_command_is_rerun_with_the_url_and_response_after_a_4xx(user: User, secure: FakeUpstream) -> None:
     secure.fault("/", Login("Bearer late"))
     user.program("login", "if url: say(url, 'Bearer late')")
     user.goauth = "login"
     client = user.client()
     assert await client.get(secure.url, MOD.url_path, Want.MOD) == b"module example.com/Widget\n"
     assert sent(secure) == [None, "Bearer late"]
-    (_, none), (arguments, answer) = user.runs("login")
+    (_, none), (arguments, response) = user.runs("login")
     assert (none, arguments) == ("", [f"{secure.url}/{MOD.url_path}"])
-    assert answer.startswith("HTTP/1.1 401 Unauthorized\nContent-Length: 8\nContent-Type: text/plain")
-    assert answer.endswith("\n\n")
+    assert response.startswith("HTTP/1.1 401 Unauthorized\nContent-Length: 8\nContent-Type: text/plain")
+    assert response.endswith("\n\n")
     client.close()
 
 
-async def test_a_login_that_has_run_out_is_renewed_once_for_all(user: User, secure: FakeUpstream) -> None:
+async def test_expired_login_is_renewed_once_for_concurrent_requests(user: User, secure: FakeUpstream) -> None:
     login = Login("Bearer 0")
     secure.fault("/", login)
     (user.home / "token").write_text("Bearer 0")
@@ -192,9 +196,7 @@ async def test_a_login_that_has_run_out_is_renewed_once_for_all(user: User, secu
     client.close()
 
 
-async def test_git_gives_what_its_helper_keeps_and_hears_whether_it_was_right(
-    user: User, secure: FakeUpstream
-) -> None:
+async def test_git_credential_helper_is_queried_and_told_the_outcome(user: User, secure: FakeUpstream) -> None:
     secure.fault("/", Login(AUTH))
     user.program(
         "git-credential-ours",
@@ -210,7 +212,7 @@ async def test_git_gives_what_its_helper_keeps_and_hears_whether_it_was_right(
     client.close()
 
 
-async def test_a_helper_that_remembers_outlives_the_command_that_started_it(user: User, secure: FakeUpstream) -> None:
+async def test_daemon_started_by_a_command_is_not_killed(user: User, secure: FakeUpstream) -> None:
     pipe = user.home / "pipe"
     os.mkfifo(pipe)
     user.program("login", f"import subprocess\nsubprocess.Popen(['cat', {str(pipe)!r}], stdout=subprocess.DEVNULL)")
@@ -218,32 +220,32 @@ async def test_a_helper_that_remembers_outlives_the_command_that_started_it(user
     client = user.client()
     await client.get(secure.url, MOD.url_path, Want.MOD)
     client.close()
-    with trio.fail_after(10):  # it reads the pipe, and ends
+    with trio.fail_after(10):  # the daemon reads the pipe and exits
         await trio.to_thread.run_sync(pipe.write_text, "x", abandon_on_cancel=True)
 
 
-async def test_other_nodes_have_no_command_run_and_are_shown_no_credential(user: User, secure: FakeUpstream) -> None:
+async def test_peer_requests_run_no_command_and_send_no_credentials(user: User, secure: FakeUpstream) -> None:
     user.program("login", f"say('{secure.url}', 'Bearer mine')")
     user.goauth = "login"
     client = user.client()
 
-    async def ask_for_another() -> None:
+    async def fetch_for_peer() -> None:
         await client.fetch(secure.url, MOD.url_path, Want.MOD, BytesSink(), anonymous=True)
 
     with pytest.raises(Refused, match="on behalf of peers"):
-        await ask_for_another()
+        await fetch_for_peer()
     assert user.runs("login") == []
     await client.get(secure.url, MOD.url_path, Want.MOD)
     with pytest.raises(Refused, match="on behalf of peers"):
-        await ask_for_another()
+        await fetch_for_peer()
     assert sent(secure) == ["Bearer mine"]
     user.program("login", "say('https://elsewhere.example', 'Bearer mine')")
     user.goauth = "login "
     await client.get(secure.url, MOD.url_path, Want.MOD)
     secure.fault("/", faults.status(401))
     with pytest.raises(Refused, match="401"):
-        await ask_for_another()
-    assert len(user.runs("login")) == 2  # none for the 401
+        await fetch_for_peer()
+    assert len(user.runs("login")) == 2  # no run for the 401
     client.close()
 
 
@@ -257,7 +259,7 @@ async def test_other_nodes_have_no_command_run_and_are_shown_no_credential(user:
         "while True: print('s3cret' * 9999)",
     ],
 )
-async def test_a_command_that_fails_says_nothing_of_what_it_keeps(
+async def test_failing_command_does_not_leak_secrets_into_the_log(
     user: User, secure: FakeUpstream, text: str
 ) -> None:
     secure.fault("/", faults.status(401))
@@ -272,7 +274,7 @@ async def test_a_command_that_fails_says_nothing_of_what_it_keeps(
 
 
 @pytest.mark.parametrize("goauth", ["off;netrc", "netrc;;login", "git", "git here", "git /no/such/directory", "a 'b"])
-async def test_what_stops_go_is_named(user: User, secure: FakeUpstream, goauth: str) -> None:
+async def test_invalid_goauth_is_reported(user: User, secure: FakeUpstream, goauth: str) -> None:
     user.goauth = goauth
     client = user.client()
     with pytest.raises(Refused, match="GOAUTH: "):
@@ -281,7 +283,7 @@ async def test_what_stops_go_is_named(user: User, secure: FakeUpstream, goauth: 
     client.close()
 
 
-def test_goauth_is_read_as_go_reads_it(tmp_path: Path) -> None:
+def test_goauth_is_parsed_like_go(tmp_path: Path) -> None:
     assert parse_goauth("") == (Method("netrc"),)
     assert parse_goauth("off") == ()
     methods = parse_goauth(f" a 'b c' \"d\"e ; git {tmp_path};netrc")
@@ -291,8 +293,8 @@ def test_goauth_is_read_as_go_reads_it(tmp_path: Path) -> None:
 BLOCK = "https://example.com\n\nAuthorization: Basic a\n\n"
 
 
-def test_what_a_command_prints_is_read_as_go_reads_it() -> None:
-    """The cases of cmd/go/internal/auth.TestParseUserAuth and those after it."""
+def test_command_output_is_parsed_like_go() -> None:
+    """These are the cases of TestParseUserAuth and the tests that follow it in cmd/go/internal/auth."""
     two = "https://example.com/\nhttps://hello.com/x\n\nAuthorization: Basic b\nAuthorization: Basic c\nData: d\n\n"
     headers = (("Authorization", "Basic b"), ("Authorization", "Basic c"), ("Data", "d"))
     assert parse_credentials((BLOCK + two).encode()) == {"example.com": headers, "hello.com/x": headers}
@@ -315,34 +317,35 @@ def test_what_a_command_prints_is_read_as_go_reads_it() -> None:
         "https://example.com\n\nA: b\rInjected: c\n\n",
     ],
 )
-def test_what_go_does_not_take_from_a_command_is_not_taken(output: str) -> None:
+def test_command_output_that_go_rejects_is_rejected(output: str) -> None:
     with pytest.raises(ValueError, match="line"):
         parse_credentials(output.encode())
 
 
-def test_an_answer_of_git_is_read_as_go_reads_it() -> None:
-    told = b"protocol=https\nhost=example.com:8443\npath=a/b\nusername=me\npassword=s3=cret\nnonsense\n"
-    assert parse_git_credential(told) == ("https://example.com:8443/a/b", basic_auth("me", "s3=cret"))
+def test_git_credential_output_is_parsed_like_go() -> None:
+    output = b"protocol=https\nhost=example.com:8443\npath=a/b\nusername=me\npassword=s3=cret\nnonsense\n"
+    assert parse_git_credential(output) == ("https://example.com:8443/a/b", basic_auth("me", "s3=cret"))
     with pytest.raises(ValueError, match="no protocol or host"):
         parse_git_credential(b"password=x\n")
 
 
 @pytest.mark.go
-async def test_go_itself_sends_the_same(user: User, secure: FakeUpstream) -> None:
+async def test_go_command_sends_the_same_credentials(user: User, secure: FakeUpstream) -> None:
     secure.fault("/", Login("Bearer late"))
     user.program("login", "if url: say(url, 'Bearer late')")
     user.goauth = "login"
     client = user.client()
     await client.get(secure.url, MOD.url_path, Want.MOD)
     client.close()
-    ours, secure.log[:] = sent(secure), []
+    sent_by_node, secure.log[:] = sent(secure), []
     environ = {"GOAUTH": "login", "GOPROXY": secure.url, "GOSUMDB": "off", "GOENV": "off", "GOTOOLCHAIN": "local"}
-    places = {"GOMODCACHE": str(user.home / "mod"), "GOFLAGS": "-modcacherw", "GOVCS": "*:off"}
+    cache_env = {"GOMODCACHE": str(user.home / "mod"), "GOFLAGS": "-modcacherw", "GOVCS": "*:off"}
     command = [str(find_go(os.environ)), "list", "-m", str(WIDGET)]
-    await trio.run_process(command, env=user.environ | environ | places, cwd=user.home, capture_stdout=True)
-    assert sent(secure)[: len(ours)] == ours
-    first, (_, answer), *theirs = user.runs("login")
-    assert theirs[0] == first
-    assert theirs[1][0][0].startswith(secure.url)
-    # Their order is by chance; the words beside the status are the server's there, and the usual ones here.
-    assert sorted(theirs[1][1].split("\n")[1:]) == sorted(answer.split("\n")[1:])
+    await trio.run_process(command, env=user.environ | environ | cache_env, cwd=user.home, capture_stdout=True)
+    assert sent(secure)[: len(sent_by_node)] == sent_by_node
+    first, (_, response), *go_runs = user.runs("login")
+    assert go_runs[0] == first
+    assert go_runs[1][0][0].startswith(secure.url)
+    # The header order is arbitrary. The status line is skipped, because `go` passes on the server's reason phrase
+    # while the node uses the standard one.
+    assert sorted(go_runs[1][1].split("\n")[1:]) == sorted(response.split("\n")[1:])

@@ -1,4 +1,4 @@
-"""An upstream that is out of reach is looked after while somebody wants something of it, and cheaply."""
+"""An unreachable upstream is probed in the background, cheaply, and only while it has recent requests."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ MODULE = "x/@v/v1.0.0.mod"
 
 
 class Line:
-    """Somebody asked of HOST, in vain; `looks` says when it was looked after, and nobody ever answers."""
+    """A stub client whose request to HOST has failed. It records the probes, none of which gets a response."""
 
     def __init__(self) -> None:
         self.limits = LIMITS
@@ -39,7 +39,7 @@ class Line:
         self.offline.failed(HOST, started=now, now=now)
 
     def log_long_waits(self) -> None:
-        """Nothing is waited for."""
+        """Do nothing, because no request is waiting."""
 
     async def probe(self, authority: str) -> None:
         assert authority == HOST
@@ -55,30 +55,30 @@ async def look_out(line: Any, seconds: float, *, fraction: float = 0.0) -> None:
         await HostProbe(line, lambda: fraction).run()
 
 
-async def test_a_host_is_looked_after_every_two_seconds_while_it_is_wanted(autojump_clock: MockClock) -> None:
-    line = Line()
+async def test_host_is_probed_every_two_seconds_while_recently_requested(autojump_clock: MockClock) -> None:
+    stub = Line()
     start = trio.current_time()
-    await look_out(line, 1000)
-    assert [round(at - start, 3) for at in line.looks] == [EVERY * n for n in range(1, int(WANTED_FOR / EVERY))]
+    await look_out(stub, 1000)
+    assert [round(at - start, 3) for at in stub.looks] == [EVERY * n for n in range(1, int(WANTED_FOR / EVERY))]
 
 
-async def test_looks_are_further_apart_by_chance_and_none_takes_long(autojump_clock: MockClock) -> None:
-    line = Line()
-    await look_out(line, 100, fraction=0.8)
-    pauses = [round(after - before, 3) for before, after in zip(line.looks, line.looks[1:], strict=False)]
+async def test_probes_have_jitter_and_a_timeout(autojump_clock: MockClock) -> None:
+    stub = Line()
+    await look_out(stub, 100, fraction=0.8)
+    pauses = [round(after - before, 3) for before, after in zip(stub.looks, stub.looks[1:], strict=False)]
     assert set(pauses) == {EVERY * 1.2}
-    assert line.given_up[0] - line.looks[0] == pytest.approx(LIMITS.probe)
+    assert stub.given_up[0] - stub.looks[0] == pytest.approx(LIMITS.probe)
 
 
-async def test_what_is_in_reach_is_left_alone(autojump_clock: MockClock) -> None:
-    line = Line()
-    line.offline.succeeded(HOST, now=trio.current_time())
-    await look_out(line, 100)
-    assert line.looks == []
+async def test_reachable_host_is_not_probed(autojump_clock: MockClock) -> None:
+    stub = Line()
+    stub.offline.succeeded(HOST, now=trio.current_time())
+    await look_out(stub, 100)
+    assert stub.looks == []
 
 
 async def fail_to_reach(client: ProxyClient) -> tuple[FakeUpstream, str]:
-    """An upstream of which something was wanted while it was away, and its authority."""
+    """Fail a request to a stopped upstream, and return that upstream and its `host:port`."""
     server = FakeUpstream()
     async with server.running():
         url = server.url
@@ -88,20 +88,20 @@ async def fail_to_reach(client: ProxyClient) -> tuple[FakeUpstream, str]:
     return server, authority
 
 
-async def test_whoever_answers_is_in_reach_for_all_and_hears_no_name(client: ProxyClient) -> None:
+async def test_successful_probe_ends_the_outage_and_names_no_module(client: ProxyClient) -> None:
     server, authority = await fail_to_reach(client)
-    told: list[str] = []
-    client.offline.on_back = lambda: told.append("back")
+    events: list[str] = []
+    client.offline.on_back = lambda: events.append("back")
     async with server.running():
         await client.probe(authority)
         assert server.requests == ["/sumdb/sum.golang.org/supported"]
         assert client.offline.wait(authority, now=trio.current_time()) == 0
         assert client.offline.wait(authority, now=trio.current_time()) == 0
-        assert told == ["back"]
+        assert events == ["back"]
 
 
 @pytest.mark.parametrize("fault", [faults.status(500), faults.status(403), faults.body(b"")])
-async def test_any_answer_is_one(client: ProxyClient, fault: faults.Fault) -> None:
+async def test_any_http_response_ends_the_outage(client: ProxyClient, fault: faults.Fault) -> None:
     server, authority = await fail_to_reach(client)
     server.fault("", fault)
     async with server.running():
@@ -110,7 +110,7 @@ async def test_any_answer_is_one(client: ProxyClient, fault: faults.Fault) -> No
 
 
 @pytest.mark.parametrize("fault", [faults.login_page(), faults.hang()])
-async def test_a_login_page_and_silence_are_none(client: ProxyClient, fault: faults.Fault) -> None:
+async def test_login_page_or_timeout_does_not_end_the_outage(client: ProxyClient, fault: faults.Fault) -> None:
     server, authority = await fail_to_reach(client)
     server.fault("", fault)
     async with server.running():
@@ -118,20 +118,21 @@ async def test_a_login_page_and_silence_are_none(client: ProxyClient, fault: fau
         assert client.offline.offline
 
 
-async def test_who_is_away_stays_so(client: ProxyClient) -> None:
+async def test_failed_probe_keeps_the_node_offline(client: ProxyClient) -> None:
     _, authority = await fail_to_reach(client)
     await client.probe(authority)
     assert client.offline.offline
 
 
-async def test_a_connection_from_before_the_outage_is_not_used_after_it(client: ProxyClient) -> None:
+async def test_connection_from_before_an_outage_is_not_reused(client: ProxyClient) -> None:
     server = FakeUpstream()
     server.files = {f"/{MODULE}": b"module x\n"}
     async with server.running():
         await client.get(server.url, MODULE, Want.MOD)
         (authority,) = client.authorities
         server.fault("v2.0.0", faults.hang())
-        async with trio.open_nursery() as nursery:  # two at once are two connections, of which one is idle then
+        # Two concurrent requests open two connections, one of which is then idle.
+        async with trio.open_nursery() as nursery:
 
             async def hang() -> None:
                 with pytest.raises(Unreachable):

@@ -1,4 +1,4 @@
-"""An upstream host gets a bounded number of requests at once, and what a client waits for goes first."""
+"""Each upstream host has a limited number of request slots, and requests with a waiting client get them first."""
 
 from __future__ import annotations
 
@@ -9,26 +9,26 @@ from p2pmods.concurrency.waiters import Demand, client_waits
 from p2pmods.upstream.proxy.hosts import RequestSlots
 
 
-async def test_what_a_client_waits_for_goes_before_what_looks_ahead() -> None:
+async def test_request_with_a_waiting_client_goes_before_prefetches() -> None:
     slots, order = RequestSlots(1), []
-    demands = {name: Demand() for name in ("ahead 1", "ahead 2", "joined")}
+    waiters = {name: Demand() for name in ("ahead 1", "ahead 2", "joined")}
 
     async def work(name: str) -> None:
-        demands[name].begin()
+        waiters[name].begin()
         async with slots:
             order.append(name)
 
-    async def ask() -> None:
+    async def client_request() -> None:
         with client_waits():
             async with slots:
                 order.append("asked")
 
     async with slots, trio.open_nursery() as nursery:
-        for name in demands:
+        for name in waiters:
             nursery.start_soon(work, name)
             await trio.testing.wait_all_tasks_blocked()
-        nursery.start_soon(ask)
-        nursery.start_soon(_wait_for, demands["joined"])
+        nursery.start_soon(client_request)
+        nursery.start_soon(_wait_for, waiters["joined"])
         await trio.testing.wait_all_tasks_blocked()
         await slots.__aexit__()
         await trio.testing.wait_all_tasks_blocked()
@@ -42,13 +42,13 @@ async def _wait_for(demand: Demand) -> None:
         await trio.sleep_forever()
 
 
-async def test_a_slot_is_never_lost_to_a_request_given_up() -> None:
+async def test_canceled_request_does_not_leak_its_slot() -> None:
     outer = RequestSlots(2)
     slots = RequestSlots(1, outer)
     async with trio.open_nursery() as nursery, slots:
         nursery.start_soon(_hold, slots)
         await trio.testing.wait_all_tasks_blocked()
-        nursery.cancel_scope.cancel()  # at the moment when the slot is passed on
+        nursery.cancel_scope.cancel()  # at the same moment as the slot is handed over
     with trio.fail_after(1):
         async with slots, outer:
             pass

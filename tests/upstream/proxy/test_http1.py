@@ -1,4 +1,4 @@
-"""What the client makes of the bytes of an answer: the same as go, or an error; never a wait without end."""
+"""The client parses a response as the `go` command does or reports an error. It never waits forever."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ async def ask(server: RawServer, *, times: int = 1) -> tuple[list[bytes], ProxyC
         (OK + b"Connection: close\r\nContent-Length: 9\r\n\r\nmodule x\n", True),
     ],
 )
-async def test_every_way_to_frame_a_body_is_understood(answer: bytes, end: bool) -> None:
+async def test_every_body_framing_is_supported(answer: bytes, end: bool) -> None:
     async with RawServer(answer, answer, end=end).running() as server:
         bodies, client = await ask(server, times=2)
     assert bodies == [b"module x\n"] * 2
@@ -69,12 +69,12 @@ CHUNK = b"9\r\nmodule x\n\r\n0\r\n\r\n"
     ],
     ids=["twice", "beside chunks", "chunk", "line ends", "colon", "folded", "long", "encoding"],
 )
-async def test_what_net_http_takes_of_servers_is_taken(answer: bytes) -> None:
+async def test_malformed_responses_that_net_http_accepts_are_accepted(answer: bytes) -> None:
     async with RawServer(answer, end=True).running() as server:
         assert (await ask(server))[0] == [b"module x\n"]
 
 
-async def test_where_a_length_stands_beside_chunks_the_connection_is_not_used_again() -> None:
+async def test_connection_is_not_reused_after_content_length_with_chunked() -> None:
     answer = OK + b"Content-Length: 3\r\nTransfer-Encoding: chunked\r\n\r\n" + CHUNK
     async with RawServer(answer, answer).running() as server:
         assert (await ask(server, times=2))[0] == [b"module x\n"] * 2
@@ -97,7 +97,7 @@ async def test_where_a_length_stands_beside_chunks_the_connection_is_not_used_ag
         b"HTTP/1.1 100 Continue\r\n\r\n" * (MAX_HEAD // 20),
     ],
 )
-async def test_what_is_cut_off_or_no_http_fails_each_time_it_is_tried(answer: bytes) -> None:
+async def test_truncated_or_invalid_response_fails_on_every_attempt(answer: bytes) -> None:
     server = RawServer(*[answer] * QUICK.attempts, end=True)
     async with server.running():
         with pytest.raises(Unavailable, match="connection lost"):
@@ -105,15 +105,15 @@ async def test_what_is_cut_off_or_no_http_fails_each_time_it_is_tried(answer: by
     assert server.connections == QUICK.attempts
 
 
-async def test_a_connection_that_says_more_than_it_was_asked_is_not_used_again() -> None:
+async def test_connection_with_extra_bytes_is_not_reused() -> None:
     async with RawServer(PLAIN + PLAIN, PLAIN).running() as server:
         assert (await ask(server, times=2))[0] == [b"module x\n"] * 2
     assert server.connections == 2
 
 
-async def test_a_connection_that_says_close_is_not_used_again() -> None:
+async def test_connection_is_not_reused_after_connection_close() -> None:
     answer = PLAIN.replace(b"OK\r\n", b"OK\r\nConnection: close\r\n")
-    async with RawServer(answer, answer).running() as server:  # which then leaves the closing to us
+    async with RawServer(answer, answer).running() as server:  # the server leaves it to the client to close
         assert (await ask(server, times=2))[0] == [b"module x\n"] * 2
     assert server.connections == 2
 
@@ -131,15 +131,15 @@ CHUNKED = OK + b"Transfer-Encoding: chunked\r\n\r\n9\r\nmodule x\n\r\n"
     ],
     ids=["headers", "trailers", "one trailer", "a chunk's extension"],
 )
-async def test_headers_without_end_are_not_waited_for(answer: bytes) -> None:
-    server = RawServer(*[answer] * QUICK.attempts)  # and the connection stays open
+async def test_endless_headers_are_rejected(answer: bytes) -> None:
+    server = RawServer(*[answer] * QUICK.attempts)  # the connection stays open
     async with server.running():
         with pytest.raises(Unavailable, match="headers exceed"):
             await ask(server)
 
 
 @pytest.mark.parametrize("farewell", [False, True])
-async def test_over_tls_only_a_farewell_ends_an_answer_without_length(tmp_path: Path, *, farewell: bool) -> None:
+async def test_tls_body_without_a_length_requires_close_notify(tmp_path: Path, *, farewell: bool) -> None:
     authority = trustme.CA()
     authority.cert_pem.write_to_path(str(tmp_path / "ca.pem"))
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -174,10 +174,10 @@ async def test_over_tls_only_a_farewell_ends_an_answer_without_length(tmp_path: 
         (b"", None),
     ],
 )
-async def test_the_time_of_an_answer_shows_a_wrong_clock(headers: bytes, error: float | None) -> None:
-    eleven = 1_796_122_800.0  # on that day, UTC
+async def test_date_header_reveals_clock_error(headers: bytes, error: float | None) -> None:
+    now = 1_796_122_800.0  # 11:00 UTC on the same day
     async with RawServer(OK + headers + b"Content-Length: 9\r\n\r\nmodule x\n").running() as server:
-        client = ProxyClient(OfflineState(), limits=QUICK, environ={}, netrc={}, clock=lambda: eleven)
+        client = ProxyClient(OfflineState(), limits=QUICK, environ={}, netrc={}, clock=lambda: now)
         await client.get(server.url, "x/@v/v1.0.0.mod", Want.MOD)
         client.close()
     assert [host.clock_error for host in client.statistics()] == [error]

@@ -1,4 +1,4 @@
-"""Connections are few, shared, and found by the address that answers."""
+"""Connections are pooled and reused, and go to whichever address responds first."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ from p2pmods.upstream.proxy.url import parse_origin
 from tests.upstream.world import QUICK, ZIP
 
 
-async def test_a_connection_whose_other_end_is_out_of_reach_is_given_up_long_before_one_that_thinks() -> None:
-    """What the system can do about it is asked of it: no loopback can be cut."""
+async def test_keepalive_detects_a_dead_server_long_before_the_response_timeout() -> None:
+    """This checks only the socket options, because a loopback connection cannot be cut."""
     ends = tcp_pair()
     stream = TcpStream(ends[0])
     try:
@@ -43,16 +43,14 @@ def tcp_pair() -> tuple[socket.socket, socket.socket]:
         return socket.create_connection(server.getsockname()), server.accept()[0]
 
 
-async def test_files_asked_for_in_turn_share_one_connection(fake: FakeUpstream, client: ProxyClient) -> None:
+async def test_sequential_requests_share_one_connection(fake: FakeUpstream, client: ProxyClient) -> None:
     fake.files = {f"/x/@v/v1.{n}.0.mod": b"module x\n" for n in range(40)} | {"/x/@v/v1.0.0.zip": ZIP}
     for path in fake.files:
         assert await client.get(fake.url, path.removeprefix("/"), Want.ZIP if path.endswith("zip") else Want.MOD)
     assert fake.connections == 1
 
 
-async def test_a_request_that_is_given_up_does_not_disturb_the_others(
-    fake: FakeUpstream, client: ProxyClient
-) -> None:
+async def test_abandoned_request_does_not_affect_later_ones(fake: FakeUpstream, client: ProxyClient) -> None:
     fake.files = {"/x/@v/v1.0.0.mod": b"module x\n"}
     fake.fault("v2.0.0", faults.hang())
     assert await client.get(fake.url, "x/@v/v1.0.0.mod", Want.MOD)
@@ -61,10 +59,10 @@ async def test_a_request_that_is_given_up_does_not_disturb_the_others(
     client.offline.network_changed()
     for _ in range(3):
         assert await client.get(fake.url, "x/@v/v1.0.0.mod", Want.MOD)
-    assert fake.connections == 2  # the one that was given up is not used again
+    assert fake.connections == 2  # the abandoned connection is not reused
 
 
-async def test_a_connection_that_the_server_closed_meanwhile_is_replaced(client: ProxyClient) -> None:
+async def test_connection_closed_by_the_server_is_replaced(client: ProxyClient) -> None:
     server = FakeUpstream()
     server.files = {"/x/@v/v1.0.0.mod": b"module x\n"}
     for _ in range(2):
@@ -74,7 +72,7 @@ async def test_a_connection_that_the_server_closed_meanwhile_is_replaced(client:
     assert client.statistics()[0].retries == 0
 
 
-async def test_a_connection_that_was_idle_too_long_is_closed(fake: FakeUpstream) -> None:
+async def test_connection_is_closed_after_the_idle_timeout(fake: FakeUpstream) -> None:
     client = ProxyClient(OfflineState(), limits=replace(QUICK, idle=0), environ={}, netrc={})
     fake.files = {f"/x/@v/v1.{n}.0.mod": b"module x\n" for n in range(3)}
     for path in fake.files:
@@ -83,7 +81,7 @@ async def test_a_connection_that_was_idle_too_long_is_closed(fake: FakeUpstream)
     assert fake.connections == 3
 
 
-async def test_at_most_eight_zips_come_at_once(fake: FakeUpstream, client: ProxyClient) -> None:
+async def test_at_most_eight_zips_are_downloaded_concurrently(fake: FakeUpstream, client: ProxyClient) -> None:
     for number in range(30):
         fake.files[f"/x/@v/v1.{number}.0.zip"] = ZIP
     async with trio.open_nursery() as nursery:
@@ -92,11 +90,11 @@ async def test_at_most_eight_zips_come_at_once(fake: FakeUpstream, client: Proxy
     assert fake.connections <= QUICK.zips
 
 
-async def test_many_connections_ask_the_resolver_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    asked: list[str] = []
+async def test_concurrent_lookups_share_one_dns_query(monkeypatch: pytest.MonkeyPatch) -> None:
+    queries: list[str] = []
 
     async def getaddrinfo(host: str, port: None, **_: Any) -> list[tuple[Any, ...]]:
-        asked.append(host)
+        queries.append(host)
         await trio.lowlevel.checkpoint()
         return [(0, 0, 0, "", ("2001:db8::1", 0)), (0, 0, 0, "", ("192.0.2.1", 0))]
 
@@ -105,21 +103,23 @@ async def test_many_connections_ask_the_resolver_once(monkeypatch: pytest.Monkey
     async with trio.open_nursery() as nursery:
         for _ in range(20):
             nursery.start_soon(names.resolve, "proxy.example.com")
-    assert asked == ["proxy.example.com"]
+    assert queries == ["proxy.example.com"]
     assert await names.resolve("proxy.example.com") == ("2001:db8::1", "192.0.2.1")
 
 
-def test_the_families_take_turns() -> None:
+def test_address_families_alternate() -> None:
     assert interleaved(["::1", "::2", "::2", "1.1.1.1", "2.2.2.2"]) == ("::1", "1.1.1.1", "::2", "2.2.2.2")
     assert interleaved(["1.1.1.1", "::1", "::2"]) == ("1.1.1.1", "::1", "::2")
 
 
-async def test_an_address_that_refuses_costs_nothing(fake: FakeUpstream) -> None:
+async def test_refused_address_is_skipped(fake: FakeUpstream) -> None:
     stream = await dial(("127.0.0.2", "127.0.0.1"), fake.port)
     await stream.aclose()
 
 
-async def test_a_black_hole_costs_a_head_start(fake: FakeUpstream, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_black_holed_address_costs_only_a_head_start(
+    fake: FakeUpstream, monkeypatch: pytest.MonkeyPatch
+) -> None:
     real = trio.open_tcp_stream
 
     async def swallow(host: str, port: int) -> trio.SocketStream:
@@ -132,27 +132,27 @@ async def test_a_black_hole_costs_a_head_start(fake: FakeUpstream, monkeypatch: 
     await stream.aclose()
 
 
-async def test_when_no_address_answers_it_says_why() -> None:
+async def test_dial_reports_the_error_if_all_addresses_fail() -> None:
     with pytest.raises(OSError, match=r"127\.0\.0\.1:9"):
         await dial(("127.0.0.1",), 9)
 
 
-async def test_a_connection_that_is_given_back_after_the_end_is_closed(fake: FakeUpstream) -> None:
+async def test_connection_released_after_the_pool_closes_is_closed(fake: FakeUpstream) -> None:
     fake.files = {"/x/@v/v1.0.0.mod": b"module x\n"}
-    connections = Connections({}, QUICK.idle)
+    pool = Connections({}, QUICK.idle)
     origin = parse_origin(fake.url, "x/@v/v1.0.0.mod", {})
-    contact = Contact(OfflineState(), origin.authority, silence=5, patience=5)
-    connection = await connections.connect(origin, contact)
+    watchdog = Contact(OfflineState(), origin.authority, silence=5, patience=5)
+    connection = await pool.connect(origin, watchdog)
     await connection.ask(b"GET /x/@v/v1.0.0.mod HTTP/1.1\r\nHost: x\r\n\r\n")
     while await connection.read():
         pass
     assert connection.is_reusable
-    connections.close()
-    connections.put_back(origin, connection)
-    assert not connection.is_quiet()  # closed: nothing can be read of it
+    pool.close()
+    pool.put_back(origin, connection)
+    assert not connection.is_quiet()  # it is closed
 
 
-async def test_on_another_network_no_idle_connection_is_used(fake: FakeUpstream, client: ProxyClient) -> None:
+async def test_network_change_closes_idle_connections(fake: FakeUpstream, client: ProxyClient) -> None:
     fake.files = {"/x/@v/v1.0.0.mod": b"module x\n"}
     await client.get(fake.url, "x/@v/v1.0.0.mod", Want.MOD)
     client.network_changed()

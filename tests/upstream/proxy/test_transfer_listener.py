@@ -1,4 +1,4 @@
-"""Who listens to a transfer hears where the bytes come from, and whether everybody would be given them there."""
+"""A transfer's listener learns which servers the bytes come from, and whether the file is public there."""
 
 from __future__ import annotations
 
@@ -34,14 +34,14 @@ class Listening(TransferListener):
 
 
 async def heard(url: str, environ: dict[str, str] | None = None, netrc: dict[str, Any] | None = None) -> list[Any]:
-    """What is said of each answer's body."""
-    listening = Listening()
+    """Fetch a file, and return the servers that were reported for each response body."""
+    listener = Listening()
     client = ProxyClient(OfflineState(), limits=QUICK, environ=environ or {}, netrc=netrc or {})
     try:
-        await client.fetch(url, MOD.url_path, Want.MOD, BytesSink(), listening)
+        await client.fetch(url, MOD.url_path, Want.MOD, BytesSink(), listener)
     finally:
         client.close()
-    return listening.heard
+    return listener.heard
 
 
 @pytest.fixture
@@ -56,23 +56,23 @@ async def secure(tmp_path: Path) -> AsyncIterator[FakeUpstream]:
         yield server
 
 
-async def test_the_address_of_the_server_whoever_is_asked_by_name(fake: FakeUpstream) -> None:
+async def test_server_ip_address_is_reported_even_for_a_host_name(fake: FakeUpstream) -> None:
     assert await heard(fake.url) == [[HERE]]
     assert await heard(fake.url.replace(HERE, "localhost")) == [[HERE]]
 
 
-async def test_a_server_that_redirects_counts_too(fake: FakeUpstream) -> None:
+async def test_redirecting_server_is_reported_too(fake: FakeUpstream) -> None:
     fake.fault(".mod", faults.redirect(f"{fake.url}/elsewhere"), times=1)
     fake.files["/elsewhere"] = b"module x\n"
     assert await heard(fake.url) == [[HERE, HERE]]
 
 
-async def test_every_attempt_says_it_anew(fake: FakeUpstream) -> None:
+async def test_servers_are_reported_for_every_attempt(fake: FakeUpstream) -> None:
     fake.fault(".mod", faults.truncated(3), times=1)
     assert await heard(fake.url) == [[HERE]] * 2
 
 
-async def test_with_credentials_it_is_not_everybodys(secure: FakeUpstream, tmp_path: Path) -> None:
+async def test_request_with_credentials_is_not_public(secure: FakeUpstream, tmp_path: Path) -> None:
     environ = {"SSL_CERT_FILE": str(tmp_path / "ca.pem")}
     assert await heard(secure.url, environ) == [[HERE]]
     assert await heard(secure.url.replace("://", "://me:s3cret@"), environ) == [None]
@@ -80,8 +80,8 @@ async def test_with_credentials_it_is_not_everybodys(secure: FakeUpstream, tmp_p
     assert await heard(secure.url, environ, {f"{HERE}:{secure.port}/{WIDGET.path.split('/')[0]}": AUTH}) == [None]
 
 
-async def test_where_credentials_led_to_is_not_everybodys_either(secure: FakeUpstream, tmp_path: Path) -> None:
-    """A signed address, say, that is given to this user alone."""
+async def test_redirect_from_a_request_with_credentials_is_not_public(secure: FakeUpstream, tmp_path: Path) -> None:
+    """The target may be a signed URL that was issued to this user only."""
     secure.fault(".mod", faults.redirect(f"https://localhost:{secure.port}/signed"), times=1)
     secure.files["/signed"] = b"module x\n"
     environ = {"SSL_CERT_FILE": str(tmp_path / "ca.pem")}
@@ -89,6 +89,6 @@ async def test_where_credentials_led_to_is_not_everybodys_either(secure: FakeUps
     assert "authorization" not in secure.log[1].headers
 
 
-async def test_through_a_web_proxy_nobody_can_tell(fake: FakeUpstream) -> None:
+async def test_request_through_a_web_proxy_is_not_public(fake: FakeUpstream) -> None:
     fake.fault("/", faults.body(b"module x\n"))
     assert await heard("http://proxy.example.com", {"HTTP_PROXY": fake.url}) == [None]

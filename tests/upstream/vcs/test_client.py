@@ -1,4 +1,4 @@
-"""Modules straight from their repositories: only what was asked for, nothing of the user's, nothing left behind."""
+"""Downloads from version control do only the necessary work, leak none of the user's settings, and clean up."""
 
 from __future__ import annotations
 
@@ -39,6 +39,7 @@ from p2pmods.upstream.vcs.client import VcsLimits, VersionControl
 from p2pmods.upstream.vcs.env import go_environment, read_git_http_config
 from p2pmods.upstream.vcs.errors import HostRule, NeedsNewerGo, explain
 from simulations.virtual.git_repos import GitHost, git
+from tests.polling import wait_until
 from tests.scripts import need_git
 from tests.upstream.world import QUICK, delivered, upstream
 
@@ -95,13 +96,13 @@ def control_with(
     found = go or shutil.which("go")
     if found is None:
         pytest.skip("no go command")
-    rule = hosts or HostRule(environ={}, resolve=nowhere)
+    guard = hosts or HostRule(environ={}, resolve=nowhere)
     return VersionControl(
         temp.__class__(found),
         temp,
         offline=OfflineState(),
         limits=limits,
-        hosts=rule,
+        hosts=guard,
         extra_env=extra_env,
         settings=lambda _environ: settings or {},
         node=lambda: node,
@@ -115,7 +116,7 @@ async def fetch(vcs: VersionControl, kind: FileKind, module: ModuleVersion = V1)
 
 
 @pytest.mark.go
-async def test_the_three_files_of_a_tag_cost_two_runs_and_the_mod_no_zip(vcs: VersionControl, temp: Path) -> None:
+async def test_three_files_take_two_runs_and_the_mod_builds_no_zip(vcs: VersionControl, temp: Path) -> None:
     assert await fetch(vcs, FileKind.MOD) == f"module {WIDGET}\n".encode()
     assert json.loads(await fetch(vcs, FileKind.INFO))["Version"] == "v1.0.0"
     assert vcs.runs == 1
@@ -125,7 +126,7 @@ async def test_the_three_files_of_a_tag_cost_two_runs_and_the_mod_no_zip(vcs: Ve
 
 
 @pytest.mark.go
-async def test_many_who_want_the_same_share_one_run(vcs: VersionControl) -> None:
+async def test_concurrent_requests_share_one_run(vcs: VersionControl) -> None:
     async with trio.open_nursery() as nursery:
         for _ in range(4):
             nursery.start_soon(fetch, vcs, FileKind.MOD)
@@ -133,7 +134,7 @@ async def test_many_who_want_the_same_share_one_run(vcs: VersionControl) -> None
 
 
 @pytest.mark.go
-async def test_a_module_in_a_subdirectory_has_tags_of_its_own(vcs: VersionControl) -> None:
+async def test_module_in_a_subdirectory_has_its_own_tags(vcs: VersionControl) -> None:
     sub = ModuleVersion(f"{WIDGET}/sub", "v0.1.0")
     assert hash_go_mod(await fetch(vcs, FileKind.MOD, sub)) == hash_go_mod(f"module {WIDGET}/sub\n".encode())
     assert await vcs.versions(sub.path) == b"v0.1.0\n"
@@ -182,9 +183,7 @@ async def test_a_deleted_repository_is_not_found(vcs: VersionControl, host: GitH
     ],
 )
 @pytest.mark.skipif(shutil.which("git") is None, reason="no git command")
-async def test_a_repository_that_wants_a_login_says_how_to_let_git_use_it(
-    temp: Path, private: str, cure: str
-) -> None:
+async def test_authentication_failure_explains_how_to_pass_credentials(temp: Path, private: str, cure: str) -> None:
     async def refuse(stream: trio.SocketStream) -> None:
         await stream.receive_some()
         await stream.send_all(
@@ -214,7 +213,7 @@ async def test_a_repository_that_wants_a_login_says_how_to_let_git_use_it(
 
 
 @pytest.mark.go
-async def test_a_host_that_is_down_is_out_of_reach_and_soon_left_alone(temp: Path, host: GitHost) -> None:
+async def test_unreachable_host_opens_the_circuit_breaker(temp: Path, host: GitHost) -> None:
     env = {**host.extra_env, "GIT_CONFIG_KEY_0": "url.https://127.0.0.1:1/.insteadOf"}
     vcs = control_with(temp, env)
     with pytest.raises(Unreachable, match=r"Failed to connect|Couldn't connect|onnection refused"):
@@ -226,7 +225,7 @@ async def test_a_host_that_is_down_is_out_of_reach_and_soon_left_alone(temp: Pat
 
 
 @pytest.mark.go
-async def test_a_module_for_a_newer_go_says_which(vcs: VersionControl, host: GitHost) -> None:
+async def test_module_that_needs_a_newer_go_reports_the_version(vcs: VersionControl, host: GitHost) -> None:
     host.commit(WIDGET, {"go.mod": f"module {WIDGET}\n\ngo 1.99\n"}, "v1.5.0")
     newer = ModuleVersion(WIDGET, "v1.5.0")
     assert b"go 1.99" in await fetch(vcs, FileKind.MOD, newer)
@@ -237,7 +236,7 @@ async def test_a_module_for_a_newer_go_says_which(vcs: VersionControl, host: Git
     assert json.loads(await vcs.query(WIDGET, "latest"))["Version"] == "v1.5.0"
 
 
-# A go command of Go 1.99, which makes a zip of its own.
+# A fake `go` command for Go 1.99, which writes a recognizable zip.
 NEWER = f"""#!{sys.executable}
 import os
 print(end='{{}}')
@@ -254,7 +253,7 @@ def commit_newer(host: GitHost) -> ModuleVersion:
 
 @posix
 @pytest.mark.go
-async def test_a_toolchain_that_the_users_go_has_makes_what_needs_it(
+async def test_already_downloaded_toolchain_is_used_for_a_newer_module(
     temp: Path, host: GitHost, tmp_path: Path
 ) -> None:
     for version, text in (("1.99.0", NEWER), ("1.98.5", "#!/bin/false\n")):
@@ -270,7 +269,9 @@ async def test_a_toolchain_that_the_users_go_has_makes_what_needs_it(
 @pytest.mark.go
 @pytest.mark.skipif(sys.platform != "linux" or platform.machine() != "x86_64", reason="the toolchain is for that")
 @pytest.mark.parametrize("setting", ["auto", "local"])
-async def test_go_gets_itself_a_toolchain_from_the_node_where_it_may(temp: Path, host: GitHost, setting: str) -> None:
+async def test_toolchain_is_downloaded_from_the_node_if_gotoolchain_allows(
+    temp: Path, host: GitHost, setting: str
+) -> None:
     files = {"bin/go": NEWER.encode(), "bin/gofmt": b"", "pkg/tool/linux_amd64/any": b"", "lib/any": b""}
     log, archive = ForkableLog(), make_module_zip(TOOLCHAIN, files)
     h1 = hash1((f"{TOOLCHAIN}/{name}".encode(), hashlib.sha256(data).digest()) for name, data in files.items())
@@ -291,7 +292,7 @@ async def test_go_gets_itself_a_toolchain_from_the_node_where_it_may(temp: Path,
 
 
 @pytest.mark.go
-async def test_protocols_that_run_programs_are_not_followed(temp: Path, host: GitHost, tmp_path: Path) -> None:
+async def test_git_protocols_that_run_programs_are_refused(temp: Path, host: GitHost, tmp_path: Path) -> None:
     mark = tmp_path / "mark"
     env = {**host.extra_env, "GIT_CONFIG_KEY_0": f"url.ext::touch {mark} #.insteadOf"}
     vcs = control_with(temp, env)
@@ -301,13 +302,13 @@ async def test_protocols_that_run_programs_are_not_followed(temp: Path, host: Gi
     await vcs.aclose()
 
 
-async def test_an_option_is_no_module_path(vcs: VersionControl) -> None:
+async def test_flag_is_rejected_as_a_module_path(vcs: VersionControl) -> None:
     with pytest.raises(InvalidPath):
         await vcs.versions("-modfile=/etc/passwd")
 
 
 @pytest.mark.parametrize("path", ["127.0.0.1/x", "10.1.2.3/x", "169.254.169.254/latest", "db.internal/x"])
-async def test_hosts_inside_are_not_asked(temp: Path, path: str) -> None:
+async def test_internal_hosts_are_refused(temp: Path, path: str) -> None:
     vcs = control_with(temp, {}, go="go-is-not-needed")
     with pytest.raises(Refused, match=r"internal (host|address)"):
         await vcs.versions(path)
@@ -315,29 +316,29 @@ async def test_hosts_inside_are_not_asked(temp: Path, path: str) -> None:
 
 
 async def inside(host: str) -> list[str]:
-    """Public names but one, and an old spelling of a loopback address."""
+    """Resolve one public-looking name and a legacy spelling of the loopback address to internal addresses."""
     return {"intranet.example": ["93.184.216.34", "192.168.1.7"], "2130706433": ["127.0.0.1"]}.get(host, [])
 
 
-async def test_a_name_that_leads_inside_is_not_asked_unless_a_private_pattern_names_it() -> None:
-    rule = HostRule(Patterns("intranet.example/ours"), environ={}, resolve=inside)
+async def test_name_with_an_internal_address_is_refused_unless_it_is_private() -> None:
+    guard = HostRule(Patterns("intranet.example/ours"), environ={}, resolve=inside)
     with pytest.raises(Refused, match=r"192\.168\.1\.7"):
-        await rule.check("intranet.example/x")
-    await rule.check("intranet.example/ours")
-    await rule.check_url("https://10.0.0.1/repo", "intranet.example/ours")
+        await guard.check("intranet.example/x")
+    await guard.check("intranet.example/ours")
+    await guard.check_url("https://10.0.0.1/repo", "intranet.example/ours")
 
 
-async def test_an_address_that_a_local_proxy_made_up_is_not_inside() -> None:
+async def test_fake_ip_from_a_local_proxy_is_not_internal() -> None:
     async def fake(host: str) -> list[str]:
         return ["198.18.0.7"]
 
-    rule = HostRule(environ={}, resolve=fake)
-    await rule.check("git.example.com/x")
+    guard = HostRule(environ={}, resolve=fake)
+    await guard.check("git.example.com/x")
     with pytest.raises(Refused, match=r"internal (host|address)"):
-        await rule.check("198.18.0.7/x")
+        await guard.check("198.18.0.7/x")
 
 
-async def test_a_shared_address_is_inside_and_the_refusal_says_what_lets_it_pass() -> None:
+async def test_shared_address_space_is_internal_and_the_error_names_the_exemption() -> None:
     async def shared(host: str) -> list[str]:
         return ["100.64.1.2"]
 
@@ -359,15 +360,15 @@ async def test_a_shared_address_is_inside_and_the_refusal_says_what_lets_it_pass
         "ssh://git@intranet.example/repo",
     ],
 )
-async def test_a_repository_inside_is_refused_however_its_url_says_it(url: str) -> None:
-    rule = HostRule(environ={}, resolve=inside)
+async def test_internal_repository_url_is_refused_in_any_spelling(url: str) -> None:
+    guard = HostRule(environ={}, resolve=inside)
     with pytest.raises(Refused, match=r"internal (host|address)"):
-        await rule.check_url(url, "git.example.com/x")
-    await rule.check_url("https://github.com/x/y", "git.example.com/x")
+        await guard.check_url(url, "git.example.com/x")
+    await guard.check_url("https://github.com/x/y", "git.example.com/x")
 
 
 def program(tmp_path: Path, text: str) -> str:
-    """A go command of our own making."""
+    """Write a fake `go` command that runs the Python code `text`, and return its path."""
     file = tmp_path / "go"
     file.write_text(f"#!{sys.executable}\nimport json, os, sys, time, subprocess\n{text}\n")
     file.chmod(0o700)
@@ -375,7 +376,7 @@ def program(tmp_path: Path, text: str) -> str:
 
 
 @posix
-async def test_a_code_host_that_answers_nothing_is_not_waited_for(
+async def test_unresponsive_vcs_host_fails_the_request(
     tmp_path: Path, temp: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def getaddrinfo(*_: Any, **__: Any) -> None:
@@ -383,9 +384,9 @@ async def test_a_code_host_that_answers_nothing_is_not_waited_for(
 
     monkeypatch.setattr(trio.socket, "getaddrinfo", getaddrinfo)
     client = ProxyClient(OfflineState(), limits=replace(QUICK, unanswered=0.1, connect=1.0), environ={}, netrc={})
-    go, rule = Path(program(tmp_path, "time.sleep(600)")), HostRule(environ={}, resolve=nowhere)
+    go, guard = Path(program(tmp_path, "time.sleep(600)")), HostRule(environ={}, resolve=nowhere)
     vcs = VersionControl(
-        go, temp, offline=client.offline, hosts=rule, environ={}, settings=lambda _environ: {}, reach=client.reach
+        go, temp, offline=client.offline, hosts=guard, environ={}, settings=lambda _environ: {}, reach=client.reach
     )
     for seconds in (10, 0.5):
         with trio.fail_after(seconds), pytest.raises(Unreachable), client_waits():
@@ -394,14 +395,14 @@ async def test_a_code_host_that_answers_nothing_is_not_waited_for(
     client.close()
 
 
-def test_a_name_server_that_does_not_answer_says_nothing_of_the_module() -> None:
+def test_dns_timeout_is_unreachable_rather_than_not_found() -> None:
     lookup = "dial tcp: lookup rsc.io on 192.0.2.4:53: read udp 192.0.2.1:41454->192.0.2.4:53: i/o timeout"
     text = f'unrecognized import path "rsc.io/x": https fetch: Get "https://rsc.io/x?go-get=1": {lookup}'
     assert isinstance(explain(text, "/nowhere"), Unreachable)
 
 
 @posix
-async def test_a_deadline_kills_the_whole_tree_and_leaves_nothing(tmp_path: Path, temp: Path) -> None:
+async def test_timeout_kills_the_process_tree_and_removes_the_checkout(tmp_path: Path, temp: Path) -> None:
     pids = tmp_path / "pids"
     go = program(
         tmp_path,
@@ -419,22 +420,20 @@ async def test_a_deadline_kills_the_whole_tree_and_leaves_nothing(tmp_path: Path
 
 
 async def wait_ended(pid: int) -> None:
-    """Return when the process has ended; a killed orphan may be a zombie until init looks."""
-    with trio.fail_after(10):
-        while True:
-            try:
-                state = trio.Path("/proc") / str(pid) / "stat"
-                if (await state.read_text()).rpartition(")")[2].split()[0] == "Z":
-                    return
-            except FileNotFoundError:
-                return
-            await trio.lowlevel.checkpoint()
+    """Wait until the process has exited. A killed orphan may remain a zombie until init reaps it."""
+
+    async def has_exited() -> bool:
+        try:
+            status = await (trio.Path("/proc") / str(pid) / "stat").read_text()
+        except FileNotFoundError:
+            return True
+        return status.rpartition(")")[2].split()[0] == "Z"
+
+    await wait_until(has_exited, timeout=10)
 
 
 @posix
-async def test_the_log_says_once_that_a_repository_takes_long(
-    tmp_path: Path, temp: Path, mock_clock: MockClock
-) -> None:
+async def test_slow_run_is_logged_once(tmp_path: Path, temp: Path, mock_clock: MockClock) -> None:
     os.mkfifo(tmp_path / "started")
     go = program(tmp_path, f"open({str(tmp_path / 'started')!r}, 'w').close()\ntime.sleep(600)")
     vcs = control_with(temp, {}, go=go)
@@ -451,7 +450,7 @@ async def test_the_log_says_once_that_a_repository_takes_long(
 
 
 @posix
-async def test_a_cancelled_request_leaves_nothing(tmp_path: Path, temp: Path) -> None:
+async def test_canceled_request_removes_the_checkout(tmp_path: Path, temp: Path) -> None:
     started = tmp_path / "started"
     os.mkfifo(started)
     vcs = control_with(temp, {}, go=program(tmp_path, f"open({str(started)!r}, 'w').close()\ntime.sleep(600)"))
@@ -463,7 +462,7 @@ async def test_a_cancelled_request_leaves_nothing(tmp_path: Path, temp: Path) ->
 
 
 @posix
-async def test_a_program_that_never_stops_talking_is_killed(tmp_path: Path, temp: Path) -> None:
+async def test_endless_output_kills_the_command(tmp_path: Path, temp: Path) -> None:
     go = program(tmp_path, "while True: sys.stdout.write('x' * 65536)")
     vcs = control_with(temp, {}, go=go)
     with pytest.raises(Unavailable, match="output exceeds"):
@@ -473,7 +472,7 @@ async def test_a_program_that_never_stops_talking_is_killed(tmp_path: Path, temp
 
 @posix
 @pytest.mark.parametrize("output", ["", "[]", "{", '{"Versions": 5}', '{"Versions": [5]}'])
-async def test_nonsense_from_the_go_command_is_unavailable(tmp_path: Path, temp: Path, output: str) -> None:
+async def test_invalid_output_from_go_is_reported_as_unavailable(tmp_path: Path, temp: Path, output: str) -> None:
     vcs = control_with(temp, {}, go=program(tmp_path, f"print({output!r})"))
     with pytest.raises(Unavailable):
         await vcs.versions(WIDGET)
@@ -481,7 +480,7 @@ async def test_nonsense_from_the_go_command_is_unavailable(tmp_path: Path, temp:
 
 
 @posix
-async def test_a_file_that_is_larger_than_its_kind_may_be_is_not_delivered(tmp_path: Path, temp: Path) -> None:
+async def test_oversized_file_is_refused(tmp_path: Path, temp: Path) -> None:
     go = program(
         tmp_path,
         f"file = os.environ['GOMODCACHE'] + '/cache/download/{FileKey(V1, FileKind.MOD).url_path}'\n"
@@ -496,10 +495,8 @@ async def test_a_file_that_is_larger_than_its_kind_may_be_is_not_delivered(tmp_p
 
 
 @posix
-async def test_nothing_is_delivered_of_a_repository_inside_however_often_it_is_asked_for(
-    tmp_path: Path, temp: Path
-) -> None:
-    """The host of the module path is outside; its `go-import` answer led go to a repository that is not."""
+async def test_content_from_an_internal_repository_is_never_served(tmp_path: Path, temp: Path) -> None:
+    """The host of the module path is public, but its `go-import` tag led `go` to an internal repository."""
     go = program(
         tmp_path,
         f"file = os.environ['GOMODCACHE'] + '/cache/download/{FileKey(V1, FileKind.MOD).url_path}'\n"
@@ -514,7 +511,7 @@ async def test_nothing_is_delivered_of_a_repository_inside_however_often_it_is_a
     await vcs.aclose()
 
 
-async def test_a_missing_go_command_is_said_so(temp: Path) -> None:
+async def test_missing_go_command_is_reported(temp: Path) -> None:
     vcs = control_with(temp, {}, go="/nowhere/go")
     with pytest.raises(Unavailable, match=r"cannot start .nowhere.go"):
         await vcs.versions(WIDGET)
@@ -522,7 +519,7 @@ async def test_a_missing_go_command_is_said_so(temp: Path) -> None:
 
 
 @posix
-async def test_the_go_command_sees_nothing_of_the_users_environment(
+async def test_go_command_does_not_inherit_the_users_environment(
     tmp_path: Path, temp: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in ("GOFLAGS", "GOPRIVATE", "GITHUB_TOKEN", "SSH_AUTH_SOCK", "GOPROXY"):
@@ -535,7 +532,7 @@ async def test_the_go_command_sees_nothing_of_the_users_environment(
     assert "secret" not in env.values()
     assert env["GOPROXY"] == "direct"
     assert env["GOFLAGS"] == "-modcacherw"
-    assert "GOVCS" not in env  # go's default: git and hg, and for private modules all
+    assert "GOVCS" not in env  # Go's default: git and hg for public modules, and everything for private ones.
     assert env["GIT_ALLOW_PROTOCOL"] == "https:ssh"
     assert env["HOME"].startswith(str(temp))
     await vcs.aclose()
@@ -543,7 +540,7 @@ async def test_the_go_command_sees_nothing_of_the_users_environment(
 
 @posix
 @pytest.mark.parametrize(("insecure", "protocols"), [(WIDGET, "https:ssh:http"), ("github.com/other", "https:ssh")])
-async def test_govcs_and_goinsecure_mean_what_they_mean_to_go(
+async def test_govcs_and_goinsecure_are_passed_to_go(
     tmp_path: Path, temp: Path, insecure: str, protocols: str
 ) -> None:
     go = program(
@@ -566,27 +563,29 @@ async def test_govcs_and_goinsecure_mean_what_they_mean_to_go(
         (True, {}, "netrc"),
     ],
 )
-def test_goauth_counts_where_the_users_credentials_may_be_used(
+def test_goauth_applies_only_if_credentials_are_allowed(
     tmp_path: Path, credentials: bool, settings: dict[str, str], used: str
 ) -> None:
     assert go_environment(tmp_path, {}, settings=settings, credentials=credentials)["GOAUTH"] == used
 
 
 @pytest.mark.skipif(shutil.which("git") is None, reason="no git command")
-def test_the_users_git_says_how_repositories_are_reached_and_nothing_else(tmp_path: Path) -> None:
+def test_only_connection_settings_are_taken_from_the_users_git_config(tmp_path: Path) -> None:
     (tmp_path / ".gitconfig").write_text(
         "[user]\n\tname = me\n"
         "[http]\n\tproxy = http://proxy.example:3128\n\tsslCAInfo = ~/corp.pem\n\textraHeader = X: s3cret\n"
         '[http "https://git.example/"]\n\tsslVerify = false\n\tsslKey = /home/me/key\n'
     )
-    ways = read_git_http_config({"HOME": str(tmp_path), "PATH": os.environ["PATH"], "GIT_CONFIG_NOSYSTEM": "1"})
-    assert dict(ways) == {
+    http_config = read_git_http_config(
+        {"HOME": str(tmp_path), "PATH": os.environ["PATH"], "GIT_CONFIG_NOSYSTEM": "1"}
+    )
+    assert dict(http_config) == {
         "http.proxy": "http://proxy.example:3128",
         "http.sslcainfo": f"{tmp_path}/corp.pem",
         "http.https://git.example/.sslverify": "false",
     }
-    env = go_environment(tmp_path, {}, settings={}, git_http=ways)
-    assert set(ways) <= {
+    env = go_environment(tmp_path, {}, settings={}, git_http=http_config)
+    assert set(http_config) <= {
         (env[f"GIT_CONFIG_KEY_{i}"], env[f"GIT_CONFIG_VALUE_{i}"]) for i in range(int(env["GIT_CONFIG_COUNT"]))
     }
     assert read_git_http_config({"PATH": "/nowhere"}) == ()
@@ -600,7 +599,7 @@ async def test_go_refuses_what_govcs_forbids(host: GitHost, temp: Path) -> None:
     await vcs.aclose()
 
 
-async def test_what_a_killed_node_left_behind_is_swept(temp: Path) -> None:
+async def test_checkouts_left_by_a_killed_node_are_removed(temp: Path) -> None:
     old = temp / "vcs-old" / "mod"
     old.mkdir(parents=True)
     (old / "file").write_text("x")
@@ -613,21 +612,21 @@ async def test_what_a_killed_node_left_behind_is_swept(temp: Path) -> None:
 
 
 @pytest.mark.go
-async def test_checkouts_are_removed_when_their_time_has_come(host: GitHost, temp: Path) -> None:
+async def test_expired_checkouts_are_removed(host: GitHost, temp: Path) -> None:
     vcs = control_with(temp, host.extra_env, limits=VcsLimits(keep=0.0))
     await fetch(vcs, FileKind.MOD)
     assert list(temp.iterdir()) == []
 
 
 @pytest.mark.go
-async def test_direct_in_the_list_is_version_control(vcs: VersionControl, client: ProxyClient) -> None:
-    walk = upstream("direct", client, vcs=vcs)
+async def test_direct_entry_uses_version_control(vcs: VersionControl, client: ProxyClient) -> None:
+    upstreams = upstream("direct", client, vcs=vcs)
     sink = BytesSink()
-    source = await walk.fetch_file(FileKey(V1, FileKind.MOD), sink, delivered)
+    source = await upstreams.fetch_file(FileKey(V1, FileKind.MOD), sink, delivered)
     assert source.kind is SourceKind.VCS
-    assert (await walk.fetch_list(WIDGET))[0] == b"v1.0.0\n"
-    assert json.loads((await walk.fetch_latest(WIDGET))[0])["Version"] == "v1.0.0"
-    assert json.loads((await walk.fetch_query(WIDGET, "main"))[0])["Version"] == "v1.0.0"
+    assert (await upstreams.fetch_list(WIDGET))[0] == b"v1.0.0\n"
+    assert json.loads((await upstreams.fetch_latest(WIDGET))[0])["Version"] == "v1.0.0"
+    assert json.loads((await upstreams.fetch_query(WIDGET, "main"))[0])["Version"] == "v1.0.0"
 
 
 @pytest.mark.go
@@ -635,22 +634,22 @@ async def test_direct_in_the_list_is_version_control(vcs: VersionControl, client
     ("goproxy", "status", "is_lacking"),
     [("{0},direct", 404, True), ("{0}|direct", 500, False), ("direct", 404, False)],
 )
-async def test_what_no_proxy_has_does_not_exist_although_its_repository_cannot_be_looked_for(
+async def test_module_on_no_proxy_is_marked_as_such_if_its_repository_is_unreachable(
     fake: FakeUpstream, temp: Path, client: ProxyClient, goproxy: str, status: int, *, is_lacking: bool
 ) -> None:
     fake.fault("/", faults.status(status))
     vcs = control_with(temp, {"HTTPS_PROXY": "http://127.0.0.1:9"})
-    walk = upstream(goproxy.format(fake.url), client, vcs=vcs)
-    for _ in range(2):  # the second finds the host in an outage
+    upstreams = upstream(goproxy.format(fake.url), client, vcs=vcs)
+    for _ in range(2):  # the second request finds the host in an outage
         with pytest.raises(Unreachable) as caught:
-            await walk.fetch_latest("vanity.example/widget")
+            await upstreams.fetch_latest("vanity.example/widget")
         assert isinstance(caught.value, ProxiesLackIt) is is_lacking
     await vcs.aclose()
 
 
 @posix
-async def test_a_version_managers_go_is_not_run_in_a_checkout(tmp_path: Path, temp: Path) -> None:
-    """It would find no version there; what it stands for lies in GOROOT."""
+async def test_version_manager_shim_is_bypassed(tmp_path: Path, temp: Path) -> None:
+    """The shim would find no configured version in a checkout, so the real command in GOROOT is used."""
     (tmp_path / "bin").mkdir()
     program(tmp_path / "bin", "print(json.dumps({'Version': 'v1.0.0'}))")
     shim = program(tmp_path, "sys.exit('No version is set for command go')")
