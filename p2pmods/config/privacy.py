@@ -69,7 +69,9 @@ class Privacy:
     proxy.
     """
 
-    def __init__(self, config: Config, go: GoSettings) -> None:
+    def __init__(
+        self, config: Config, go: GoSettings, sessions: Callable[[], Iterable[PrivateLists]] = tuple
+    ) -> None:
         self._go = go
         self._from_go = tuple(key for key in KEYS if config.origins[key].startswith("go env"))
         self._decided = frozenset(KEYS[1:]).difference(
