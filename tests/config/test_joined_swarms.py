@@ -1,4 +1,4 @@
-"""The line that invites others to a swarm survives what people and programs do to a text; a wrong one is refused."""
+"""An invite survives being copied and pasted, and an invalid one is rejected."""
 
 from __future__ import annotations
 
@@ -43,41 +43,39 @@ patterns = st.lists(st.from_regex(r"(\*\.)?[a-z]{1,9}\.example(/[A-Za-z0-9*?]{1,
 addresses = st.builds(Address, st.ip_addresses().map(str), st.integers(1, 65535))
 
 
-@settings(deadline=None)  # the first pattern of a process takes long
+@settings(deadline=None)  # Generating the first pattern in a process is slow.
 @given(names, st.binary(min_size=32, max_size=32), st.lists(addresses, max_size=4), patterns)
-def test_an_invitation_tells_all_of_a_swarm(
-    name: str, secret: bytes, peers: list[Address], patterns: list[str]
-) -> None:
+def test_invite_round_trips(name: str, secret: bytes, peers: list[Address], patterns: list[str]) -> None:
     swarm = OwnSwarm(name, secret, tuple(peers), Patterns(",".join(patterns)))
     assert parse_invitation(format_invitation(swarm)) == swarm
 
 
-def test_the_longest_one_can_still_be_pasted_as_a_chat_breaks_it() -> None:
+def test_longest_invite_survives_line_wrapping_in_a_chat() -> None:
     text = ("git.corp.example/team," * MAX_PATTERNS)[: MAX_PATTERNS - 1] + "x"
     swarm = OwnSwarm("o" * 63, bytes(32), (Address("2001:db8::5", 40000),) * 4, Patterns(text))
-    line = f"p2pmods swarm join {format_invitation(swarm)}"
-    assert parse_invitation("\n> ".join(line[at : at + 72] for at in range(0, len(line), 72))) == swarm
+    invite = f"p2pmods swarm join {format_invitation(swarm)}"
+    assert parse_invitation("\n> ".join(invite[at : at + 72] for at in range(0, len(invite), 72))) == swarm
 
 
-def test_without_patterns_a_released_node_understands_it() -> None:
+def test_invite_without_patterns_uses_format_1() -> None:
     code = LINE.partition(":")[2].upper()
     assert base64.b32decode(code + "=" * (-len(code) % 8))[4] == 1
 
 
 @pytest.mark.parametrize("pattern", ["*", "*.com", "github.com", "github.com/*", "github.com/a*/x", "golang.org/x"])
-def test_a_line_that_takes_public_modules_is_refused_with_its_pattern(pattern: str) -> None:
-    line = format_invitation(replace(OFFICE, patterns=Patterns(f"git.corp.example,{pattern}")))
+def test_invite_that_matches_public_modules_is_rejected(pattern: str) -> None:
+    invite = format_invitation(replace(OFFICE, patterns=Patterns(f"git.corp.example,{pattern}")))
     with pytest.raises(UserError, match=re.escape(f"'{pattern}' matches public modules")):
-        parse_invitation(line)
+        parse_invitation(invite)
 
 
-def test_a_swarm_of_an_earlier_version_shares_no_private_path(tmp_path: Path) -> None:
+def test_team_saved_by_an_earlier_release_has_no_patterns(tmp_path: Path) -> None:
     table = {key: value for key, value in OFFICE.to_json().items() if key != "patterns"}
     (tmp_path / "swarms.json").write_text(json.dumps({"swarms": [table]}))
     assert not read_own_swarms(tmp_path)["office"].patterns
 
 
-def test_it_is_one_word_that_shells_and_chats_leave_alone() -> None:
+def test_invite_is_one_lowercase_alphanumeric_word() -> None:
     name, code = LINE.split(":")
     assert name == "office"
     assert code.isalnum()
@@ -103,7 +101,7 @@ def test_it_is_one_word_that_shells_and_chats_leave_alone() -> None:
         LINE.upper(),
     ],
 )
-def test_it_is_understood_as_people_paste_it(pasted: str) -> None:
+def test_invite_is_parsed_as_people_paste_it(pasted: str) -> None:
     assert parse_invitation(pasted) == OFFICE
 
 
@@ -112,18 +110,18 @@ def test_a_swarm_named_join_can_be_joined() -> None:
     assert parse_invitation(f"p2pmods swarm join {format_invitation(swarm)}") == swarm
 
 
-def test_the_value_of_the_setting_will_do_too() -> None:
+def test_swarm_setting_value_is_accepted_as_an_invite() -> None:
     assert parse_invitation(f"office:{OFFICE.secret.hex()}") == OwnSwarm("office", OFFICE.secret)
 
 
 @given(st.integers(0, len(LINE) - 1))
-def test_a_cut_line_joins_nothing(length: int) -> None:
+def test_truncated_invite_is_rejected(length: int) -> None:
     with pytest.raises(UserError, match="invalid invite"):
         parse_invitation(LINE[:length])
 
 
 @given(st.integers(0, len(LINE) - 1), st.sampled_from("abcxyz27:0189 é\x00"))
-def test_a_changed_letter_joins_no_other_swarm(at: int, letter: str) -> None:
+def test_changed_character_never_yields_another_team(at: int, letter: str) -> None:
     try:
         found = parse_invitation(LINE[:at] + letter + LINE[at + 1 :])
     except UserError:
@@ -132,14 +130,14 @@ def test_a_changed_letter_joins_no_other_swarm(at: int, letter: str) -> None:
 
 
 @given(st.text(max_size=200))
-def test_any_other_text_is_refused_in_one_line(text: str) -> None:
+def test_arbitrary_text_is_rejected_with_one_error(text: str) -> None:
     with pytest.raises(UserError) as refusal:
         parse_invitation(text)
     assert is_one_error(str(refusal.value))
 
 
 def invitation_of(body: bytes) -> str:
-    """What a hostile or a later p2pmods may make, with the right check sum."""
+    """Return an invite with a valid checksum, as an attacker or a later release could make."""
     return f"office:{base64.b32encode(_check('office', body) + body).decode().rstrip('=')}"
 
 
@@ -167,23 +165,23 @@ def invitation_of(body: bytes) -> str:
         *("no size", "no host", "empty pattern", "escape", "space", "umlaut", "2001 characters", "longer than it is"),
     ],
 )
-def test_a_crafted_line_is_refused(body: bytes) -> None:
+def test_crafted_invite_is_rejected(body: bytes) -> None:
     with pytest.raises(UserError) as refusal:
         parse_invitation(invitation_of(body))
     assert str(refusal.value) == NOT_WHOLE
 
 
-def test_a_line_of_a_later_version_says_so() -> None:
+def test_invite_from_a_newer_release_is_reported_as_such() -> None:
     with pytest.raises(UserError, match="newer version"):
         parse_invitation(invitation_of(b"\x03" + bytes(40)))
 
 
-def test_endless_text_is_not_even_read() -> None:
+def test_oversized_invite_is_rejected() -> None:
     with pytest.raises(UserError):
         parse_invitation("a" * 10_000_000)
 
 
-def test_the_file_is_for_its_owner_alone_and_gives_back_what_was_written(tmp_path: Path) -> None:
+def test_swarms_file_round_trips_and_is_private(tmp_path: Path) -> None:
     assert read_own_swarms(tmp_path) == {}
     write_own_swarms(tmp_path, [OFFICE])
     assert read_own_swarms(tmp_path) == {"office": OFFICE}
@@ -205,14 +203,14 @@ def test_the_file_is_for_its_owner_alone_and_gives_back_what_was_written(tmp_pat
         '{"swarms": ' + "[" * 50_000,
     ],
 )
-def test_a_damaged_file_is_named_and_left_alone(tmp_path: Path, text: str) -> None:
+def test_corrupt_swarms_file_is_reported_and_left_unchanged(tmp_path: Path, text: str) -> None:
     (tmp_path / "swarms.json").write_text(text)
     with pytest.raises(UserError, match=r"swarms\.json is damaged\nhint: delete it"):
         read_own_swarms(tmp_path)
     assert (tmp_path / "swarms.json").read_text() == text
 
 
-def test_the_same_name_with_another_secret_changes_nothing() -> None:
+def test_joining_a_different_team_with_the_same_name_is_rejected() -> None:
     with pytest.raises(UserError, match=r"different team.*\nhint: .*swarm leave office"):
         with_own_swarm({"office": OFFICE}, OwnSwarm("office", bytes(32)), PUBLIC)
     with pytest.raises(UserError, match="office: the `swarm` setting has a different team"):
@@ -221,7 +219,7 @@ def test_the_same_name_with_another_secret_changes_nothing() -> None:
         with_own_swarm({}, OFFICE, OFFICE.setting)
 
 
-def test_joining_again_takes_new_addresses_and_never_loses_the_old_ones_for_none() -> None:
+def test_rejoining_updates_addresses_but_keeps_them_if_the_invite_has_none() -> None:
     moved = OwnSwarm("office", OFFICE.secret, (Address("10.0.0.1", 3072),))
     assert with_own_swarm({"office": OFFICE}, moved, PUBLIC) == {"office": moved}
     assert with_own_swarm({"office": OFFICE}, OwnSwarm("office", OFFICE.secret), PUBLIC) == {"office": OFFICE}

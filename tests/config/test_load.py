@@ -1,4 +1,4 @@
-"""Settings: who wins over whom, where a value came from, and what a person is told about a wrong one."""
+"""Loading settings: precedence, the origin of each value, and the error messages for invalid ones."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ EVERYTHING_FROM_GO = {
 
 @pytest.fixture(autouse=True)
 def config_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """The platform's config file, in a place of this test's own."""
+    """Put the user's config file in a temporary directory, and return that directory."""
     home = tmp_path / "config"
     home.mkdir()
     monkeypatch.setattr("p2pmods.config.sources.user_config_file", lambda: home / "config.toml")
@@ -61,7 +61,7 @@ def load(
 
 
 def is_private(config: Config, path: str) -> bool:
-    """Whether no peer may hear of it."""
+    """Return whether `path` must be hidden from peers."""
     return Privacy(config, GoSettings({"GOENV": "off", "PATH": ""})).is_private(path)
 
 
@@ -69,7 +69,7 @@ def upstream_of(config: Config) -> list[str]:
     return [step.redacted for step in config.upstream]
 
 
-def test_without_anything_set_the_defaults_and_go_env_are_in_force(tmp_path: Path) -> None:
+def test_defaults_and_go_env_apply_when_nothing_is_set(tmp_path: Path) -> None:
     config = load()
     assert config.listen == Address("127.0.0.1", 3070)
     assert config.data == tmp_path / "data"
@@ -97,7 +97,7 @@ def test_a_flag_wins_over_the_environment_which_wins_over_the_file(config_home: 
     assert config.origins["sumdb"] == str(config_home / "config.toml")
 
 
-def test_the_data_directorys_own_file_is_read_instead_of_the_platforms(config_home: Path, tmp_path: Path) -> None:
+def test_config_in_the_data_directory_replaces_the_user_config(config_home: Path, tmp_path: Path) -> None:
     (config_home / "config.toml").write_text('listen = "127.0.0.1:1"\noffline = true\n')
     (tmp_path / "data").mkdir()
     (tmp_path / "data" / "config.toml").write_text('listen = "127.0.0.1:2"\n')
@@ -106,20 +106,20 @@ def test_the_data_directorys_own_file_is_read_instead_of_the_platforms(config_ho
     assert not config.offline
 
 
-def test_the_platforms_file_may_say_where_the_data_is(config_home: Path, tmp_path: Path) -> None:
+def test_user_config_can_set_the_data_directory(config_home: Path, tmp_path: Path) -> None:
     elsewhere = tmp_path / "elsewhere"
     (config_home / "config.toml").write_text(f"data = {str(elsewhere)!r}\n")
     assert load().data == elsewhere
     assert load(environ={"P2PMODS_DATA": str(tmp_path / "third")}).data == tmp_path / "third"
 
 
-def test_the_data_directorys_own_file_cannot_move_it(tmp_path: Path) -> None:
+def test_config_in_the_data_directory_cannot_set_data(tmp_path: Path) -> None:
     (tmp_path / "config.toml").write_text('data = "/elsewhere"\n')
     with pytest.raises(UsageError, match="cannot be set"):
         load({"data": str(tmp_path)})
 
 
-def test_go_is_never_asked_when_everything_that_it_would_give_is_set() -> None:
+def test_go_env_is_not_run_when_all_its_values_are_set() -> None:
     def go() -> None:
         raise AssertionError("go env was run")
 
@@ -129,16 +129,16 @@ def test_go_is_never_asked_when_everything_that_it_would_give_is_set() -> None:
 
 
 @pytest.mark.parametrize("missing", sorted(EVERYTHING_FROM_GO))
-def test_go_is_asked_once_when_a_single_value_is_missing(missing: str) -> None:
-    asked = []
+def test_go_env_runs_once_when_one_value_is_missing(missing: str) -> None:
+    calls = []
     environ = {name: text for name, text in EVERYTHING_FROM_GO.items() if name != missing}
 
     def go() -> Mapping[str, str]:
-        asked.append(1)
+        calls.append(1)
         return GO
 
     load_config({}, environ, go)
-    assert asked == [1]
+    assert calls == [1]
 
 
 @pytest.mark.parametrize(
@@ -167,7 +167,7 @@ def test_an_upload_limit_is_in_bits_or_bytes_a_second(text: str, rate: float | N
         ("100kbps", 64e3, "is below the minimum"),
     ],
 )
-def test_the_case_of_a_unit_tells_bits_from_bytes(text: str, rate: float, warning: str) -> None:
+def test_unit_case_distinguishes_bits_from_bytes(text: str, rate: float, warning: str) -> None:
     config = load(environ={"P2PMODS_UPLOAD_LIMIT": text})
     assert config.upload_limit.rate == rate
     assert [warning in notice for notice in config.notices] == ([True] if warning else [])
@@ -186,7 +186,7 @@ def test_an_upload_limit_is_automatic_unless_it_is_set() -> None:
     assert config.texts["upload_limit"] == "auto"
 
 
-def test_flags_that_switch_something_off_are_named_as_typed() -> None:
+def test_negated_flag_is_reported_as_typed() -> None:
     config = load({"mesh": False, "mdns": None})
     assert not config.mesh
     assert config.origins["mesh"] == "flag --no-mesh"
@@ -222,7 +222,7 @@ def test_flags_that_switch_something_off_are_named_as_typed() -> None:
         pytest.param("DATA", "~nobody-of-this-name/x", marks=pytest.mark.posix("a list of users' homes")),
     ],
 )
-def test_a_wrong_value_names_the_key_the_value_and_what_is_allowed(key: str, text: str) -> None:
+def test_invalid_value_error_names_the_key_value_and_allowed_values(key: str, text: str) -> None:
     with pytest.raises(UsageError) as caught:
         load(environ={f"P2PMODS_{key}": text})
     message = str(caught.value)
@@ -232,12 +232,12 @@ def test_a_wrong_value_names_the_key_the_value_and_what_is_allowed(key: str, tex
     assert key in ("API_TOKEN", "SWARM") or text in message or not text.isascii()
 
 
-def test_a_token_that_means_something_else_in_a_path_is_none() -> None:
+def test_reserved_path_element_is_rejected_as_a_token() -> None:
     with pytest.raises(UsageError, match="api_token"):
         load(environ={"P2PMODS_API_TOKEN": "cached-only"})
 
 
-def test_a_wrong_secret_is_not_repeated() -> None:
+def test_invalid_secret_is_not_echoed() -> None:
     with pytest.raises(UsageError) as caught:
         load(environ={"P2PMODS_SWARM": "corp:deadbeef"})
     assert "deadbeef" not in str(caught.value)
@@ -251,7 +251,7 @@ def test_a_wrong_secret_is_not_repeated() -> None:
         ("sumdb", "sum.golang.org ftp://ann:pass@h.example"),
     ],
 )
-def test_credentials_in_a_wrong_value_are_not_repeated(key: str, text: str) -> None:
+def test_credentials_in_an_invalid_value_are_not_echoed(key: str, text: str) -> None:
     with pytest.raises(UsageError) as raised:
         load({key: text})
     assert "pass" not in str(raised.value)
@@ -305,7 +305,7 @@ def test_a_syntax_error_names_its_cause_but_not_the_value(config_home: Path, lin
     assert "1secret12" not in str(raised.value)
 
 
-def test_lists_in_a_file_may_be_arrays_or_texts(config_home: Path) -> None:
+def test_lists_in_a_file_may_be_arrays_or_strings(config_home: Path) -> None:
     (config_home / "config.toml").write_text(
         'private = ["corp.example/*", "*.internal.example"]\n'
         'peers = ["a.example:1", "[::1]:2"]\nallowed_hosts = "Host.docker.internal"\n'
@@ -332,7 +332,7 @@ def test_a_private_setting_is_the_default_of_the_two_other_lists() -> None:
     assert config.origins["no_proxy"] == "private"
 
 
-def test_a_peer_without_a_port_has_the_one_that_nodes_take(tmp_path: Path) -> None:
+def test_peer_without_a_port_gets_the_default_port(tmp_path: Path) -> None:
     text = "10.1.2.3, seed.corp.example,[fe80::1],2001:db8::7, 10.1.2.4:99"
     hosts = ["10.1.2.3", "seed.corp.example", "fe80::1", "2001:db8::7"]
     config = load({"data": str(tmp_path)}, {"P2PMODS_PEERS": text})
@@ -348,12 +348,12 @@ def test_a_peer_without_a_port_has_the_one_that_nodes_take(tmp_path: Path) -> No
         ("a b", "value 'a b' .*invalid host"),
     ],
 )
-def test_a_peer_that_is_none_says_why(tmp_path: Path, text: str, why: str) -> None:
+def test_invalid_peer_error_gives_the_reason(tmp_path: Path, text: str, why: str) -> None:
     with pytest.raises(UsageError, match=why):
         load({"data": str(tmp_path), "peers": [text]})
 
 
-def test_a_list_set_for_itself_still_keeps_its_paths_from_peers() -> None:
+def test_no_sumdb_alone_hides_its_paths_from_peers() -> None:
     config = load(environ={"P2PMODS_NO_SUMDB": "only.example"})
     assert not config.private.matches("only.example/x")
     assert is_private(config, "only.example/x")
@@ -365,7 +365,7 @@ def test_without_a_go_command_the_upstream_is_off_and_a_notice_says_so() -> None
     assert config.sumdb is not None
     assert config.module_cache is None
     assert "`go` command was not found" in config.notices[0]
-    assert is_private(config, "corp.example/x"), "GOPRIVATE in the environment must not be lost with go"
+    assert is_private(config, "corp.example/x"), "GOPRIVATE must apply even without a `go` command"
 
 
 @pytest.mark.parametrize(
@@ -386,11 +386,11 @@ def test_a_list_that_names_only_the_node_itself_is_off_with_a_notice() -> None:
     assert "only this node" in config.notices[0]
 
 
-def test_another_node_on_another_port_is_a_fine_upstream() -> None:
+def test_node_on_another_port_is_a_valid_upstream() -> None:
     assert upstream_of(load(go=GO | {"GOPROXY": "http://127.0.0.1:4000"})) == ["http://127.0.0.1:4000"]
 
 
-def test_what_setup_recorded_is_the_upstream_and_its_address_is_never_asked(tmp_path: Path) -> None:
+def test_upstream_comes_from_the_setup_record_without_the_nodes_address(tmp_path: Path) -> None:
     record = SetupRecord(
         "http://127.0.0.1:5000",
         "http://127.0.0.1:5000|direct",
@@ -408,7 +408,7 @@ def test_what_setup_recorded_is_the_upstream_and_its_address_is_never_asked(tmp_
 @pytest.mark.parametrize(
     "text", ["", "{}", "[]", '{"node": 1, "written": 2, "before": 3, "upstream": 4, "token": 5}']
 )
-def test_a_damaged_setup_record_says_the_cure(tmp_path: Path, text: str) -> None:
+def test_corrupt_setup_record_error_has_a_hint(tmp_path: Path, text: str) -> None:
     (tmp_path / "data").mkdir()
     (tmp_path / "data" / "setup.json").write_text(text)
     with pytest.raises(UserError, match="go env -w"):
@@ -416,7 +416,7 @@ def test_a_damaged_setup_record_says_the_cure(tmp_path: Path, text: str) -> None
 
 
 @pytest.mark.parametrize("listen", ["0.0.0.0:3070", "192.0.2.1:3070", "[::]:3070", "laptop.example:3070"])
-def test_another_address_than_loopback_needs_a_token_and_a_word(listen: str) -> None:
+def test_non_loopback_address_requires_a_token_and_allow_remote(listen: str) -> None:
     with pytest.raises(UsageError, match=r"allow_remote = true and an api_token"):
         load({"listen": listen})
     with pytest.raises(UsageError, match="listen"):
@@ -427,7 +427,7 @@ def test_another_address_than_loopback_needs_a_token_and_a_word(listen: str) -> 
     assert not config.listen.is_loopback
 
 
-def test_credentials_and_secrets_are_not_in_the_texts() -> None:
+def test_credentials_and_secrets_are_not_displayed() -> None:
     config = load(
         {"upstream": "https://ann:pass@h.example/p|direct", "swarm": "corp:" + "ab" * 32},
         {"P2PMODS_API_TOKEN": "0123456789"},
@@ -439,7 +439,7 @@ def test_credentials_and_secrets_are_not_in_the_texts() -> None:
     assert config.swarm.secret == bytes.fromhex("ab" * 32)
 
 
-def test_credentials_of_the_checksum_database_are_not_in_the_texts_either() -> None:
+def test_sumdb_credentials_are_not_displayed() -> None:
     config = load({"sumdb": "sum.golang.org https://ann:pass@h.example/p?key=pass"})
     assert config.sumdb is not None
     assert config.sumdb.url == "https://ann:pass@h.example/p?key=pass"
@@ -451,9 +451,7 @@ def test_credentials_of_the_checksum_database_are_not_in_the_texts_either() -> N
     [({"CI": "true"}, False, "environment CI"), ({"CI": ""}, True, "default"),
      ({"CI": "1", "P2PMODS_MDNS": "on"}, True, "environment P2PMODS_MDNS")],
 )  # fmt: skip
-def test_in_ci_the_default_of_mdns_is_another_and_says_so(
-    environ: dict[str, str], origin: str, *, mdns: bool
-) -> None:
+def test_mdns_defaults_to_off_in_ci(environ: dict[str, str], origin: str, *, mdns: bool) -> None:
     config = load(environ=environ)
     assert (config.mdns, config.origins["mdns"]) == (mdns, origin)
 
@@ -466,7 +464,7 @@ def test_a_directory_may_have_any_name_but_one_with_control_characters(tmp_path:
             load({"data": str(tmp_path / name)})
 
 
-def test_a_byte_order_mark_is_no_part_of_a_file(config_home: Path) -> None:
+def test_byte_order_mark_is_ignored(config_home: Path) -> None:
     (config_home / "config.toml").write_text('\ufefflisten = "127.0.0.1:9"', encoding="utf-8")
     assert load().listen.port == 9
 
@@ -477,12 +475,12 @@ def test_an_empty_variable_is_not_set_except_where_empty_is_a_value() -> None:
     assert not config.private
 
 
-def test_relative_paths_in_a_file_are_meant_from_that_file(config_home: Path) -> None:
+def test_relative_paths_are_resolved_against_the_config_file(config_home: Path) -> None:
     (config_home / "config.toml").write_text('module_cache = "cache"\n')
     assert load().module_cache == config_home / "cache"
 
 
-def test_the_first_element_of_gopath_is_the_one() -> None:
+def test_first_element_of_gopath_is_used() -> None:
     sep = ";" if sys.platform == "win32" else ":"
     assert load(go=GO | {"GOPATH": f"{GO['GOPATH']}{sep}/second"}).gopath == Path(GO["GOPATH"])
 
@@ -491,7 +489,7 @@ def test_the_first_element_of_gopath_is_the_one() -> None:
     key=st.sampled_from([setting.key for setting in SETTINGS]), raw=st.text(max_size=50) | st.integers() | st.none()
 )
 def test_any_value_either_parses_or_is_a_usage_error(key: str, raw: Any) -> None:
-    setting = next(one for one in SETTINGS if one.key == key)
+    setting = next(item for item in SETTINGS if item.key == key)
     try:
         parse_given(setting, Given(raw, "a test"))
     except UsageError as error:
@@ -502,16 +500,16 @@ def test_any_value_either_parses_or_is_a_usage_error(key: str, raw: Any) -> None
 @pytest.mark.parametrize(
     ("text", "size"), [("500GB", 500 * 10**9), ("1.5 tb", 1500 * 10**9), ("1GB", 10**9), ("99999MB", 99_999 * 10**6)]
 )
-def test_a_limit_of_the_store_is_in_bytes_whatever_the_size_of_the_disk(text: str, size: int) -> None:
+def test_disk_limit_in_bytes_is_independent_of_disk_size(text: str, size: int) -> None:
     limit = load(environ={"P2PMODS_DISK_LIMIT": text}).disk_limit
     assert {limit.of(total) for total in (None, 1, 10**15)} == {size}
 
 
 @pytest.mark.parametrize(("text", "part"), [("10%", 100), ("2.5 %", 25), ("1%", 10), ("100%", 1000)])
-def test_a_limit_of_the_store_may_be_a_share_of_the_disk(text: str, part: int) -> None:
+def test_disk_limit_may_be_a_share_of_the_disk(text: str, part: int) -> None:
     limit = load(flags={"disk_limit": text}).disk_limit
     assert limit.of(1000) == part
-    assert limit.of(None) is None, "of an unknown disk nothing is removed"
+    assert limit.of(None) is None, "no limit if the disk size is unknown"
 
 
 @pytest.mark.parametrize(
@@ -535,12 +533,12 @@ def test_a_limit_of_the_store_may_be_a_share_of_the_disk(text: str, part: int) -
         *(10, 0, True, 0.5, ["10%"]),
     ],
 )
-def test_a_limit_of_another_form_is_refused(raw: object) -> None:
+def test_invalid_disk_limit_is_rejected(raw: object) -> None:
     with pytest.raises(UsageError, match="20GB"):
         parse_given(BY_KEY["disk_limit"], Given(raw, "a test"))
 
 
-def test_there_is_a_limit_unless_somebody_says_that_there_is_none() -> None:
+def test_disk_limit_applies_unless_turned_off() -> None:
     for flags in ({}, {"disk_limit": "auto"}, {"disk_limit": "AUTO"}):
         limit = load(flags=flags).disk_limit
         assert (limit.of(10**15), limit.of(10**9), limit.of(None)) == (10 * 10**9, 10**8, 10 * 10**9)
@@ -550,25 +548,25 @@ def test_there_is_a_limit_unless_somebody_says_that_there_is_none() -> None:
         assert load(flags={"disk_limit": config.texts["disk_limit"]}).disk_limit == config.disk_limit
 
 
-def test_a_seed_may_hold_more_unless_somebody_says_how_much() -> None:
+def test_seed_has_a_larger_default_disk_limit() -> None:
     limit = load(flags={"seed": True}).disk_limit
     assert (limit.of(10**15), limit.of(10**9)) == (100 * 10**9, 5 * 10**8)
     assert load(flags={"seed": True, "disk_limit": "2GB"}).disk_limit.of(10**15) == 2 * 10**9
 
 
 @pytest.mark.parametrize(("size", "share"), [(0, None), (-1, None), (None, 0.0), (None, 1.1), (10**9, -0.1)])
-def test_a_limit_that_would_empty_the_store_cannot_be_made(size: int | None, share: float | None) -> None:
+def test_disk_limit_rejects_out_of_range_values(size: int | None, share: float | None) -> None:
     with pytest.raises(ValueError, match=r"invalid (disk limit|share)"):
         DiskLimit(size, share)
 
 
-def test_nobody_is_a_seed_who_does_not_say_so() -> None:
+def test_seed_is_off_by_default() -> None:
     assert not load().seed
     assert load(environ={"P2PMODS_SEED": "on"}).seed
 
 
 @pytest.mark.parametrize(("text", "value"), [("auto", None), ("AUTO", None), ("yes", True), ("off", False)])
-def test_whether_a_connection_is_metered_is_told_by_the_machine_or_by_the_user(text: str, value: bool | None) -> None:
+def test_metered_is_automatic_unless_set(text: str, value: bool | None) -> None:
     assert load().metered is None
     config = load(flags={"metered": text})
     assert config.metered is value
@@ -579,7 +577,7 @@ def test_whether_a_connection_is_metered_is_told_by_the_machine_or_by_the_user(t
 
 @pytest.mark.posix("no such permissions")
 @pytest.mark.parametrize(
-    ("text", "mode", "directory", "is_told"),
+    ("text", "mode", "directory", "warns"),
     [
         ('api_token = "0123456789"', 0o644, 0o755, True),
         (f'swarm = "corp:{"5a" * 32}"', 0o604, 0o755, True),
@@ -590,16 +588,16 @@ def test_whether_a_connection_is_metered_is_told_by_the_machine_or_by_the_user(t
     ],
     ids=["token", "swarm", "password", "own file", "own directory", "no secret"],
 )
-def test_a_secret_that_others_can_read_is_told_with_the_cure(
-    config_home: Path, text: str, mode: int, directory: int, is_told: bool
+def test_secret_readable_by_others_causes_a_warning_with_a_fix(
+    config_home: Path, text: str, mode: int, directory: int, warns: bool
 ) -> None:
     file = config_home / "config.toml"
     file.write_text(text)
     file.chmod(mode)
     config_home.chmod(directory)
-    told = [notice for notice in load().notices if "readable by other users" in notice]
-    assert [notice.endswith(f"`chmod 600 {file}`") for notice in told] == [True] * is_told
-    assert not any("0123456789" in notice or "5a5a" in notice for notice in told)
+    warnings = [notice for notice in load().notices if "readable by other users" in notice]
+    assert [notice.endswith(f"`chmod 600 {file}`") for notice in warnings] == [True] * warns
+    assert not any("0123456789" in notice or "5a5a" in notice for notice in warnings)
 
 
 def test_a_list_over_several_lines_is_one_list(config_home: Path) -> None:
@@ -615,7 +613,7 @@ def test_a_pattern_that_protects_nothing_is_refused() -> None:
             load(environ={f"P2PMODS_{key.upper()}": "a.example corp"})
 
 
-def test_what_gos_settings_hold_in_vain_is_a_notice_and_no_error() -> None:
+def test_unmatchable_go_pattern_is_a_notice_not_an_error() -> None:
     config = load(go=GO | {"GOPRIVATE": "a.example, b.example", "GONOPROXY": "a.example, b.example"})
     assert [notice.partition(" ")[0] for notice in config.notices] == ["GOPRIVATE"]
     assert is_private(config, "b.example/x")
@@ -629,13 +627,13 @@ def test_without_a_go_command_its_env_file_still_counts(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("encoding", "named"), [("utf-16", "is UTF-16"), ("cp1252", "not valid UTF-8")])
-def test_a_file_in_another_encoding_is_named_with_the_cure(config_home: Path, encoding: str, named: str) -> None:
+def test_config_in_another_encoding_is_reported_with_a_hint(config_home: Path, encoding: str, named: str) -> None:
     (config_home / "config.toml").write_bytes('data = "/b\u00fccher"\r\n'.encode(encoding))
     with pytest.raises(UsageError, match=rf"{named}.*\nhint: save it as UTF-8$"):
         load()
 
 
-def test_a_swarm_with_a_capital_in_its_name_is_told_what_names_hold() -> None:
+def test_uppercase_team_name_error_lists_the_allowed_characters() -> None:
     with pytest.raises(UsageError, match="lowercase letters") as caught:
         load(environ={"P2PMODS_SWARM": f"School:{'5a' * 32}"})
     assert "5a5a" not in str(caught.value)
@@ -666,6 +664,6 @@ def test_a_cooldown_is_in_days(raw: object, days: int) -> None:
 @pytest.mark.parametrize(
     "raw", ["", "7", 7, True, 7.0, "-1d", "366d", "53w", "1y", "1 year", "7h", "7dd", "d", "7d 1w", ["7d"]]
 )
-def test_a_cooldown_of_another_form_is_refused(raw: object) -> None:
+def test_invalid_cooldown_is_rejected(raw: object) -> None:
     with pytest.raises(UsageError, match=r"cooldown .*\nhint: .* 7d"):
         parse_given(BY_KEY["cooldown"], Given(raw, "a test"))

@@ -1,4 +1,4 @@
-"""What a machine may be called, whatever its host name and the people who set it come up with."""
+"""Machine names are safe to display, whether they come from the host name or from a setting."""
 
 from __future__ import annotations
 
@@ -43,17 +43,17 @@ def named(raw: Any, data: Path) -> tuple[str | None, str]:
         ("\udcff\udcfe", ""),
     ],
 )
-def test_a_host_name_becomes_a_name_that_harms_nobody(host: str, name: str) -> None:
+def test_host_name_is_sanitized(host: str, name: str) -> None:
     assert name_of_host(host) == name
 
 
 @given(st.text())
-def test_whatever_the_host_name_its_name_can_be_told(host: str) -> None:
+def test_any_host_name_yields_a_valid_or_empty_name(host: str) -> None:
     name = name_of_host(host)
     assert not name or is_machine_name(name)
 
 
-def test_a_name_is_the_hosts_unless_it_is_set_or_off(tmp_path: Path) -> None:
+def test_name_defaults_to_the_host_name_unless_set_or_off(tmp_path: Path) -> None:
     assert named("Ada's laptop", tmp_path) == ("Ada's laptop", "Ada's laptop")
     assert named("auto", tmp_path) == named(None, tmp_path) == (None, "auto")
     assert named("off", tmp_path) == ("", "off")
@@ -65,7 +65,7 @@ def test_a_name_that_could_mislead_is_refused(raw: str, tmp_path: Path) -> None:
         named(raw, tmp_path)
 
 
-def test_a_damaged_file_of_names_is_none(tmp_path: Path) -> None:
+def test_corrupt_names_file_is_read_as_empty(tmp_path: Path) -> None:
     assert read_names(tmp_path) == {}
     for text in ("{", "[]", "3", '{"a": 3}', '{"a": null}', "[" * 100_000):
         (tmp_path / FILE_NAME).write_text(text)
@@ -74,7 +74,7 @@ def test_a_damaged_file_of_names_is_none(tmp_path: Path) -> None:
     assert read_names(tmp_path) == {ANN: "ada"}
 
 
-def test_a_name_stands_with_the_id_that_proves_it() -> None:
+def test_name_is_shown_with_the_short_node_id() -> None:
     assert (
         with_names(f"from {ANN}, signed by {'b' * 52}", {ANN: "ada"}) == f"from ada (aaaaaaaa), signed by {'b' * 52}"
     )

@@ -1,4 +1,4 @@
-"""What people type and paste as a private pattern protects what it means, or is refused with the right spelling."""
+"""A typed or pasted private pattern either protects what the user meant or is rejected with a suggestion."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ SECRET = "git.corp.example/team/secret"
         "*",
     ],
 )
-def test_what_is_pasted_protects_what_it_means(text):
+def test_pasted_pattern_matches_the_intended_path(text):
     patterns = parse_typed(text)
     assert patterns.matches(SECRET)
     assert "pa55word" not in str(patterns)
@@ -68,7 +68,7 @@ def test_a_clone_url_protects_no_more_than_its_repository():
     assert not patterns.matches("github.com/corp/other")
 
 
-def test_a_name_with_letters_of_its_own_is_known_by_its_ascii_form():
+def test_internationalized_host_matches_its_punycode_form():
     assert parse_typed("*.b\u00fccher.example").matches("git.xn--bcher-kva.example/x")
 
 
@@ -85,24 +85,24 @@ def test_a_name_with_letters_of_its_own_is_known_by_its_ascii_form():
         ("!!", "git.corp.example"),
     ],
 )
-def test_what_can_match_nothing_is_refused_with_the_right_spelling(text, spelling):
+def test_unmatchable_pattern_is_rejected_with_a_suggestion(text, spelling):
     with pytest.raises(ValueError, match="matches no module path") as caught:
         parse_typed(text)
     assert str(caught.value).removesuffix("?)").endswith(spelling)
 
 
 @pytest.mark.parametrize("text", ["", " ", ",", "none", "off"])
-def test_nothing_is_private_when_that_is_said(text):
+def test_empty_values_make_nothing_private(text):
     assert not parse_typed(text)
 
 
-def test_what_go_takes_is_never_refused_and_protects_what_it_means():
+def test_go_patterns_are_never_rejected_and_match_the_intended_path():
     patterns = parse_gos("a.example, git.corp.example,corp,[")
     assert str(patterns) == "a.example, git.corp.example,corp,["
     assert patterns.matches(SECRET)
 
 
-def test_what_matches_nothing_for_go_is_told_with_the_right_spelling():
+def test_unmatchable_go_pattern_is_reported_with_a_suggestion():
     problem = problem_of_gos("GOPRIVATE", "a.example, git.corp.example")
     assert "' git.corp.example'" in problem
     assert "hint: set GOPRIVATE=a.example,git.corp.example" in problem
@@ -111,6 +111,6 @@ def test_what_matches_nothing_for_go_is_told_with_the_right_spelling():
 
 
 @given(st.text("ab.*?[]^-\\/@:,; '\"\u00fc%#\n", max_size=20))
-def test_no_text_breaks_the_reader_or_passes_in_vain(text):
-    understood = understand(text)
-    assert bool(understood.patterns) <= any(map(can_match, understood.patterns))
+def test_arbitrary_text_never_raises_or_yields_only_unmatchable_patterns(text):
+    parsed = understand(text)
+    assert bool(parsed.patterns) <= any(map(can_match, parsed.patterns))

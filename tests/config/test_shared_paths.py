@@ -1,4 +1,4 @@
-"""A private path belongs to one swarm, and a swarm takes no public modules from the checksum database."""
+"""A private path belongs to at most one team, and a team's patterns cannot cover public modules."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def swarm(name: str, patterns: str) -> OwnSwarm:
 TEAM, OTHER = swarm("team", "git.corp.example"), swarm("other", "*.corp.example,lib.example")
 
 
-def test_the_first_joined_swarm_whose_patterns_match_has_the_path() -> None:
+def test_path_belongs_to_the_first_joined_team_that_matches() -> None:
     shared = SharedPaths(swarms=(TEAM, OTHER))
     assert shared.owner("git.corp.example/a") == TEAM.setting
     assert shared.owner("www.corp.example/a") == OTHER.setting
@@ -29,7 +29,7 @@ def test_the_first_joined_swarm_whose_patterns_match_has_the_path() -> None:
     assert note.startswith("git.corp.example is shared only with team team")
 
 
-def test_what_an_explicit_setting_names_stays_closed() -> None:
+def test_explicit_private_setting_excludes_paths_from_sharing() -> None:
     shared = SharedPaths(Patterns("git.corp.example/secret,lib.example"), (TEAM, OTHER))
     assert shared.owner("git.corp.example/secret") is None
     assert shared.matches("git.corp.example/secret")
@@ -40,14 +40,14 @@ def test_what_an_explicit_setting_names_stays_closed() -> None:
     assert "`private`" in note
 
 
-def test_gos_own_settings_close_nothing() -> None:
+def test_goprivate_does_not_exclude_paths_from_sharing() -> None:
     environ = {"GOPRIVATE": "git.corp.example", "GOENV": "off", "PATH": ""}
     assert SharedPaths.of(load_config({}, environ, lambda: environ), [TEAM]).owner("git.corp.example/a")
     explicit = load_config({"private": "git.corp.example"}, environ, lambda: environ)
     assert SharedPaths.of(explicit, [TEAM]).owner("git.corp.example/a") is None
 
 
-def test_of_goprivate_a_swarm_takes_what_is_nobody_elses() -> None:
+def test_team_takes_only_the_goprivate_patterns_that_are_not_public() -> None:
     patterns, notes = shared_by_go("*,git.corp.example, github.com/corp,github.com,none,b\u00fcro.example")
     assert str(patterns) == "git.corp.example,github.com/corp,xn--bro-hoa.example"
     assert [note.partition(": ")[2].split()[0] for note in notes] == ["'*'", "'github.com'"]
@@ -56,7 +56,7 @@ def test_of_goprivate_a_swarm_takes_what_is_nobody_elses() -> None:
 
 
 @pytest.mark.parametrize("text", ["corp", "*", "gitlab.com", "a.example,*.org", "x" * 10_000 + ".example", "a b"])
-def test_typed_patterns_that_will_not_do_are_refused_in_one_line(text: str) -> None:
+def test_invalid_team_patterns_are_rejected_with_one_error(text: str) -> None:
     with pytest.raises(ValueError, match=r"(like|such as|as in) \S+|too long") as refusal:
         parse_shared(text)
     assert "\n" not in str(refusal.value).replace("\nhint: ", "", 1)
@@ -65,5 +65,5 @@ def test_typed_patterns_that_will_not_do_are_refused_in_one_line(text: str) -> N
 @pytest.mark.parametrize(
     ("text", "found"), [("", ""), ("none", ""), ("https://git.corp.example/a", "git.corp.example/a")]
 )
-def test_typed_patterns_are_understood_as_in_the_settings(text: str, found: str) -> None:
+def test_team_patterns_are_normalized_like_settings(text: str, found: str) -> None:
     assert str(parse_shared(text)) == found

@@ -1,4 +1,4 @@
-"""A go command's arguments and settings say which go.mod and go.sum it reads."""
+"""A `go` command's arguments and settings determine which go.mod and go.sum files it reads."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from p2pmods.gocmd.arguments import GoCommand
 
 @pytest.fixture
 def module(tmp_path):
-    """One of two modules of a workspace."""
+    """One of the two modules of a workspace."""
     for name in "ab":
         (tmp_path / name / "sub").mkdir(parents=True)
         for file in ("go.mod", "other.mod"):
@@ -53,11 +53,11 @@ def sums(command):
         ("mod tidy -modfile=go.mod", {"GOFLAGS": "-modfile=other.mod"}, "a/go.sum"),
     ],
 )
-def test_which_go_sum_counts(module, line, environment, expected):
+def test_arguments_and_environment_select_the_go_sum(module, line, environment, expected):
     assert sums(go(line, module, **environment)) == expected
 
 
-def test_what_go_env_wrote_counts(module):
+def test_go_env_file_selects_the_go_sum(module):
     (module / "env").write_text("GOFLAGS=-modfile=other.mod\nGOWORK=off\n")
     assert sums(go("build", module, GOENV=str(module / "env"), GOFLAGS="")) == "a/other.sum"
 
@@ -66,12 +66,12 @@ def test_a_go_sum_without_a_go_mod_does_not_hide_that_of_the_module(module):
     assert sums(go("get", module / "sub")) == "a/go.sum"
 
 
-def test_a_directory_that_was_deleted_is_not_taken_for_the_one_above(module):
+def test_deleted_directory_does_not_fall_back_to_its_parent(module):
     assert sums(go("build", module / "gone")) is None
 
 
 @pytest.mark.posix("symbolic links")
-def test_a_workspace_is_looked_for_above_the_link_that_the_shell_followed(module, tmp_path_factory):
+def test_workspace_search_follows_pwd_rather_than_the_symlink_target(module, tmp_path_factory):
     link = tmp_path_factory.mktemp("elsewhere") / "link"
     link.symlink_to(module)
     assert sums(go("build", module, PWD=str(link))) == "link/go.sum"
@@ -79,13 +79,13 @@ def test_a_workspace_is_looked_for_above_the_link_that_the_shell_followed(module
 
 
 @pytest.mark.posix("named pipes")
-def test_nobody_waits_for_a_pipe(module):
+def test_fifo_as_go_work_does_not_block(module):
     os.mkfifo(module / "pipe.work")
     with pytest.raises(UserError, match="not a regular file"):
         sums(go("build", module, GOWORK=str(module / "pipe.work")))
 
 
-def test_a_go_mod_that_changes_while_it_is_read_is_not_believed(module, monkeypatch):
+def test_go_mod_that_changes_while_being_read_is_rejected(module, monkeypatch):
     files = go("get", module).find_files()
 
     def shorten(path):
@@ -108,7 +108,7 @@ def test_a_go_mod_that_changes_while_it_is_read_is_not_believed(module, monkeypa
         ("list example.com/x", True),
     ],
 )
-def test_a_question_about_one_module_is_none_about_the_project(line, loads):
+def test_query_about_named_modules_does_not_load_the_project(line, loads):
     assert go(line).loads_project is loads
 
 
@@ -124,5 +124,5 @@ def test_a_question_about_one_module_is_none_about_the_project(line, loads):
         ("mod -C a download -x", "go mod download"),
     ],
 )
-def test_what_is_shown_of_a_command_has_no_secret(line, shown):
+def test_displayed_command_omits_secrets(line, shown):
     assert str(go(line)) == shown

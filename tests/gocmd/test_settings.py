@@ -1,4 +1,4 @@
-"""go's settings as files: read as go reads them, and seen to change at once."""
+"""Go's env files are read as the `go` command reads them, and changes are noticed immediately."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ NAMES = ("GOPRIVATE", "GONOSUMDB", "GOSUMDB", "GOPROXY")
 
 
 class Clock:
-    """A millisecond passes between two questions."""
+    """A fake clock that advances by a millisecond on every call."""
 
     now = 100.0
 
@@ -64,11 +64,11 @@ TEXT = "# GOPRIVATE=no.example\nGOPRIVATE=old.example\nnonsense\n=x\n gopath=x\n
     ],
     ids=["plain", "no last newline", "mark", "UTF-16", "CRLF", "PowerShell", "damaged"],
 )
-def test_a_file_says_what_it_means_however_it_was_saved(data):
+def test_env_file_is_parsed_in_any_encoding_and_line_ending(data):
     assert parse_env_file(data) == {"GOPRIVATE": "a.example", "GOFLAGS": "-a=b"}
 
 
-def test_the_environment_goes_before_the_file_and_an_empty_variable_is_none(tmp_path):
+def test_environment_overrides_the_file_unless_empty(tmp_path):
     (tmp_path / "env").write_text("GOPRIVATE=file.example\n")
     environ = {"GOENV": str(tmp_path / "env"), "PATH": ""}
     assert GoSettings(environ).get("GOPRIVATE") == "file.example"
@@ -76,14 +76,14 @@ def test_the_environment_goes_before_the_file_and_an_empty_variable_is_none(tmp_
     assert GoSettings(environ | {"GOPRIVATE": "shell.example"}).get("GOPRIVATE") == "shell.example"
 
 
-def test_the_file_of_the_installation_comes_last(tmp_path):
+def test_goroot_env_file_has_the_lowest_precedence(tmp_path):
     (tmp_path / "go.env").write_text("GOPRIVATE=all.example\nGONOSUMDB=all.example\n")
     (tmp_path / "env").write_text(f"GOPRIVATE=mine.example\nGOROOT={tmp_path}\n")
     settings = GoSettings({"GOENV": str(tmp_path / "env"), "PATH": ""})
     assert (settings.get("GOPRIVATE"), settings.get("GONOSUMDB")) == ("mine.example", "all.example")
 
 
-def test_a_change_is_seen_at_the_next_question(tmp_path):
+def test_change_is_seen_by_the_next_query(tmp_path):
     file = tmp_path / "env"
     settings = GoSettings({"GOENV": str(file), "PATH": ""}, monotonic=(clock := Clock()))
     assert values(settings) == [""]
@@ -93,8 +93,8 @@ def test_a_change_is_seen_at_the_next_question(tmp_path):
     assert values(settings)[0] == "a.example"
 
 
-def test_what_was_private_stays_so_while_go_writes_its_file(tmp_path):
-    """go empties the file and then writes it."""
+def test_old_values_still_apply_while_go_rewrites_its_file(tmp_path):
+    """The `go` command truncates the file before it writes the new contents."""
     file = tmp_path / "env"
     file.write_text("GOPRIVATE=a.example\n")
     settings = GoSettings({"GOENV": str(file), "PATH": ""}, monotonic=(clock := Clock()))
@@ -114,11 +114,11 @@ def test_a_second_change_with_the_same_time_and_size_is_seen(tmp_path):
     settings = GoSettings({"GOENV": str(file), "PATH": ""}, monotonic=Clock())
     settings._seen = settings._look()
     file.write_text("GOPRIVATE=b.example\n")
-    settings._seen = settings._look()  # as if nothing could be told from outside
+    settings._seen = settings._look()  # Pretend that the file's status did not change.
     assert values(settings)[0] == "b.example"
 
 
-def test_a_file_that_cannot_be_read_for_the_moment_says_what_it_said(tmp_path, monkeypatch):
+def test_temporarily_unreadable_file_keeps_its_last_values(tmp_path, monkeypatch):
     file = tmp_path / "env"
     file.write_text("GOPRIVATE=a.example\n")
     settings = GoSettings({"GOENV": str(file), "PATH": ""}, monotonic=Clock())
@@ -130,7 +130,7 @@ def test_a_file_that_cannot_be_read_for_the_moment_says_what_it_said(tmp_path, m
     assert values(settings) == ["a.example"]
 
 
-def test_nothing_is_asked_of_a_file_that_is_none(tmp_path):
+def test_fifo_as_env_file_is_not_read(tmp_path):
     if not hasattr(os, "mkfifo"):
         pytest.skip("no FIFOs here")
     os.mkfifo(tmp_path / "env")
@@ -138,7 +138,7 @@ def test_nothing_is_asked_of_a_file_that_is_none(tmp_path):
 
 
 @pytest.mark.go
-def test_the_go_command_itself_says_the_same(tmp_path):
+def test_settings_agree_with_the_go_command(tmp_path):
     go = find_go(os.environ)
     if go is None:
         pytest.skip("no go command")
@@ -148,15 +148,15 @@ def test_the_go_command_itself_says_the_same(tmp_path):
     for text in ("a.example", "b.example,*.c.example"):
         subprocess.run([go, "env", "-w", f"GOPRIVATE={text}", "GOPROXY=off"], env=environ, check=True)
         assert settings.get("GOPRIVATE") == text
-        said = read_go_env(go, NAMES, environ)
+        go_env = read_go_env(go, NAMES, environ)
         assert {name: settings.get(name) for name in ("GOSUMDB", "GOPROXY")} == {
-            name: said[name] for name in ("GOSUMDB", "GOPROXY")
+            name: go_env[name] for name in ("GOSUMDB", "GOPROXY")
         }
     subprocess.run([go, "env", "-u", "GOPRIVATE"], env=environ, check=True)
     assert settings.get("GOPRIVATE") == ""
 
 
-def test_many_questions_at_once_are_one_look_at_the_files(tmp_path, monkeypatch):
+def test_rapid_queries_do_not_recheck_the_files(tmp_path, monkeypatch):
     settings = GoSettings({"GOENV": str(tmp_path / "env"), "PATH": ""}, monotonic=lambda: 100.0)
     monkeypatch.setattr(settings, "_look", None)
     assert values(settings) == [""]

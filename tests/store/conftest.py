@@ -1,3 +1,5 @@
+"""Fixtures for the store's tests: a data directory, an open store and a fake clock."""
+
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
@@ -13,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class Clock:
-    """Unix time that a test moves."""
+    """A fake Unix clock that tests advance by setting `now`."""
 
     def __init__(self) -> None:
         self.now = 1_700_000_000.0

@@ -19,9 +19,9 @@ STEPS = ("open", "write", "fsync", "replace", "mkdir", "lstat", "fstat", "close"
 
 
 def commit_zip(data: Path) -> None:
-    """A store that holds a `.mod` commits the zip. Between the markers lies what is to be disturbed."""
+    """Commit a zip to a store that has its `.mod`. Faults are injected between the two marker calls."""
     store = Store.open(data)
-    os.getppid()  # a system call that nothing else makes: the marker for strace
+    os.getppid()  # Nothing else makes this system call, so it serves as a marker for strace.
     try:
         put(store, key("zip"), proven=True)
         print("committed")
@@ -32,7 +32,7 @@ def commit_zip(data: Path) -> None:
 
 
 def kill_at(step: str, count: int, *, after: bool) -> None:
-    """From now on the `count`th call of os.<step> is the last thing that this process does."""
+    """Kill this process before or after its `count`th call of `os.<step>` from now on."""
     real: Callable[..., Any] = getattr(os, step)
     calls = 0
 
@@ -50,7 +50,7 @@ def kill_at(step: str, count: int, *, after: bool) -> None:
 
 
 def kill_everywhere(template: Path, results: Path) -> None:
-    """One child for each step, killed before or after it, in a data directory of its own."""
+    """Kill a child before and after every step of a commit, each in its own copy of the data directory."""
     for step in STEPS:
         for after in (False, True):
             count = 1
@@ -62,7 +62,7 @@ def kill_everywhere(template: Path, results: Path) -> None:
 
 
 def killed_in_child(template: Path, data: Path, step: str, count: int, after: bool) -> bool:
-    """False when the commit was over before the `count`th such step."""
+    """Run a commit in a child. Return False if it finished before the `count`th call of `step`."""
     shell_copy(template, data)
     child = os.fork()
     if child == 0:

@@ -1,4 +1,4 @@
-"""Files to put into a store, made the honest way: through the checks of `trust`."""
+"""Sample files for the store's tests, built through the real checks in `p2pmods.trust`."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def key(kind: str, module: ModuleVersion = WIDGET) -> FileKey:
 
 
 def content_of(file: FileKey, note: str = "") -> bytes:
-    """Valid bytes for `file`; another `note` makes other ones."""
+    """Return valid contents for `file`. A different `note` gives different contents."""
     module = file.module
     match file.kind:
         case FileKind.INFO:
@@ -62,7 +62,7 @@ def verified(file: FileKey, data: bytes, *, proven: bool = False, source: Source
 
 
 def put(store: Store, file: FileKey, *, note: str = "", proven: bool = False) -> StoredFile:
-    """Receive and commit one file as the fetcher would: a zip through a temp, the small ones from memory."""
+    """Commit one file as a download would: a zip through a temporary file, and metadata from memory."""
     data = content_of(file, note)
     if file.kind is not FileKind.ZIP:
         return store.commit(verified(file, data, proven=proven), data)

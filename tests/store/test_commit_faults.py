@@ -1,4 +1,4 @@
-"""A commit that is disturbed at any step leaves the old or the new, never something torn, and never a mess."""
+"""A commit that fails or is killed at any step leaves the old state or the new one, and no stray files."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ from tests.store.samples import content_of, key, put, put_all, verified
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-MOST = 5  # calls of one system call that are disturbed, each in a process of its own
+MOST = 5  # approximate number of calls per system call to inject a fault into, each in its own process
 REPOSITORY = Path(__file__).parents[2]
 
 
 @pytest.fixture
 def template(tmp_path: Path) -> Path:
-    """A data directory that holds a `.mod`."""
+    """A data directory that contains one `.mod` file."""
     data = tmp_path / "template"
     store = Store.open(data)
     put(store, key("mod"), proven=True)
@@ -39,21 +39,24 @@ def template(tmp_path: Path) -> Path:
 
 
 def check_old_or_new(data: Path) -> bool:
-    """Open the store after the crash: the .mod is there, the zip whole or not at all, and it can be committed."""
+    """Check the store after a crash, and return whether the zip was committed.
+
+    The `.mod` must be present, the zip must be complete or absent, and a new commit must succeed.
+    """
     store = Store.open(data)
     try:
         assert not list((data / "tmp").iterdir())
         mod = trio.run(store.get, key("mod"))
         assert mod is not None
         zipped = trio.run(store.get, key("zip"))
-        place = store.modules / key("zip").url_path
-        assert (zipped is not None) == place.exists()
+        path = store.modules / key("zip").url_path
+        assert (zipped is not None) == path.exists()
         if zipped is not None:
-            assert place.read_bytes() == content_of(key("zip"))
+            assert path.read_bytes() == content_of(key("zip"))
         assert not list((data / "quarantine").iterdir())
         assert put(store, key("zip"), proven=True).proven
         put(store, key("info"))
-        assert (place.parent / "list").read_text() == "v1.2.3\n"
+        assert (path.parent / "list").read_text() == "v1.2.3\n"
         return zipped is not None
     finally:
         store.close()
@@ -79,7 +82,7 @@ def test_kill_at_every_step_of_a_commit_leaves_the_old_or_the_new(template: Path
     assert outcomes["replace-1-after"]
 
 
-# System calls, SQLite's own among them
+# Faults injected into system calls with strace, including SQLite's calls
 
 
 def strace(data: Path, *options: str) -> subprocess.CompletedProcess[str]:
@@ -94,7 +97,10 @@ def strace(data: Path, *options: str) -> subprocess.CompletedProcess[str]:
 
 
 def occurrences(template: Path, tmp_path: Path, names: tuple[str, ...]) -> dict[str, range]:
-    """For each system call, which of its calls (counted from the start of the process) are in the commit: some."""
+    """Return, for each system call, a sample of the call numbers that fall within the commit.
+
+    Calls are counted from the start of the process.
+    """
     data, log = tmp_path / "counting", tmp_path / "strace.log"
     shutil.copytree(template, data)
     done = strace(data, "-o", str(log), "-e", f"trace=getppid,{','.join(names)}")
@@ -114,7 +120,7 @@ needs_strace = pytest.mark.skipif(shutil.which("strace") is None, reason="strace
 
 
 @needs_strace
-def test_kill_at_every_system_call_that_changes_a_disk(template: Path, tmp_path: Path) -> None:
+def test_kill_at_every_disk_system_call_leaves_a_consistent_store(template: Path, tmp_path: Path) -> None:
     names = ("fsync", "fdatasync", "rename", "pwrite64")
     killed = 0
     for name, counts in occurrences(template, tmp_path, names).items():
@@ -129,24 +135,22 @@ def test_kill_at_every_system_call_that_changes_a_disk(template: Path, tmp_path:
 
 @needs_strace
 @pytest.mark.parametrize("name", ["pwrite64", "fsync", "rename"])
-def test_a_full_or_failing_disk_under_any_system_call_is_a_clear_refusal(
-    template: Path, tmp_path: Path, name: str
-) -> None:
+def test_disk_error_in_any_system_call_is_reported_clearly(template: Path, tmp_path: Path, name: str) -> None:
     for count in occurrences(template, tmp_path, (name,))[name]:
-        error, words = ("EIO", "I/O error") if name == "fsync" else ("ENOSPC", "full")
+        error, message = ("EIO", "I/O error") if name == "fsync" else ("ENOSPC", "full")
         data = tmp_path / f"{name}-{count}"
         shutil.copytree(template, data)
         done = strace(data, "-o", os.devnull, "-e", f"inject={name}:error={error}:when={count}")
         assert done.returncode == 0, done.stderr
-        assert done.stdout == "committed\n" or words in done.stdout
+        assert done.stdout == "committed\n" or message in done.stdout
         check_old_or_new(data)
 
 
-# The same without strace, on every system
+# Faults injected without strace, which works on every operating system
 
 
 class Fault:
-    """Makes the `count`th call of os.<step> fail."""
+    """Makes the `count`th call of `os.<step>` fail with the errno `number`."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, step: str, count: int, number: int) -> None:
         self.hit = False
@@ -164,7 +168,7 @@ class Fault:
 
 
 def faults(store: Store, step: str, number: int) -> Iterator[tuple[Fault, StoreError | None]]:
-    """Commit the zip once for each call of os.<step> in it, with that call failing, until none is left."""
+    """Commit the zip once for each call of `os.<step>` that a commit makes, failing that call."""
     for count in range(1, 100):
         with pytest.MonkeyPatch.context() as monkeypatch:
             fault = Fault(monkeypatch, step, count, number)
@@ -208,7 +212,7 @@ def test_short_writes_are_continued(store: Store, monkeypatch: pytest.MonkeyPatc
     assert stored.path.read_bytes() == content_of(key("zip"))
 
 
-def test_a_failed_fsync_is_never_tried_again(store: Store, data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_fsync_is_not_retried(store: Store, data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     temp = store.temp()
     temp.write(content_of(key("zip")))
     fault = Fault(monkeypatch, "fsync", 1, errno.EIO)
@@ -221,14 +225,16 @@ def test_a_failed_fsync_is_never_tried_again(store: Store, data: Path, monkeypat
     assert store.get_nowait(key("zip")) is None
 
 
-def test_verified_bytes_pass_through_a_full_disk(store: Store, data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_verified_file_is_still_readable_when_the_disk_is_full(
+    store: Store, data: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     content = content_of(key("zip"))
     with store.temp() as temp:
         temp.write(content[:50])
         Fault(monkeypatch, "write", 1, errno.ENOSPC)
         temp.write(content[50:])
         monkeypatch.undo()
-        assert not list((data / "tmp").iterdir())  # what had been written gives its room back
+        assert not list((data / "tmp").iterdir())  # The partial file's space was freed.
         assert temp.pread(0, 1 << 20) == content
         temp.sync()
         with pytest.raises(StoreError, match="disk is full"):
@@ -240,14 +246,14 @@ def test_verified_bytes_pass_through_a_full_disk(store: Store, data: Path, monke
     assert store.get_nowait(key("zip")) is None
 
 
-def test_when_no_disk_takes_the_bytes_the_cause_is_named(
+def test_error_names_the_cause_when_every_spill_location_is_full(
     store: Store, data: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def nowhere(*_: object, **__: object) -> None:
+    def fail_disk_full(*_: object, **__: object) -> None:
         raise OSError(errno.ENOSPC, "full")
 
-    monkeypatch.setattr(tempfile, "TemporaryFile", nowhere)
-    monkeypatch.setattr(os, "memfd_create", nowhere, raising=False)
+    monkeypatch.setattr(tempfile, "TemporaryFile", fail_disk_full)
+    monkeypatch.setattr(os, "memfd_create", fail_disk_full, raising=False)
     with store.temp() as temp:
         Fault(monkeypatch, "write", 1, errno.ENOSPC)
         with pytest.raises(StoreError, match="disk is full"):
@@ -255,7 +261,9 @@ def test_when_no_disk_takes_the_bytes_the_cause_is_named(
     assert not list((data / "tmp").iterdir())
 
 
-async def test_out_of_descriptors_is_not_taken_for_damage(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_descriptor_exhaustion_is_not_treated_as_corruption(
+    store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
     stored = put(store, key("zip"))
     os.utime(stored.path, (1, 1))
     Fault(monkeypatch, "open", 1, errno.EMFILE)
@@ -267,22 +275,22 @@ async def test_out_of_descriptors_is_not_taken_for_damage(store: Store, monkeypa
 
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
-    place = tmp_path / "small"
-    place.mkdir()
+    path = tmp_path / "small"
+    path.mkdir()
     options = "size=600k,nr_inodes=60,mode=0700"
     if os.name == "nt" or shutil.which("mount") is None:
         pytest.skip("no mount command")
     mounted = subprocess.run(
-        ["mount", "-t", "tmpfs", "-o", options, "none", str(place)], capture_output=True, check=False
+        ["mount", "-t", "tmpfs", "-o", options, "none", str(path)], capture_output=True, check=False
     )
     if mounted.returncode != 0:
         pytest.skip("may not mount a tmpfs")
-    yield place
-    subprocess.run(["umount", str(place)], check=True)
+    yield path
+    subprocess.run(["umount", str(path)], check=True)
 
 
 @pytest.mark.parametrize("what", ["bytes", "inodes"])
-async def test_a_disk_that_is_really_full(small_disk: Path, what: str) -> None:
+async def test_store_works_on_a_real_full_disk(small_disk: Path, what: str) -> None:
     data = small_disk / "data"
     store = Store.open(data)
     put_all(store)
@@ -293,7 +301,7 @@ async def test_a_disk_that_is_really_full(small_disk: Path, what: str) -> None:
             fillers.append(filler)
             filler.write_bytes(bytes(4096 if what == "bytes" else 0))
     except OSError:
-        pass  # as meant: the disk is full now
+        pass  # The disk is now full, as intended.
     other = key("zip", key("zip").module.__class__("example.com/other", "v1.0.0"))
     with store.temp() as temp:
         temp.write(content_of(other))
@@ -309,10 +317,10 @@ async def test_a_disk_that_is_really_full(small_disk: Path, what: str) -> None:
 
 @pytest.mark.posix("there is no fsync of a directory")
 @pytest.mark.parametrize("kind", ["mod", "zip"])
-def test_bytes_are_on_the_disk_before_their_name_is_and_the_name_before_it_is_answered(
+def test_commit_syncs_the_file_then_renames_then_syncs_the_directory(
     store: Store, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
-    put(store, key("info"))  # the directories are there
+    put(store, key("info"))  # This creates the directories.
     events: list[tuple[str, int]] = []
     fsync, replace = os.fsync, os.replace
 

@@ -1,4 +1,4 @@
-"""A zip that leaves for the room that it takes: that file alone, for good reason, and as if it had never come."""
+"""Evicting a zip removes only that file, only if it is still a candidate, and leaves no mark."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 OTHER = ModuleVersion("example.com/other", "v0.1.0")
 GREEN = ModuleVersion("example.com/acme/widget", "v1.3.0")
-CAME = 1000.0  # as in tests.store.samples.UPSTREAM
+CAME = 1000.0  # the arrival time in tests.store.samples.UPSTREAM
 
 
 def zips(store: Store) -> dict[ModuleVersion, HeldZip]:
@@ -33,11 +33,11 @@ def zips(store: Store) -> dict[ModuleVersion, HeldZip]:
     while after is not None:
         page, after = store.zips_page(after)
         found += page
-    return {one.key.module: one for one in found}
+    return {candidate.key.module: candidate for candidate in found}
 
 
 def in_module_cache(tmp_path: Path, store: Store, *files: FileKey, note: str = "") -> ModuleCache:
-    """A module cache that holds these files, each as a file of its own."""
+    """Create a module cache that contains independent copies of `files`."""
     cache = ModuleCache(tmp_path / "modcache")
     for file in files:
         path = tmp_path / "modcache" / "cache" / "download" / file.url_path
@@ -53,7 +53,7 @@ def take_stock(store: Store, cache: ModuleCache) -> None:
 
 
 @pytest.mark.limits(store=StoreLimits(page=1))
-def test_the_zips_that_may_have_to_go_are_those_of_the_store_in_pages(store: Store) -> None:
+def test_eviction_candidates_are_the_stored_zips_across_pages(store: Store) -> None:
     assert zips(store) == {}
     for module in (WIDGET, OTHER, GREEN):
         put_all(store, module)
@@ -64,39 +64,37 @@ def test_the_zips_that_may_have_to_go_are_those_of_the_store_in_pages(store: Sto
     assert (found[WIDGET].size, found[WIDGET].sha256, found[WIDGET].is_cached) == (stored.size, stored.sha256, False)
 
 
-async def test_a_zip_of_which_nothing_is_known_yet_cannot_be_chosen(store: Store, data: Path) -> None:
+async def test_unverified_zip_is_not_a_candidate(store: Store, data: Path) -> None:
     put_all(store)
     store.close()
     for name in ("index.sqlite", "audit.jsonl"):
         (data / name).unlink()
-    again = Store.open(data)
+    reopened = Store.open(data)
     try:
-        assert zips(again) == {}, "its size is not known either"
-        assert await again.get(key("zip")) is not None
-        assert set(zips(again)) == {WIDGET}
+        assert zips(reopened) == {}, "its size is still unknown"
+        assert await reopened.get(key("zip")) is not None
+        assert set(zips(reopened)) == {WIDGET}
     finally:
-        again.close()
+        reopened.close()
 
 
-async def test_a_zip_counts_from_when_it_was_last_asked_for_and_before_that_from_when_it_came(
-    store: Store, clock: Clock
-) -> None:
+async def test_last_use_is_the_last_request_or_else_the_arrival(store: Store, clock: Clock) -> None:
     for module in (WIDGET, OTHER):
         put_all(store, module)
     assert zips(store)[WIDGET].used == CAME
     assert await store.get(key("zip")) is not None
-    asked, clock.now = clock.now, clock.now + 500
-    assert store.held(key("zip", OTHER)), "what a peer takes is looked up in this way, and is no request"
-    assert (zips(store)[WIDGET].used, zips(store)[OTHER].used) == (asked, CAME)
+    requested_at, clock.now = clock.now, clock.now + 500
+    assert store.held(key("zip", OTHER)), "a lookup for a peer does not count as a request"
+    assert (zips(store)[WIDGET].used, zips(store)[OTHER].used) == (requested_at, CAME)
 
 
-async def test_a_request_that_has_to_verify_the_file_first_is_a_request_too(store: Store, clock: Clock) -> None:
+async def test_request_that_triggers_verification_updates_the_last_use(store: Store, clock: Clock) -> None:
     os.utime(put(store, key("zip")).path, (1, 1))
     assert await store.get(key("zip")) is not None
     assert zips(store)[WIDGET].used == clock.now
 
 
-def test_requests_that_could_not_be_noted_are_noted_later(
+def test_request_times_are_saved_after_a_failed_flush(
     store: Store, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     put_all(store)
@@ -112,23 +110,21 @@ def test_requests_that_could_not_be_noted_are_noted_later(
     assert zips(store)[WIDGET].used == clock.now
 
 
-def test_a_request_that_comes_while_others_are_noted_is_not_forgotten(
-    store: Store, clock: Clock, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_request_during_a_flush_is_not_lost(store: Store, clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
     put_all(store)
     touch = store._core.rows.touch
 
-    def ask_again(requested: dict[FileKey, float]) -> None:
+    def request_again(requested: dict[FileKey, float]) -> None:
         touch(requested)
         clock.now += 10
         store.get_nowait(key("zip"))
 
     store.get_nowait(key("zip"))
     with monkeypatch.context() as patch:
-        patch.setattr(store._core.rows, "touch", ask_again)
+        patch.setattr(store._core.rows, "touch", request_again)
         store.flush()
     assert zips(store)[WIDGET].used == clock.now
-    assert store.evict(zips(store)[WIDGET], "") > 0, "once noted, it is for the row to say"
+    assert store.evict(zips(store)[WIDGET], "") > 0, "after a flush, only the row's time matters"
 
 
 @pytest.mark.parametrize(("note", "is_cached"), [("", True), ("another", False)])
@@ -143,7 +139,7 @@ async def test_only_the_same_zip_in_the_module_cache_counts(
     assert zips(store)[WIDGET].is_cached is is_cached
 
 
-async def test_the_zip_goes_and_nothing_else(store: Store, data: Path) -> None:
+async def test_eviction_removes_only_the_zip(store: Store, data: Path) -> None:
     put_all(store, proven=True)
     put_all(store, GREEN)
     before, generation, found = store.statistics(), store.generation, zips(store)[WIDGET]
@@ -156,7 +152,7 @@ async def test_the_zip_goes_and_nothing_else(store: Store, data: Path) -> None:
         assert read(store, FileKey(GREEN, kind)) == content_of(FileKey(GREEN, kind))
     after = store.statistics()
     assert (after.files, after.bytes) == (before.files - 1, before.bytes - found.size)
-    assert store.generation > generation, "no answer is made of what was remembered of it"
+    assert store.generation > generation, "cached responses must be invalidated"
     assert store.marks(WIDGET) == (), "no tombstone"
     assert (store.modules / "example.com/acme/widget/@v/list").read_text() == "v1.3.0\n"
     line = audit(data)[-1]
@@ -166,14 +162,14 @@ async def test_the_zip_goes_and_nothing_else(store: Store, data: Path) -> None:
     assert sum(line["event"] == "evicted" for line in audit(data)) == 1
 
 
-async def test_it_comes_back_as_if_it_had_never_been_there(store: Store) -> None:
+async def test_evicted_zip_can_be_committed_again(store: Store) -> None:
     put_all(store)
     store.evict(zips(store)[WIDGET], "")
     put(store, key("zip"), note="another")
     assert read(store, key("zip")) == content_of(key("zip"), "another")
 
 
-def test_whoever_has_it_open_reads_on(store: Store) -> None:
+def test_open_descriptor_stays_readable_after_eviction(store: Store) -> None:
     put_all(store)
     stored = store.held(key("zip"))[0]
     descriptor = store.open_file(stored)
@@ -184,19 +180,19 @@ def test_whoever_has_it_open_reads_on(store: Store) -> None:
         store.open_file(stored)
 
 
-@pytest.mark.parametrize("is_noted", [False, True])
-def test_a_zip_that_was_asked_for_since_stays(store: Store, data: Path, is_noted: bool) -> None:
+@pytest.mark.parametrize("is_flushed", [False, True])
+def test_zip_requested_after_listing_is_not_evicted(store: Store, data: Path, is_flushed: bool) -> None:
     put_all(store)
     found = zips(store)[WIDGET]
     store.get_nowait(key("zip"))
-    if is_noted:
+    if is_flushed:
         store.flush()
     assert store.evict(found, "") == 0
     assert read(store, key("zip")) == content_of(key("zip"))
     assert not any(line["event"] == "evicted" for line in audit(data))
 
 
-def test_another_zip_that_took_its_place_stays(store: Store) -> None:
+def test_zip_replaced_after_listing_is_not_evicted(store: Store) -> None:
     put_all(store)
     found = zips(store)[WIDGET]
     put(store, key("zip"), note="proven", proven=True)
@@ -208,17 +204,15 @@ async def test_the_module_cache_is_never_touched(store: Store, tmp_path: Path) -
     put_all(store)
     cache = in_module_cache(tmp_path, store, key("zip"), key("zip", OTHER))
     take_stock(store, cache)
-    assert set(zips(store)) == {WIDGET}, "what lies in the module cache alone cannot be chosen"
+    assert set(zips(store)) == {WIDGET}, "a zip that only the module cache has is no candidate"
     assert store.evict(zips(store)[WIDGET], "") > 0
-    [left] = store.held(key("zip"))
-    assert left.in_module_cache
-    assert left.path.read_bytes() == content_of(key("zip"))
+    [remaining] = store.held(key("zip"))
+    assert remaining.in_module_cache
+    assert remaining.path.read_bytes() == content_of(key("zip"))
 
 
 @pytest.mark.parametrize("how", ["gone", "changed"])
-async def test_a_zip_stays_when_the_one_in_the_module_cache_is_no_longer_what_it_was(
-    store: Store, tmp_path: Path, how: str
-) -> None:
+async def test_zip_is_not_evicted_if_its_module_cache_copy_changed(store: Store, tmp_path: Path, how: str) -> None:
     put_all(store)
     take_stock(store, in_module_cache(tmp_path, store, key("zip")))
     found = zips(store)[WIDGET]
@@ -232,9 +226,7 @@ async def test_a_zip_stays_when_the_one_in_the_module_cache_is_no_longer_what_it
     assert read(store, key("zip")) == content_of(key("zip"))
 
 
-async def test_a_link_that_goes_does_not_make_the_file_in_the_module_cache_look_changed(
-    store: Store, tmp_path: Path
-) -> None:
+async def test_evicting_a_hard_link_keeps_the_module_cache_copy_valid(store: Store, tmp_path: Path) -> None:
     cache = in_module_cache(tmp_path, store, key("zip"))
     path = cache.find(key("zip"))
     assert path is not None
@@ -244,11 +236,11 @@ async def test_a_link_that_goes_does_not_make_the_file_in_the_module_cache_look_
     if path.stat().st_nlink != 2:
         pytest.skip("no hard links here")
     assert store.evict(zips(store)[WIDGET], "") > 0
-    [left] = store.held(key("zip"))
-    os.close(store.open_file(left))
+    [remaining] = store.held(key("zip"))
+    os.close(store.open_file(remaining))
 
 
-def test_a_file_that_went_by_another_hand_is_no_reason_to_fail(store: Store) -> None:
+def test_evicting_an_externally_deleted_zip_succeeds(store: Store) -> None:
     put_all(store)
     found = zips(store)[WIDGET]
     store.held(key("zip"))[0].path.unlink()
@@ -273,7 +265,7 @@ def test_a_file_that_cannot_be_removed_stays_and_is_served(
     assert not any(line["event"] == "evicted" for line in audit(data))
 
 
-def test_nothing_goes_while_the_stores_disk_is_away(store: Store) -> None:
+def test_nothing_is_evicted_while_the_modules_directory_is_unmounted(store: Store) -> None:
     put_all(store)
     found = zips(store)[WIDGET]
     store.modules.rename(store.modules.with_name("away"))
@@ -283,11 +275,11 @@ def test_nothing_goes_while_the_stores_disk_is_away(store: Store) -> None:
 
 
 class Killed(BaseException):
-    """The process dies here."""
+    """Simulates the process being killed."""
 
 
 @pytest.mark.parametrize("where", ["audit.evicted", "rows.delete", "publish"])
-async def test_a_kill_in_the_midst_leaves_the_old_or_the_new(
+async def test_kill_during_eviction_leaves_a_consistent_store(
     store: Store, data: Path, monkeypatch: pytest.MonkeyPatch, where: str
 ) -> None:
     put_all(store, proven=True)
@@ -304,35 +296,35 @@ async def test_a_kill_in_the_midst_leaves_the_old_or_the_new(
         with pytest.raises(Killed):
             store.evict(found, "")
     store.close()
-    again = Store.open(data)
+    reopened = Store.open(data)
     try:
-        assert await again.get(key("zip")) is None
-        assert again.held(key("zip")) == []
-        assert await again.get(key("mod")) is not None
-        assert read(again, key("zip", OTHER)) == content_of(key("zip", OTHER))
-        put(again, key("zip"))
-        assert read(again, key("zip")) == content_of(key("zip"))
+        assert await reopened.get(key("zip")) is None
+        assert reopened.held(key("zip")) == []
+        assert await reopened.get(key("mod")) is not None
+        assert read(reopened, key("zip", OTHER)) == content_of(key("zip", OTHER))
+        put(reopened, key("zip"))
+        assert read(reopened, key("zip")) == content_of(key("zip"))
     finally:
-        again.close()
+        reopened.close()
 
 
-async def test_a_rebuilt_index_does_not_believe_that_it_still_knows_the_zip(store: Store, data: Path) -> None:
+async def test_rebuilt_index_has_no_evidence_for_an_evicted_zip(store: Store, data: Path) -> None:
     put_all(store, proven=True)
     store.evict(zips(store)[WIDGET], "")
     store.close()
     (data / "index.sqlite").unlink()
     target = data / "modules" / key("zip").url_path
     target.write_bytes(content_of(key("zip")))
-    again = Store.open(data)
+    reopened = Store.open(data)
     try:
-        found = await again.get(key("zip"))
+        found = await reopened.get(key("zip"))
         assert found is not None
-        assert not found.proven, "whoever put it there, it is not the one of which the log spoke"
+        assert not found.proven, "the evidence of the evicted zip must not apply to a new file"
     finally:
-        again.close()
+        reopened.close()
 
 
-def test_what_came_from_version_control_is_known_as_such(store: Store) -> None:
+def test_zip_from_version_control_is_flagged(store: Store) -> None:
     put_all(store)
     file = key("zip", OTHER)
     data = content_of(file)
@@ -340,10 +332,13 @@ def test_what_came_from_version_control_is_known_as_such(store: Store) -> None:
         temp.write(data)
         temp.sync()
         store.commit(verified(file, data, source=Source(SourceKind.VCS, "code.example", CAME)), temp)
-    assert {module: one.is_from_vcs for module, one in zips(store).items()} == {WIDGET: False, OTHER: True}
+    assert {module: candidate.is_from_vcs for module, candidate in zips(store).items()} == {
+        WIDGET: False,
+        OTHER: True,
+    }
 
 
-def test_what_was_published_here_never_has_to_go(store: Store) -> None:
+def test_published_zip_is_never_a_candidate(store: Store) -> None:
     put_all(store)
     file = key("zip", OTHER)
     store.commit(verified(file, content_of(file), source=Source(SourceKind.PUBLISHED, "ann", CAME)), content_of(file))

@@ -1,4 +1,4 @@
-"""Of two files that claim one name the one with the stronger evidence stays, as docs/SECURITY.md orders it."""
+"""Of two files with the same name, the one with stronger evidence is kept, in the order of docs/SECURITY.md."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ OF_EACH_KIND = (
 )
 
 
-def test_files_give_way_in_the_order_of_the_manual() -> None:
+def test_evidence_strength_matches_the_manual() -> None:
     manual = (Path(__file__).parents[2] / "docs" / "SECURITY.md").read_text()
     table = manual.partition("\n## Evidence\n")[2].partition("\n## ")[0]
     ranks = {item.kind: rank((item,)) for item in OF_EACH_KIND}
@@ -47,13 +47,13 @@ def test_files_give_way_in_the_order_of_the_manual() -> None:
     assert all(stronger > weaker for stronger, weaker in pairwise([*order, rank(())]))
 
 
-def test_a_signature_that_does_not_count_is_none() -> None:
+def test_untrusted_signature_has_no_strength() -> None:
     others = Signers(frozenset({"bob"}))
     assert rank((SIGNED,), others) == 0
     assert rank((SIGNED, FromUpstream("x")), others) == rank((FromUpstream("x"),))
 
 
-def test_what_is_signed_stays_as_long_as_that_counts(store: Store) -> None:
+def test_signed_file_is_kept_only_while_its_signer_is_trusted(store: Store) -> None:
     name = key("mod")
     first, second = (f"module {name.module.path}\n// {word}\n".encode() for word in ("signed", "other"))
     checked = check_mod(name, first)

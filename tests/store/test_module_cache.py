@@ -1,4 +1,4 @@
-"""The user's module cache is read, never written, and nothing in it is believed before it was read."""
+"""Go's module cache is only read, and its files are verified before they are trusted."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 
 from p2pmods.errors import HashMismatch, StoreError
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.store import commit as committing
+from p2pmods.store import commit
 from p2pmods.store.files import quarantine
 from p2pmods.store.files.quarantine import hash_file
 from p2pmods.store.module_cache import ModuleCache
@@ -58,14 +58,14 @@ def test_files_are_found_by_name(module_cache: ModuleCache) -> None:
     assert module_cache.versions("example.com/none") == []
 
 
-def test_a_cache_that_does_not_exist_is_an_empty_one(tmp_path: Path) -> None:
+def test_missing_cache_is_empty(tmp_path: Path) -> None:
     cache = ModuleCache(tmp_path / "nowhere")
     assert list(cache.scan()) == []
     assert cache.find(key("mod")) is None
     assert cache.versions(WIDGET.path) == []
 
 
-def test_junk_names_are_passed_over(module_cache: ModuleCache) -> None:
+def test_unrelated_file_names_are_ignored(module_cache: ModuleCache) -> None:
     versions = module_cache.download / "example.com/acme/widget/@v"
     for name in [
         "list",
@@ -83,7 +83,7 @@ def test_junk_names_are_passed_over(module_cache: ModuleCache) -> None:
     (module_cache.download / "sumdb/sum.example/lookup").mkdir(parents=True)
     (versions / "v1.2.4.zip").mkdir()
     assert len(dict(module_cache.scan())) == 6
-    assert [held.version for held in module_cache.versions(WIDGET.path)] == ["v1.2.3"]
+    assert [row.version for row in module_cache.versions(WIDGET.path)] == ["v1.2.3"]
 
 
 def test_no_symbolic_link_leads_out_of_the_cache(module_cache: ModuleCache, tmp_path: Path) -> None:
@@ -103,7 +103,7 @@ def test_no_symbolic_link_leads_out_of_the_cache(module_cache: ModuleCache, tmp_
 
 
 @pytest.mark.parametrize("how", ["hard link", "copy"])
-def test_a_file_of_the_cache_is_taken_without_touching_it(
+def test_commit_from_the_module_cache_does_not_modify_it(
     store: Store, module_cache: ModuleCache, monkeypatch: pytest.MonkeyPatch, how: str
 ) -> None:
     if how == "copy":
@@ -119,7 +119,7 @@ def test_a_file_of_the_cache_is_taken_without_touching_it(
     assert not list((store.modules.parent / "tmp").iterdir())
 
 
-async def test_go_clean_takes_only_its_own_name_away(store: Store, module_cache: ModuleCache) -> None:
+async def test_stored_link_survives_go_clean(store: Store, module_cache: ModuleCache) -> None:
     path = module_cache.find(key("zip"))
     assert path is not None
     store.commit(verified(key("zip"), content_of(key("zip")), source=OWN), path)
@@ -137,7 +137,7 @@ async def test_a_write_through_the_shared_inode_is_noticed(store: Store, module_
     assert await store.get(key("zip")) is None
 
 
-def test_a_file_that_changed_after_its_check_is_not_taken(store: Store, module_cache: ModuleCache) -> None:
+def test_file_changed_after_its_check_is_not_committed(store: Store, module_cache: ModuleCache) -> None:
     path = place(module_cache, key("mod"), b"module example.com/evil\n")
     with pytest.raises(HashMismatch):
         store.commit(verified(key("mod"), content_of(key("mod")), source=OWN), path)
@@ -145,36 +145,38 @@ def test_a_file_that_changed_after_its_check_is_not_taken(store: Store, module_c
     assert not list((store.modules.parent / "tmp").iterdir())
 
 
-def test_a_file_that_is_written_to_while_it_is_taken_is_not(
+def test_file_modified_during_the_commit_is_rejected(
     store: Store, module_cache: ModuleCache, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = place(module_cache, key("mod"))
 
-    def write_on(descriptor: int) -> str:
+    def hash_then_append(descriptor: int) -> str:
         found = hash_file(descriptor)
         with path.open("ab") as file:
             file.write(b"more")
         return found
 
-    monkeypatch.setattr(committing, "hash_file", write_on)
-    monkeypatch.setattr(quarantine, "_copy", None)  # a copy is not what others write to
+    monkeypatch.setattr(commit, "hash_file", hash_then_append)
+    monkeypatch.setattr(quarantine, "_copy", None)  # Force a hard link, because a copy would not see the write.
     with pytest.raises(StoreError, match="changed while it was being read"):
         store.commit(verified(key("mod"), content_of(key("mod")), source=OWN), path)
     assert store.get_nowait(key("mod")) is None
 
 
-def test_what_lies_in_the_cache_is_counted_then_verified_then_queued(store: Store, module_cache: ModuleCache) -> None:
+def test_cached_files_are_indexed_then_verified_then_queued_for_proofs(
+    store: Store, module_cache: ModuleCache
+) -> None:
     scanner = store.scanner(module_cache)
     report = scanner.scan()
     assert (report.files, report.new, report.gone) == (6, 6, 0)
     assert store.unproven_by_path() == {WIDGET.path: 2, CASED.path: 2}
-    assert store.unproven_due(10) == []  # there is no hash yet that a proof could speak for
+    assert store.unproven_due(10) == []  # There is no hash to prove yet.
     assert scanner.verify() == 6
     assert set(store.unproven_due(10)) == {WIDGET, CASED}
-    (held,) = store.held(key("zip"))
-    assert held.in_module_cache
-    assert held.path == module_cache.find(key("zip"))
-    store.add_evidence(held, PROOF)
+    (row,) = store.held(key("zip"))
+    assert row.in_module_cache
+    assert row.path == module_cache.find(key("zip"))
+    store.add_evidence(row, PROOF)
     assert store.unproven_by_path() == {WIDGET.path: 1, CASED.path: 2}
     assert scanner.scan().new == 0
     assert scanner.verify() == 0
@@ -182,7 +184,7 @@ def test_what_lies_in_the_cache_is_counted_then_verified_then_queued(store: Stor
     assert store.unproven_by_path() == {}
 
 
-def test_a_file_counts_once_when_it_is_in_both_places(store: Store, module_cache: ModuleCache) -> None:
+def test_file_in_both_store_and_module_cache_counts_once(store: Store, module_cache: ModuleCache) -> None:
     scanner = store.scanner(module_cache)
     scanner.scan()
     scanner.verify()
@@ -211,12 +213,12 @@ def test_the_scan_follows_what_go_adds_and_removes(store: Store, module_cache: M
     report = scanner.scan()
     assert (report.new, report.gone) == (2, 1)
     assert scanner.verify() == 2
-    assert scanner.scan().new == 0  # the broken one is not read again and again
+    assert scanner.scan().new == 0  # The corrupt file is not read again.
     assert broken.exists()
     assert store.held(key("zip")) == []
 
 
-def test_what_was_removed_is_not_taken_from_the_cache_either(store: Store, module_cache: ModuleCache) -> None:
+def test_removed_version_is_not_indexed_from_the_module_cache(store: Store, module_cache: ModuleCache) -> None:
     scanner = store.scanner(module_cache)
     scanner.scan()
     scanner.verify()

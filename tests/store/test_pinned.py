@@ -1,4 +1,4 @@
-"""Files for which only a go.sum vouches: bounded, and each under the name that it was asked for."""
+"""Pinned files are limited in total size, and are returned under the key that they were requested with."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def go_mod(path: str, data: bytes) -> VerifiedFile:
     return admit(checked, Source(SourceKind.PEER, "ann", 0), [Statement(checked.h1, Pin("go.sum"))])
 
 
-def test_two_forks_with_one_go_mod_keep_their_names(store: Store) -> None:
+def test_forks_with_identical_go_mod_keep_their_own_keys(store: Store) -> None:
     files, data = store.pinned, b"module a.example/m\n"
     for path in ("a.example/m", "fork.example/m"):
         verified = go_mod(path, data)
@@ -33,27 +33,27 @@ def test_two_forks_with_one_go_mod_keep_their_names(store: Store) -> None:
 
 
 @pytest.mark.limits(store=StoreLimits(pinned_bytes=50))
-def test_the_oldest_files_make_room(store: Store) -> None:
+def test_oldest_files_are_evicted_at_the_size_limit(store: Store) -> None:
     for i in range(5):
         data = b"module a.example/m%d\n" % i
         store.pinned.keep(go_mod(f"a.example/m{i}", data), data)
-    kept = list((store.modules.parent / "pinned").iterdir())
-    assert 1 <= len(kept) < 5
-    assert sum(path.stat().st_size for path in kept) <= 50
+    pinned = list((store.modules.parent / "pinned").iterdir())
+    assert 1 <= len(pinned) < 5
+    assert sum(path.stat().st_size for path in pinned) <= 50
 
 
-def test_an_older_index_learns_who_gave_a_file(store: Store) -> None:
+def test_index_from_an_older_release_gains_the_pinned_table(store: Store) -> None:
     store._core.database.write(lambda connection: connection.execute("DROP TABLE pinned"))
     data = b"module a.example/m\n"
-    given = go_mod("a.example/m", data)
-    assert store.pinned.of(given.key.module) == []
+    verified = go_mod("a.example/m", data)
+    assert store.pinned.of(verified.key.module) == []
     for _ in range(2):
-        store.pinned.keep(given, data)
-    [kept] = store.pinned.of(given.key.module)
-    assert store.pinned.modules() == {given.key.module}
-    assert given.file.h1 is not None
-    store.pinned.give_way(given.key, given.file.h1)
-    assert store.pinned.modules() == set(), "kept for others"
-    assert (kept.key, kept.source, kept.size) == (given.key, given.source, len(data))
-    kept.path.unlink()
-    assert store.pinned.of(given.key.module) == [], "it made room for others"
+        store.pinned.keep(verified, data)
+    [pinned] = store.pinned.of(verified.key.module)
+    assert store.pinned.modules() == {verified.key.module}
+    assert verified.file.h1 is not None
+    store.pinned.give_way(verified.key, verified.file.h1)
+    assert store.pinned.modules() == set(), "no local build requested it"
+    assert (pinned.key, pinned.source, pinned.size) == (verified.key, verified.source, len(data))
+    pinned.path.unlink()
+    assert store.pinned.of(verified.key.module) == [], "the file was evicted"

@@ -1,4 +1,4 @@
-"""The scrub finds what no status tells."""
+"""The scrubber finds corruption that a file's status does not reveal."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 def rot(store: Store, file: FileKey) -> None:
-    """Flip one bit as a disk does: with no trace in the file's status."""
+    """Flip one bit without changing the recorded fingerprint, as bit rot would."""
     row = store._core.rows.get(file)
     assert row is not None
     data = bytearray(row.path.read_bytes())
@@ -32,7 +32,7 @@ def rot(store: Store, file: FileKey) -> None:
     assert store.get_nowait(file) is not None or row.synthesised
 
 
-async def test_silent_rot_is_found_and_leaves_the_store(store: Store, clock: Clock, autojump_clock: object) -> None:
+async def test_bit_rot_is_detected_and_the_file_removed(store: Store, clock: Clock, autojump_clock: object) -> None:
     put_all(store)
     rot(store, key("zip"))
     report = await store.scrub()
@@ -41,7 +41,9 @@ async def test_silent_rot_is_found_and_leaves_the_store(store: Store, clock: Clo
     assert store.get_nowait(key("mod")) is not None
 
 
-async def test_a_file_is_read_again_only_after_a_while(store: Store, clock: Clock, autojump_clock: object) -> None:
+async def test_file_is_scrubbed_again_only_after_the_interval(
+    store: Store, clock: Clock, autojump_clock: object
+) -> None:
     put_all(store)
     assert (await store.scrub()).files == 3
     assert (await store.scrub()).files == 0
@@ -49,7 +51,7 @@ async def test_a_file_is_read_again_only_after_a_while(store: Store, clock: Cloc
     assert (await store.scrub()).files == 3
 
 
-async def test_a_clock_that_jumps_ten_years_only_costs_reading(
+async def test_clock_jump_of_ten_years_only_causes_a_reread(
     store: Store, clock: Clock, autojump_clock: object
 ) -> None:
     put_all(store)
@@ -61,7 +63,7 @@ async def test_a_clock_that_jumps_ten_years_only_costs_reading(
     assert store.get_nowait(key("zip")) is not None
 
 
-async def test_files_that_a_dying_process_left_are_taken_in(store: Store, autojump_clock: object) -> None:
+async def test_files_left_without_a_row_by_a_crash_are_indexed(store: Store, autojump_clock: object) -> None:
     for kind in FileKind:
         path = store.modules / FileKey(WIDGET, kind).url_path
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -79,7 +81,7 @@ async def test_a_lost_list_is_written_again(store: Store, autojump_clock: object
     assert (store.modules / "example.com/acme/widget/@v/list").read_text() == "v1.2.3\n"
 
 
-async def test_a_rotten_synthesised_info_is_written_again(store: Store, clock: Clock, autojump_clock: object) -> None:
+async def test_corrupt_synthesized_info_is_regenerated(store: Store, clock: Clock, autojump_clock: object) -> None:
     module = ModuleVersion("example.com/plain", "v0.0.0-20240102030405-0123456789ab")
     put(store, key("mod", module))
     put(store, key("zip", module))
@@ -90,9 +92,7 @@ async def test_a_rotten_synthesised_info_is_written_again(store: Store, clock: C
     assert (store.modules / key("info", module).url_path).read_bytes() == before
 
 
-async def test_a_cancelled_scrub_stops_in_the_middle_of_its_walk(
-    store: Store, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_canceled_scrub_stops_during_its_walk(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     put_all(store)
     visited = 0
 

@@ -1,4 +1,4 @@
-"""What the store promises about one file: it comes back as it was committed, or not at all."""
+"""The store returns a file exactly as it was committed, or not at all."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ import trio
 
 from p2pmods.errors import HashMismatch, Poisoned, StoreChanged, StoreError, Tombstoned
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.store import verification as verifying
+from p2pmods.store import verification
 from p2pmods.store.commit import MAX_EVIDENCE
 from p2pmods.store.datadir import fs
-from p2pmods.store.files import quarantine as keeping
+from p2pmods.store.files import quarantine
 from p2pmods.store.limits import StoreLimits
 from p2pmods.store.store import Store
 from p2pmods.trust.evidence import FromUpstream, Pin, Source, SourceKind, SumdbProof
@@ -41,14 +41,14 @@ def damage(path: Path, offset: int = 10) -> None:
     data = bytearray(path.read_bytes())
     data[offset] ^= 0x01
     path.write_bytes(data)
-    os.utime(path, (1, 1))  # the kernel's clock may not have ticked since the commit
+    os.utime(path, (1, 1))  # The kernel's clock may not have ticked since the commit.
 
 
 def audit(data: Path) -> list[dict[str, object]]:
     return [json.loads(line) for line in (data / "audit.jsonl").read_text().splitlines()]
 
 
-async def test_what_was_committed_comes_back_byte_for_byte(store: Store) -> None:
+async def test_committed_file_is_returned_byte_for_byte(store: Store) -> None:
     for kind in FileKind:
         file = FileKey(WIDGET, kind)
         stored = put(store, file)
@@ -57,37 +57,35 @@ async def test_what_was_committed_comes_back_byte_for_byte(store: Store) -> None
         assert stored.path == store.modules / file.url_path
 
 
-async def test_an_unknown_file_is_not_held(store: Store) -> None:
+async def test_unknown_file_is_not_found(store: Store) -> None:
     assert store.get_nowait(key("mod")) is None
     assert await store.get(key("mod")) is None
 
 
-def test_what_was_committed_is_there_after_a_restart(data: Path, store: Store) -> None:
+def test_committed_files_survive_a_restart(data: Path, store: Store) -> None:
     put_all(store, proven=True)
     store.close()
-    again = Store.open(data)
-    assert read(again, key("zip")) == content_of(key("zip"))
-    stored = again.get_nowait(key("mod"))
+    reopened = Store.open(data)
+    assert read(reopened, key("zip")) == content_of(key("zip"))
+    stored = reopened.get_nowait(key("mod"))
     assert stored is not None
     assert stored.proven
     assert stored.source == UPSTREAM
     assert set(stored.evidence) == {PROOF, FromUpstream("mirror.example")}
-    again.close()
+    reopened.close()
 
 
-def test_what_a_windows_store_holds_opens_whatever_its_ctimes_say(
-    data: Path, store: Store, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_ctime_is_ignored_on_windows(data: Path, store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     stored = put(store, key("zip"))
     store.close()
-    stored.path.chmod(0o400)  # another ctime, as lstat gives it where the row has that of fstat
+    stored.path.chmod(0o400)  # Change the ctime, as if lstat and fstat disagreed.
     monkeypatch.setattr(fs, "HAS_CTIME", False)
-    again = Store.open(data)
-    assert read(again, key("zip")) == content_of(key("zip"))
+    reopened = Store.open(data)
+    assert read(reopened, key("zip")) == content_of(key("zip"))
     damage(stored.path)
     with pytest.raises(trio.WouldBlock):
-        again.get_nowait(key("zip"))
-    again.close()
+        reopened.get_nowait(key("zip"))
+    reopened.close()
 
 
 def test_uppercase_names_are_escaped_on_disk(store: Store) -> None:
@@ -109,7 +107,7 @@ def test_bytes_other_than_the_verified_ones_are_never_committed(store: Store) ->
     assert not list((store.modules.parent / "tmp").iterdir())
 
 
-def test_a_temp_that_someone_replaced_is_not_committed(store: Store) -> None:
+def test_temp_file_replaced_by_another_process_is_not_committed(store: Store) -> None:
     file = key("zip")
     with store.temp() as temp:
         temp.write(content_of(file))
@@ -122,7 +120,7 @@ def test_a_temp_that_someone_replaced_is_not_committed(store: Store) -> None:
     assert store.get_nowait(file) is None
 
 
-def test_a_file_that_was_kept_stays_when_its_temp_begins_anew(store: Store, tmp_path: Path) -> None:
+def test_restarting_a_temp_file_preserves_its_hard_link(store: Store, tmp_path: Path) -> None:
     with store.temp() as temp:
         temp.write(b"what one source said")
         (tmp_path / "evidence").hardlink_to(temp.path)
@@ -136,7 +134,7 @@ def test_a_file_that_was_kept_stays_when_its_temp_begins_anew(store: Store, tmp_
     assert not list((store.modules.parent / "tmp").iterdir())
 
 
-def test_a_temp_begins_anew_after_a_restart(store: Store) -> None:
+def test_restart_discards_the_temp_files_contents(store: Store) -> None:
     file = key("zip")
     with store.temp() as temp:
         temp.write(b"half of something else, which was longer than what comes" * 20)
@@ -151,7 +149,7 @@ def test_a_temp_begins_anew_after_a_restart(store: Store) -> None:
 
 
 @pytest.mark.parametrize("kind", ["info", "mod", "zip"])
-async def test_a_damaged_file_is_quarantined_and_never_handed_out(store: Store, data: Path, kind: str) -> None:
+async def test_corrupt_file_is_quarantined_and_never_served(store: Store, data: Path, kind: str) -> None:
     stored = put(store, key(kind), proven=True)
     before = store.generation
     damage(stored.path)
@@ -167,21 +165,21 @@ async def test_a_damaged_file_is_quarantined_and_never_handed_out(store: Store, 
     assert audit(data)[-1]["event"] == "quarantined"
 
 
-def test_all_files_are_read_in_one_go_and_the_damaged_found(store: Store) -> None:
+def test_find_damaged_reports_only_corrupt_files(store: Store) -> None:
     put_all(store)
     touched, damaged = store.held(key("mod"))[0], store.held(key("zip"))[0]
     os.utime(touched.path, (1, 1))
     damage(damaged.path)
     [page] = store.pages()
     assert list(store.find_damaged(page)) == [key("zip")]
-    assert store.get_nowait(key("mod")) is not None, "its new status is known, so nobody has to read it again"
+    assert store.get_nowait(key("mod")) is not None, "the new fingerprint must have been stored"
     assert store.get_nowait(key("zip")) is None
     [page] = store.pages()
     assert store.find_damaged(page) == {}
 
 
 @pytest.mark.parametrize("how", ["truncated", "zeroed", "grown", "swapped", "link"])
-async def test_every_sort_of_damage_is_found(store: Store, how: str) -> None:
+async def test_every_kind_of_corruption_is_detected(store: Store, how: str) -> None:
     stored = put(store, key("zip"))
     mod = put(store, key("mod"))
     match how:
@@ -208,41 +206,41 @@ async def test_a_touched_file_is_read_again_once_and_served(store: Store) -> Non
     os.utime(stored.path, (1, 1))
     with pytest.raises(trio.WouldBlock):
         store.get_nowait(stored.key)
-    again = await store.get(stored.key)
-    assert again is not None
-    assert again.sha256 == stored.sha256
-    assert again.proven
-    assert store.get_nowait(stored.key) == again
+    reopened = await store.get(stored.key)
+    assert reopened is not None
+    assert reopened.sha256 == stored.sha256
+    assert reopened.proven
+    assert store.get_nowait(stored.key) == reopened
 
 
 @pytest.mark.parametrize("is_known", [True, False], ids=["read before", "never read"])
-@pytest.mark.parametrize("is_sound", [True, False], ids=["touched", "overwritten"])
+@pytest.mark.parametrize("is_intact", [True, False], ids=["touched", "overwritten"])
 async def test_a_file_that_changes_while_it_is_read_is_read_again(
-    store: Store, monkeypatch: pytest.MonkeyPatch, is_known: bool, is_sound: bool
+    store: Store, monkeypatch: pytest.MonkeyPatch, is_known: bool, is_intact: bool
 ) -> None:
     file = key("mod")
-    place = store.modules / file.url_path
+    path = store.modules / file.url_path
     if is_known:
         os.utime(put(store, file).path, (1, 1))
     else:
-        place.parent.mkdir(parents=True)
-        place.write_bytes(content_of(file))
+        path.parent.mkdir(parents=True)
+        path.write_bytes(content_of(file))
 
     def change(first: Any, *args: Any) -> Any:
         monkeypatch.undo()
-        done = read_it(first, *args)
-        place.write_bytes(content_of(file, "" if is_sound else "other"))
-        os.utime(place, (2, 2))
+        done = real_read(first, *args)
+        path.write_bytes(content_of(file, "" if is_intact else "other"))
+        os.utime(path, (2, 2))
         return done
 
-    read_it: Callable[..., Any] = verifying.hash_file if is_known else verifying.check_file
-    monkeypatch.setattr(verifying, read_it.__name__, change)
+    real_read: Callable[..., Any] = verification.hash_file if is_known else verification.check_file
+    monkeypatch.setattr(verification, real_read.__name__, change)
     stored = await store.get(file)
     assert stored is not None
     with pytest.raises(StoreChanged):
         store.open_file(stored)
-    assert (await store.get(file) is not None) is is_sound
-    if is_sound:
+    assert (await store.get(file) is not None) is is_intact
+    if is_intact:
         assert read(store, file) == content_of(file)
 
 
@@ -254,10 +252,10 @@ async def test_a_deleted_file_is_forgotten(store: Store) -> None:
     assert not (store.modules / "example.com/acme/widget/@v/list").exists()
 
 
-async def test_a_file_without_a_row_is_examined_before_it_is_served(store: Store) -> None:
-    place = store.modules / key("mod").url_path
-    place.parent.mkdir(parents=True)
-    place.write_bytes(content_of(key("mod")))
+async def test_file_without_a_row_is_verified_before_it_is_served(store: Store) -> None:
+    path = store.modules / key("mod").url_path
+    path.parent.mkdir(parents=True)
+    path.write_bytes(content_of(key("mod")))
     with pytest.raises(trio.WouldBlock):
         store.get_nowait(key("mod"))
     stored = await store.get(key("mod"))
@@ -266,21 +264,21 @@ async def test_a_file_without_a_row_is_examined_before_it_is_served(store: Store
     assert read(store, key("mod")) == content_of(key("mod"))
 
 
-async def test_nonsense_without_a_row_is_quarantined(store: Store) -> None:
-    place = store.modules / key("zip").url_path
-    place.parent.mkdir(parents=True)
-    place.write_bytes(b"<html>log in</html>")
+async def test_invalid_file_without_a_row_is_quarantined(store: Store) -> None:
+    path = store.modules / key("zip").url_path
+    path.parent.mkdir(parents=True)
+    path.write_bytes(b"<html>log in</html>")
     assert await store.get(key("zip")) is None
-    assert not place.exists()
+    assert not path.exists()
 
 
-async def test_a_toolchain_is_never_kept_without_a_proof(store: Store) -> None:
+async def test_toolchain_is_never_stored_without_a_proof(store: Store) -> None:
     module = ModuleVersion("golang.org/toolchain", "v0.0.1-go1.25.0.linux-amd64")
     with pytest.raises(StoreError, match="toolchain"):
         put(store, key("mod", module))
-    place = store.modules / key("mod", module).url_path
-    place.parent.mkdir(parents=True)
-    place.write_bytes(content_of(key("mod", module)))
+    path = store.modules / key("mod", module).url_path
+    path.parent.mkdir(parents=True)
+    path.write_bytes(content_of(key("mod", module)))
     assert await store.get(key("mod", module)) is None
     assert put(store, key("mod", module), proven=True).proven
 
@@ -304,14 +302,14 @@ def test_a_proven_file_is_not_replaced_by_other_unproven_bytes(store: Store) -> 
     assert read(store, key("mod")) == content_of(key("mod"))
 
 
-def test_a_proven_file_takes_the_place_of_other_unproven_bytes(store: Store, data: Path) -> None:
+def test_proven_file_replaces_a_different_unproven_one(store: Store, data: Path) -> None:
     put(store, key("mod"), note="other")
     put(store, key("mod"), proven=True)
     assert read(store, key("mod")) == content_of(key("mod"))
     assert len(list((data / "quarantine").iterdir())) == 1
 
 
-def test_a_proof_that_comes_later_is_added_once(store: Store) -> None:
+def test_later_proof_replaces_the_earlier_one(store: Store) -> None:
     stored = put(store, key("zip"))
     later = SumdbProof("sum.example", 7, 1234)
     assert store.unproven_due(10) == [WIDGET]
@@ -324,7 +322,7 @@ def test_a_proof_that_comes_later_is_added_once(store: Store) -> None:
     assert store.add_evidence(key("info"), later) is None
 
 
-def test_evidence_for_bytes_that_were_replaced_is_not_taken(store: Store) -> None:
+def test_evidence_for_a_replaced_file_is_ignored(store: Store) -> None:
     stored = put(store, key("mod"), note="other")
     put(store, key("mod"), proven=True)
     assert store.add_evidence(stored, Pin("elsewhere")) is None
@@ -333,7 +331,7 @@ def test_evidence_for_bytes_that_were_replaced_is_not_taken(store: Store) -> Non
 # Marks
 
 
-async def test_a_removed_module_does_not_come_back_by_itself(store: Store, data: Path) -> None:
+async def test_removed_module_stays_blocked_until_allowed(store: Store, data: Path) -> None:
     put_all(store)
     report = store.remove(WIDGET)
     assert (report.files, report.bytes > 0) == (3, True)
@@ -345,24 +343,24 @@ async def test_a_removed_module_does_not_come_back_by_itself(store: Store, data:
     with pytest.raises(Tombstoned):
         store.check_allowed(WIDGET)
     store.close()
-    again = Store.open(data)
+    reopened = Store.open(data)
     with pytest.raises(Tombstoned):
-        again.get_nowait(key("mod"))
-    assert again.allow(WIDGET)
-    assert not again.allow(WIDGET)
-    put(again, key("zip"))
-    assert again.get_nowait(key("zip")) is not None
-    again.close()
+        reopened.get_nowait(key("mod"))
+    assert reopened.allow(WIDGET)
+    assert not reopened.allow(WIDGET)
+    put(reopened, key("zip"))
+    assert reopened.get_nowait(key("zip")) is not None
+    reopened.close()
 
 
 async def test_nothing_of_a_poisoned_version_is_served(store: Store, data: Path) -> None:
     put_all(store)
     before = store.generation
-    place = store.modules / key("mod", STRAY).url_path
-    place.parent.mkdir(parents=True)
-    place.write_bytes(content_of(key("mod", STRAY)))
+    path = store.modules / key("mod", STRAY).url_path
+    path.parent.mkdir(parents=True)
+    path.write_bytes(content_of(key("mod", STRAY)))
     store.poison(key("zip", STRAY), "a file that the index does not know goes too")
-    assert not place.exists()
+    assert not path.exists()
     store.poison(key("zip"), "the database says otherwise")
     assert store.generation > before
     for kind in FileKind:
@@ -376,15 +374,15 @@ async def test_nothing_of_a_poisoned_version_is_served(store: Store, data: Path)
     with pytest.raises(Poisoned):
         put(store, key("mod"))
     store.close()
-    again = Store.open(data)
+    reopened = Store.open(data)
     with pytest.raises(Poisoned):
-        again.get_nowait(key("mod"))
-    assert again.absolve(WIDGET)
-    put(again, key("mod"))
-    again.close()
+        reopened.get_nowait(key("mod"))
+    assert reopened.absolve(WIDGET)
+    put(reopened, key("mod"))
+    reopened.close()
 
 
-def test_a_refusal_can_be_asked_about(store: Store, data: Path) -> None:
+def test_refusal_is_recorded_and_escaped_in_the_log(store: Store, data: Path) -> None:
     peer = Source(SourceKind.PEER, "abc", 5.0)
     store.refuse(key("zip"), peer, "not a zip\x1b[2J")
     (refusal,) = store.refusals(WIDGET)
@@ -392,14 +390,14 @@ def test_a_refusal_can_be_asked_about(store: Store, data: Path) -> None:
     assert b"\x1b" not in (data / "audit.jsonl").read_bytes()
 
 
-def test_contradictions_are_kept_for_ever_and_once(store: Store, data: Path) -> None:
+def test_conflict_evidence_is_saved_once(store: Store, data: Path) -> None:
     stored = put(store, key("zip"))
     for _ in range(2):
         name = store.keep_contradiction(
             key("zip"), {"by": "sum.example"}, {"ours.zip": stored.path, "lookup": b"7\nrecord\n"}
         )
     assert name is not None
-    store.raise_alarm("hash:x", "two truths", name)
+    store.raise_alarm("hash:x", "conflicting hashes", name)
     assert [path.name for path in (data / "evidence").iterdir()] == [name]
     assert (data / "evidence" / name / "ours.zip").read_bytes() == content_of(key("zip"))
     facts = json.loads((data / "evidence" / name / "evidence.json").read_text())
@@ -411,35 +409,35 @@ def test_contradictions_are_kept_for_ever_and_once(store: Store, data: Path) -> 
     assert store.statistics().alarms[0].acknowledged
 
 
-def test_an_alarm_that_comes_back_after_a_look_counts_anew(store: Store, data: Path, clock: Clock) -> None:
+def test_alarm_raised_after_acknowledgment_gets_a_new_start_time(store: Store, data: Path, clock: Clock) -> None:
     def since(store: Store) -> float:
         (alarm,) = store.alarms()
         assert not alarm.acknowledged
         return alarm.since
 
-    store.raise_alarm("hash:x", "two truths", "folder")
-    began = since(store)
+    store.raise_alarm("hash:x", "conflicting hashes", "folder")
+    first_raised = since(store)
     clock.now += 5
-    store.raise_alarm("hash:x", "two truths")
-    assert since(store) == began
+    store.raise_alarm("hash:x", "conflicting hashes")
+    assert since(store) == first_raised
     store.acknowledge(store.alarms())
     clock.now += 5
-    store.raise_alarm("hash:x", "two truths")
-    assert since(store) == began + 10
+    store.raise_alarm("hash:x", "conflicting hashes")
+    assert since(store) == first_raised + 10
     store.close()
     (data / "index.sqlite").unlink()
-    again = Store.open(data)
-    assert since(again) == began + 10
-    assert again.alarms()[0].evidence == "folder"
-    again.close()
+    reopened = Store.open(data)
+    assert since(reopened) == first_raised + 10
+    assert reopened.alarms()[0].evidence == "folder"
+    reopened.close()
 
 
 def test_a_poisoned_version_is_an_alarm_until_it_is_cleared(store: Store, data: Path) -> None:
     put(store, key("zip"))
-    store.poison(key("zip"), "two truths")
+    store.poison(key("zip"), "conflicting hashes")
     (alarm,) = store.statistics().alarms
     assert (alarm.poisoned, alarm.acknowledged) == (WIDGET, False)
-    assert "two truths" in alarm.text
+    assert "conflicting hashes" in alarm.text
     store.acknowledge([alarm])
     put(store, key("zip"))
     assert [alarm.acknowledged for alarm in store.alarms()] == [True]
@@ -449,47 +447,45 @@ def test_a_poisoned_version_is_an_alarm_until_it_is_cleared(store: Store, data: 
 
 
 @pytest.mark.parametrize("limits", [StoreLimits(quarantine_files=2), StoreLimits(quarantine_bytes=100)])
-def test_quarantine_keeps_no_more_than_it_may(data: Path, limits: StoreLimits) -> None:
+def test_quarantine_respects_its_limits(data: Path, limits: StoreLimits) -> None:
     store = Store.open(data, limits=limits)
     for number in range(4):
-        put(store, key("mod"), note="x" * number)  # of some 40 bytes each
+        put(store, key("mod"), note="x" * number)  # about 40 bytes each
         store.quarantine(key("mod"), "damaged")
     store.close()
     assert len(list((data / "quarantine").iterdir())) == 2
 
 
 @pytest.mark.limits(store=StoreLimits(evidence_bytes=500, contradictions=2))
-def test_evidence_has_bounds_of_its_own(store: Store, data: Path) -> None:
-    """Blobs are left out when there is no room for them, and at last the whole: never what was kept before."""
+def test_evidence_directory_respects_its_limits(store: Store, data: Path) -> None:
+    """At the size limit, blobs are omitted; at the count limit, nothing is saved. Earlier evidence is kept."""
     names = [store.keep_contradiction(key("zip"), {}, {"refused.zip": bytes([i]) * 500}) for i in range(3)]
     assert names[2] is None
-    held = {name: {path.name for path in (data / "evidence" / name).iterdir()} for name in names if name}
-    assert list(held.values()) == [{"refused.zip", "evidence.json"}, {"evidence.json"}]
+    saved = {name: {path.name for path in (data / "evidence" / name).iterdir()} for name in names if name}
+    assert list(saved.values()) == [{"refused.zip", "evidence.json"}, {"evidence.json"}]
 
 
-def test_a_full_evidence_directory_is_not_read_for_each_contradiction(
-    store: Store, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    looks: list[Path] = []
-    size = keeping._size
-    monkeypatch.setattr(keeping, "_size", lambda directory: looks.append(directory) or size(directory))
+def test_evidence_directory_is_not_rescanned_for_each_conflict(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    scans: list[Path] = []
+    size = quarantine._size
+    monkeypatch.setattr(quarantine, "_size", lambda directory: scans.append(directory) or size(directory))
     for number in range(20):
         assert store.keep_contradiction(key("zip"), {}, {"refused.zip": bytes([number])}) is not None
-    assert len(looks) == 20
+    assert len(scans) == 20
 
 
-def test_status_reads_thousands_of_alarms_once(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_alarms_are_read_from_the_index_once_per_change(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     reads: list[str] = []
     read = store._core.database.read
     monkeypatch.setattr(store._core.database, "read", lambda sql, *values: reads.append(sql) or read(sql, *values))
     for number in range(3):
-        store.raise_alarm(f"signed:a.example/m@v1.0.{number}", "two truths")
+        store.raise_alarm(f"signed:a.example/m@v1.0.{number}", "conflicting hashes")
         for _ in range(10):
             assert len(store.statistics().alarms) == number + 1
     assert sum("FROM alarms" in sql for sql in reads) == 3
 
 
-def test_what_speaks_for_a_file_is_bounded_and_a_proof_is_never_left_out(store: Store) -> None:
+def test_evidence_per_file_is_bounded_and_proofs_are_kept(store: Store) -> None:
     stored = put(store, key("mod"))
     store.add_evidence(stored, *(Pin(f"/src/{i}/go.sum") for i in range(100)))
     found = store.add_evidence(stored, PROOF)
@@ -498,7 +494,7 @@ def test_what_speaks_for_a_file_is_bounded_and_a_proof_is_never_left_out(store: 
     assert found.proven
 
 
-# The queue of proofs
+# The proof queue
 
 
 def test_every_mod_and_zip_without_a_proof_is_queued_and_survives_a_restart(
@@ -513,45 +509,45 @@ def test_every_mod_and_zip_without_a_proof_is_queued_and_survives_a_restart(
     store.postpone_proofs({WIDGET: 60.0})
     assert store.unproven_due(10) == [private]
     store.close()
-    again = Store.open(data, clock=clock)
-    assert again.unproven_due(10) == [private]
+    reopened = Store.open(data, clock=clock)
+    assert reopened.unproven_due(10) == [private]
     clock.now += 61
-    assert set(again.unproven_due(10)) == {WIDGET, private}
-    again.close()
+    assert set(reopened.unproven_due(10)) == {WIDGET, private}
+    reopened.close()
 
 
 # Statistics
 
 
-def test_what_is_held_and_where_it_came_from_is_counted_over_restarts(store: Store, data: Path, clock: Clock) -> None:
+def test_contents_and_traffic_are_counted_across_restarts(store: Store, data: Path, clock: Clock) -> None:
     put_all(store)
     store.count(SourceKind.UPSTREAM, 100)
     store.count_given(7)
     store.close()
-    again = Store.open(data, clock=clock)
-    again.count(SourceKind.UPSTREAM, 50, files=2)
-    statistics = again.statistics()
+    reopened = Store.open(data, clock=clock)
+    reopened.count(SourceKind.UPSTREAM, 50, files=2)
+    statistics = reopened.statistics()
     assert (statistics.modules, statistics.files) == (1, 3)
     assert statistics.bytes == sum(len(content_of(FileKey(WIDGET, kind))) for kind in FileKind)
     assert (statistics.traffic["upstream"].files, statistics.traffic["upstream"].bytes) == (3, 150)
     assert (statistics.traffic_now["upstream"].files, statistics.given.bytes) == (2, 7)
     assert statistics.trouble is None
-    again.close()
+    reopened.close()
 
 
 def test_counters_reach_the_disk_within_seconds(store: Store, data: Path, clock: Clock) -> None:
     store.count(SourceKind.PEER, 10)
     clock.now += 6
     store.count(SourceKind.PEER, 10)
-    store._core.database.close()  # as after kill -9: nothing more is written
+    store._core.database.close()  # Simulate kill -9: nothing more is written.
     store._lock.release()
-    again = Store.open(data, clock=clock)
-    assert again.statistics().traffic["peer"].files == 2
-    again.close()
+    reopened = Store.open(data, clock=clock)
+    assert reopened.statistics().traffic["peer"].files == 2
+    reopened.close()
 
 
 @pytest.mark.limits(store=StoreLimits(flushed=2))
-def test_times_of_requests_are_written_in_bounded_parts(
+def test_request_times_are_flushed_in_bounded_batches(
     store: Store, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     put_all(store)
@@ -565,7 +561,7 @@ def test_times_of_requests_are_written_in_bounded_parts(
     assert written == [2, 1]
 
 
-def test_what_is_held_is_counted_again_only_after_a_change(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_files_are_recounted_only_after_a_change(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     put(store, key("mod"))
     store.count_held()
     assert store.unproven_by_path() == {WIDGET.path: 1}
@@ -581,7 +577,7 @@ def test_what_is_held_is_counted_again_only_after_a_change(store: Store, monkeyp
     assert store.unproven_by_path() == {WIDGET.path: 2}
 
 
-def test_what_was_counted_apart_is_told_once_and_then_counted_anew(store: Store) -> None:
+def test_precomputed_counts_are_used_once_then_refreshed(store: Store) -> None:
     put(store, key("mod"))
     store.count_held()
     put(store, key("zip"))

@@ -1,4 +1,4 @@
-"""Files are opened and read as on Linux, on every system."""
+"""File operations behave on every operating system as they do on Linux."""
 
 from __future__ import annotations
 
@@ -41,9 +41,9 @@ def test_an_open_file_can_be_renamed_and_removed(path: Path) -> None:
     assert not moved.exists()
 
 
-def test_reading_never_moves_what_is_written(tmp_path: Path) -> None:
+def test_reads_do_not_affect_the_write_offset(tmp_path: Path) -> None:
     descriptor = open_file(tmp_path / "new", NEW)
-    other = os.dup(descriptor)  # shares its position
+    other = os.dup(descriptor)  # The duplicate shares the file position.
     try:
         pwrite(descriptor, 0, b"one ")
         assert pread(other, 1, 2) == b"ne"
@@ -57,7 +57,7 @@ def test_reading_never_moves_what_is_written(tmp_path: Path) -> None:
         os.close(other)
 
 
-def test_lines_are_appended_as_they_are(path: Path) -> None:
+def test_append_does_not_translate_line_endings(path: Path) -> None:
     for line in (b"a\n", b"b\r\n"):
         descriptor = open_file(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT)
         os.write(descriptor, line)
@@ -65,7 +65,7 @@ def test_lines_are_appended_as_they_are(path: Path) -> None:
     assert path.read_bytes() == b"0123456789a\nb\r\n"
 
 
-def test_errors_tell_the_same_as_those_of_os(path: Path) -> None:
+def test_errors_match_those_of_the_os_module(path: Path) -> None:
     with pytest.raises(FileExistsError):
         open_file(path, NEW)
     with pytest.raises(FileNotFoundError, match="nowhere"):
@@ -102,7 +102,7 @@ def test_a_file_is_replaced_while_it_is_read(path: Path) -> None:
 @pytest.mark.parametrize(
     "change", [unlink, lambda path: rename(path, path.with_name("moved")), lambda path: write_whole(path, b"new")]
 )
-def test_a_virus_scanner_is_waited_for_but_not_for_ever(path: Path, monkeypatch, change) -> None:
+def test_file_in_use_by_a_virus_scanner_is_retried_until_a_timeout(path: Path, monkeypatch, change) -> None:
     with path.open("rb") as scanner:
         with monkeypatch.context() as patch:
             patch.setattr(files, "PATIENCE", 0.05)
@@ -117,7 +117,7 @@ def test_a_virus_scanner_is_waited_for_but_not_for_ever(path: Path, monkeypatch,
 @pytest.mark.parametrize(
     ("answer", "calls"), [(0, ["full"]), (errno.ENOTSUP, ["full", "plain"]), (errno.EIO, ["full"])]
 )
-def test_macos_is_told_to_empty_the_cache_of_the_drive(monkeypatch, answer, calls) -> None:
+def test_sync_uses_full_fsync_on_macos(monkeypatch, answer, calls) -> None:
     made = []
 
     def fcntl(_descriptor, command):

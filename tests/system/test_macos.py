@@ -1,4 +1,4 @@
-"""A macOS that keeps the node from the local network, played on any system."""
+"""macOS's local network restriction, simulated on any operating system."""
 
 from __future__ import annotations
 
@@ -12,7 +12,8 @@ import pytest
 from p2pmods.cli.doctor.node_checks import check_mdns, check_peers
 from p2pmods.cli.service.managers import service_manager
 from p2pmods.system import macos
-from tests.mesh.discovery.test_mdns import announced, heard, here, tag, until  # noqa: F401 - a fixture
+from tests.mesh.discovery.test_mdns import announced, heard, here, tag  # noqa: F401 - a fixture
+from tests.polling import wait_until
 
 
 def be_darwin(monkeypatch, release):
@@ -25,11 +26,11 @@ class Denied(socket.socket):
         raise OSError(errno.EHOSTUNREACH, macos.NO_ROUTE)
 
 
-async def test_doctor_says_what_to_allow_and_then_others_are_found(monkeypatch, tag):  # noqa: F811
+async def test_doctor_names_the_permission_and_discovery_works_once_granted(monkeypatch, tag):  # noqa: F811
     be_darwin(monkeypatch, "24.1.0")
     monkeypatch.setattr(macos, "socket", SimpleNamespace(**vars(socket) | {"socket": Denied}))
     async with announced(tag, 4001) as (ann, _):
-        await until(lambda: ann.statistics().problem)
+        await wait_until(lambda: ann.statistics().problem)
         assert "Privacy & Security > Local Network" in str(check_mdns({"mdns": True}, ann.statistics().problem))
         monkeypatch.setattr(macos, "socket", socket)
         ann.move(here(4001))
@@ -37,9 +38,9 @@ async def test_doctor_says_what_to_allow_and_then_others_are_found(monkeypatch, 
             assert (await heard(ann))[0] == bobs_id
 
 
-@pytest.mark.parametrize(("release", "is_told"), [("23.6.0", False), ("24.0.0", True), ("25.1.0", True)])
-def test_only_from_macos_15_on_is_it_spoken_of(monkeypatch, release, is_told):
+@pytest.mark.parametrize(("release", "is_mentioned"), [("23.6.0", False), ("24.0.0", True), ("25.1.0", True)])
+def test_permission_is_mentioned_only_from_macos_15(monkeypatch, release, is_mentioned):
     be_darwin(monkeypatch, release)
     mesh = {"unreached": [{"address": "10.0.0.2:3071", "reason": macos.NO_ROUTE}]}
-    assert (macos.ALLOW in str(check_peers(mesh, []))) == is_told
-    assert (macos.ALLOW in str(service_manager("darwin").advice())) == is_told
+    assert (macos.ALLOW in str(check_peers(mesh, []))) == is_mentioned
+    assert (macos.ALLOW in str(service_manager("darwin").advice())) == is_mentioned

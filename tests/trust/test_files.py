@@ -1,4 +1,4 @@
-"""What may be kept and served, on whose word: docs/SECURITY.md, "Evidence"."""
+"""Which files may be stored and served, and on what evidence. See "Evidence" in docs/SECURITY.md."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def source(kind: SourceKind) -> Source:
     return Source(kind, "there", 1.0)
 
 
-def test_only_the_checks_make_what_may_be_committed() -> None:
+def test_only_the_checks_can_construct_checked_and_verified_files() -> None:
     verified = admit(MOD, source(SourceKind.UPSTREAM), [])
     with pytest.raises(TypeError, match="must be created by a check"):
         CheckedFile(MOD.key, 1, "", H1, object())
@@ -57,7 +57,7 @@ def test_only_the_checks_make_what_may_be_committed() -> None:
         (SourceKind.PUBLISHED, FromPublisher("there")),
     ],
 )
-def test_what_go_would_have_been_given_anyway_is_for_this_user_alone(
+def test_file_from_a_trusted_source_is_admitted_but_unproven(
     kind: SourceKind, evidence: FromUpstream | FromModuleCache | FromPublisher
 ) -> None:
     verified = admit(MOD, source(kind), [])
@@ -67,18 +67,18 @@ def test_what_go_would_have_been_given_anyway_is_for_this_user_alone(
 
 
 @pytest.mark.parametrize("kind", [SourceKind.PEER, SourceKind.STORE])
-def test_what_anybody_else_gives_needs_a_word_for_its_hash(kind: SourceKind) -> None:
+def test_file_from_any_other_source_needs_an_expected_hash(kind: SourceKind) -> None:
     with pytest.raises(NeedsProof):
         admit(MOD, source(kind), [])
     assert admit(MOD, source(kind), [Statement(H1, PROOF)]).evidence == (PROOF,)
 
 
-def test_an_info_may_be_a_peers_and_no_statement_speaks_for_it() -> None:
+def test_info_from_a_peer_is_admitted_but_never_proven() -> None:
     assert admit(INFO, source(SourceKind.PEER), []).evidence == (FromPeer("there"),)
     assert not admit(INFO, source(SourceKind.PEER), [Statement(H1, PROOF)]).proven
 
 
-def test_a_toolchain_needs_a_proof_and_a_go_sum_is_none() -> None:
+def test_pin_does_not_satisfy_require_proof() -> None:
     for statements in ([], [Statement(H1, PIN)]):
         with pytest.raises(NeedsProof):
             admit(MOD, source(SourceKind.UPSTREAM), statements, require_proof=True)
@@ -86,12 +86,12 @@ def test_a_toolchain_needs_a_proof_and_a_go_sum_is_none() -> None:
     assert admit(INFO, source(SourceKind.UPSTREAM), [], require_proof=True)
 
 
-def test_whoever_states_another_hash_is_named_whatever_others_say() -> None:
+def test_any_mismatching_hash_is_reported_even_if_another_matches() -> None:
     with pytest.raises(HashMismatch, match="pin"):
         admit(MOD, source(SourceKind.UPSTREAM), [Statement(H1, PROOF), Statement("h1:other", PIN)])
 
 
-def test_an_info_of_another_version_and_a_go_mod_without_a_module_are_none() -> None:
+def test_info_with_the_wrong_version_and_invalid_go_mod_are_rejected() -> None:
     with pytest.raises(MalformedData, match=r"expected v1\.0\.0"):
         check_info(INFO.key, b'{"Version":"v1.0.1"}')
     for page in (b"<html>sign in</html>", b"// module example.org/widget\n", b""):
@@ -104,7 +104,7 @@ def test_an_info_of_another_version_and_a_go_mod_without_a_module_are_none() -> 
 @pytest.mark.parametrize(
     "item", [PROOF, PIN, FromUpstream("u"), FromModuleCache("d"), FromPeer("n"), FromPublisher("p")]
 )
-def test_evidence_survives_the_index_and_only_the_database_proves(
+def test_evidence_round_trips_and_only_a_sumdb_proof_is_proven(
     item: SumdbProof | Pin | FromUpstream | FromModuleCache | FromPeer | FromPublisher,
 ) -> None:
     assert evidence_from_json(evidence_to_json(item)) == item
@@ -114,6 +114,6 @@ def test_evidence_survives_the_index_and_only_the_database_proves(
 @pytest.mark.parametrize(
     "data", [{}, {"kind": "rumour"}, {"kind": "pin"}, {"kind": "pin", "origin": "", "proven": 1}]
 )
-def test_evidence_of_no_known_kind_is_none(data: dict[str, object]) -> None:
+def test_malformed_evidence_is_rejected(data: dict[str, object]) -> None:
     with pytest.raises(MalformedData):
         evidence_from_json(data)

@@ -1,4 +1,4 @@
-"""A manifest is believed for its right signatures by nodes alone, and only about its own module version."""
+"""A manifest is trusted only with valid node signatures, and only for its own module version."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ TEXT = Manifest(LIB, h1_text(b"\1" * 32), h1_text(b"\2" * 32))
 SIGNED = sign_manifest(TEXT, ANN)
 
 
-def test_signatures_on_one_text_add_up() -> None:
+def test_signatures_on_the_same_text_are_merged() -> None:
     both = SIGNED.with_signatures_of(sign_manifest(TEXT, BOB))
     opened = open_manifest(both.note, LIB)
     assert opened == both
@@ -29,29 +29,29 @@ def test_signatures_on_one_text_add_up() -> None:
     assert opened.manifest.h1(FileKind.INFO) is None
 
 
-def test_no_number_of_keys_takes_the_place_of_one_that_counts() -> None:
+def test_untrusted_signatures_cannot_displace_a_trusted_one() -> None:
     def sign(keys: range) -> SignedManifest:
         signed = [sign_manifest(TEXT, Ed25519PrivateKey.from_private_bytes(bytes([key]) * 32)) for key in keys]
-        return SignedManifest(TEXT, {name: line for one in signed for name, line in one.signatures.items()})
+        return SignedManifest(TEXT, {name: line for manifest in signed for name, line in manifest.signatures.items()})
 
     named = Signers(frozenset({node_id(ANN)}))
     many = sign(range(10, 110)).with_signatures_of(SIGNED, named).with_signatures_of(sign(range(110, 210)), named)
     assert node_id(ANN) in open_manifest(many.note, LIB).signatures
 
 
-def test_a_version_of_which_only_the_go_mod_is_needed_has_one_line() -> None:
+def test_manifest_may_cover_only_the_go_mod() -> None:
     short = Manifest(LIB, TEXT.mod_h1, None)
     assert open_manifest(sign_manifest(short, ANN).note, LIB).manifest == short
     assert not short.contradicts(TEXT)
     assert Manifest(LIB, TEXT.zip_h1 or "", None).contradicts(TEXT)
 
 
-def test_signatures_of_other_kinds_are_passed_over() -> None:
-    stranger = make_signer("example.com/witness", b"\7" * 32).sign(TEXT.text).rpartition(b"\n\n")[2]
-    other = f"— {node_id(BOB)} {base64.b64encode(bytes(2432)).decode()}\n".encode()  # another kind of key
-    assert open_manifest(SIGNED.note + stranger + other, LIB) == SIGNED
+def test_signatures_from_other_key_types_are_ignored() -> None:
+    witness = make_signer("example.com/witness", b"\7" * 32).sign(TEXT.text).rpartition(b"\n\n")[2]
+    other = f"— {node_id(BOB)} {base64.b64encode(bytes(2432)).decode()}\n".encode()  # a different key type
+    assert open_manifest(SIGNED.note + witness + other, LIB) == SIGNED
     with pytest.raises(MalformedData, match="not signed by any node"):
-        open_manifest(TEXT.text + b"\n" + stranger, LIB)
+        open_manifest(TEXT.text + b"\n" + witness, LIB)
 
 
 def test_a_key_that_signs_twice_counts_once() -> None:
@@ -82,7 +82,7 @@ def lines(*which: int) -> bytes:
         b"\xff" * 100,
     ],
 )
-def test_what_was_changed_is_refused(note: bytes) -> None:
+def test_tampered_note_is_rejected(note: bytes) -> None:
     with pytest.raises(MalformedData):
         open_manifest(note, LIB)
 
@@ -99,13 +99,13 @@ def test_what_was_changed_is_refused(note: bytes) -> None:
         Manifest(ModuleVersion(LIB.path, "v1.2.1"), TEXT.mod_h1, TEXT.zip_h1).text,
     ],
 )
-def test_a_right_signature_helps_no_other_text(text: bytes) -> None:
+def test_validly_signed_but_wrong_text_is_rejected(text: bytes) -> None:
     note = make_signer(node_id(ANN), bytes([1]) * 32).sign(text)
     with pytest.raises(MalformedData):
         open_manifest(note, LIB)
 
 
-def test_only_named_signers_count_where_some_are_named() -> None:
+def test_only_listed_signers_are_trusted_when_some_are_listed() -> None:
     assert Signers().suffice({"anybody"})
     assert not Signers().suffice(set())
     named = Signers(frozenset({"ann", "bob", "cid"}), need=2)

@@ -1,11 +1,11 @@
-"""What goes when there is one more than there may be."""
+"""BoundedDict drops an entry when it is full."""
 
 from __future__ import annotations
 
 from p2pmods.util.bounded_dict import BoundedDict
 
 
-def test_what_was_set_longest_ago_goes() -> None:
+def test_least_recently_set_entry_is_dropped() -> None:
     table: BoundedDict[str, int] = BoundedDict(2)
     table["a"], table["b"] = 1, 2
     table["a"] = 3

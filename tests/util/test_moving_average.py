@@ -1,4 +1,4 @@
-"""How long the upstream usually takes: the last times count most, and failures not at all."""
+"""The moving average favors recent samples and ignores failures."""
 
 from __future__ import annotations
 
@@ -16,29 +16,29 @@ class Clock:
 
 def times(*seconds: float) -> float:
     clock = Clock()
-    usual = MovingAverage(clock)
-    for one in seconds:
-        with usual.measured():
-            clock.now += one
-    return usual.seconds
+    average = MovingAverage(clock)
+    for duration in seconds:
+        with average.measured():
+            clock.now += duration
+    return average.seconds
 
 
-def test_nothing_is_known_before_the_first_time() -> None:
+def test_average_is_zero_before_the_first_sample() -> None:
     assert times() == 0
 
 
-def test_what_always_takes_as_long_usually_takes_that_long() -> None:
+def test_average_converges_to_a_constant_duration() -> None:
     assert times(*[0.4] * 30) == pytest.approx(0.4, rel=0.01)
 
 
-def test_one_slow_time_changes_little_and_many_change_all() -> None:
+def test_one_outlier_has_little_effect_and_many_dominate() -> None:
     assert times(*[0.1] * 30, 1.0) == pytest.approx(0.28, rel=0.01)
     assert times(*[0.1] * 30, *[1.0] * 30) == pytest.approx(1.0, rel=0.01)
 
 
-def test_a_time_that_failed_does_not_count() -> None:
-    usual = MovingAverage(Clock())
-    usual.seconds = 0.4
-    with pytest.raises(OSError), usual.measured():
+def test_failure_is_not_sampled() -> None:
+    average = MovingAverage(Clock())
+    average.seconds = 0.4
+    with pytest.raises(OSError), average.measured():
         raise OSError
-    assert usual.seconds == 0.4
+    assert average.seconds == 0.4

@@ -1,4 +1,4 @@
-"""No password and no signature in a URL is shown, however it is written; other texts stay as they are."""
+"""Passwords and signatures in URLs are redacted however they are written, and other text is unchanged."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def test_no_text_shows_a_password(text: str, password: str) -> None:
 
 @pytest.mark.parametrize("text", [*URLS[:2], "ada:{}@modules.corp.example,direct"])
 @given(password=st.text(PRINTED | st.just(" ")))
-def test_nor_does_a_setting_even_if_no_url_may_hold_it(text: str, password: str) -> None:
+def test_goproxy_is_redacted_even_if_it_is_not_a_valid_url(text: str, password: str) -> None:
     shown = shown_goproxy(text.format(f"Zq7{password}Zq8"))
     assert "Zq" not in shown
     assert "abc123" not in shown
@@ -71,28 +71,28 @@ def test_a_list_is_readable_without_its_secrets() -> None:
         "is it at https://docs.example/x?",
     ],
 )
-def test_what_is_no_secret_stays(text: str) -> None:
+def test_text_without_secrets_is_unchanged(text: str) -> None:
     assert without_secrets(text) == text
 
 
-def test_the_sentence_goes_on_after_a_hidden_query() -> None:
+def test_punctuation_after_a_redacted_query_is_kept() -> None:
     shown = without_secrets("see https://ada@one.example/?sig=abc; then (https://two.example/a?b=c).")
     assert shown == "see https://…@one.example/?…; then (https://two.example/a?…)."
     assert without_secrets(shown) == shown
 
 
-def test_whoever_tells_a_text_needs_not_think_of_its_secrets(capsys: pytest.CaptureFixture[str]) -> None:
-    told = "asked https://ada:hunter2@corp.example/?sig=abc123"
+def test_every_output_function_redacts_secrets(capsys: pytest.CaptureFixture[str]) -> None:
+    message = "asked https://ada:hunter2@corp.example/?sig=abc123"
     shown = "asked https://…@corp.example/?…"
-    say(told)
-    note(told)
-    say_json({"told": [told], "to": {"nobody": None}})
+    say(message)
+    note(message)
+    say_json({"told": [message], "to": {"nobody": None}})
     out, err = capsys.readouterr()
     assert (out.splitlines()[0], err) == (shown, f"{shown}\n")
     assert json.loads(out.partition("\n")[2]) == {"told": [shown], "to": {"nobody": None}}
-    assert text(404, told).body == f"{shown}\n".encode()
-    assert escape_values(None, "", {"event": told}) == {"event": shown}
+    assert text(404, message).body == f"{shown}\n".encode()
+    assert escape_values(None, "", {"event": message}) == {"event": shown}
 
 
-def test_a_password_is_hidden_before_a_long_text_is_cut() -> None:
+def test_password_is_redacted_before_truncation() -> None:
     assert printable("see https://ada:hunter2@corp.example", 20) == "see https://…@corp.…"

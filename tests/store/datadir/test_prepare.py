@@ -1,4 +1,4 @@
-"""A data directory that cannot be used is refused with one line that says the cure; a usable one is private."""
+"""An unusable data directory is rejected with a hint, and a usable one is locked and private."""
 
 from __future__ import annotations
 
@@ -34,7 +34,6 @@ posix = pytest.mark.posix("POSIX permissions and links")
 HOLDER = """
 import sys
 from pathlib import Path
-from p2pmods.store import data_directory
 from p2pmods.store.store import Store
 store = Store.open(Path(sys.argv[1]))
 print("open", flush=True)
@@ -43,7 +42,7 @@ sys.stdin.read()
 
 
 def holder(data: Path) -> subprocess.Popen[str]:
-    """Another process with the store open; it lets go when its stdin closes."""
+    """Start a process that keeps the store open until its stdin is closed."""
     process = subprocess.Popen(
         [sys.executable, "-c", HOLDER, str(data)], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
     )
@@ -52,7 +51,7 @@ def holder(data: Path) -> subprocess.Popen[str]:
     return process
 
 
-def test_two_nodes_cannot_share_a_store_and_the_second_is_told_who_has_it(data: Path) -> None:
+def test_second_node_cannot_open_a_locked_store_and_learns_the_owner(data: Path) -> None:
     with holder(data) as process:
         with pytest.raises(StoreError, match=f"in use by p2pmods process {process.pid}\nhint: stop"):
             Store.open(data)
@@ -60,7 +59,7 @@ def test_two_nodes_cannot_share_a_store_and_the_second_is_told_who_has_it(data: 
     Store.open(data).close()
 
 
-def test_a_killed_node_leaves_no_lock_behind(data: Path) -> None:
+def test_killed_node_releases_its_lock(data: Path) -> None:
     with holder(data) as process:
         process.kill()
         process.wait()
@@ -76,7 +75,7 @@ def test_one_process_cannot_open_a_store_twice(store: Store, data: Path) -> None
     Store.open(data).close()
 
 
-def test_the_pid_is_taken_from_node_json_when_the_lock_does_not_tell(store: Store, data: Path) -> None:
+def test_owner_pid_falls_back_to_node_json(store: Store, data: Path) -> None:
     (data / "lock.pid").unlink()
     (data / "node.json").write_text('{"pid": 4711}')
     with pytest.raises(StoreError, match="4711"):
@@ -87,7 +86,7 @@ def test_the_pid_is_taken_from_node_json_when_the_lock_does_not_tell(store: Stor
             Store.open(data)
 
 
-def test_what_a_crash_left_in_tmp_is_swept(data: Path) -> None:
+def test_leftover_temp_files_are_removed_on_open(data: Path) -> None:
     Store.open(data).close()
     (data / "tmp" / "x.part").write_bytes(b"half")
     (data / "tmp" / "y.evidence").mkdir()
@@ -97,7 +96,7 @@ def test_what_a_crash_left_in_tmp_is_swept(data: Path) -> None:
 
 
 @posix
-def test_nobody_else_can_look_inside(data: Path) -> None:
+def test_data_directory_is_private_to_its_owner(data: Path) -> None:
     data.mkdir(mode=0o755)
     data.chmod(0o755)
     store = Store.open(data)
@@ -110,7 +109,7 @@ def test_nobody_else_can_look_inside(data: Path) -> None:
 
 
 @posix
-def test_a_directory_that_is_not_ours_keeps_its_mode(data: Path) -> None:
+def test_directory_with_unrelated_files_keeps_its_mode(data: Path) -> None:
     data.mkdir()
     data.chmod(0o755)
     (data / "holiday.jpg").write_bytes(b"")
@@ -121,26 +120,26 @@ def test_a_directory_that_is_not_ours_keeps_its_mode(data: Path) -> None:
 
 @pytest.mark.skipif(shutil.which("git") is None, reason="no git command")
 @pytest.mark.parametrize("make", [lambda data: Store.open(data).close(), make_publish_token, NodeLease])
-def test_git_passes_over_a_data_directory_in_a_repository(tmp_path: Path, make: Callable[[Path], object]) -> None:
+def test_git_ignores_a_data_directory_in_a_repository(tmp_path: Path, make: Callable[[Path], object]) -> None:
     subprocess.run(["git", "init", "--quiet"], cwd=tmp_path, check=True)
     make(tmp_path / "data")
     assert subprocess.check_output(["git", "status", "--porcelain"], cwd=tmp_path) == b""
 
 
-def test_what_a_user_lets_git_see_stays_so(data: Path) -> None:
+def test_existing_gitignore_is_preserved(data: Path) -> None:
     Store.open(data).close()
     (data / ".gitignore").write_text("!config.toml\n")
     Store.open(data).close()
     assert (data / ".gitignore").read_text() == "!config.toml\n"
 
 
-def test_a_directory_with_files_of_others_stays_visible_to_git(tmp_path: Path) -> None:
+def test_directory_with_unrelated_files_gets_no_gitignore(tmp_path: Path) -> None:
     (tmp_path / "main.go").touch()
     Store.open(tmp_path).close()
     assert not (tmp_path / ".gitignore").exists()
 
 
-def test_a_newer_store_is_left_alone(data: Path) -> None:
+def test_store_from_a_newer_release_is_rejected_unmodified(data: Path) -> None:
     store = Store.open(data)
     put_all(store)
     store.close()
@@ -152,7 +151,7 @@ def test_a_newer_store_is_left_alone(data: Path) -> None:
     with pytest.raises(StoreError, match=r"written by a newer p2pmods .*\nhint: upgrade p2pmods"):
         Store.open(data)
     assert (data / "index.sqlite").read_bytes() == before
-    with pytest.raises(StoreError, match="newer"):  # and the lock was let go of
+    with pytest.raises(StoreError, match="newer"):  # The lock was released.
         Store.open(data)
 
 
@@ -198,7 +197,7 @@ def test_a_linked_data_directory_of_another_user_is_refused(data: Path, tmp_path
 
 
 @posix
-def test_no_link_below_modules_leads_a_commit_elsewhere(store: Store, tmp_path: Path) -> None:
+def test_commit_does_not_follow_a_symlink_under_modules(store: Store, tmp_path: Path) -> None:
     elsewhere = tmp_path / "elsewhere"
     elsewhere.mkdir()
     (store.modules / "example.com").symlink_to(elsewhere)
@@ -209,7 +208,7 @@ def test_no_link_below_modules_leads_a_commit_elsewhere(store: Store, tmp_path: 
 
 @posix
 @pytest.mark.parametrize("name", ["audit.jsonl", "index.sqlite", "node.json"])
-def test_a_pipe_where_a_file_belongs_is_not_waited_for(data: Path, name: str) -> None:
+def test_fifo_in_place_of_a_file_does_not_block(data: Path, name: str) -> None:
     store = Store.open(data)
     store.close()
     (data / name).unlink(missing_ok=True)
@@ -220,7 +219,7 @@ def test_a_pipe_where_a_file_belongs_is_not_waited_for(data: Path, name: str) ->
         store.close()
 
 
-def test_a_file_is_no_data_directory(data: Path) -> None:
+def test_regular_file_is_rejected_as_data_directory(data: Path) -> None:
     data.write_bytes(b"")
     with pytest.raises(StoreError, match="choose another"):
         Store.open(data)
@@ -228,7 +227,7 @@ def test_a_file_is_no_data_directory(data: Path) -> None:
 
 @posix
 @pytest.mark.skipif(not hasattr(os, "geteuid") or os.geteuid() != 0, reason="only root can give files away")
-def test_somebody_elses_directory_is_refused(data: Path) -> None:
+def test_directory_owned_by_another_user_is_rejected(data: Path) -> None:
     data.mkdir()
     os.chown(data, 12345, 12345)
     with pytest.raises(StoreError, match="owned by user 12345, not by you"):
@@ -237,7 +236,7 @@ def test_somebody_elses_directory_is_refused(data: Path) -> None:
 
 @posix
 @pytest.mark.parametrize("missing", ["", "lock", "index.sqlite", "audit.jsonl"])
-def test_a_disk_that_takes_no_writes_is_read_and_used_again_later(as_ordinary_user: Path, missing: str) -> None:
+def test_read_only_store_serves_files_and_recovers_when_writable(as_ordinary_user: Path, missing: str) -> None:
     data = as_ordinary_user / "data"
     store = Store.open(data)
     put(store, key("mod"), proven=True)
@@ -246,9 +245,9 @@ def test_a_disk_that_takes_no_writes_is_read_and_used_again_later(as_ordinary_us
         (data / missing).unlink()
     seal(data)
     store = Store.open(data)
-    held = trio.run(store.get, key("mod"))
-    assert held is not None
-    descriptor = store.open_file(held)
+    stored = trio.run(store.get, key("mod"))
+    assert stored is not None
+    descriptor = store.open_file(stored)
     assert fs.pread(descriptor, 0, 999) == content_of(key("mod"))
     os.close(descriptor)
     with pytest.raises(StoreError, match="permission denied"):
@@ -262,13 +261,13 @@ def test_a_disk_that_takes_no_writes_is_read_and_used_again_later(as_ordinary_us
     with pytest.raises(StoreError, match="is in use by"):
         Store.open(data)
     store.close()
-    again = Store.open(data)
-    assert {file.key.kind.value for page in again.pages() for file in page} == {"info", "mod"}
-    again.close()
+    reopened = Store.open(data)
+    assert {file.key.kind.value for page in reopened.pages() for file in page} == {"info", "mod"}
+    reopened.close()
 
 
 @posix
-def test_what_is_removed_while_the_index_takes_nothing_stays_removed(as_ordinary_user: Path) -> None:
+def test_removal_persists_although_the_index_is_read_only(as_ordinary_user: Path) -> None:
     data = as_ordinary_user / "data"
     store = Store.open(data)
     put(store, key("mod"))
@@ -278,11 +277,11 @@ def test_what_is_removed_while_the_index_takes_nothing_stays_removed(as_ordinary
     assert store.remove(WIDGET).files
     store.close()
     (data / "index.sqlite").chmod(0o600)
-    again = Store.open(data)
+    reopened = Store.open(data)
     with pytest.raises(Tombstoned):
-        again.get_nowait(key("mod"))
-    assert not list(again.pages())
-    again.close()
+        reopened.get_nowait(key("mod"))
+    assert not list(reopened.pages())
+    reopened.close()
     assert not (data / "index.behind").exists()
 
 
@@ -298,13 +297,13 @@ def test_a_store_that_becomes_read_only_still_serves(as_ordinary_user: Path) -> 
         temp.write(content_of(key("zip")))
         with pytest.raises(StoreError, match="permission denied"):
             store.commit(verified(key("zip"), content_of(key("zip"))), temp)
-        assert temp.pread(0, 1 << 20) == content_of(key("zip"))  # verified bytes still pass through
+        assert temp.pread(0, 1 << 20) == content_of(key("zip"))  # A verified file can still be served.
     assert "permission denied" in str(store.statistics().trouble)
     store.close()
 
 
 @pytest.mark.posix("removes an index that SQLite has open")
-async def test_a_store_that_is_deleted_while_it_runs_serves_nothing_and_says_so(data: Path) -> None:
+async def test_store_deleted_while_open_serves_nothing_and_reports_an_error(data: Path) -> None:
     store = Store.open(data)
     put_all(store)
     shutil.rmtree(data)
@@ -319,7 +318,7 @@ async def test_a_store_that_is_deleted_while_it_runs_serves_nothing_and_says_so(
     store.close()
 
 
-async def test_an_unmounted_modules_directory_proves_nothing_about_its_files(store: Store, tmp_path: Path) -> None:
+async def test_rows_are_kept_while_the_modules_directory_is_unmounted(store: Store, tmp_path: Path) -> None:
     put_all(store)
     store.modules.rename(tmp_path / "away")
     store.modules.mkdir()
@@ -330,7 +329,7 @@ async def test_an_unmounted_modules_directory_proves_nothing_about_its_files(sto
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="files in memory")
-def test_where_no_disk_has_room_a_file_is_received_in_memory(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_temp_file_spills_to_memory_when_all_disks_are_full(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     def full(*_args: object, **_options: object) -> None:
         raise OSError(errno.ENOSPC, "full")
 

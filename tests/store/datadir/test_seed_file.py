@@ -1,4 +1,4 @@
-"""What a seed has to copy is there after a restart; a damaged file costs the list and nothing else."""
+"""A seed's copy queue survives a restart, and a corrupt file loses only the queue."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def file(tmp_path: Path) -> SeedFile:
     return SeedFile(tmp_path)
 
 
-def test_what_is_written_is_read_again(file: SeedFile) -> None:
+def test_queue_round_trips(file: SeedFile) -> None:
     assert file.read() == (0, [])
     file.write(7, ENTRIES)
     file.write(8, ENTRIES)
@@ -58,17 +58,17 @@ def test_what_is_written_is_read_again(file: SeedFile) -> None:
         json.dumps({**GOOD, "waiting": ["x"]}),
     ],
 )
-def test_a_damaged_file_is_forgotten(file: SeedFile, text: str) -> None:
+def test_corrupt_file_is_read_as_empty(file: SeedFile, text: str) -> None:
     file.path.write_text(text, "utf-8")
     assert file.read() == (0, [])
 
 
-def test_a_file_without_end_is_not_read(file: SeedFile) -> None:
+def test_oversized_file_is_read_as_empty(file: SeedFile) -> None:
     file.path.write_text(" " * seed_file.MAX_FILE + json.dumps(GOOD))
     assert file.read() == (0, [])
 
 
-def test_one_that_cannot_be_written_says_so(file: SeedFile) -> None:
+def test_write_failure_raises_store_error(file: SeedFile) -> None:
     file.path.mkdir()
     with pytest.raises(StoreError, match=r"seed\.json"):
         file.write(1, ENTRIES)

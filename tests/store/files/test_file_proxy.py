@@ -1,4 +1,4 @@
-"""What `GOPROXY=file://DATA/modules` finds when no node runs."""
+"""The store works as `GOPROXY=file://DATA/modules` while no node is running."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def info(store: Store, module: ModuleVersion) -> Path:
     return store.modules / key("info", module).url_path
 
 
-def test_a_version_is_listed_once_all_of_it_can_be_read(store: Store) -> None:
+def test_version_is_listed_once_it_is_complete(store: Store) -> None:
     put(store, key("info"))
     put(store, key("mod"))
     assert listed(store) is None
@@ -52,7 +52,7 @@ def test_there_is_no_list_while_the_highest_version_ever_seen_is_missing(store: 
     put_all(store)
     store.saw(WIDGET.path, ["v1.0.0", "v1.3.0", "v2.0.0-rc.1+incompatible"])
     assert store.highest(WIDGET.path) == "v1.3.0"
-    assert listed(store) is None  # or go get widget@latest would go down to v1.2.3
+    assert listed(store) is None  # Otherwise `go get widget@latest` would downgrade to v1.2.3.
     put_all(store, NEWER)
     assert listed(store) == "v1.2.3\nv1.3.0\n"
     store.saw(WIDGET.path, ["v1.0.0"])
@@ -60,7 +60,7 @@ def test_there_is_no_list_while_the_highest_version_ever_seen_is_missing(store: 
 
 
 @pytest.mark.parametrize("module", [WIDGET, PSEUDO])
-def test_a_missing_info_is_synthesised_for_file_readers_only(store: Store, module: ModuleVersion) -> None:
+def test_missing_info_is_synthesized_for_file_readers_only(store: Store, module: ModuleVersion) -> None:
     put(store, key("mod", module))
     put(store, key("zip", module))
     assert f'"Version":"{module.version}"' in info(store, module).read_text()
@@ -70,7 +70,7 @@ def test_a_missing_info_is_synthesised_for_file_readers_only(store: Store, modul
     assert store.statistics().files == 2
 
 
-def test_the_real_info_takes_the_place_of_a_synthesised_one(store: Store, data: Path) -> None:
+def test_real_info_replaces_a_synthesized_one(store: Store, data: Path) -> None:
     put(store, key("mod"))
     put(store, key("zip"))
     put(store, key("info"))
@@ -81,7 +81,7 @@ def test_the_real_info_takes_the_place_of_a_synthesised_one(store: Store, data: 
     assert not list((data / "quarantine").iterdir())
 
 
-async def test_a_synthesised_info_goes_with_the_files_it_stands_for(store: Store) -> None:
+async def test_synthesized_info_is_deleted_when_its_zip_disappears(store: Store) -> None:
     put(store, key("mod"))
     put(store, key("zip"))
     (store.modules / key("zip").url_path).unlink()
@@ -89,14 +89,14 @@ async def test_a_synthesised_info_goes_with_the_files_it_stands_for(store: Store
     assert not info(store, WIDGET).exists()
 
 
-def test_removing_takes_the_synthesised_info_along(store: Store) -> None:
+def test_remove_deletes_the_synthesized_info(store: Store) -> None:
     put(store, key("mod"))
     put(store, key("zip"))
     store.remove(WIDGET)
     assert not info(store, WIDGET).exists()
 
 
-async def test_a_synthesised_info_is_known_again_without_the_index(store: Store, data: Path) -> None:
+async def test_synthesized_info_is_recognized_after_an_index_rebuild(store: Store, data: Path) -> None:
     for module in (WIDGET, PSEUDO):
         put(store, key("mod", module))
         put(store, key("zip", module))
@@ -104,12 +104,12 @@ async def test_a_synthesised_info_is_known_again_without_the_index(store: Store,
     (data / "index.sqlite").unlink()
     (data / "audit.jsonl").unlink()
     (data / "index.sqlite").write_bytes(b"nonsense")
-    again = Store.open(data)
+    reopened = Store.open(data)
     for module in (WIDGET, PSEUDO):
-        assert await again.get(key("info", module)) is None
-        assert info(again, module).exists()
-        assert await again.get(key("zip", module)) is not None
-    again.close()
+        assert await reopened.get(key("info", module)) is None
+        assert info(reopened, module).exists()
+        assert await reopened.get(key("zip", module)) is not None
+    reopened.close()
 
 
 @pytest.mark.go
@@ -119,7 +119,7 @@ def test_the_go_command_builds_from_the_store_with_no_node_running(store: Store,
         pytest.skip("no go command")
     upper = ModuleVersion("example.com/Acme/Gadget", "v0.1.0")
     for module in (WIDGET, upper):
-        put(store, FileKey(module, FileKind.MOD))  # no .info: synthesised
+        put(store, FileKey(module, FileKind.MOD))  # The .info is synthesized.
         put(store, FileKey(module, FileKind.ZIP))
     store.close()
     work = tmp_path / "work"

@@ -1,4 +1,4 @@
-"""The checksum database's files are old or new after a kill at any moment, and a full disk loses nothing proven."""
+"""The checksum database's files stay consistent after a crash, and a full disk loses no verified data."""
 
 from __future__ import annotations
 
@@ -32,11 +32,11 @@ NEW = ModuleVersion("example.com/filler", "v0.699.0")
 
 
 class Killed(BaseException):
-    """SIGKILL: no handler runs that an OSError would meet."""
+    """Simulates SIGKILL: unlike an OSError, no error handler catches it."""
 
 
 def die_at(monkeypatch: pytest.MonkeyPatch, number: int, error: BaseException) -> list[str]:
-    """From the `number`th file operation on, `error` is all there is. Returns the names of those done so far."""
+    """Raise `error` from every file operation after the first `number`. Return the list of completed operations."""
     done: list[str] = []
 
     def wrap(name: str, original: Callable[..., Any]) -> Callable[..., Any]:
@@ -95,7 +95,7 @@ async def test_a_kill_between_any_two_writes_leaves_the_old_state_or_the_new(
 
 @pytest.mark.parametrize("code", [errno.ENOSPC, errno.EDQUOT, errno.EIO, errno.EROFS])
 @pytest.mark.parametrize("number", [0, 1, 2, 3, 7])
-async def test_what_the_disk_does_not_take_is_served_all_the_same_and_written_later(
+async def test_files_that_fail_to_save_are_served_from_memory_and_written_later(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int, number: int
 ) -> None:
     log = LOG.fork(700)
@@ -111,7 +111,7 @@ async def test_what_the_disk_does_not_take_is_served_all_the_same_and_written_la
     assert not list((tmp_path / "tmp").iterdir())
 
 
-def test_only_so_much_waits_in_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unsaved_files_in_memory_are_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     files = ChecksumFiles(tmp_path, LOG.name)
     die_at(monkeypatch, 0, OSError(errno.ENOSPC, "no space left on device"))
     for number in range(2):
@@ -128,9 +128,9 @@ def test_only_the_newest_heads_are_listed_but_all_tiles_stay(tmp_path: Path) -> 
     for count in (1, len(heads)):
         files.save_tiles({tile: log.tile(tile) for tile in right_edge(heads[count - 1].size)})
         files.save_heads(heads[:count])
-    again = ChecksumFiles(tmp_path, LOG.name)
-    assert [head.size for head in again.load_heads(VERIFIER)] == [head.size for head in heads[1:]]
-    assert (again.root / "tile" / "8" / "0" / "000.p" / "10").read_bytes() == LOG.tile(Tile(0, 0, 10))
+    reopened = ChecksumFiles(tmp_path, LOG.name)
+    assert [head.size for head in reopened.load_heads(VERIFIER)] == [head.size for head in heads[1:]]
+    assert (reopened.root / "tile" / "8" / "0" / "000.p" / "10").read_bytes() == LOG.tile(Tile(0, 0, 10))
 
 
 async def test_full_tiles_replace_partial_tiles_and_old_records_still_verify(tmp_path: Path) -> None:
@@ -159,7 +159,7 @@ def test_partial_tiles_of_an_earlier_run_are_removed_if_the_full_tile_is_intact(
     assert files.tile_path(partial).exists() != is_intact
 
 
-def test_heads_by_another_key_are_not_loaded(tmp_path: Path) -> None:
+def test_heads_signed_by_another_key_are_not_loaded(tmp_path: Path) -> None:
     files = ChecksumFiles(tmp_path, LOG.name)
     files.save_heads([open_head(LOG.head(10), VERIFIER)])
     assert not files.load_heads(parse_verifier(ForkableLog(LOG.name, seed="another").verifier_key))
@@ -171,23 +171,23 @@ def test_evidence_is_append_only(tmp_path: Path) -> None:
     alarm = files.freeze(error, {Tile(0, 0, 1): b"\1" * 32})
     assert files.load_alarm() == alarm
     assert (alarm.reason, alarm.at) == ("a contradiction", 5.0)
-    kept = {path: path.read_bytes() for path in (tmp_path / "evidence").iterdir()}
-    assert {path.name for path in kept} == set(alarm.evidence)
+    saved = {path: path.read_bytes() for path in (tmp_path / "evidence").iterdir()}
+    assert {path.name for path in saved} == set(alarm.evidence)
     assert files.freeze(SumdbSecurityError(LOG.name, b"ours\n", b"theirs\n", "seen again"), {}) == alarm
-    assert {path: path.read_bytes() for path in (tmp_path / "evidence").iterdir()} == kept
+    assert {path: path.read_bytes() for path in (tmp_path / "evidence").iterdir()} == saved
     files.freeze(SumdbSecurityError(LOG.name, b"ours\n", b"others\n", "another one"), {})
-    assert len(list((tmp_path / "evidence").iterdir())) == 2 * len(kept)
+    assert len(list((tmp_path / "evidence").iterdir())) == 2 * len(saved)
 
 
 @pytest.mark.parametrize(
     "name", ["", ".", "..", "../x", "a/../b", "/a", "a//b", "a/", "a\\b", "a\0", "a b", "C:\\x", "C:/x", "c:8"]
 )
-def test_a_name_that_would_leave_its_directory_is_refused(tmp_path: Path, name: str) -> None:
+def test_name_that_escapes_the_directory_is_rejected(tmp_path: Path, name: str) -> None:
     with pytest.raises(StoreError):
         ChecksumFiles(tmp_path, name)
 
 
-def test_a_name_may_have_a_path_as_go_allows(tmp_path: Path) -> None:
+def test_database_name_may_include_a_path(tmp_path: Path) -> None:
     assert ChecksumFiles(tmp_path, "db.example.org/sub").root == tmp_path / "modules/sumdb/db.example.org/sub"
 
 
@@ -210,7 +210,7 @@ def test_every_file_can_be_read_by_go(tmp_path: Path) -> None:
 
 
 @pytest.mark.posix("POSIX pipes")
-def test_a_pipe_in_the_place_of_a_file_is_no_file_and_not_waited_for(tmp_path: Path) -> None:
+def test_fifo_is_treated_as_missing_without_blocking(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "latest")
     assert SumdbDirectory(tmp_path).read(tmp_path / "latest", 100) is None
 

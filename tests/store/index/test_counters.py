@@ -1,4 +1,4 @@
-"""Traffic is counted for the day too."""
+"""Traffic is also counted per day."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from p2pmods.store.store import Store
 from p2pmods.trust.evidence import SourceKind
 
 
-def test_today_outlasts_a_restart_and_ends_at_midnight(data, monkeypatch):
+def test_daily_count_survives_a_restart_and_resets_at_midnight(data, monkeypatch):
     seen = []
-    for day in (0, 20260101, 20260101, 20260102):  # earlier versions wrote all under 0
+    for day in (0, 20260101, 20260101, 20260102):  # Earlier releases wrote all counts under day 0.
         monkeypatch.setattr(counters, "_day", lambda day=day: day)
         with closing(Store.open(data)) as store:
             store.count(SourceKind.PEER, 10)

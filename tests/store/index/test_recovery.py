@@ -1,4 +1,4 @@
-"""The index can go; what the files and the log say comes back, and nothing counts before it was read again."""
+"""A lost or corrupt index is rebuilt from the files and the audit log, and files are verified again before use."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def fill(store: Store) -> None:
     for module in (UNPROVEN, REMOVED, POISONED):
         put_all(store, module)
     store.remove(REMOVED)
-    store.poison(key("zip", POISONED), "two truths")
+    store.poison(key("zip", POISONED), "conflicting hashes")
     store.refuse(key("zip"), PEER, "no zip")
     store.raise_alarm("a", "look at this", "folder")
     store.raise_alarm("b", "and this")
@@ -62,86 +62,87 @@ def cut(data: Path) -> None:
 
 
 @pytest.mark.parametrize("harm", [lose, zero, cut])
-async def test_everything_that_matters_survives_the_loss_of_the_index(
+async def test_files_evidence_marks_and_alarms_survive_the_loss_of_the_index(
     data: Path, harm: Callable[[Path], None]
 ) -> None:
     store = Store.open(data)
     fill(store)
     store.close()
     harm(data)
-    again = Store.open(data)
-    assert [held.version for held in again.versions(WIDGET.path)] == ["v1.2.3"]
+    reopened = Store.open(data)
+    assert [stored_file.version for stored_file in reopened.versions(WIDGET.path)] == ["v1.2.3"]
     for kind in FileKind:
-        stored = await again.get(FileKey(WIDGET, kind))
+        stored = await reopened.get(FileKey(WIDGET, kind))
         assert stored is not None
         assert stored.source == UPSTREAM
         assert stored.proven == (kind is not FileKind.INFO)
-    zipped = again.get_nowait(key("zip"))
+    zipped = reopened.get_nowait(key("zip"))
     assert zipped is not None
     assert set(zipped.evidence) == {PROOF, Pin("/home/ann/go.sum"), FromUpstream("mirror.example")}
-    unproven = await again.get(key("zip", UNPROVEN))
+    unproven = await reopened.get(key("zip", UNPROVEN))
     assert unproven is not None
     assert not unproven.proven
     with pytest.raises(Tombstoned):
-        again.get_nowait(key("mod", REMOVED))
-    with pytest.raises(Poisoned, match="two truths"):
-        again.get_nowait(key("mod", POISONED))
-    assert [(alarm.id, alarm.evidence, alarm.acknowledged) for alarm in again.alarms()] == [
+        reopened.get_nowait(key("mod", REMOVED))
+    with pytest.raises(Poisoned, match="conflicting hashes"):
+        reopened.get_nowait(key("mod", POISONED))
+    assert [(alarm.id, alarm.evidence, alarm.acknowledged) for alarm in reopened.alarms()] == [
         (f"poisoned:{POISONED}", None, False),
         ("a", "folder", False),
         ("b", None, True),
     ]
-    assert [refusal.source for refusal in again.refusals(WIDGET)] == [PEER]
-    again.close()
+    assert [refusal.source for refusal in reopened.refusals(WIDGET)] == [PEER]
+    reopened.close()
 
 
-async def test_old_evidence_does_not_speak_for_other_bytes(data: Path) -> None:
+async def test_logged_evidence_does_not_apply_to_a_modified_file(data: Path) -> None:
     store = Store.open(data)
     stored = put(store, key("zip"), proven=True)
     store.close()
     lose(data)
     stored.path.write_bytes(content_of(key("zip"), "evil"))
-    again = Store.open(data)
-    assert await again.get(key("zip")) is None
-    again.close()
+    reopened = Store.open(data)
+    assert await reopened.get(key("zip")) is None
+    reopened.close()
 
 
-async def test_without_index_and_log_the_files_are_examined_and_unproven(data: Path) -> None:
+async def test_files_are_rechecked_and_unproven_without_index_and_log(data: Path) -> None:
     store = Store.open(data)
     put_all(store)
     store.add_evidence(key("zip"), PROOF)
     store.close()
     lose(data)
     (data / "audit.jsonl").unlink()
-    again = Store.open(data)
+    reopened = Store.open(data)
     for kind in FileKind:
-        stored = await again.get(FileKey(WIDGET, kind))
+        stored = await reopened.get(FileKey(WIDGET, kind))
         assert stored is not None
         assert not stored.proven
-    assert again.unproven_due(5) == [WIDGET]
-    again.close()
+    assert reopened.unproven_due(5) == [WIDGET]
+    reopened.close()
 
 
-async def test_a_log_with_torn_and_foreign_lines_still_serves(data: Path) -> None:
+async def test_rebuild_skips_truncated_and_malformed_log_lines(data: Path) -> None:
     store = Store.open(data)
     put(store, key("zip"), proven=True)
     store.close()
     with (data / "audit.jsonl").open("ab") as log:
         log.write(b'[]\n{"event":"entered"}\n{"event":"removed","at":1,"path":"UP","version":"x"}\n')
-        log.write(b'{"at": "x", "event": 5}\n\xff\xfe\n' + b"[" * 100_000 + b'\n{"at": 1, "eve')  # a torn last line
+        # The last line is incomplete.
+        log.write(b'{"at": "x", "event": 5}\n\xff\xfe\n' + b"[" * 100_000 + b'\n{"at": 1, "eve')
     store = Store.open(data)
     put(store, key("mod"), proven=True)
     store.close()
     lose(data)
-    again = Store.open(data)
+    reopened = Store.open(data)
     for kind in ("zip", "mod"):
-        stored = await again.get(key(kind))
+        stored = await reopened.get(key(kind))
         assert stored is not None
         assert stored.proven
-    again.close()
+    reopened.close()
 
 
-def test_the_log_has_one_line_for_each_file_that_entered_or_was_refused(store: Store, data: Path) -> None:
+def test_log_has_one_line_per_committed_or_refused_file(store: Store, data: Path) -> None:
     fill(store)
     lines = [json.loads(line) for line in (data / "audit.jsonl").read_text().splitlines()]
     entered = [line for line in lines if line["event"] == "entered"]
@@ -151,18 +152,18 @@ def test_the_log_has_one_line_for_each_file_that_entered_or_was_refused(store: S
     assert [line["reason"] for line in lines if line["event"] == "refused"] == ["no zip"]
 
 
-def test_answers_and_the_highest_version_survive_a_restart(data: Path) -> None:
+def test_saved_responses_and_highest_version_survive_a_restart(data: Path) -> None:
     store = Store.open(data)
     store.remember(WIDGET.path, "list", RememberedAnswer(b"v1.0.0\n", UPSTREAM))
     store.remember(WIDGET.path, "list", RememberedAnswer(b"v1.0.0\nv1.1.0\n", UPSTREAM))
     store.saw(WIDGET.path, ["v1.0.0", "v1.1.0"])
     store.close()
-    again = Store.open(data)
-    assert again.recall(WIDGET.path, "list") == RememberedAnswer(b"v1.0.0\nv1.1.0\n", UPSTREAM)
-    assert again.recall(WIDGET.path, "@latest") is None
-    assert again.highest(WIDGET.path) == "v1.1.0"
-    assert again.highest("example.com/other") is None
-    again.close()
+    reopened = Store.open(data)
+    assert reopened.recall(WIDGET.path, "list") == RememberedAnswer(b"v1.0.0\nv1.1.0\n", UPSTREAM)
+    assert reopened.recall(WIDGET.path, "@latest") is None
+    assert reopened.highest(WIDGET.path) == "v1.1.0"
+    assert reopened.highest("example.com/other") is None
+    reopened.close()
 
 
 FLIPS = st.lists(st.tuples(st.floats(0, 1, exclude_max=True), st.integers(0, 255)), min_size=1, max_size=40)
@@ -186,7 +187,7 @@ def flip(path: Path, flips: list[tuple[float, int]]) -> None:
 
 
 async def check_nothing_is_wrong(store: Store) -> None:
-    """Held files come back right or are looked for anew; what is not proven is not called so; marks stay."""
+    """Assert that stored files are intact, that none gains a proof it did not have, and that marks persist."""
     for module in (WIDGET, UNPROVEN):
         for kind in FileKind:
             file = FileKey(module, kind)
@@ -207,15 +208,15 @@ async def check_nothing_is_wrong(store: Store) -> None:
 
 
 def copy(source: Path, target: Path) -> None:
-    """With hard links, so that fingerprints keep their inodes as far as can be."""
+    """Copy a data directory, using hard links so that the files keep the inodes in their fingerprints."""
     for path in source.rglob("*"):
-        place = target / path.relative_to(source)
+        destination = target / path.relative_to(source)
         if path.is_dir():
-            place.mkdir(parents=True)
+            destination.mkdir(parents=True)
         elif path.name.startswith("index"):
-            place.write_bytes(path.read_bytes())
+            destination.write_bytes(path.read_bytes())
         else:
-            os.link(path, place)
+            os.link(path, destination)
 
 
 @settings(max_examples=60, deadline=None, suppress_health_check=list(HealthCheck))
@@ -227,7 +228,7 @@ def test_flipped_bytes_in_the_index_do_no_harm(filled: Path, flips: list[tuple[f
         data = Path(name) / "data"
         data.mkdir()
         copy(filled, data)
-        (data / "audit.jsonl").unlink()  # not shared: it is written to
+        (data / "audit.jsonl").unlink()  # The log is written to, so it must not be a hard link.
         (data / "audit.jsonl").write_bytes((filled / "audit.jsonl").read_bytes())
         flip(data / "index.sqlite", flips)
         store = Store.open(data)
@@ -249,22 +250,22 @@ def test_flipped_bytes_in_the_index_do_no_harm(filled: Path, flips: list[tuple[f
 async def test_a_flipped_bit_inside_a_value_is_noticed(data: Path, flip: str) -> None:
     store = Store.open(data)
     fill(store)
-    answer = RememberedAnswer(b"v1.2.3", UPSTREAM)
-    store.remember(WIDGET.path, "list", answer)
+    response = RememberedAnswer(b"v1.2.3", UPSTREAM)
+    store.remember(WIDGET.path, "list", response)
     store.saw(WIDGET.path, ["v1.2.3"])
     before = await store.get(key("zip"))
     assert store._core.database.write(lambda connection: connection.execute(f"UPDATE {flip}").rowcount)
     store.close()
-    again = Store.open(data)
-    after = await again.get(key("zip"))
+    reopened = Store.open(data)
+    after = await reopened.get(key("zip"))
     assert before is not None
     assert after is not None
     assert after.h1 == before.h1
     with pytest.raises(Poisoned):
-        again.get_nowait(key("mod", POISONED))
-    assert again.recall(WIDGET.path, "list") in (None, answer)
-    assert again.highest(WIDGET.path) in (None, "v1.2.3")
-    again.close()
+        reopened.get_nowait(key("mod", POISONED))
+    assert reopened.recall(WIDGET.path, "list") in (None, response)
+    assert reopened.highest(WIDGET.path) in (None, "v1.2.3")
+    reopened.close()
 
 
 @pytest.mark.parametrize(
@@ -283,13 +284,13 @@ async def test_a_value_that_cannot_be_decoded_rebuilds_the_index(store: Store, d
     fill(store)
     store.remember(WIDGET.path, "list", RememberedAnswer(b"v1.2.3\n", UPSTREAM))
     assert store._core.database.write(lambda connection: connection.execute(f"UPDATE {damage}").rowcount)
-    assert WIDGET in [held.key.module for held in store._core.rows.zips(None, 10)]
+    assert WIDGET in [stored_file.key.module for stored_file in store._core.rows.zips(None, 10)]
     assert [refusal.key for refusal in store._core.notes.all_refusals()] == [key("zip")]
     await check_nothing_is_wrong(store)
     assert (data / "index.sqlite.damaged").exists()
 
 
-async def test_an_index_that_is_damaged_while_the_store_is_open_heals(data: Path) -> None:
+async def test_index_corrupted_while_open_is_rebuilt(data: Path) -> None:
     store = Store.open(data)
     fill(store)
     store._core.database.write(lambda connection: connection.execute("UPDATE files SET sha256 = 'x' || sha256"))
@@ -298,39 +299,46 @@ async def test_an_index_that_is_damaged_while_the_store_is_open_heals(data: Path
     store.close()
 
 
-def test_a_log_that_begins_anew_still_rebuilds_the_index(store: Store, data: Path) -> None:
+def test_index_can_be_rebuilt_from_a_rotated_log(store: Store, data: Path) -> None:
     fill(store)
     for _ in range(5000):
         store._core.audit.refused(key("zip"), UPSTREAM, "noise")
     private = FileKey(ModuleVersion("corp.example/lib", "v1.2.0"), FileKind.ZIP)
     for node in ("ann", "bob", "ann"):
         store.log_given(private, node)
-    given = store.receivers(private.module)
-    assert list(given) == ["ann", "bob"]
+    receivers = store.receivers(private.module)
+    assert list(receivers) == ["ann", "bob"]
     before = (data / "audit.jsonl").stat().st_size
-    assert not store.rotate_log()  # a log of this size is left alone
+    assert not store.rotate_log()  # The log is too small to rotate.
     assert rotate_audit(store._core, least=0)
     assert (data / "audit.jsonl").stat().st_size < before / 50
     assert (data / "audit.old.jsonl").stat().st_size == before
-    assert store.receivers(private.module) == given
+    assert store.receivers(private.module) == receivers
     put_all(store, LATER)
     modules = (WIDGET, UNPROVEN, REMOVED, POISONED, LATER)
 
-    def known(store: Store) -> list[object]:
-        held = [replace(file, fingerprint="") for page in store.pages() for file in page if not file.synthesised]
+    def snapshot(store: Store) -> list[object]:
+        stored_file = [
+            replace(file, fingerprint="") for page in store.pages() for file in page if not file.synthesised
+        ]
         marks = [(mark.module, mark.state, mark.reason) for module in modules for mark in store.marks(module)]
         refusals = [(refusal.key, refusal.reason) for module in modules for refusal in store.refusals(module)]
-        return [held, marks, refusals, [(alarm.id, alarm.text, alarm.acknowledged) for alarm in store.alarms()]]
+        return [
+            stored_file,
+            marks,
+            refusals,
+            [(alarm.id, alarm.text, alarm.acknowledged) for alarm in store.alarms()],
+        ]
 
-    expected = known(store)
+    expected = snapshot(store)
     store.close()
     (data / "index.sqlite").unlink()
-    again = Store.open(data)
-    assert known(again) == expected
-    again.close()
+    reopened = Store.open(data)
+    assert snapshot(reopened) == expected
+    reopened.close()
 
 
-def test_what_is_added_while_the_log_begins_anew_is_in_it(store: Store, data: Path) -> None:
+def test_entries_written_during_rotation_are_kept(store: Store, data: Path) -> None:
     for _ in range(100):
         store._core.audit.refused(key("zip"), UPSTREAM, "noise")
     end = store._core.audit.size()
