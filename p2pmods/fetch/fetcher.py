@@ -291,9 +291,7 @@ class Fetcher:
         raise self._failed(key, tried, self._advice(key, h1))
 
     async def _from_outside(self, key: FileKey, h1: str | None) -> Served:
-        """Fetch the file from peers or the upstream, and remember its source if it is a prefetch. Raises
-        SourceError.
-        """
+        """Fetch the file from peers or the upstream, and remember the source of a prefetch. Raises SourceError."""
         if is_awaited():
             return await self._search_outside(key, h1)
         self._unasked.add(key)

@@ -43,8 +43,9 @@ MAX_PROBES: Final = 10_000  # The maximum number of probes to remember until a c
 
 @dataclass(slots=True)
 class _Probe:
-    """The state of one probe. `answered` is set when the request ends, and `done` when its result has taken
-    effect.
+    """The state of one probe.
+
+    `answered` is set when the request ends, and `done` when its result has taken effect.
     """
 
     started: float
@@ -138,8 +139,9 @@ class PolicyCheck:
         await self._withdrawals.withdraw(key, refusal)
 
     def _probe(self, module: ModuleVersion) -> _Probe:
-        """Return the current probe for `module`, or start one. An inconclusive probe is kept until a client has used
-        it.
+        """Return the current probe for `module`, or start one.
+
+        An inconclusive probe is kept until a client has used it.
         """
         probe, now = self._probes.get(module), trio.current_time()
         if probe is None or now > probe.started + self._limits.probe_timeout:

@@ -96,9 +96,7 @@ class Failures:
         probes = find_probes(causes, self._found, lambda name: by_name[name].targets)
 
         def is_in_cached_module(failure: Failure) -> bool:
-            """Return whether the path is a package in a cached module, which `go` may have found without this
-            node.
-            """
+            """Return whether the path is a package in a cached module, which `go` may have found by itself."""
             is_not_found = causes[failure.name] == FailureVerdict.NOT_FOUND
             return failure.is_package or (is_not_found and any(map(is_cached, enclosing_infos(failure.name))))
 

@@ -120,9 +120,7 @@ class Search:
     # Sources on this machine
 
     async def pinned(self) -> Served | None:
-        """Return a file that was stored only because it matched a go.sum, if the client's go.sum has the same
-        hash.
-        """
+        """Return a file that was stored only because it matched a go.sum, if the client expects that hash."""
         return None if self._h1 is None else await self._of.held.find_pinned(self._key, self._h1)
 
     async def module_cache(self) -> Served | None:
@@ -303,9 +301,7 @@ class Search:
         return None
 
     def _peers(self) -> PeerFetching | None:
-        """Return the peer fetcher, or None if there are no peers or the module path must not be sent to the
-        directory.
-        """
+        """Return the peer fetcher, or None if there are no peers or the directory must not see this path."""
         peers = self._of.peers
         return peers.fetcher if peers is not None and peers.fetcher.may_ask(self._key) else None
 
@@ -354,8 +350,9 @@ class Search:
     async def _download(
         self, h1: str | None = None, spool: Spool | None = None, incoming: IncomingFile | None = None
     ) -> Served:
-        """Download the file from the upstream. A zip goes into `spool`, through `incoming` if peers are
-        streaming it.
+        """Download the file from the upstream.
+
+        A zip is written to `spool`, through `incoming` if peers are streaming it.
         """
         sources, key = self._of, self._key
         sources.proofs.begin(key)

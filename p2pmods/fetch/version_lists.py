@@ -247,9 +247,7 @@ class Listings:
         return await self._peers.fetcher.versions(path) if isinstance(failure, Unavailable) else []
 
     async def _old_enough(self, path: str, what: str, body: bytes) -> bytes:
-        """Return the response `body` without the versions that the cooldown hides. Raises AllTooYoung if none is
-        left.
-        """
+        """Return the response without the versions that the cooldown hides. Raises AllTooYoung if none is left."""
         if what not in (_LIST, _LATEST) or not self._cooldown.covers(path):
             return body
         if what == _LATEST:
@@ -346,9 +344,7 @@ class Listings:
 
 
 def _has_directory(served: Served, path: str) -> bool:
-    """Return whether the zip has a directory for the import path `path`. Raises OSError, StoreError and
-    ZipRefused.
-    """
+    """Return whether the zip has a directory for the import path. Raises OSError, StoreError and ZipRefused."""
     module = served.key.module
     if served.open is None:
         return False  # the zip has just arrived and is still in memory
@@ -369,9 +365,7 @@ def _without_the_newest(tried: list[SourceError]) -> FailureVerdict:
 
 
 def _key_of(query: str) -> str:
-    """Return the key under which a query's response is stored. A branch may be named `list`, so that gets a
-    prefix.
-    """
+    """Return the key under which a query's response is stored. A branch named `list` gets a prefix."""
     return f"?{query}" if query in (_LIST, _LATEST) else query
 
 

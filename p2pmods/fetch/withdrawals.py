@@ -64,9 +64,7 @@ class Withdrawals:
                 self.report(key.module, await trio.to_thread.run_sync(self._withdraw, key.module, state, reason))
 
     async def reinstate(self, marks: Iterable[Mark], *, is_served: bool) -> None:
-        """Lift `marks`, because the upstream no longer refuses the zip. A malware mark is lifted only if
-        `is_served`.
-        """
+        """Lift `marks`, because the upstream no longer refuses the zip. Lift malware marks only if `is_served`."""
         for mark in marks:
             if mark.state is WithdrawnState.BLOCKED or (mark.state is WithdrawnState.MALWARE and is_served):
                 async with self._lock:

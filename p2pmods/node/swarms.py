@@ -9,7 +9,7 @@ the team:
 
 1. It starts a mesh with the new secret and saves that secret.
 2. The old mesh stops accepting new members, and disconnects the revoked one.
-3. The node sends the new secret to the remaining members over the old mesh, and they do the same.
+3. The node sends the new secret to the remaining members over the old mesh. They switch too.
 4. Once those members are connected to the new mesh and their downloads have finished, the old mesh stops.
 """
 
@@ -264,9 +264,7 @@ class Swarms:
             return True
 
     def find(self, name: str) -> OwnSwarm | None:
-        """Return the team as it appears in an invite, with this node's addresses, or None if the node is not in
-        it.
-        """
+        """Return the team as in an invite, with this node's addresses, or None if the node is not in it."""
         found = self._kept.get(name)
         if found is None and name == self._config.swarm.name and self._config.swarm.secret is not None:
             found = OwnSwarm(name, self._config.swarm.secret)
@@ -352,7 +350,8 @@ class Swarms:
         earlier = [mesh for mesh in self.meshes() if mesh.swarm.name == old.name]
         if len(earlier) >= (max_secrets := self._limits.members.secrets):
             raise UserError(
-                f"rate limited: the secret of {old.name} was just rotated {max_secrets} times\nhint: try again in a minute"
+                f"rate limited: the secret of {old.name} was just rotated {max_secrets} times"
+                "\nhint: try again in a minute"
             )
         await self._begin(new)
         self._followers[old.setting] = new.setting
@@ -366,9 +365,7 @@ class Swarms:
             mesh.links.keep_only((mesh.links.linked() | mesh.peers.known) - {out}, CHANGED)
 
     async def _leave_old(self, old: OwnSwarm, new: OwnSwarm) -> None:
-        """Stop the mesh with the old secret, once its members have connected to the new one and finished
-        downloading.
-        """
+        """Stop the old mesh once its members have connected to the new one and finished downloading."""
         old_mesh, mesh = self._mesh_of(old.setting), self._mesh_of(new.setting)
         if old_mesh is not None and mesh is not None:
             with trio.move_on_after(self._limits.swarms.meeting):
@@ -433,8 +430,9 @@ class Swarms:
             self.on_new_first()
 
     async def _end(self, name: str, secret: bytes | None = None) -> None:
-        """Stop the team's mesh for `secret`, or all of its meshes. The team stays saved, and the first mesh keeps
-        running.
+        """Stop the team's mesh for `secret`, or all of its meshes.
+
+        The team stays saved, and the first mesh is never stopped.
         """
         for runner in self._entries[1:]:
             if runner.setting.name == name and secret in (None, runner.setting.secret):
@@ -482,9 +480,7 @@ class Swarms:
 
 
 class SwarmsAtRest(Swarms):
-    """The swarms of a node that is not running. `problem` and the addresses are those that its next start will
-    have.
-    """
+    """The swarms of a node that is not running. `problem` and the addresses describe its next start."""
 
     def __init__(self, config: Config, privacy: Privacy, nursery: Tasks) -> None:
         super().__init__(config, privacy, nursery, MeshLimits())
@@ -534,6 +530,7 @@ def _member(members: Iterable[str], beginning: str) -> str:
         )
     connected = ", ".join(sorted(node[:SHOWN] for node in members)) or "none"
     raise UserError(
-        f"secret not rotated: no connected teammate's node ID starts with {printable(beginning)} (connected: {connected})"
+        f"secret not rotated: no connected teammate's node ID starts with {printable(beginning)}"
+        f" (connected: {connected})"
         "\nhint: if that machine is offline, omit `--without`; only connected teammates receive the new secret"
     )

@@ -97,9 +97,7 @@ class HeldByHash:
         return None if self._module_cache is None else self._module_cache.h1_of(key)
 
     async def find_pinned(self, key: FileKey, h1: str) -> Served | None:
-        """Return the file that was pinned with this hash, unless a checksum record contradicts it. Raises
-        StoreError.
-        """
+        """Return the file pinned with this hash, unless a checksum record contradicts it. Raises StoreError."""
         if not self._store.pinned.has(key, h1):
             return None
         expected_hashes = self._proofs.known(key) if self._upstream.is_offline else await self._proofs.statements(key)
@@ -118,8 +116,7 @@ async def receive_by_hash(
     *,
     through_others: bool = True,
 ) -> Served | None:
-    """Download the file with this hash from a peer, and return the result of `accept`, or None if no peer delivers
-    it.
+    """Download the file with this hash from a peer. Return the result of `accept`, or None if no peer has it.
 
     A peer whose file is refused is banned, and the next one is tried. `accept` takes ownership of the spool unless it
     raises. With `allow_relay`, directors in a team may fetch the file from nodes that this one cannot reach.
@@ -145,9 +142,7 @@ async def receive_by_hash(
 
 
 async def named_from_upstream(intake: Intake, upstream: Upstream, key: FileKey, h1: str) -> Served | None:
-    """Download the file from the upstream for commands whose go.sum has `h1`. Return None on a mismatch or
-    failure.
-    """
+    """Download a file from the upstream for commands whose go.sum has `h1`. Return None on a mismatch or error."""
     spool, found = intake.spool(), None
     try:
         with suppress(SourceError, StoreError):

@@ -111,9 +111,7 @@ class RelayFetching:
         return result
 
     async def _bring(self, mesh: Mesh, key: FileKey, source: Holder | BeingFetched, job: RelayJob) -> None:
-        """Download a zip and stream it to the peer that asked for it. Raises PeerError, SourceError and
-        StoreError.
-        """
+        """Download a zip and stream it to the requesting peer. Raises PeerError, SourceError and StoreError."""
         if self._disk_limiter.why_full() is not None or not self._allowance.take(now=trio.current_time()):
             raise PeerError(mesh.node_id, "this node has reached its limit for relayed downloads")
         await self._disk_limiter.make_room_for_peers()
@@ -216,10 +214,10 @@ class PeerFetching:
         return Unavailable(PEERS, f"{summary} (last seen on {names.get(seen.node, short_id(seen.node))} at {at})")
 
     async def small(self, key: FileKey, elsewhere: float) -> Served | None:
-        """Request an `.info` or `.mod` file from the version's home. Return None if the caller should try the
-        upstream.
+        """Request an `.info` or `.mod` file from the version's home.
 
-        `upstream_latency` is the number of seconds that this node's upstream usually takes for such a file.
+        Returns None if the caller should try the upstream. `upstream_latency` is the number of seconds that this
+        node's upstream usually takes for such a file.
         """
         timeout = (
             min(max(self._limits.home, elsewhere), self._limits.home_at_most)
@@ -310,9 +308,7 @@ class PeerFetching:
             return None
 
     def new_buffer(self, key: FileKey, spool: Spool) -> PieceBuffer:
-        """Return a buffer for `receive_zip`. If a source fails, `spool` keeps the pieces it sent for the next
-        attempt.
-        """
+        """Return a buffer for `receive_zip`. If a source fails, `spool` keeps its pieces for the next attempt."""
         return PieceBuffer(spool, self._gate_proofs.shut(self.mesh, key))
 
     async def receive_zip(

@@ -87,9 +87,7 @@ class SmallFilesForPeers:
         return len(self._files)
 
     def get(self, key: FileKey) -> Served | None:
-        """Return the file if it is cached and verified. An `.info` file has no hash, so a record of its version
-        suffices.
-        """
+        """Return the file if it is cached and verified. For an `.info` file, a record of its version suffices."""
         found = self._files.get(key)
         proof = None if found is None else self._checksums.held_proof(key.module)
         if found is None or proof is None:

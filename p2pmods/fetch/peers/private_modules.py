@@ -30,9 +30,7 @@ if TYPE_CHECKING:
 
 
 class Colleagues:
-    """Downloads private modules and their version lists from teammates. `meshes` returns the node's current
-    meshes.
-    """
+    """Downloads private modules and their version lists from teammates."""
 
     def __init__(
         self,
