@@ -52,10 +52,10 @@ def build_ingest(context: NodeContext, core: CoreParts, upstream: UpstreamParts,
         core.unproven_deliveries,
         burst,
         is_public=lambda path: not core.privacy.no_sumdb.matches(path),
+        record_home=core.swarms.record_home,
         nursery=background,
         limits=limits.proofs,
     )
-    prover.record_home = core.swarms.record_home
     module_cache = ModuleCache(config.module_cache) if config.module_cache else None
     disk_limiter = DiskLimiter(
         store,

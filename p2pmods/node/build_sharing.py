@@ -6,6 +6,7 @@ import time
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from p2pmods.api.build_processes import caches_in_use
 from p2pmods.api.share import Share
 from p2pmods.buildcache.service import BuildCache
 from p2pmods.fetch.peers.client import RelayFetching
@@ -42,10 +43,8 @@ def build_sharing(
 ) -> SharingParts:
     """Build the services for peers and guests, and bind the peer port. Raises CannotListenForPeers."""
     store, background, limits, swarms = context.store, context.background, context.limits, core.swarms
-    data, key, peer_sumdb = context.config.data, core.key, sumdb.for_peers
-    build_cache = BuildCache(
-        data, swarms.meshes, lambda: key.private, core.signers, core.alarms, background, limits.compiled
-    )
+    key, peer_sumdb = core.key, sumdb.for_peers
+    build_cache = _new_build_cache(context, core)
     signer = Vouching(store, ingest.module_cache, fetch.fetcher, ingest.manifests, lambda: key.private)
     reports = WithdrawalReports(
         fetch.policy_check, swarms.meshes, fetch.withdrawals.has_file, background, limits.policy
@@ -73,6 +72,19 @@ def build_sharing(
     files = public_files(store, peer_sumdb, core.privacy.is_private, fetch.local_files, fetch.fetcher, signer)
     share = Share(files, fetch.policy_check, sumdb.client, peer_sumdb, background, key.node_id, limits.api)
     return SharingParts(build_cache=build_cache, share=share)
+
+
+def _new_build_cache(context: NodeContext, core: CoreParts) -> BuildCache:
+    return BuildCache(
+        context.config.data,
+        core.swarms.meshes,
+        lambda: core.key.private,  # read on each use, because the key can change
+        core.signers,
+        core.alarms,
+        context.background,
+        context.limits.compiled,
+        caches_in_use=caches_in_use,
+    )
 
 
 def _build_replicator(context: NodeContext, sumdb: SumdbParts, ingest: IngestParts) -> Replicator:
