@@ -1,4 +1,4 @@
-"""Keys, records and builders that the tests of the directory share."""
+"""Keys, node records and builders that the directory tests share."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def key_of(module: str) -> bytes:
 KEY = key_of(MODULE)
 MEMBERS = [member(number) for number in range(8)]
 BY_ID = {one.id: one for one in MEMBERS}
-RANKED = [BY_ID[node] for node in homes(KEY, BY_ID, len(BY_ID))]  # as they rank for KEY
+RANKED = [BY_ID[node] for node in homes(KEY, BY_ID, len(BY_ID))]  # in rendezvous order for KEY
 FIRST, SECOND, THIRD, *OTHERS = RANKED
 ANN, BOB, EVE, DAN, FAY = OTHERS
 
@@ -58,7 +58,7 @@ def home_of(
     excluded: Strikes | None = None,
     limits: DirectoryLimits | None = None,
 ) -> LeaseHome:
-    """The machine of one home, which knows these `directors`."""
+    """Return the state machine of a home that knows these `directors`."""
     rng = Random(f"{one.id} {seed}")
     return LeaseHome(
         one.id,
@@ -78,7 +78,7 @@ def a_claim(one: RoomMember, ability: Ability = ABLE, **fields: Any) -> Claim:
 
 
 def replies(actions: Iterable[object]) -> dict[int, Any]:
-    """The messages of the replies, by call."""
+    """Return the messages of the Reply actions, by call ID."""
     return {action.call: action.message for action in actions if isinstance(action, Reply)}
 
 
@@ -91,5 +91,6 @@ def of(kind: type[T], actions: Iterable[object]) -> list[T]:
 
 
 def changed(value: T, **fields: object) -> T:
-    """A copy of a message or part with other fields."""
-    return attrs.evolve(value, **fields)  # type: ignore[misc] # mypy sees no attrs class behind @message
+    """Return a copy of a message or part with some fields replaced."""
+    # mypy does not see that @message makes an attrs class.
+    return attrs.evolve(value, **fields)  # type: ignore[misc]

@@ -1,4 +1,4 @@
-"""Adverts: homes learn what a provider holds, whatever messages get lost."""
+"""Tests that homes learn which files a provider has, even when messages are lost."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ HOMES = [one.id for one in MEMBERS[:5]]
 
 
 class Town:
-    """One provider, ann, and the homes that she advertises to; time passes in steps."""
+    """One provider, Ann, and the homes that she advertises to. Time advances in steps."""
 
     def __init__(self, directors: list[str], limits: DirectoryLimits | None = None) -> None:
         self.view = Rendezvous(directors)
@@ -35,7 +35,7 @@ class Town:
         self.sent: list[Ask] = []
 
     def step(self, seconds: float = 0.2, *, lose: str = "") -> None:
-        """Send what is due, and lose the "question" or the "answer" if `lose` says so."""
+        """Send the adverts that are due. `lose` may be "question" or "answer", to drop the requests or responses."""
         self.now += seconds
         for ask in self.ann.due(now=self.now):
             self.sent.append(ask)
@@ -63,160 +63,160 @@ class Town:
         return {holding(n).key for n in held if home in self.view.homes(holding(n).key)}
 
 
-def test_every_home_learns_its_keys_and_no_others() -> None:
-    town = Town(HOMES)
+def test_each_home_learns_only_its_own_keys() -> None:
+    network = Town(HOMES)
     for number in range(50):
-        town.ann.hold(holding(number))
-    town.settle()
+        network.ann.hold(holding(number))
+    network.settle()
     for home in HOMES:
-        assert town.keys_at(home) == town.keys_for(home, list(range(50)))
+        assert network.keys_at(home) == network.keys_for(home, list(range(50)))
 
 
-def test_a_withdrawn_key_is_withdrawn_at_all_homes() -> None:
-    town = Town(HOMES)
-    town.ann.hold(holding(1))
-    town.settle()
-    town.ann.withdraw(holding(1).key)
-    town.ann.withdraw(holding(2).key)
-    town.settle()
-    assert all(town.keys_at(home) == set() for home in HOMES)
+def test_withdrawn_key_is_removed_from_all_homes() -> None:
+    network = Town(HOMES)
+    network.ann.hold(holding(1))
+    network.settle()
+    network.ann.withdraw(holding(1).key)
+    network.ann.withdraw(holding(2).key)
+    network.settle()
+    assert all(network.keys_at(home) == set() for home in HOMES)
 
 
-def test_a_holding_is_advertised_only_once() -> None:
-    town = Town(HOMES)
-    town.ann.hold(holding(1))
-    town.settle()
-    town.sent.clear()
-    town.ann.hold(holding(1))
-    town.settle()
-    assert town.sent == []
+def test_unchanged_file_is_advertised_only_once() -> None:
+    network = Town(HOMES)
+    network.ann.hold(holding(1))
+    network.settle()
+    network.sent.clear()
+    network.ann.hold(holding(1))
+    network.settle()
+    assert network.sent == []
 
 
-def test_a_lost_advert_is_sent_again() -> None:
-    town = Town(HOMES[:1])
-    town.ann.hold(holding(1))
-    town.step(lose="question")
-    assert town.keys_at(HOMES[0]) == set()
-    town.settle()
-    assert town.keys_at(HOMES[0]) == {holding(1).key}
+def test_lost_advert_is_retransmitted() -> None:
+    network = Town(HOMES[:1])
+    network.ann.hold(holding(1))
+    network.step(lose="question")
+    assert network.keys_at(HOMES[0]) == set()
+    network.settle()
+    assert network.keys_at(HOMES[0]) == {holding(1).key}
 
 
-def test_a_lost_answer_does_no_harm() -> None:
-    town = Town(HOMES[:1])
-    town.ann.hold(holding(1))
-    town.settle()
-    town.ann.hold(holding(2))
-    town.step(1, lose="answer")
-    town.ann.hold(holding(3))
-    town.settle()
-    assert town.keys_at(HOMES[0]) == {holding(n).key for n in (1, 2, 3)}
-    assert [ask.message.begins for ask in town.sent] == [True, False, False, False]
+def test_lost_ack_does_not_restart_the_log() -> None:
+    network = Town(HOMES[:1])
+    network.ann.hold(holding(1))
+    network.settle()
+    network.ann.hold(holding(2))
+    network.step(1, lose="answer")
+    network.ann.hold(holding(3))
+    network.settle()
+    assert network.keys_at(HOMES[0]) == {holding(n).key for n in (1, 2, 3)}
+    assert [ask.message.begins for ask in network.sent] == [True, False, False, False]
 
 
-def test_a_home_that_forgot_gets_the_whole_list() -> None:
-    town = Town(HOMES[:1])
+def test_home_that_lost_its_state_gets_the_full_list() -> None:
+    network = Town(HOMES[:1])
     for number in range(5):
-        town.ann.hold(holding(number))
-    town.settle()
-    town.homes[HOMES[0]].clear()
-    town.ann.hold(holding(5))
-    town.ann.withdraw(holding(0).key)
-    town.settle()
-    assert town.keys_at(HOMES[0]) == {holding(n).key for n in range(1, 6)}
+        network.ann.hold(holding(number))
+    network.settle()
+    network.homes[HOMES[0]].clear()
+    network.ann.hold(holding(5))
+    network.ann.withdraw(holding(0).key)
+    network.settle()
+    assert network.keys_at(HOMES[0]) == {holding(n).key for n in range(1, 6)}
 
 
-def test_a_new_session_replaces_what_the_old_one_held() -> None:
-    town = Town(HOMES[:1])
-    town.ann.hold(holding(1))
-    town.settle()
-    town.ann = Advertiser(b"session2", ANN.record, town.view)
-    town.ann.hold(holding(2))
-    town.settle()
-    assert town.keys_at(HOMES[0]) == {holding(2).key}
+def test_new_session_replaces_the_entries_of_the_old_one() -> None:
+    network = Town(HOMES[:1])
+    network.ann.hold(holding(1))
+    network.settle()
+    network.ann = Advertiser(b"session2", ANN.record, network.view)
+    network.ann.hold(holding(2))
+    network.settle()
+    assert network.keys_at(HOMES[0]) == {holding(2).key}
 
 
-def test_a_change_of_directors_sends_only_keys_whose_homes_changed() -> None:
-    town = Town(HOMES[:4])
+def test_director_change_readvertises_only_keys_whose_homes_changed() -> None:
+    network = Town(HOMES[:4])
     held = list(range(200))
     for number in held:
-        town.ann.hold(holding(number))
-    town.settle()
-    before = {n: town.view.homes(holding(n).key) for n in held}
-    town.sent.clear()
-    town.view.see(View(frozenset(HOMES)))
-    town.ann.directors_changed()
-    town.settle()
-    changed = {holding(n).key for n in held if town.view.homes(holding(n).key) != before[n]}
-    told = {one.key for ask in town.sent for one in ask.message.added}
-    untold = {key for ask in town.sent for key in ask.message.removed}
-    assert told == untold == changed
+        network.ann.hold(holding(number))
+    network.settle()
+    before = {n: network.view.homes(holding(n).key) for n in held}
+    network.sent.clear()
+    network.view.see(View(frozenset(HOMES)))
+    network.ann.directors_changed()
+    network.settle()
+    changed = {holding(n).key for n in held if network.view.homes(holding(n).key) != before[n]}
+    added = {one.key for ask in network.sent for one in ask.message.added}
+    removed = {key for ask in network.sent for key in ask.message.removed}
+    assert added == removed == changed
     assert 0 < len(changed) < len(held)
     for home in HOMES:
-        assert town.keys_at(home) == town.keys_for(home, held)
+        assert network.keys_at(home) == network.keys_for(home, held)
 
 
 def test_a_former_director_gets_no_adverts() -> None:
-    town = Town(HOMES[:1])
-    town.ann.hold(holding(1))
-    town.view.see(View(frozenset([])))
-    town.ann.directors_changed()
-    town.settle()
-    assert town.sent == []
+    network = Town(HOMES[:1])
+    network.ann.hold(holding(1))
+    network.view.see(View(frozenset([])))
+    network.ann.directors_changed()
+    network.settle()
+    assert network.sent == []
 
 
-def test_a_long_list_goes_in_batches_at_a_limited_rate() -> None:
-    town = Town(HOMES[:1])
+def test_long_list_is_sent_in_rate_limited_batches() -> None:
+    network = Town(HOMES[:1])
     for number in range(3 * MAX_DELTAS + 1):
-        town.ann.hold(holding(number))
+        network.ann.hold(holding(number))
     for _ in range(10):
-        town.step(0.01)
-    assert len(town.sent) == 1  # the next one after a tenth of a second
-    town.settle()
-    assert [len(ask.message.added) for ask in town.sent] == [MAX_DELTAS] * 3 + [1]
+        network.step(0.01)
+    assert len(network.sent) == 1  # the next follows after 0.1 s
+    network.settle()
+    assert [len(ask.message.added) for ask in network.sent] == [MAX_DELTAS] * 3 + [1]
 
 
-def test_a_home_gets_no_more_keys_than_it_keeps_per_node() -> None:
-    town = Town(HOMES[:1], DirectoryLimits(keys_of_peer=5))
+def test_provider_respects_the_key_limit_of_a_home() -> None:
+    network = Town(HOMES[:1], DirectoryLimits(keys_of_peer=5))
     for number in range(9):
-        town.ann.hold(holding(number))
-    town.settle()
-    assert sum(len(ask.message.added) for ask in town.sent) == 5
-    town.ann.withdraw(holding(0).key)
-    town.ann.withdraw(holding(8).key)
-    town.ann.hold(holding(9))
-    town.settle()
-    assert town.keys_at(HOMES[0]) == {holding(number).key for number in (1, 2, 3, 4, 9)}
-    town.homes[HOMES[0]].clear()
-    town.ann.withdraw(holding(9).key)
-    town.settle()
-    assert town.keys_at(HOMES[0]) == {holding(number).key for number in (1, 2, 3, 4, 5)}
+        network.ann.hold(holding(number))
+    network.settle()
+    assert sum(len(ask.message.added) for ask in network.sent) == 5
+    network.ann.withdraw(holding(0).key)
+    network.ann.withdraw(holding(8).key)
+    network.ann.hold(holding(9))
+    network.settle()
+    assert network.keys_at(HOMES[0]) == {holding(number).key for number in (1, 2, 3, 4, 9)}
+    network.homes[HOMES[0]].clear()
+    network.ann.withdraw(holding(9).key)
+    network.settle()
+    assert network.keys_at(HOMES[0]) == {holding(number).key for number in (1, 2, 3, 4, 5)}
 
 
 def test_the_rate_limit_is_shared_by_all_homes() -> None:
-    town = Town([one.id for one in MEMBERS])
+    network = Town([one.id for one in MEMBERS])
     for number in range(200):
-        town.ann.hold(holding(number))
-    town.homes = {one.id: ProviderRecords(Random(1)) for one in MEMBERS}
-    town.step(0.0)
-    assert len(town.sent) <= 8
-    town.sent.clear()
+        network.ann.hold(holding(number))
+    network.homes = {one.id: ProviderRecords(Random(1)) for one in MEMBERS}
+    network.step(0.0)
+    assert len(network.sent) <= 8
+    network.sent.clear()
     for number in range(200):
-        town.ann.withdraw(holding(number).key)
-        town.ann.hold(holding(number + 200))
+        network.ann.withdraw(holding(number).key)
+        network.ann.hold(holding(number + 200))
     for _ in range(20):
-        town.step(0.05)
-    assert len(town.sent) <= 8 + 20
+        network.step(0.05)
+    assert len(network.sent) <= 8 + 20
 
 
-def test_retries_to_a_silent_home_back_off() -> None:
-    town = Town(HOMES[:1])
-    town.ann.hold(holding(1))
+def test_retries_to_an_unresponsive_home_back_off() -> None:
+    network = Town(HOMES[:1])
+    network.ann.hold(holding(1))
     times = []
     for _ in range(12):
-        town.now = max(town.ann.next_timer(), town.now)
-        times.append(town.now)
-        for ask in town.ann.due(now=town.now):
-            town.ann.unanswered(ask.ask, now=town.now)
+        network.now = max(network.ann.next_timer(), network.now)
+        times.append(network.now)
+        for ask in network.ann.due(now=network.now):
+            network.ann.unanswered(ask.ask, now=network.now)
     gaps = [b - a for a, b in pairwise(times)]
     assert gaps[:4] == [1, 2, 4, 8]
     assert gaps[-1] == 60
@@ -226,36 +226,36 @@ def advert(sequence: int, number: int, *, session: bytes = b"session1", begins: 
     return Advert(session, sequence, begins, ANN.record, (holding(number),), ())
 
 
-def test_a_gap_makes_the_home_ask_for_a_new_log() -> None:
+def test_sequence_gap_makes_the_home_ask_for_a_new_log() -> None:
     intake = ProviderRecords(Random(1)).intake
     assert intake.receive(ANN.id, advert(0, 0), now=0).wanted is None
     assert intake.receive(ANN.id, advert(7, 0, begins=True), now=0).wanted == 8
     assert intake.receive(ANN.id, advert(8, 1), now=0).wanted == 9
     assert intake.receive(ANN.id, advert(10, 2), now=0).wanted is None
-    assert intake.receive(ANN.id, advert(9, 2), now=0).wanted is None  # it was told to begin again
+    assert intake.receive(ANN.id, advert(9, 2), now=0).wanted is None  # it was asked to start a new log
     assert intake.receive(ANN.id, advert(0, 2, session=b"session2"), now=0).wanted is None
 
 
 def test_a_repeated_advert_is_applied_once() -> None:
-    held = ProviderRecords(Random(1))
-    held.intake.receive(ANN.id, advert(0, 0, begins=True), now=0)
+    records = ProviderRecords(Random(1))
+    records.intake.receive(ANN.id, advert(0, 0, begins=True), now=0)
     for _ in range(2):
-        assert held.intake.receive(ANN.id, advert(1, 1), now=5).wanted == 2
-    assert held.table.holders(holding(1).key, 1, now=9)[0].age == 4
+        assert records.intake.receive(ANN.id, advert(1, 1), now=5).wanted == 2
+    assert records.table.holders(holding(1).key, 1, now=9)[0].age == 4
 
 
 def test_an_advert_with_another_nodes_record_is_refused() -> None:
-    held = ProviderRecords(Random(1))
+    records = ProviderRecords(Random(1))
     with pytest.raises(MalformedData):
-        held.intake.receive(BOB.id, advert(0, 0, begins=True), now=0)
-    assert not held.table._nodes
+        records.intake.receive(BOB.id, advert(0, 0, begins=True), now=0)
+    assert not records.table._nodes
 
 
-def test_the_logs_are_bounded_and_the_silent_provider_is_forgotten() -> None:
-    held = ProviderRecords(Random(1), DirectoryLimits(nodes=2))
+def test_least_recently_active_provider_is_evicted_at_the_log_limit() -> None:
+    records = ProviderRecords(Random(1), DirectoryLimits(nodes=2))
     for one in MEMBERS[:3]:
-        held.intake.receive(one.id, Advert(bytes(8), 0, True, one.record, (holding(1),), ()), now=0)
-    assert {h.node for h in held.table.holders(holding(1).key, 9, now=0)} == {one.id for one in MEMBERS[1:3]}
+        records.intake.receive(one.id, Advert(bytes(8), 0, True, one.record, (holding(1),), ()), now=0)
+    assert {h.node for h in records.table.holders(holding(1).key, 9, now=0)} == {one.id for one in MEMBERS[1:3]}
 
 
 @settings(deadline=None)
@@ -268,66 +268,66 @@ def test_the_logs_are_bounded_and_the_silent_provider_is_forgotten() -> None:
         max_size=40,
     )
 )
-def test_homes_converge_on_what_is_held(history: list[tuple[str, int]]) -> None:
-    town, held = Town(HOMES[:3]), set[int]()
+def test_homes_converge_on_the_advertised_files(history: list[tuple[str, int]]) -> None:
+    network, held = Town(HOMES[:3]), set[int]()
     for what, number in history:
         if what == "hold":
-            town.ann.hold(holding(number))
+            network.ann.hold(holding(number))
             held.add(number)
         elif what == "withdraw":
-            town.ann.withdraw(holding(number).key)
+            network.ann.withdraw(holding(number).key)
             held.discard(number)
         elif what == "views":
-            town.view.see(View(frozenset(HOMES[: number % 5 + 1])))
-            town.ann.directors_changed()
+            network.view.see(View(frozenset(HOMES[: number % 5 + 1])))
+            network.ann.directors_changed()
         elif what == "forget":
-            town.homes[HOMES[number % 5]].clear()
+            network.homes[HOMES[number % 5]].clear()
         else:
-            town.step(0.2, lose=what.removeprefix("lose "))
-    for number in range(8, 60):  # so that a home that forgot hears of it
-        town.ann.hold(holding(number))
-    town.settle()
-    for home in town.view.directors:
-        assert town.keys_at(home) == town.keys_for(home, [*held, *range(8, 60)])
+            network.step(0.2, lose=what.removeprefix("lose "))
+    for number in range(8, 60):  # a new advert makes a home that lost its log notice that
+        network.ann.hold(holding(number))
+    network.settle()
+    for home in network.view.directors:
+        assert network.keys_at(home) == network.keys_for(home, [*held, *range(8, 60)])
 
 
-def test_on_back_is_called_for_a_home_that_answers_again() -> None:
-    town = Town(HOMES[:1])
+def test_callback_reports_a_home_that_responds_again() -> None:
+    network = Town(HOMES[:1])
     back: list[str] = []
-    town.ann.on_back = back.append
-    town.ann.hold(holding(1))
-    town.settle()
+    network.ann.on_back = back.append
+    network.ann.hold(holding(1))
+    network.settle()
     assert back == []
-    town.ann.hold(holding(2))
-    town.step(lose="question")
-    town.settle()
+    network.ann.hold(holding(2))
+    network.step(lose="question")
+    network.settle()
     assert back == HOMES[:1]
-    town.ann.hold(holding(3))
-    town.settle()
+    network.ann.hold(holding(3))
+    network.settle()
     assert back == HOMES[:1]
 
 
-def test_a_change_of_directors_is_handled_in_parts():
-    town = Town(HOMES[:4])
+def test_director_change_is_processed_in_batches():
+    network = Town(HOMES[:4])
     for number in range(2000):
-        town.ann.hold(holding(number))
-    town.settle()
-    town.view.see(View(frozenset(HOMES)))
-    town.ann.directors_changed()
-    for ask in town.ann.due(now=town.now):
-        town.ann.unanswered(ask.ask, now=town.now)
-    assert town.ann.next_timer() <= town.now  # there is more to do, at once
-    town.settle()
-    assert town.keys_at(HOMES[4]) == town.keys_for(HOMES[4], list(range(2000)))
+        network.ann.hold(holding(number))
+    network.settle()
+    network.view.see(View(frozenset(HOMES)))
+    network.ann.directors_changed()
+    for ask in network.ann.due(now=network.now):
+        network.ann.unanswered(ask.ask, now=network.now)
+    assert network.ann.next_timer() <= network.now  # more work is due immediately
+    network.settle()
+    assert network.keys_at(HOMES[4]) == network.keys_for(HOMES[4], list(range(2000)))
 
 
-def test_a_home_that_left_and_came_back_gets_everything_again():
-    town = Town(HOMES)
-    town.ann.hold(holding(1))
-    town.settle()
+def test_home_that_left_and_returned_gets_everything_again():
+    network = Town(HOMES)
+    network.ann.hold(holding(1))
+    network.settle()
     for directors in (HOMES[1:], HOMES):
-        town.view.see(View(frozenset(directors)))
-        town.ann.directors_changed()
-    town.homes[HOMES[0]] = ProviderRecords(Random(1))
-    town.settle()
-    assert town.keys_at(HOMES[0]) == town.keys_for(HOMES[0], [1])
+        network.view.see(View(frozenset(directors)))
+        network.ann.directors_changed()
+    network.homes[HOMES[0]] = ProviderRecords(Random(1))
+    network.settle()
+    assert network.keys_at(HOMES[0]) == network.keys_for(HOMES[0], [1])

@@ -1,4 +1,4 @@
-"""What no story tells of one claim: messages that cross, sleep and new networks, and that it always ends."""
+"""Unit tests of one claim, for what the scenario tests miss: races, sleep, network changes and termination."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ LIMITS = PatienceLimits(claim=90)
 
 
 class Ann:
-    """Ann and one claim of hers, made at second 10, long after her start at 0."""
+    """Drives one claim by the node Ann. By default it is made at second 10, long after her start at second 0."""
 
     def __init__(
         self,
@@ -90,7 +90,7 @@ class Ann:
 
     @property
     def asked(self) -> Ask:
-        """The last question."""
+        """The most recent request to a home."""
         return of(Ask, self.did)[-1]
 
     def answer(self, message: object, *, after: float = 0.0) -> list[Any]:
@@ -102,7 +102,7 @@ class Ann:
         return self._do(self.claim.unanswered(self.asked.ask, now=self.now))
 
     def wait(self, seconds: float) -> list[Any]:
-        """Run every timer up to then."""
+        """Advance the time, and run the timers that become due."""
         end, actions = self.now + seconds, []
         while (at := self.claim.next_timer(now=self.now)) <= end:
             self.now = max(at, self.now)
@@ -122,7 +122,7 @@ def waiting_for(who: RoomMember, token: bytes = bytes(16), *, limited: bool = Fa
 
 
 def assure(ann: Ann, who: RoomMember, seconds: float, **known: Any) -> list[Any]:
-    """A home tells Ann, whenever she asks, that `who` makes progress. Returns what else she does first."""
+    """Answer each of Ann's questions with a limited Wait for `who`. Return her first other actions, if any."""
     end, actions = ann.now + seconds, []
     while ann.now < end and not actions:
         actions = [action for action in ann.wait(0.5) if not isinstance(action, Ask) or action.message.urgent]
@@ -140,7 +140,7 @@ def held_by(*who: RoomMember) -> Providers:
 
 
 def upstream(actions: list[Any]) -> list[bool]:
-    """For each GoUpstream, whether it is under a lease."""
+    """Return, for each GoUpstream action, whether it is under a lease."""
     return [action.held_lease is not None for action in of(GoUpstream, actions)]
 
 
@@ -150,17 +150,17 @@ def test_a_granted_lease_is_renewed_at_all_homes_every_two_seconds() -> None:
     assert upstream(actions) == [True]
     assert {tell.node for tell in of(Tell, actions)} == {FIRST.id, SECOND.id, THIRD.id}
     ann.claim.progress(80, 77, 5.0, now=ann.now)
-    told = of(Tell, ann.wait(2))
-    assert [tell.message for tell in told] == [Renew(KEY, terms(), 77, True, ANN.record)] * 3
+    tells = of(Tell, ann.wait(2))
+    assert [tell.message for tell in tells] == [Renew(KEY, terms(), 77, True, ANN.record)] * 3
     assert len(of(Tell, ann.wait(20))) == 30
     ann.claim.progress(2 * MAX_SIZE, 2 * MAX_SIZE, now=ann.now)
     assert of(Tell, ann.wait(2))[0].message.received == MAX_SIZE
 
 
-# Homes that are no help.
+# Homes that do not help.
 
 
-def test_a_distant_home_gets_four_round_trips() -> None:
+def test_timeout_for_a_distant_home_is_four_round_trips() -> None:
     ann = Ann()
     ann.round_trip = 0.7
     ann.silence()
@@ -172,7 +172,7 @@ def test_a_driver_that_reports_nothing_does_not_block_the_claim() -> None:
     assert ann.wait(LIMITS.claim) == [GoUpstream(None)]
 
 
-def test_a_late_or_repeated_answer_is_ignored() -> None:
+def test_late_or_duplicate_response_is_ignored() -> None:
     ann = Ann()
     first = ann.asked
     ann.silence()
@@ -182,11 +182,11 @@ def test_a_late_or_repeated_answer_is_ignored() -> None:
     assert ann.answer(waiting_for(EVE)) == []
 
 
-def test_an_unreachable_home_is_skipped_without_a_strike() -> None:
+def test_unreachable_home_is_skipped_without_a_ban() -> None:
     ann = Ann()
-    ann.apart = frozenset([FIRST.id])  # which is found out when it is asked
-    (asked,) = of(Ask, ann.silence())
-    assert (asked.node, asked.message.avoid) == (SECOND.id, ())
+    ann.apart = frozenset([FIRST.id])  # the node discovers this when it asks that home
+    (last_ask,) = of(Ask, ann.silence())
+    assert (last_ask.node, last_ask.message.avoid) == (SECOND.id, ())
     ann.apart = frozenset()
     assert not ann.homes.struck(now=ann.now)
 
@@ -197,10 +197,10 @@ def test_with_all_homes_unreachable_the_claimant_fetches_alone() -> None:
     assert upstream(ann.silence()) == [False]
 
 
-# Waiting.
+# Waiting for a fetcher.
 
 
-def test_homes_that_named_a_fetcher_that_sent_bytes_get_no_strike() -> None:
+def test_home_is_not_banned_if_the_fetcher_it_named_sent_data() -> None:
     ann = Ann()
     ann.answer(waiting_for(BOB))
     ann.receive(1000)
@@ -209,14 +209,14 @@ def test_homes_that_named_a_fetcher_that_sent_bytes_get_no_strike() -> None:
     assert not ann.homes.struck(now=ann.now)
 
 
-def test_a_home_with_a_strike_may_still_be_the_fetcher() -> None:
+def test_banned_home_may_still_be_the_fetcher() -> None:
     ann = Ann()
     ann.silence()
     assert of(Relay, ann.answer(waiting_for(FIRST)))
 
 
 def test_a_limited_fetcher_that_resends_known_bytes_is_waited_for() -> None:
-    """Another fetcher has started at byte 0."""
+    """The replacement fetcher has started from the first byte."""
     ann = Ann()
     ann.answer(waiting_for(BOB))
     ann.receive(500_000)
@@ -228,7 +228,7 @@ def test_a_limited_fetcher_that_resends_known_bytes_is_waited_for() -> None:
 
 
 def trickle(ann: Ann, seconds: int) -> list[Any]:
-    """Bytes come, but too slowly."""
+    """Deliver bytes too slowly, and return the resulting actions."""
     actions = []
     for _ in range(seconds):
         ann.receive(1000)
@@ -236,16 +236,16 @@ def trickle(ann: Ann, seconds: int) -> list[Any]:
     return actions
 
 
-def test_who_waits_asks_on_though_every_home_has_a_strike() -> None:
+def test_waiter_keeps_asking_even_if_every_home_is_banned() -> None:
     ann = Ann()
     ann.answer(waiting_for(BOB, limited=True))
     for home in (FIRST, SECOND, THIRD):
         ann.homes.strike(home.id, now=ann.now)
-    (asked,) = ann.wait(5.5)
-    assert isinstance(asked, Ask)
+    (last_ask,) = ann.wait(5.5)
+    assert isinstance(last_ask, Ask)
 
 
-def test_homes_that_told_of_progress_are_not_blamed_when_the_zip_is_there() -> None:
+def test_homes_that_reported_progress_are_not_banned_when_the_fetcher_finishes() -> None:
     ann = Ann()
     ann.answer(waiting_for(BOB))
     assure(ann, BOB, 20)
@@ -266,18 +266,19 @@ def test_a_lost_limited_fetcher_is_tried_once_more() -> None:
     assert ann.answer(waiting_for(BOB, limited=True)) == [GoUpstream(None)]
 
 
-def test_a_fetcher_lost_during_a_question_is_reported_at_once() -> None:
+def test_fetcher_lost_during_a_request_is_reported_immediately() -> None:
     ann = Ann()
     ann.answer(waiting_for(BOB))
-    (asked,) = ann.wait(3)
-    assert (asked.node, asked.message.urgent) == (SECOND.id, False)
-    (told,) = ann.lose()
-    assert (told.node, told.message.stalled, told.message.urgent) == (FIRST.id, bytes(16), True)
-    assert ann.claim.answered(asked.ask, waiting_for(BOB), now=ann.now) == []  # what it said before it was told
+    (last_ask,) = ann.wait(3)
+    assert (last_ask.node, last_ask.message.urgent) == (SECOND.id, False)
+    (tells,) = ann.lose()
+    assert (tells.node, tells.message.stalled, tells.message.urgent) == (FIRST.id, bytes(16), True)
+    # a stale response from before the complaint
+    assert ann.claim.answered(last_ask.ask, waiting_for(BOB), now=ann.now) == []
     assert of(Relay, ann.answer(waiting_for(EVE, b"e" * 16)))
 
 
-def test_a_fetcher_that_others_reach_is_tried_once_more() -> None:
+def test_lost_fetcher_that_the_home_confirms_is_retried_once() -> None:
     ann = Ann()
     ann.answer(waiting_for(BOB))
     ann.lose()
@@ -286,21 +287,21 @@ def test_a_fetcher_that_others_reach_is_tried_once_more() -> None:
     assert upstream(ann.answer(waiting_for(BOB))) == [False]
 
 
-def test_without_a_source_lost_does_nothing() -> None:
+def test_lost_does_nothing_without_a_source() -> None:
     ann = Ann()
     assert ann.lose() == []
 
 
-# The fetcher.
+# Acting as the fetcher.
 
 
 def test_the_end_of_a_lease_is_reported_to_the_homes() -> None:
-    for how, end in ((DONE, "finished"), (FAILED, "failed"), (LEFT, "leave")):
+    for reason, end in ((DONE, "finished"), (FAILED, "failed"), (LEFT, "leave")):
         ann = Ann()
         ann.answer(Grant(terms()))
-        actions = ann.claim.finished(holding_of(KEY)) if how == DONE else getattr(ann.claim, end)()
-        holding = holding_of(KEY) if how == DONE else None
-        assert [tell.message for tell in of(Tell, actions)] == [Release(KEY, terms().token, how, holding)] * 3
+        actions = ann.claim.finished(holding_of(KEY)) if reason == DONE else getattr(ann.claim, end)()
+        holding = holding_of(KEY) if reason == DONE else None
+        assert [tell.message for tell in of(Tell, actions)] == [Release(KEY, terms().token, reason, holding)] * 3
         assert ann.claim.state is ClaimState.ENDED
         assert ann.wait(50) == []
 
@@ -318,21 +319,21 @@ def test_without_a_lease_there_is_nothing_to_release() -> None:
     assert ann.claim.next_timer(now=ann.now) == math.inf
 
 
-def test_the_granting_home_gets_the_release_though_homes_changed() -> None:
+def test_granting_home_keeps_getting_renewals_after_the_homes_change() -> None:
     ann = Ann()
     ann.answer(Grant(terms()))
     ann.view.see(View(frozenset([SECOND.id, THIRD.id])))
     assert {tell.node for tell in of(Tell, ann.wait(2))} == {FIRST.id, SECOND.id, THIRD.id}
 
 
-def test_a_stopped_fetcher_downloads_from_the_other() -> None:
+def test_stopped_fetcher_switches_to_the_other_fetcher() -> None:
     ann = Ann()
     ann.answer(Grant(terms()))
     other = BeingFetched(BOB.id, b"b" * 16, 5)
     actions = ann.claim.stopped(FIRST.id, Stop(KEY, terms().token, other, BOB.record), now=ann.now)
     assert [tell.message.how for tell in of(Tell, actions)] == [STOPPED] * 3
     assert of(Relay, actions) == [Relay(other, BOB.record)]
-    assert of(Ask, ann.wait(3))[0].node == FIRST.id  # of which nothing comes: the homes are asked, as always
+    assert of(Ask, ann.wait(3))[0].node == FIRST.id  # when no data arrives, it asks the homes as usual
 
 
 def test_a_fetcher_without_waiters_continues_for_itself() -> None:
@@ -344,7 +345,7 @@ def test_a_fetcher_without_waiters_continues_for_itself() -> None:
     assert ann.claim.finished(holding_of(KEY)) == []
 
 
-def test_a_fetcher_is_not_stopped_for_one_that_sent_nothing() -> None:
+def test_fetcher_does_not_switch_to_a_banned_fetcher() -> None:
     ann = Ann()
     ann.silent.strike(BOB.id, now=ann.now)
     ann.answer(Grant(terms()))
@@ -352,8 +353,8 @@ def test_a_fetcher_is_not_stopped_for_one_that_sent_nothing() -> None:
     assert ann.claim.stopped(FIRST.id, stop, now=ann.now) == []
 
 
-def test_a_fetcher_is_not_stopped_for_one_that_it_lost() -> None:
-    """The home does not know yet that the fetcher of the last lease is gone."""
+def test_fetcher_does_not_switch_to_a_fetcher_that_it_lost() -> None:
+    """The home does not know yet that the previous fetcher is gone."""
     ann = Ann()
     gone = BeingFetched(BOB.id, b"b" * 16, 5)
     ann.answer(Wait(gone, False, BOB.record))
@@ -364,7 +365,7 @@ def test_a_fetcher_is_not_stopped_for_one_that_it_lost() -> None:
     assert {tell.node for tell in of(Tell, ann.wait(2))} >= {FIRST.id, SECOND.id}
 
 
-def test_a_fetcher_is_not_stopped_for_one_that_it_gave_up() -> None:
+def test_fetcher_does_not_switch_to_a_fetcher_that_was_too_slow() -> None:
     ann = Ann()
     slow = BeingFetched(BOB.id, b"b" * 16, 5)
     ann.answer(Wait(slow, False, BOB.record))
@@ -376,15 +377,15 @@ def test_a_fetcher_is_not_stopped_for_one_that_it_gave_up() -> None:
     assert ann.claim.state is ClaimState.FETCHING
 
 
-# The start of a node, its sleep, and the deadline.
+# Startup, sleep, network changes and the deadline.
 
 
-def test_a_node_that_finds_nobody_goes_upstream_after_half_a_second() -> None:
+def test_node_without_peers_goes_upstream_after_half_a_second() -> None:
     ann = Ann(directors=(), at=0.1)
     assert upstream(ann.wait(0.4)) == [False]
 
 
-def test_after_sleep_a_lease_is_over_and_a_waiter_asks_again() -> None:
+def test_sleep_ends_a_lease_and_makes_a_waiter_claim_again() -> None:
     fetcher, waiter = Ann(), Ann()
     fetcher.answer(Grant(terms()))
     assert fetcher.claim.wake(now=fetcher.now) == []
@@ -395,12 +396,12 @@ def test_after_sleep_a_lease_is_over_and_a_waiter_asks_again() -> None:
 
 
 def moved(ann: Ann) -> list[Any]:
-    """The network of ann's node changes, and she has to find all others again."""
+    """Change Ann's network, so that she has to rediscover her peers."""
     ann.cold.moved(now=ann.now, was_alone=True)
     return ann._do(ann.claim.moved(now=ann.now))
 
 
-def test_after_a_change_of_network_a_claim_starts_again() -> None:
+def test_network_change_restarts_a_claim() -> None:
     asking, waiting, delayed = Ann(), Ann(), Ann()
     waiting.answer(waiting_for(BOB))
     delayed.answer(Alone(1000))
@@ -418,7 +419,7 @@ def test_after_a_change_of_network_a_claim_starts_again() -> None:
         assert upstream(ann.wait(0.5)) == []
 
 
-def test_a_fetch_that_just_began_is_given_up_once_for_a_new_network() -> None:
+def test_network_change_cancels_a_new_upstream_download_only_once() -> None:
     ann = Ann(directors=())
     assert upstream(ann.did) == [False]
     ann.now += 3
@@ -429,7 +430,7 @@ def test_a_fetch_that_just_began_is_given_up_once_for_a_new_network() -> None:
     assert moved(ann) == []
 
 
-def test_a_fetch_that_began_long_ago_survives_a_change_of_network() -> None:
+def test_established_upstream_download_survives_a_network_change() -> None:
     fetcher, alone = Ann(), Ann(directors=())
     fetcher.answer(Grant(terms()))
     for ann in (fetcher, alone):
@@ -438,7 +439,7 @@ def test_a_fetch_that_began_long_ago_survives_a_change_of_network() -> None:
     assert of(Tell, fetcher.wait(2))
 
 
-def test_a_fetch_given_up_for_a_new_network_releases_its_lease() -> None:
+def test_download_canceled_by_a_network_change_releases_its_lease() -> None:
     ann = Ann()
     ann.answer(Grant(terms()))
     done = moved(ann)
@@ -448,7 +449,7 @@ def test_a_fetch_given_up_for_a_new_network_releases_its_lease() -> None:
     assert of(Settle, done)
 
 
-def test_a_claimant_refuses_the_lease_that_it_gave_up() -> None:
+def test_claimant_rejects_a_lease_that_it_already_released() -> None:
     ann = Ann()
     ann.answer(Grant(terms()))
     moved(ann)
@@ -461,7 +462,7 @@ def test_a_claimant_refuses_the_lease_that_it_gave_up() -> None:
     assert ann.claim.held_lease.terms == other
 
 
-def test_a_home_that_repeats_a_lease_that_was_given_up_is_skipped() -> None:
+def test_home_that_keeps_granting_a_released_lease_is_skipped() -> None:
     ann = Ann()
     ann.answer(Grant(terms()))
     moved(ann)
@@ -494,12 +495,12 @@ def test_after_sleep_without_directors_a_waiter_fetches_alone() -> None:
     assert upstream(ann.claim.wake(now=ann.now)) == [False]
 
 
-def test_an_unanswered_question_ends_at_the_best_home() -> None:
+def test_unanswered_request_escalates_to_a_complaint_at_the_first_home() -> None:
     ann = Ann()
     ann.answer(waiting_for(BOB))
     trickle(ann, 4)
     ann.silence()  # the second home
-    (ask,) = of(Ask, ann.silence())  # and the third
+    (ask,) = of(Ask, ann.silence())  # the third home
     assert (ask.node, ask.message.urgent) == (FIRST.id, True)
 
 
@@ -531,7 +532,7 @@ def test_every_claim_is_decided_by_its_deadline(seed: int) -> None:
     assert ann.claim.next_timer(now=ann.now) == math.inf
 
 
-# A busy room is no reason for a second copy.
+# A busy cluster must not cause a second upstream download.
 
 
 def providers(*members: RoomMember, size: int = 1000) -> Providers:
@@ -539,7 +540,7 @@ def providers(*members: RoomMember, size: int = 1000) -> Providers:
 
 
 @pytest.mark.parametrize(("provider", "struck"), [(BOB, set()), (EVE, {FIRST.id})])
-def test_a_home_whose_fetcher_has_finished_since_was_right(provider: RoomMember, struck: set[str]) -> None:
+def test_home_is_not_banned_if_its_fetcher_has_become_the_provider(provider: RoomMember, struck: set[str]) -> None:
     ann = Ann()
     ann.answer(waiting_for(BOB))
     ann.wait(LIMITS.grace)
@@ -547,7 +548,7 @@ def test_a_home_whose_fetcher_has_finished_since_was_right(provider: RoomMember,
     assert ann.homes.blamed(now=ann.now) == struck
 
 
-def test_a_forger_among_the_providers_does_not_discredit_the_others() -> None:
+def test_only_the_provider_that_sent_bad_data_is_avoided() -> None:
     ann = Ann()
     ann.answer(providers(EVE, BOB))
     ann.silent.strike(EVE.id, now=ann.now, is_a_lie=True)
@@ -555,7 +556,7 @@ def test_a_forger_among_the_providers_does_not_discredit_the_others() -> None:
     assert ann.asked.message.avoid == (EVE.id,)
 
 
-def test_no_fourth_director_is_asked_about_a_fetcher() -> None:
+def test_fourth_ranked_director_is_not_asked_about_a_fetcher() -> None:
     ann = Ann((FIRST, SECOND, THIRD, EVE))
     for home in (SECOND, THIRD):
         ann.homes.strike(home.id, now=ann.now)
@@ -564,7 +565,7 @@ def test_no_fourth_director_is_asked_about_a_fetcher() -> None:
     assert (ann.asked.node, ann.asked.message.stalled) == (FIRST.id, bytes(16))
 
 
-def test_who_gets_pieces_stays_with_them_when_the_fetcher_has_finished_as_long_as_any_come() -> None:
+def test_piece_download_continues_after_the_fetcher_finishes_while_data_arrives() -> None:
     ann = Ann()
     ann.answer(waiting_for(BOB))
     ann.receive()

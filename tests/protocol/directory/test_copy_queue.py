@@ -1,4 +1,4 @@
-"""The queue of a seed: order, bounds, retries and restarts."""
+"""Tests of a seed's copy queue: ordering, limits, retries and restarts."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def filled(*keys: FileKey) -> CopyQueue:
     return queue
 
 
-def test_the_files_of_a_version_are_one_copy_after_running_builds() -> None:
+def test_files_of_one_version_become_one_delayed_copy() -> None:
     queue = filled(mod_of(1), zip_of(1), zip_of(1), mod_of(2))
     assert len(queue) == 2
     assert queue.next(now=LIMITS.first_try - 0.01) is None
@@ -53,7 +53,7 @@ def test_the_files_of_a_version_are_one_copy_after_running_builds() -> None:
     assert len(queue) == 0
 
 
-def test_a_zip_named_while_its_small_files_are_copied_is_kept() -> None:
+def test_zip_requested_during_the_metadata_copy_stays_queued() -> None:
     queue = filled(mod_of(1))
     copy = queue.next(now=LIMITS.first_try)
     assert copy == Copy(version(1), False)
@@ -68,15 +68,15 @@ def test_a_zip_named_while_its_small_files_are_copied_is_kept() -> None:
 
 def test_copies_that_fail_are_retried_and_dropped_after_a_week() -> None:
     queue = filled(zip_of(1))
-    now, pauses = LIMITS.first_try, []
+    now, delays = LIMITS.first_try, []
     for _ in range(12):
         copy = queue.next(now=now)
         assert copy is not None
         queue.failed(copy, now=now, at=NOON + LIMITS.kept)
-        pauses.append(queue.next_timer() - now)
+        delays.append(queue.next_timer() - now)
         now = queue.next_timer()
-    assert pauses[:4] == [LIMITS.first_retry, LIMITS.first_retry * 2, LIMITS.first_retry * 4, LIMITS.first_retry * 8]
-    assert pauses[-3:] == [LIMITS.last_retry] * 3
+    assert delays[:4] == [LIMITS.first_retry, LIMITS.first_retry * 2, LIMITS.first_retry * 4, LIMITS.first_retry * 8]
+    assert delays[-3:] == [LIMITS.last_retry] * 3
     copy = queue.next(now=now)
     assert copy is not None
     queue.failed(copy, now=now, at=NOON + LIMITS.kept + 1)
@@ -89,7 +89,7 @@ def test_the_queue_is_bounded_per_peer_and_in_total() -> None:
     for number in range(LIMITS.waiting_of_peer):
         assert queue.put(mod_of(number), ANN, now=0.0, at=NOON)
     assert not queue.put(mod_of(LIMITS.waiting_of_peer), ANN, now=0.0, at=NOON)
-    assert queue.put(zip_of(1), ANN, now=0.0, at=NOON)  # it is there already
+    assert queue.put(zip_of(1), ANN, now=0.0, at=NOON)  # this version is already queued
     for number in range(LIMITS.waiting_of_peer, LIMITS.waiting):
         assert queue.put(mod_of(number), f"peer {number // 1000}", now=0.0, at=NOON)
     assert not queue.put(mod_of(LIMITS.waiting), BOB, now=0.0, at=NOON)
@@ -104,7 +104,7 @@ def test_the_queue_survives_a_restart(puts: list[tuple[int, bool]]) -> None:
     queue = CopyQueue()
     for number, with_zip in puts:
         queue.put(zip_of(number) if with_zip else mod_of(number), ANN, now=0.0, at=NOON + number)
-    queue.next(now=LIMITS.first_try)  # what is being copied is not done
+    queue.next(now=LIMITS.first_try)  # a copy in progress is saved too
     other = CopyQueue()
     other.restore(queue.entries(), now=100.0)
     assert other.entries() == queue.entries()
@@ -117,7 +117,7 @@ def test_the_queue_survives_a_restart(puts: list[tuple[int, bool]]) -> None:
     assert {copy.module for copy in copies if copy.with_zip} == {version(n) for n, with_zip in puts if with_zip}
 
 
-def test_no_more_is_restored_than_the_bound() -> None:
+def test_restore_respects_the_queue_limit() -> None:
     queue = CopyQueue()
     entries = [(zip_of(number), NOON) for number in range(LIMITS.waiting + 5)]
     queue.restore([*entries[:2], *entries], now=0.0)

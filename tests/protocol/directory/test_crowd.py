@@ -1,4 +1,4 @@
-"""The directory in a crowd: directors speak for their leaves, and homes have claimants take turns."""
+"""Tests of the directory in crowd mode, where directors advertise for their leaves and homes pace claimants."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ class Node:
 
 
 class Hall:
-    """Six directors, of which `older` ones know only Advert; and leaves."""
+    """Six directors and any number of leaves. The `legacy` directors understand only plain Advert messages."""
 
     def __init__(self, older=(), **limits):
         self.limits, self.older, self.now, self.sent = DirectoryLimits(**limits), frozenset(older), 0.0, []
@@ -95,11 +95,11 @@ class Hall:
                     to, advert = self.nodes[ask.node], decode(encode(ask.message))
                     assert type(advert) is Advert or to.id not in self.older
                     self.sent.append((node.id, to.id))
-                    take = to.leaves.receive if isinstance(advert, AdvertThrough) else to.providers.intake.receive
-                    node.advertiser.answered(ask.ask, take(node.id, advert, now=self.now), now=self.now)
+                    receive = to.leaves.receive if isinstance(advert, AdvertThrough) else to.providers.intake.receive
+                    node.advertiser.answered(ask.ask, receive(node.id, advert, now=self.now), now=self.now)
 
     def named(self, number):
-        """Whom all homes of the key name."""
+        """Return the providers of a file, on which all of its homes must agree."""
         self.settle()
         key = holding(number).key
         tables = [self.nodes[home].providers.table for home in homes(key, DIRECTORS)]
@@ -107,78 +107,78 @@ class Hall:
         return found
 
 
-def test_a_leaf_tells_two_directors_and_all_homes_know():
-    hall = Hall()
-    leo = hall.leaf(LEAVES[0], *range(600))
-    assert all(hall.named(number) == {leo.id} for number in range(0, 600, 7))
-    assert {to for sender, to in hall.sent if sender == leo.id} == set(DIRECTORS[:2])
-    home = hall.nodes[homes(holding(0).key, DIRECTORS)[0]]
+def test_leaf_advertises_to_two_directors_and_all_homes_learn_of_it():
+    network = Hall()
+    leo = network.leaf(LEAVES[0], *range(600))
+    assert all(network.named(number) == {leo.id} for number in range(0, 600, 7))
+    assert {to for sender, to in network.sent if sender == leo.id} == set(DIRECTORS[:2])
+    home = network.nodes[homes(holding(0).key, DIRECTORS)[0]]
     assert home.providers.book.record_of(leo.id) == LEAVES[0].record
     leo.advertiser.withdraw(holding(0).key)
-    assert hall.named(0) == set()
+    assert network.named(0) == set()
 
 
-def test_another_leaf_is_named_when_one_goes():
-    hall = Hall()
-    both = {hall.leaf(one, 1).id for one in LEAVES[:2]}
-    [first] = hall.named(1)
+def test_another_leaf_is_advertised_when_one_leaves():
+    network = Hall()
+    both = {network.leaf(one, 1).id for one in LEAVES[:2]}
+    [first] = network.named(1)
     for director in DIRECTORS:
-        hall.nodes[director].leaves.forget(first, now=hall.now)
-    assert hall.named(1) == both - {first}
+        network.nodes[director].leaves.forget(first, now=network.now)
+    assert network.named(1) == both - {first}
 
 
-def test_a_director_names_itself_while_it_holds_it():
-    hall = Hall()
-    leo, director = hall.leaf(LEAVES[0], 1, through=(DIRECTORS[0],)), hall.nodes[DIRECTORS[0]]
+def test_director_advertises_itself_while_it_has_the_file():
+    network = Hall()
+    leo, director = network.leaf(LEAVES[0], 1, through=(DIRECTORS[0],)), network.nodes[DIRECTORS[0]]
     director.advertiser.hold(holding(1))
-    assert hall.named(1) == {director.id}
+    assert network.named(1) == {director.id}
     director.advertiser.withdraw(holding(1).key)
-    assert hall.named(1) == {leo.id}
+    assert network.named(1) == {leo.id}
 
 
-def test_a_leaf_that_was_forgotten_tells_all_again_over_its_new_link():
-    hall = Hall()
-    leo = hall.leaf(LEAVES[0], 1, through=(DIRECTORS[0],))
-    hall.settle()
-    hall.nodes[DIRECTORS[0]].leaves.forget(leo.id, now=hall.now)
-    assert hall.named(1) == set()
+def test_forgotten_leaf_readvertises_over_a_new_link():
+    network = Hall()
+    leo = network.leaf(LEAVES[0], 1, through=(DIRECTORS[0],))
+    network.settle()
+    network.nodes[DIRECTORS[0]].leaves.forget(leo.id, now=network.now)
+    assert network.named(1) == set()
     leo.advertiser.linked(DIRECTORS[0])
-    assert hall.named(1) == {leo.id}
+    assert network.named(1) == {leo.id}
 
 
-def test_a_leaf_tells_its_new_director_and_a_node_that_becomes_a_leaf_tells_its_first():
-    hall = Hall()
-    leo = hall.leaf(LEAVES[0], 1, through=None)
+def test_leaf_advertises_to_its_first_director_and_to_each_new_one():
+    network = Hall()
+    leo = network.leaf(LEAVES[0], 1, through=None)
     for director in DIRECTORS[:2]:
-        hall.see(leo, (director,))
-        hall.settle()
-        assert len(hall.nodes[director].leaves) == 1
+        network.see(leo, (director,))
+        network.settle()
+        assert len(network.nodes[director].leaves) == 1
 
 
-def test_older_homes_are_told_by_the_leaf_itself():
-    hall = Hall(older=DIRECTORS[3:5])
-    leo = hall.leaf(LEAVES[0], *range(30))
-    assert all(hall.named(number) == {leo.id} for number in range(30))
+def test_leaf_advertises_directly_to_legacy_homes():
+    network = Hall(older=DIRECTORS[3:5])
+    leo = network.leaf(LEAVES[0], *range(30))
+    assert all(network.named(number) == {leo.id} for number in range(30))
 
 
 def test_many_leaves_fit_into_adverts():
-    hall = Hall()
+    network = Hall()
     assert len(LEAVES) > 2 * MAX_LEAVES
     for number, one in enumerate(LEAVES):
-        hall.leaf(one, *range(4 * number, 4 * number + 4), through=(DIRECTORS[0],))
-    assert all(hall.named(4 * number) == {one.id} for number, one in enumerate(LEAVES))
+        network.leaf(one, *range(4 * number, 4 * number + 4), through=(DIRECTORS[0],))
+    assert all(network.named(4 * number) == {one.id} for number, one in enumerate(LEAVES))
 
 
-def test_a_director_keeps_only_so_much_of_one_leaf_and_of_all():
-    hall = Hall(keys_of_leaf=10, keys_of_leaves=25)
-    director = hall.nodes[DIRECTORS[0]]
+def test_director_limits_keys_per_leaf_and_in_total():
+    network = Hall(keys_of_leaf=10, keys_of_leaves=25)
+    director = network.nodes[DIRECTORS[0]]
     for number, (one, kept) in enumerate(zip(LEAVES, (10, 20, 25), strict=False)):
         added = tuple(holding(100 * number + more) for more in range(50))
         director.leaves.receive(one.id, AdvertThrough(bytes(8), 0, True, one.record, added, ()), now=0)
         assert len(director.leaves) == kept
 
 
-def test_a_director_cannot_take_back_what_another_said_of_a_leaf():
+def test_director_cannot_withdraw_another_directors_entry_for_a_leaf():
     home, held = ProviderRecords(Random(1)), (HeldBy(LEAVES[0].record, (holding_of(KEY),)),)
     for director in (FIRST, SECOND):
         home.intake.receive(director.id, AdvertFor(bytes(8), 0, True, director.record, (), (), held), now=0)
@@ -186,7 +186,7 @@ def test_a_director_cannot_take_back_what_another_said_of_a_leaf():
     assert [one.node for one in home.table.holders(KEY, None, now=0)] == [LEAVES[0].id]
 
 
-def test_a_leaf_that_has_signed_no_record_is_not_named():
+def test_leaf_with_an_invalid_record_is_not_listed():
     home, forged = ProviderRecords(Random(1)), LEAVES[0].record[:-1] + b"?"
     advert = AdvertFor(bytes(8), 0, True, FIRST.record, (), (), (HeldBy(forged, (holding_of(KEY),)),))
     with pytest.raises(MalformedData):
@@ -202,49 +202,49 @@ def kinds(found):
     return [type(answer) for answer in found]
 
 
-def test_few_are_sent_to_a_fetcher_and_the_others_come_back_one_after_the_other():
+def test_few_claimants_are_referred_to_a_fetcher_and_the_rest_retry_in_turn():
     home = home_of(FIRST)
     found = answers(home, LEAVES, 0)
     assert kinds(found) == [Grant, *[Wait] * OF_GIVER, *[Later] * (len(LEAVES) - 1 - OF_GIVER)]
     delays = [answer.delay for answer in of(Later, found)]
     assert delays == sorted(set(delays))
-    assert kinds(answers(home, LEAVES[-1:], 2)) == [Later]  # the first are still with it
+    assert kinds(answers(home, LEAVES[-1:], 2)) == [Later]  # the first claimants are still streaming from the fetcher
     home.renew(LEAVES[0].id, Renew(KEY, found[0].terms, LARGE, False, LEAVES[0].record), now=2)
-    assert kinds(answers(home, LEAVES[-1:], 3)) == [Wait]  # pieces are passed on
+    assert kinds(answers(home, LEAVES[-1:], 3)) == [Wait]  # the waiters now exchange pieces
 
 
-def test_the_more_have_it_the_more_are_sent():
+def test_referral_rate_grows_with_the_number_of_providers():
     home = home_of(FIRST)
     for second, one in enumerate(LEAVES[:3], 1):
         home._providers.table.add(one.id, holding_of(KEY), now=second)
         assert kinds(answers(home, LEAVES[3:], second)).count(Providers) == second * OF_GIVER
 
 
-def test_nobody_is_put_off_for_long_however_many_ask():
+def test_retry_delay_is_capped_however_many_claim():
     home = home_of(FIRST)
     assert answers(home, LEAVES * 110, 0)[-1] == Later(MAX_LATER)
 
 
-def test_who_knows_no_crowd_is_never_put_off():
+def test_claimant_without_the_crowd_flag_never_gets_retry_after():
     assert Later not in kinds(answers(home_of(FIRST), LEAVES, 0, ABLE))
 
 
 @pytest.mark.parametrize(("director", "decides"), [(SECOND, True), (RANKED[3], False)])
-def test_only_a_home_stands_in_for_a_silent_one(director, decides):
+def test_only_a_home_decides_a_claim_when_the_first_home_times_out(director, decides):
     home = home_of(director, RANKED[:4])
     [passed] = home.claim(1, ANN.id, a_claim(ANN, CROWDED), now=0)
     assert bool(of(Refuse, home.answered(passed.ask, None, now=1))) is not decides
 
 
 @pytest.mark.parametrize(("urgent", "answer"), [(False, Providers), (True, Grant)])
-def test_a_home_that_was_slow_to_answer_is_still_named_as_a_provider(urgent, answer):
+def test_home_that_timed_out_is_still_listed_as_a_provider(urgent, answer):
     home = home_of(SECOND)
     home._providers.table.add(FIRST.id, holding_of(KEY), now=0)
     claim = changed(a_claim(ANN, CROWDED), avoid=(FIRST.id,), urgent=urgent)
     assert type(replies(home.claim(1, ANN.id, claim, now=0))[1]) is answer
 
 
-def test_who_is_put_off_still_complains_about_its_providers():
+def test_deferred_claimant_keeps_complaining_about_its_providers():
     ann = Ann()
     ann.answer(Providers((Holder(LEAVES[0].id, bytes(32), 1, 0),), ()))
     ann.lose()
@@ -254,8 +254,8 @@ def test_who_is_put_off_still_complains_about_its_providers():
         assert (ann.asked.message.urgent, LEAVES[0].id in ann.asked.message.avoid) == (True, True)
 
 
-def test_when_all_three_homes_are_silent_the_fourth_is_asked_before_the_upstream():
-    """After a partition it may know sooner that they are gone."""
+def test_fourth_director_is_asked_before_the_upstream_when_all_homes_time_out():
+    """After a partition, it may be the first to know that the homes are gone."""
     ann = Ann(RANKED[:3] + RANKED[4:])
     ann.view.see(View(ann.view.directors, is_crowded=True))
     for _ in range(3):
@@ -264,7 +264,7 @@ def test_when_all_three_homes_are_silent_the_fourth_is_asked_before_the_upstream
     assert of(GoUpstream, ann.silence())
 
 
-def test_a_claimant_asks_again_at_its_turn_and_then_the_next_home():
+def test_deferred_claimant_retries_the_same_home_and_then_the_next():
     ann = Ann()
     ann.answer(Later(3000))
     assert not of(Ask, ann.wait(2.9))
@@ -275,7 +275,7 @@ def test_a_claimant_asks_again_at_its_turn_and_then_the_next_home():
         ann.wait(2.9)
 
 
-def test_homes_that_always_say_later_cost_a_claim_its_deadline_and_no_more():
+def test_endless_retry_after_ends_at_the_claim_deadline():
     ann = Ann()
     while not of(GoUpstream, ann.did):
         ann.answer(Later(MAX_LATER))
@@ -283,7 +283,7 @@ def test_homes_that_always_say_later_cost_a_claim_its_deadline_and_no_more():
     assert ann.now == pytest.approx(10 + LIMITS.claim)
 
 
-def test_who_was_put_off_does_not_go_upstream_for_lost_questions():
+def test_deferred_claimant_does_not_go_upstream_over_unanswered_requests():
     ann = Ann()
     ann.view.see(View(ann.view.directors, is_crowded=True))
     ann.answer(Later(250))
@@ -291,7 +291,7 @@ def test_who_was_put_off_does_not_go_upstream_for_lost_questions():
 
 
 @pytest.mark.parametrize(("is_crowded", "gives_up_after"), [(False, 30), (True, LIMITS.claim)])
-def test_busy_providers_send_nobody_of_a_crowd_upstream_before_the_deadline(is_crowded, gives_up_after):
+def test_busy_providers_do_not_send_a_crowd_upstream_before_the_deadline(is_crowded, gives_up_after):
     ann = Ann()
     ann.view.see(View(ann.view.directors, is_crowded=is_crowded))
     while not of(GoUpstream, ann.did):
@@ -302,14 +302,14 @@ def test_busy_providers_send_nobody_of_a_crowd_upstream_before_the_deadline(is_c
 
 
 @pytest.mark.parametrize(("before", "answer"), [(RANKED[1:], Later), (RANKED[:2], Grant)])
-def test_a_new_home_grants_nothing_before_it_can_have_heard_of_providers(before, answer):
+def test_new_home_grants_no_lease_until_adverts_can_have_arrived(before, answer):
     home = home_of(FIRST)
     home.directors_changed(frozenset(one.id for one in before), now=0)
     assert kinds(answers(home, [ANN], 1)) == [answer]
     assert kinds(answers(home, [ANN], 2 * RENEWED_EVERY)) == [Grant]
 
 
-def test_the_more_wait_for_a_large_zip_the_more_are_sent():
+def test_referral_rate_for_a_large_zip_grows_with_the_number_of_waiters():
     home = home_of(FIRST)
     grant = answers(home, LEAVES, 0)[0]
     home.renew(LEAVES[0].id, Renew(KEY, grant.terms, LARGE, False, LEAVES[0].record), now=2)

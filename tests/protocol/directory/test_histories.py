@@ -1,4 +1,7 @@
-"""Random histories: of two leases of one key one ends soon, every claim ends, and every table keeps its bound."""
+"""Checks the directory's invariants over random event histories.
+
+Duplicate leases are resolved quickly, every claim ends, and every table stays within its limit.
+"""
 
 from __future__ import annotations
 
@@ -23,21 +26,21 @@ if TYPE_CHECKING:
 
 MODULES = [f"example.com/m{number}@v1.0.0" for number in range(3)]
 PATIENCE = PatienceLimits(claim=25.0)
-CHANGE = 10.0  # seconds after a change of home, in which two leases are allowed
-SETTLED = 2 * RENEWED_EVERY  # seconds in which one of two leases ends
+CHANGE = 10.0  # seconds after a change of homes during which two leases are allowed
+SETTLED = 2 * RENEWED_EVERY  # seconds within which one of two leases must end
 DECIDED = (ClaimState.FETCHING, ClaimState.ALONE, ClaimState.ENDED)
 BOUND = 3
 
 
 class Watch:
-    """The invariants. `changed` is when the homes last changed in any node's view."""
+    """Checks the invariants after every event. `changed` is when the homes last changed in any node's view."""
 
     def __init__(self, room: VirtualRoom) -> None:
         self.room = room
         self.sides: tuple[set[str], ...] = ()
         self.changed = -CHANGE
-        self.frozen: dict[str, float] = {}  # who stood still, until when
-        self.doubled: dict[tuple[bytes, int], float] = {}  # keys that two nodes fetch, since when
+        self.frozen: dict[str, float] = {}  # nodes that are stalled or asleep, and until when
+        self.doubled: dict[tuple[bytes, int], float] = {}  # keys that have two fetchers, and since when
         room.network.invariant(self)
 
     def __call__(self, network: Network) -> None:
@@ -60,11 +63,11 @@ class Watch:
         assert all(now <= since + SETTLED for since in self.doubled.values()), f"two leases at {now}"
 
     def is_live(self, name: str, key: bytes) -> bool:
-        """Whether a home still knows this lease: a fetcher that was replaced notices at its next renewal."""
-        held_lease = self.room[name].downloads[key].claimant.held_lease
+        """Return whether any home still knows this lease. A replaced fetcher finds out only at its next renewal."""
+        owned_lease = self.room[name].downloads[key].claimant.held_lease
         leases = [self.room[home].home.lease_of(key) for home in self.room.up()]
         return any(
-            lease is not None and held_lease is not None and lease.terms == held_lease.terms for lease in leases
+            lease is not None and owned_lease is not None and lease.terms == owned_lease.terms for lease in leases
         )
 
     def no_claim_without_end(self, awake: list[str], network: Network) -> None:
@@ -81,7 +84,7 @@ class Watch:
 
 
 class History:
-    """One seeded sequence of events in a room of ten."""
+    """One seeded sequence of events in a cluster of ten nodes."""
 
     def __init__(self, seed: int, *, troubles: bool) -> None:
         self.rng = Random(seed)
@@ -105,11 +108,11 @@ class History:
         self.room.network.run(95)
 
     def distrust(self) -> None:
-        """Some nodes have a strike against a home, each against its own choice."""
+        """Make some nodes ban one randomly chosen director each."""
         for name in self.room.up():
             if self.rng.random() < 0.4:
-                struck = self.rng.choice(sorted(self.room.directors))
-                self.room[name].strikes.strike(struck, now=0)
+                banned = self.rng.choice(sorted(self.room.directors))
+                self.room[name].strikes.strike(banned, now=0)
 
     def burst(self) -> None:
         module = self.rng.choice(MODULES)
@@ -118,20 +121,20 @@ class History:
         self.room.want(who, module)
 
     def trouble(self) -> None:
-        room, now = self.room, self.room.network.now
+        cluster, now = self.room, self.room.network.now
         match self.rng.choice(["kill", "partition", "heal", "stall", "sleep"]):
-            case "kill" if len(room.up()) > 6:
-                room.kill(self.rng.choice(room.up()))
+            case "kill" if len(cluster.up()) > 6:
+                cluster.kill(self.rng.choice(cluster.up()))
                 self.homes_change(now)
             case "partition" if not self.watch.sides:
-                names = room.up()
+                names = cluster.up()
                 self.rng.shuffle(names)
                 self.watch.sides = (set(names[:4]), set(names[4:]))
-                room.partition(*self.watch.sides)
+                cluster.partition(*self.watch.sides)
                 self.homes_change(now)
             case "heal" if self.watch.sides:
                 self.watch.sides = ()
-                room.heal()
+                cluster.heal()
                 self.homes_change(now)
             case "stall":
                 self.freeze(now, sleep=False)
@@ -144,7 +147,7 @@ class History:
             return
         self.watch.frozen[name] = now + seconds
         (self.room.network.sleep if sleep else self.room.network.stall)(name, seconds)
-        self.watch.changed = max(self.watch.changed, now + seconds)  # it is a home that was not there
+        self.watch.changed = max(self.watch.changed, now + seconds)  # while frozen, it is a missing home
 
     def homes_change(self, now: float) -> None:
         self.watch.changed = max(self.watch.changed, now + self.room.detection)

@@ -1,4 +1,4 @@
-"""What no story tells of one home: messages that cross, and what it keeps in memory."""
+"""Unit tests of one home, for what the scenario tests miss: races between messages, and memory limits."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ if TYPE_CHECKING:
 
 
 def granted(home: LeaseHome, who: RoomMember = ANN, *, now: float = 0.0, call: int = 1) -> Terms:
-    """`who` claims, and gets the lease."""
+    """Have `who` claim the zip, and return the lease that it is granted."""
     answer = replies(home.claim(call, who.id, a_claim(who), now=now))[call]
     assert isinstance(answer, Grant)
     return answer.terms
@@ -68,14 +68,14 @@ def renew(terms: Terms, who: RoomMember = ANN, *, received: int = 0, limited: bo
 
 
 def running(home: LeaseHome, who: RoomMember = ANN, *, now: float = 0.0, received: int = 0) -> Terms:
-    """As `granted`, and the fetcher has renewed its lease."""
+    """Return a lease that was granted to `who` and has been renewed once."""
     terms = granted(home, who, now=now)
     assert home.renew(who.id, renew(terms, who, received=received), now=now) == []
     return terms
 
 
 def terms_by(home: RoomMember, who: RoomMember = ANN) -> Terms:
-    """The terms that `home` granted to `who`."""
+    """Return a lease that `home` signed for `who`."""
     return grant_terms(home.key, KEY, who.id, home.id[:16].encode())
 
 
@@ -83,11 +83,11 @@ def told(actions: Iterable[object]) -> dict[str, object]:
     return {action.node: action.message for action in of(Tell, actions)}
 
 
-# Who may be granted.
+# Who may get a lease.
 
 
 def test_a_fetcher_that_renews_at_other_homes_has_not_failed() -> None:
-    """More directors have joined, and this one is no longer a home of the key."""
+    """More directors have joined, so this one is no longer a home of the key."""
     home = home_of(FAY, [FAY, DAN])
     home.renew(ANN.id, renew(terms_by(DAN)), now=0)
     home._rendezvous.see(View(frozenset([FAY.id, FIRST.id, SECOND.id, THIRD.id])))
@@ -96,46 +96,46 @@ def test_a_fetcher_that_renews_at_other_homes_has_not_failed() -> None:
     assert isinstance(replies(home.claim(2, ANN.id, a_claim(ANN), now=21))[2], Grant)
 
 
-def test_a_fetcher_that_was_unreachable_may_fetch_other_zips() -> None:
-    """A partition ends the leases of all nodes on its other side."""
-    home = home_of(FIRST, [FIRST], excluded=(excluded := Strikes(seconds=EXCLUDED_FOR)))
+def test_unbanned_fetcher_may_get_leases_for_other_zips() -> None:
+    """A partition ends the leases of all nodes on the other side."""
+    home = home_of(FIRST, [FIRST], excluded=(fetcher_bans := Strikes(seconds=EXCLUDED_FOR)))
     running(home)
     home.handle_timer(now=10)
-    excluded.pardon(ANN.id, now=11)
+    fetcher_bans.pardon(ANN.id, now=11)
     other = changed(a_claim(ANN), module="example.com/other@v1.0.0")
     assert isinstance(replies(home.claim(2, ANN.id, other, now=11))[2], Grant)
     assert replies(home.claim(3, ANN.id, a_claim(ANN), now=11)) == {3: Alone(0)}
 
 
 def test_after_an_outage_failed_fetchers_may_fetch_again() -> None:
-    home = home_of(FIRST, [FIRST], excluded=(excluded := Strikes(seconds=EXCLUDED_FOR)))
+    home = home_of(FIRST, [FIRST], excluded=(fetcher_bans := Strikes(seconds=EXCLUDED_FOR)))
     for at, who in ((0, ANN), (20, BOB)):
         running(home, who, now=at)
         home.handle_timer(now=at + 10)
     assert isinstance(replies(home.claim(2, ANN.id, a_claim(ANN), now=31))[2], Alone)
-    excluded.pardon_all(now=31)
+    fetcher_bans.pardon_all(now=31)
     home.reopen(now=31)
     assert isinstance(replies(home.claim(3, ANN.id, a_claim(ANN), now=31))[3], Grant)
 
 
-# The life of a lease.
+# The life cycle of a lease.
 
 
-def test_a_finished_fetcher_is_a_provider() -> None:
+def test_finished_fetcher_becomes_a_provider() -> None:
     home = home_of(FIRST)
     terms = running(home)
     home.release(ANN.id, Release(KEY, terms.token, DONE, holding_of(KEY)), now=1)
     assert replies(home.claim(2, BOB.id, a_claim(BOB), now=1))[2].holders[0].node == ANN.id
 
 
-def test_a_release_adds_no_holding_of_another_key() -> None:
+def test_release_cannot_advertise_a_different_key() -> None:
     home = home_of(FIRST)
     terms = running(home)
     home.release(ANN.id, Release(KEY, terms.token, DONE, holding_of(bytes(16))), now=1)
     assert not home._providers.table._nodes
 
 
-def test_a_fetcher_that_names_its_old_lease_gets_a_new_one() -> None:
+def test_fetcher_that_reports_its_own_lease_as_stalled_gets_a_new_one() -> None:
     home = home_of(FIRST, [FIRST])
     old = running(home)
     assert replies(home.claim(2, ANN.id, a_claim(ANN), now=1))[2] == Grant(old)
@@ -145,7 +145,7 @@ def test_a_fetcher_that_names_its_old_lease_gets_a_new_one() -> None:
     assert replies(home.claim(4, BOB.id, a_claim(BOB), now=1.2))[4].growing.token == new.token
 
 
-def test_only_homes_may_give_up_a_lease_for_its_fetcher() -> None:
+def test_only_homes_may_end_a_lease_on_behalf_of_its_fetcher() -> None:
     home = home_of(FIRST, [FIRST, SECOND, THIRD, FAY])
     terms = running(home)
     for_ann = a_claim(ANN, claimant=ANN.id, stalled=terms.token)
@@ -154,14 +154,14 @@ def test_only_homes_may_give_up_a_lease_for_its_fetcher() -> None:
     assert replies(home.claim(3, SECOND.id, for_ann, now=1))[3].terms.token != terms.token
 
 
-def test_a_repeated_complaint_counts_though_the_line_is_slow() -> None:
+def test_repeated_complaint_counts_despite_a_slow_uplink() -> None:
     home = home_of(FIRST, [FIRST], is_line_slow=lambda *, now: True)
     terms = advancing(home, now=2)
     assert all(answer.limited for answer in complain(home, terms, now=3).values())
     assert any(isinstance(answer, Grant) for answer in complain(home, terms, now=3.2).values())
 
 
-def test_a_fetcher_whose_bytes_shrink_and_grow_does_not_advance() -> None:
+def test_fluctuating_byte_count_is_not_progress() -> None:
     home = home_of(FIRST, [FIRST], is_line_slow=lambda *, now: True)
     terms = advancing(home, now=2)
     for second in range(3, 11):
@@ -178,7 +178,7 @@ def test_only_the_fetcher_gets_a_new_lease_by_naming_its_token() -> None:
 # Renewals.
 
 
-def test_a_notice_about_no_lease_leaves_nothing_behind() -> None:
+def test_notice_about_an_unknown_lease_leaves_no_state() -> None:
     home = home_of(FIRST)
     terms = terms_by(SECOND)
     for i in range(3):
@@ -220,14 +220,14 @@ def test_of_two_fetchers_the_one_with_fewer_bytes_is_stopped(anns: int, bobs: in
 
 
 def two_fetchers(*, at: float) -> tuple[LeaseHome, Terms, Terms]:
-    """Ann has more bytes and renewed at 0; Bob says at `at` that he fetches, too."""
+    """Return a home with two leases: Ann has more bytes and renewed at 0, and Bob renews his at `at`."""
     home = home_of(FIRST)
     anns, bobs = running(home, ANN, received=20), terms_by(SECOND, BOB)
     assert home.renew(BOB.id, renew(bobs, BOB, received=10), now=at) == []
     return home, anns, bobs
 
 
-def test_no_fetcher_is_stopped_for_one_that_may_be_dead() -> None:
+def test_fetcher_is_not_stopped_in_favor_of_one_that_may_be_dead() -> None:
     home, anns, bobs = two_fetchers(at=1.5)
     assert replies(home.claim(9, EVE.id, a_claim(EVE), now=1.5))[9].growing.token == anns.token
     assert told(home.renew(ANN.id, renew(anns, received=30), now=2)).keys() == {BOB.id}
@@ -242,7 +242,7 @@ def test_a_fetcher_that_stops_renewing_leaves_the_lease_to_the_rival() -> None:
     assert replies(home.claim(9, EVE.id, a_claim(EVE), now=3.5))[9].growing.token == bobs.token
 
 
-def test_a_rival_that_is_done_is_forgotten() -> None:
+def test_released_rival_lease_is_forgotten() -> None:
     home, anns, bobs = two_fetchers(at=1.5)
     home.release(BOB.id, Release(KEY, bobs.token, FAILED), now=1.6)
     assert home.renew(ANN.id, renew(anns, received=30), now=2) == []
@@ -259,7 +259,7 @@ def test_when_a_lease_ends_the_rival_takes_over(how: str) -> None:
     assert answers[9].growing.token == bobs.token
 
 
-def test_only_the_best_home_stops_fetchers() -> None:
+def test_only_the_first_home_stops_fetchers() -> None:
     home = home_of(SECOND)
     home.renew(ANN.id, renew(granted(home_of(FIRST))), now=0)
     theirs = terms_by(THIRD, BOB)
@@ -269,7 +269,7 @@ def test_only_the_best_home_stops_fetchers() -> None:
     assert lease.terms.fetcher == ANN.id
 
 
-def test_another_home_knows_both_fetchers_until_one_is_stopped() -> None:
+def test_other_homes_track_both_fetchers_until_one_is_stopped() -> None:
     home, anns, bobs = home_of(SECOND), terms_by(FIRST), terms_by(SECOND, BOB)
     home.renew(BOB.id, renew(bobs, BOB), now=0)
     home.renew(ANN.id, renew(anns), now=0)
@@ -279,7 +279,7 @@ def test_another_home_knows_both_fetchers_until_one_is_stopped() -> None:
     assert replies(home.claim(9, DAN.id, a_claim(DAN, avoid=(FIRST.id,)), now=1))[9].growing.token == anns.token
 
 
-def test_nobody_is_sent_to_a_second_fetcher_that_died_or_to_itself() -> None:
+def test_claimant_is_not_referred_to_a_dead_rival_or_to_itself() -> None:
     home, anns, bobs = home_of(SECOND), terms_by(FIRST), terms_by(SECOND, BOB)
     home.renew(ANN.id, renew(anns), now=0)
     home.renew(BOB.id, renew(bobs, BOB), now=0)
@@ -297,10 +297,10 @@ def test_the_same_fetcher_under_two_tokens_is_one_fetcher() -> None:
     assert home.renew(ANN.id, renew(terms_by(SECOND)), now=1) == []
 
 
-# Passing on.
+# Forwarding.
 
 
-def test_a_claim_is_passed_on_once_to_a_better_home() -> None:
+def test_claim_is_forwarded_to_a_better_home_only_once() -> None:
     home = home_of(SECOND)
     (ask,) = asks(home.claim(1, ANN.id, a_claim(ANN), now=0))
     assert (ask.node, ask.message.claimant) == (FIRST.id, ANN.id)
@@ -311,7 +311,7 @@ def test_a_claim_is_passed_on_once_to_a_better_home() -> None:
 
 
 @pytest.mark.parametrize("answer", [None, Advertised(bytes(8), None)])
-def test_without_help_from_the_better_home_the_asked_one_decides(answer: object) -> None:
+def test_home_decides_a_claim_itself_if_forwarding_fails(answer: object) -> None:
     home = home_of(SECOND)
     (ask,) = asks(home.claim(1, ANN.id, a_claim(ANN), now=0))
     assert isinstance(replies(home.answered(ask.ask, answer, now=0.5))[1], Grant)
@@ -322,7 +322,7 @@ def test_without_help_from_the_better_home_the_asked_one_decides(answer: object)
 
 
 def advancing(home: LeaseHome, *, now: float) -> Terms:
-    """Ann fetches, and has just reported more bytes."""
+    """Return the lease of Ann, who has two waiters and has just reported progress."""
     terms = running(home, now=now - 2)
     for call, who in ((2, BOB), (3, EVE)):
         home.claim(call, who.id, a_claim(who), now=now - 2)
@@ -331,14 +331,14 @@ def advancing(home: LeaseHome, *, now: float) -> Terms:
 
 
 def complain(home: LeaseHome, terms: Terms, *, now: float) -> dict[int, Any]:
-    """Both of two waiters complain."""
+    """Have both waiters complain, and return the responses."""
     actions = []
     for call, who in ((4, BOB), (5, EVE)):
         actions += home.claim(call, who.id, a_claim(who, stalled=terms.token, urgent=True), now=now)
     return replies(actions)
 
 
-def test_a_home_with_a_slow_line_replaces_one_that_does_not() -> None:
+def test_home_with_a_slow_uplink_replaces_a_fetcher_without_progress() -> None:
     home = home_of(FIRST, [FIRST], is_line_slow=lambda *, now: True)
     terms = advancing(home, now=2)
     for second in range(3, 10, 2):
@@ -365,7 +365,7 @@ def test_complaints_are_answered_when_the_lease_ends() -> None:
     assert isinstance(replies(actions)[2], Providers)
 
 
-# Bounds, sleep.
+# Limits and sleep.
 
 
 def test_with_too_many_keys_claimants_fetch_alone() -> None:
@@ -382,7 +382,7 @@ def test_with_too_many_keys_claimants_fetch_alone() -> None:
     assert len(home._cases) == 3
 
 
-def test_with_too_many_complaints_the_rest_are_answered_at_once() -> None:
+def test_complaints_beyond_the_limit_are_answered_immediately() -> None:
     home = home_of(FIRST, [FIRST], limits=DirectoryLimits(complaints=2))
     terms = running(home, now=7)
     urgent = a_claim(BOB, stalled=terms.token, urgent=True)
@@ -399,7 +399,7 @@ def test_a_finished_key_leaves_no_state() -> None:
     assert len(home._cases) == 0
 
 
-def test_after_sleep_a_home_has_forgotten_all_and_refuses_complaints() -> None:
+def test_sleep_clears_a_homes_state_and_refuses_waiting_complaints() -> None:
     home = home_of(FIRST, [FIRST])
     terms = running(home)
     home.claim(2, BOB.id, a_claim(BOB, stalled=terms.token, urgent=True), now=1)
@@ -408,16 +408,16 @@ def test_after_sleep_a_home_has_forgotten_all_and_refuses_complaints() -> None:
     assert home.next_timer() == math.inf
 
 
-def test_after_sleep_a_claim_that_was_passed_on_is_refused() -> None:
+def test_sleep_refuses_forwarded_claims() -> None:
     home = home_of(SECOND)
     home.claim(1, ANN.id, a_claim(ANN), now=0)
     assert [refuse.call for refuse in of(Refuse, home.wake())] == [1]
 
 
-# What a claimant's list of nodes to avoid does not mean.
+# The meaning of a claimant's nodes to avoid.
 
 
-def test_who_asks_about_a_fetcher_that_was_its_first_home_hears_that_it_has_finished() -> None:
+def test_avoided_home_is_still_listed_as_a_provider_unless_the_claim_is_urgent() -> None:
     home = home_of(SECOND)
     home._providers.table.add(FIRST.id, holding_of(KEY), now=0)
     question = a_claim(ANN, avoid=(FIRST.id,), stalled=bytes(16))
@@ -425,7 +425,7 @@ def test_who_asks_about_a_fetcher_that_was_its_first_home_hears_that_it_has_fini
     assert isinstance(replies(home.claim(2, ANN.id, changed(question, urgent=True), now=0))[2], Grant)
 
 
-def test_a_home_that_was_a_poor_provider_names_the_others_itself() -> None:
+def test_home_that_is_avoided_as_a_provider_lists_the_other_providers() -> None:
     home = home_of(THIRD, [FIRST, SECOND, THIRD, FAY])
     for provider in (THIRD, BOB):
         home._providers.table.add(provider.id, holding_of(KEY), now=0)
@@ -433,7 +433,7 @@ def test_a_home_that_was_a_poor_provider_names_the_others_itself() -> None:
     assert [one.node for one in replies(home.claim(1, ANN.id, claim, now=0))[1].holders] == [BOB.id]
 
 
-def test_who_asks_about_the_second_of_two_fetchers_is_not_sent_back_to_the_first() -> None:
+def test_claimant_that_asks_about_the_second_fetcher_is_not_referred_to_the_first() -> None:
     home, second = home_of(THIRD), terms_by(SECOND, BOB)
     home.renew(ANN.id, renew(terms_by(FIRST)), now=0)
     home.renew(BOB.id, renew(second, BOB), now=1)
@@ -441,7 +441,7 @@ def test_who_asks_about_the_second_of_two_fetchers_is_not_sent_back_to_the_first
     assert replies(home.claim(1, EVE.id, question, now=2))[1].growing.fetcher == BOB.id
 
 
-def test_a_fetcher_that_was_a_director_a_moment_ago_is_named_when_it_has_finished() -> None:
+def test_fetcher_that_just_stepped_down_is_listed_when_it_finishes() -> None:
     home = home_of(FIRST)
     home._providers.table.add(ANN.id, holding_of(bytes(16)), now=0)
     home._providers.table.died(ANN.id, now=0)

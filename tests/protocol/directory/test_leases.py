@@ -1,4 +1,4 @@
-"""Who may fetch for a room, and what forged or senseless messages cost it: copies from the upstream, and seconds."""
+"""Tests of who gets a lease, and of what forged or invalid messages cost in upstream downloads and time."""
 
 from __future__ import annotations
 
@@ -52,26 +52,26 @@ if TYPE_CHECKING:
     from p2pmods.protocol.directory.messages import Terms
     from simulations.virtual.directory_node import RoomMember
 
-TAKES = 10.0  # seconds for a zip from upstream
-NO_DELAY = pytest.approx(TAKES, abs=0.5)  # nobody waited for anything else
+TAKES = 10.0  # seconds to download a zip from the upstream
+NO_DELAY = pytest.approx(TAKES, abs=0.5)  # nobody waited for anything but that download
 HOMES = (FIRST, SECOND, THIRD)
 TOKEN = b"t" * 16
 
 
 @pytest.fixture
 def room() -> VirtualRoom:
-    room = VirtualRoom(8)
-    room.upstream_takes, room.directors = TAKES, frozenset(one.id for one in HOMES)
-    room.tell_all()
-    return room
+    cluster = VirtualRoom(8)
+    cluster.upstream_takes, cluster.directors = TAKES, frozenset(one.id for one in HOMES)
+    cluster.tell_all()
+    return cluster
 
 
 def get(room: VirtualRoom, *who: RoomMember, module: str = MODULE) -> float:
-    """They want the zip, one just after the other. Seconds until all have it."""
-    began = room.network.now
+    """Have the nodes claim the zip in quick succession, and return the seconds until all have it."""
+    started = room.network.now
     begin(room, *who, module=module)
     room.network.run_until(lambda: all(has(room, one, module) for one in who), within=200)
-    return room.network.now - began
+    return room.network.now - started
 
 
 def begin(room: VirtualRoom, *who: RoomMember, module: str = MODULE) -> None:
@@ -102,18 +102,18 @@ def falls_silent(room: VirtualRoom, one: RoomMember) -> None:
 
 
 def another_at_first(room: VirtualRoom) -> str:
-    """Another module with the same best home."""
+    """Return another module that has the same first home."""
     return next(name for n in count() if room.homes(name := f"a.com/m{n}@v1.0.0")[0] == FIRST.id)
 
 
 def copies_for_two(room: VirtualRoom, first: RoomMember, module: str = MODULE) -> int:
-    """1 if `first` is trusted to fetch for Fay too, else 2."""
+    """Have `first` and then Fay get the zip. Return 1 if `first` downloaded it for both, and 2 otherwise."""
     before = room.copies()
     get(room, first, FAY, module=module)
     return room.copies() - before
 
 
-# Who fetches for all.
+# Who becomes the fetcher.
 
 
 @pytest.mark.parametrize(
@@ -132,7 +132,7 @@ def test_nobody_waits_for_a_node_that_cannot_fetch(room: VirtualRoom, ability: A
 
 
 @pytest.mark.parametrize(("later", "copies"), [(11, 2), (71, 1)])
-def test_a_fetcher_that_vanished_fetches_for_nobody_for_a_minute(room: VirtualRoom, later: int, copies: int) -> None:
+def test_fetcher_that_vanished_gets_no_lease_for_a_minute(room: VirtualRoom, later: int, copies: int) -> None:
     begin(room, ANN)
     room.network.crash(ANN.id)
     room.network.restart(ANN.id)
@@ -152,14 +152,14 @@ def test_only_a_failure_counts_against_a_fetcher_and_only_for_that_zip(
     assert copies_for_two(room, ANN, another_at_first(room)) == 1
 
 
-def test_a_claimant_that_vanished_before_it_began_has_not_failed(room: VirtualRoom) -> None:
+def test_claimant_that_vanished_before_its_first_renewal_is_not_banned(room: VirtualRoom) -> None:
     room.send(ANN.id, FIRST.id, a_claim(ANN))
     room.network.run(3.1)
     assert get(room, ANN, FAY) == NO_DELAY
     assert room.copies() == 1
 
 
-def test_a_lease_that_is_never_taken_up_holds_nobody_after_three_seconds(room: VirtualRoom) -> None:
+def test_unconfirmed_lease_expires_after_three_seconds(room: VirtualRoom) -> None:
     room.send(EVE.id, FIRST.id, a_claim(EVE))
     falls_silent(room, EVE)
     room.network.run(3.1)
@@ -184,7 +184,7 @@ def test_after_two_failures_all_fetch_alone_for_ten_seconds(room: VirtualRoom, l
     assert copies_for_two(room, EVE) == copies
 
 
-def test_a_fetcher_that_gives_nothing_is_replaced_by_the_ablest(room: VirtualRoom) -> None:
+def test_stalled_fetcher_is_replaced_by_the_most_capable_waiter(room: VirtualRoom) -> None:
     room.member(ANN.id).download.rate = 0
     room.member(BOB.id).ability, room.member(BOB.id).download.rate = Ability(ORIGIN, ABLE.flags, 1), 100_000
     begin(room, ANN)
@@ -229,7 +229,7 @@ def test_only_its_fetcher_ends_a_lease(room: VirtualRoom, sender: RoomMember, ho
     assert room.copies() == 1
 
 
-def test_nobody_keeps_the_lease_of_a_dead_fetcher_alive(room: VirtualRoom) -> None:
+def test_other_nodes_cannot_renew_a_dead_fetchers_lease(room: VirtualRoom) -> None:
     begin(room, ANN)
     terms, room.link_breaks_after = lease_of(room, ANN), 60
     room.kill(ANN.id)
@@ -239,7 +239,7 @@ def test_nobody_keeps_the_lease_of_a_dead_fetcher_alive(room: VirtualRoom) -> No
     assert get(room, BOB, DAN) == NO_DELAY
 
 
-def test_a_late_renewal_revives_no_lease(room: VirtualRoom) -> None:
+def test_late_renewal_does_not_revive_a_released_lease(room: VirtualRoom) -> None:
     begin(room, ANN)
     terms, room.link_breaks_after = lease_of(room, ANN), 60
     tell_homes(room, ANN, Release(KEY, terms.token, LEFT))
@@ -253,7 +253,7 @@ def test_a_late_renewal_revives_no_lease(room: VirtualRoom) -> None:
     [a_claim(DAN, claimant=DAN.id), a_claim(DAN), changed(a_claim(EVE), module="example.com")],
     ids=["for another", "with another's record", "of no module"],
 )
-def test_a_false_claim_holds_nobody_up(room: VirtualRoom, claim: object) -> None:
+def test_invalid_claim_delays_nobody(room: VirtualRoom, claim: object) -> None:
     room.network.crash(DAN.id)
     room.send(EVE.id, FIRST.id, claim)
     room.network.run(0.1)
@@ -271,20 +271,24 @@ def test_only_a_home_stops_a_fetcher(room: VirtualRoom, sender: RoomMember) -> N
 
 
 @pytest.mark.parametrize(("waiters", "liars"), [(2, 1), (12, 3)])
-def test_a_few_false_complaints_end_no_lease(waiters: int, liars: int) -> None:
-    room = VirtualRoom(1 + waiters + liars)
-    room.upstream_takes = TAKES
-    fetcher, *others = room.members
-    begin(room, fetcher, *others[liars:])
-    for liar in others[:liars] * 3:
-        room.send(liar.id, room.homes()[0], a_claim(liar, stalled=lease_of(room, fetcher).token, urgent=True))
-    room.network.run(3)
-    assert room.fetchers() == [fetcher.id]
-    assert room.run_until_all_have_it() is not None
-    assert room.copies() == 1
+def test_a_few_false_complaints_do_not_end_a_lease(waiters: int, liars: int) -> None:
+    cluster = VirtualRoom(1 + waiters + liars)
+    cluster.upstream_takes = TAKES
+    fetcher, *others = cluster.members
+    begin(cluster, fetcher, *others[liars:])
+    for malicious in others[:liars] * 3:
+        cluster.send(
+            malicious.id,
+            cluster.homes()[0],
+            a_claim(malicious, stalled=lease_of(cluster, fetcher).token, urgent=True),
+        )
+    cluster.network.run(3)
+    assert cluster.fetchers() == [fetcher.id]
+    assert cluster.run_until_all_have_it() is not None
+    assert cluster.copies() == 1
 
 
-# Homes that are no help.
+# Homes that do not help.
 
 NONSENSE = {
     "no answer to a claim": Found((), ()),
@@ -297,7 +301,7 @@ NONSENSE = {
 
 
 @pytest.mark.parametrize("nonsense", NONSENSE)
-def test_a_home_that_answers_nonsense_costs_nothing_and_is_avoided(room: VirtualRoom, nonsense: str) -> None:
+def test_home_that_sends_an_invalid_response_costs_no_time_and_is_banned(room: VirtualRoom, nonsense: str) -> None:
     room.member(FIRST.id).answers = lambda: NONSENSE[nonsense]
     assert get(room, ANN) == NO_DELAY
     room.network.run(60)
@@ -306,21 +310,21 @@ def test_a_home_that_answers_nonsense_costs_nothing_and_is_avoided(room: Virtual
 
 
 @pytest.mark.parametrize(("later", "costs"), [(0, 0), (20, 1)])
-def test_a_silent_home_costs_a_second_and_is_tried_again_soon(room: VirtualRoom, later: int, costs: int) -> None:
+def test_unresponsive_home_costs_a_second_and_is_retried_soon(room: VirtualRoom, later: int, costs: int) -> None:
     room.network.crash(FIRST.id)
     assert get(room, ANN) == pytest.approx(TAKES + 1, abs=0.1)
     room.network.run(later)
     assert get(room, ANN, module=another_at_first(room)) == pytest.approx(TAKES + costs, abs=0.1)
 
 
-def test_a_home_that_names_a_silent_fetcher_costs_three_seconds_once(room: VirtualRoom) -> None:
+def test_home_that_names_an_unresponsive_fetcher_costs_three_seconds_once(room: VirtualRoom) -> None:
     falls_silent(room, EVE)
     room.member(FIRST.id).answers = lambda: Wait(BeingFetched(EVE.id, TOKEN, 0), False, None)
     assert get(room, ANN) == pytest.approx(TAKES + 3, abs=0.1)
     assert get(room, ANN, module=another_at_first(room)) == NO_DELAY
 
 
-def test_without_a_home_that_answers_a_node_fetches_alone(room: VirtualRoom) -> None:
+def test_node_fetches_alone_if_no_home_responds(room: VirtualRoom) -> None:
     for home in HOMES:
         room.network.crash(home.id)
     assert get(room, ANN) == pytest.approx(TAKES + 3, abs=0.1)
@@ -332,7 +336,7 @@ def test_without_directors_a_node_waits_for_nobody(room: VirtualRoom) -> None:
     assert get(room, ANN) == pytest.approx(TAKES, abs=0.01)
 
 
-def test_who_is_sent_away_fetches_after_the_delay(room: VirtualRoom) -> None:
+def test_fetch_yourself_delays_the_upstream_download(room: VirtualRoom) -> None:
     room.member(FIRST.id).answers = lambda: Alone(1500)
     assert get(room, ANN) == pytest.approx(TAKES + 1.5, abs=0.1)
 
@@ -345,7 +349,7 @@ def test_who_is_sent_away_fetches_after_the_delay(room: VirtualRoom) -> None:
     ],
     ids=["fetchers", "providers"],
 )
-def test_a_home_that_names_useless_sources_without_end_is_left(
+def test_claimant_gives_up_on_a_home_that_keeps_naming_useless_sources(
     room: VirtualRoom, answer: Callable[[int], object]
 ) -> None:
     numbers = count()
@@ -353,7 +357,7 @@ def test_a_home_that_names_useless_sources_without_end_is_left(
     assert get(room, ANN) == NO_DELAY
 
 
-def test_a_fetcher_that_gave_nothing_is_not_waited_for_again(room: VirtualRoom) -> None:
+def test_fetcher_that_sent_nothing_is_not_waited_for_again(room: VirtualRoom) -> None:
     room.member(EVE.id).download.rate = 0
     other = another_at_first(room)
     begin(room, EVE)

@@ -1,4 +1,4 @@
-"""Lookups: one round trip, batched, hedged, and at most a second long."""
+"""Tests that lookups take one round trip, are batched and hedged, and end within a second."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ NOWHERE = Location((), None)
 
 
 class Search:
-    """A lookup of these modules that starts at second 0."""
+    """A lookup of `modules` that starts at second 0."""
 
     def __init__(
         self,
@@ -42,7 +42,7 @@ def here(ask: Ask) -> Found:
     return Found((HERE,) * len(ask.message.modules), ())
 
 
-def test_the_first_home_answers_all() -> None:
+def test_response_of_the_first_home_completes_the_lookup() -> None:
     search = Search()
     (ask,) = search.asks
     assert ask.node == FIRST.id
@@ -53,7 +53,7 @@ def test_the_first_home_answers_all() -> None:
     assert search.round.next_timer() == math.inf
 
 
-def test_no_holders_is_an_answer() -> None:
+def test_empty_result_completes_the_lookup() -> None:
     search = Search()
     search.round.answered(search.asks[0].ask, Found((NOWHERE,), ()), now=0.01)
     assert search.round.is_done
@@ -74,7 +74,7 @@ def test_requests_are_bounded() -> None:
     assert [len(ask.message.modules) for ask in search.asks] == [MAX_BATCH] * 3 + [8]
 
 
-def test_a_slow_home_is_hedged_by_the_second() -> None:
+def test_slow_home_triggers_a_hedged_request_to_the_second() -> None:
     search = Search()
     assert search.round.next_timer() == HEDGE
     (hedge,) = search.round.handle_timer(now=HEDGE)
@@ -85,7 +85,7 @@ def test_a_slow_home_is_hedged_by_the_second() -> None:
     assert search.round.found == {KEY: HERE}
 
 
-def test_where_all_answers_are_late_the_hedge_and_the_end_are_too() -> None:
+def test_timeout_scale_delays_the_hedge_and_the_deadline() -> None:
     search = Search(stretch=4)
     assert search.round.handle_timer(now=3 * HEDGE) == []
     assert len(search.round.handle_timer(now=4 * HEDGE)) == 1
@@ -100,7 +100,7 @@ def test_after_a_failure_the_next_home_is_asked_at_once() -> None:
     assert not search.strikes.struck(now=SILENT_FOR + 1)
 
 
-def test_an_answer_to_another_question_is_a_failure() -> None:
+def test_mismatched_response_counts_as_a_failure() -> None:
     search = Search()
     (second,) = search.round.answered(search.asks[0].ask, Found((), ()), now=0.05)
     assert second.node == SECOND.id

@@ -1,4 +1,4 @@
-"""The directory's messages: the largest ones fit, and invalid ones are refused."""
+"""Tests that the largest directory messages fit the size limit, and that invalid ones are rejected."""
 
 from __future__ import annotations
 
@@ -145,7 +145,7 @@ def test_an_invalid_message_is_refused(fields: list[Any]) -> None:
 
 
 @given(st.sampled_from(LARGEST), st.integers(0, 4000), st.integers(1, 255))
-def test_a_changed_byte_makes_another_message_or_none(message: object, at: int, flip: int) -> None:
+def test_corrupted_message_decodes_or_raises_malformed_data(message: object, at: int, flip: int) -> None:
     data = bytearray(encode(message))
     data[at % len(data)] ^= flip
     try:

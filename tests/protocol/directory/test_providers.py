@@ -1,4 +1,4 @@
-"""The table of providers: recent and random ones, within bounds, and none that are dead."""
+"""Tests of the provider table: eviction, random selection, limits and dead providers."""
 
 from __future__ import annotations
 
@@ -31,25 +31,25 @@ def ids(count: int) -> list[str]:
     return [id_of_public(hashlib.sha256(b"%d" % n).digest()) for n in range(count)]
 
 
-def test_a_holder_is_named_with_its_object_and_age(table: ProviderTable) -> None:
+def test_provider_is_listed_with_its_hash_size_and_age(table: ProviderTable) -> None:
     held = holding()
     table.add(ANN, held, now=10)
     (holder,) = table.holders(held.key, 5, now=72.9)
     assert (holder.node, holder.sha256, holder.size, holder.age) == (ANN, held.sha256, held.size, 62)
 
 
-def test_a_clock_that_went_back_makes_no_negative_age(table: ProviderTable) -> None:
+def test_age_is_not_negative_if_the_clock_went_back(table: ProviderTable) -> None:
     table.add(ANN, holding(), now=100)
     assert table.holders(holding().key, 5, now=1)[0].age == 0
 
 
-def test_the_asker_and_avoided_nodes_are_left_out(table: ProviderTable) -> None:
+def test_excluded_nodes_are_not_listed(table: ProviderTable) -> None:
     for node in (ANN, BOB):
         table.add(node, holding(), now=0)
     assert nodes_of(table, holding(), without=frozenset([ANN])) == {BOB}
 
 
-def test_a_withdrawn_holding_is_not_named(table: ProviderTable) -> None:
+def test_withdrawn_file_is_not_listed(table: ProviderTable) -> None:
     table.add(ANN, holding(), now=0)
     table.remove(ANN, holding().key)
     table.remove(ANN, holding().key)
@@ -66,11 +66,11 @@ def test_a_key_keeps_32_providers_and_always_the_newest(table: ProviderTable) ->
     kept = nodes_of(table, holding())
     assert len(kept) == MAX_HOLDERS
     assert set(names[-8:]) <= kept
-    assert kept & set(names[:150])  # and not the newest alone
+    assert kept & set(names[:150])  # some older ones survive too
     assert sum(map(len, table._nodes.values())) == MAX_HOLDERS
 
 
-def test_providers_are_named_in_random_order(table: ProviderTable) -> None:
+def test_providers_are_listed_in_random_order(table: ProviderTable) -> None:
     for node in ids(10):
         table.add(node, holding(), now=0)
     first = {table.holders(holding().key, 1, now=0)[0].node for _ in range(100)}
@@ -103,7 +103,7 @@ def test_one_provider_cannot_fill_the_table() -> None:
     assert sum(map(len, table._nodes.values())) == 10
 
 
-def test_the_least_recently_used_key_goes_first() -> None:
+def test_least_recently_used_key_is_evicted_first() -> None:
     table = ProviderTable(Random(1), DirectoryLimits(keys=3))
     for number in range(3):
         table.add(ANN, holding(number), now=0)

@@ -1,4 +1,4 @@
-"""Rendezvous hashing: every node computes the same homes, and they are stable and spread evenly."""
+"""Tests that rendezvous hashing is deterministic and stable, and spreads keys evenly."""
 
 from __future__ import annotations
 
@@ -58,5 +58,5 @@ def test_homes_after_a_change_equal_fresh_ones(
 ) -> None:
     view = Rendezvous(after)
     for key in KEYS[:10]:
-        come = (after - before) | (more & after)
-        assert view.homes_after(key, homes(key, before), come) == homes(key, after)
+        joined = (after - before) | (more & after)
+        assert view.homes_after(key, homes(key, before), joined) == homes(key, after)

@@ -1,4 +1,4 @@
-"""Many nodes want the same zip: which of them fetches it, and how often the upstream sends it."""
+"""Simulations in which many nodes want the same zip. They check who fetches it, and how often it is downloaded."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ OTHER = "example.com/other@v1.0.0"
 
 @dataclass(frozen=True, slots=True)
 class Late(Conditions):
-    """One message in twenty is delayed by up to 2 s, and with it those that follow on its link."""
+    """A network that delays one message in twenty by up to 2 s, along with those behind it on the same link."""
 
     def link_delay(self, rng: Random) -> float | None:
         return rng.uniform(0.1, 2.0) if rng.random() < 0.05 else rng.uniform(0.0002, 0.002)
@@ -42,337 +42,337 @@ def states(room: VirtualRoom) -> set[ClaimState]:
     return {download.claimant.state for download in room.downloads().values()}
 
 
-# Nobody fails.
+# No failures.
 
 
 @pytest.mark.parametrize("nodes", [2, 3, 8, 40])
 def test_of_simultaneous_claimants_one_fetches(nodes: int) -> None:
-    room = VirtualRoom(nodes)
-    burst(room)
-    took = room.run_until_all_have_it()
-    assert room.copies() == 1
-    assert took is not None
-    assert took < room.upstream_takes + 0.5
+    cluster = VirtualRoom(nodes)
+    burst(cluster)
+    elapsed = cluster.run_until_all_have_it()
+    assert cluster.copies() == 1
+    assert elapsed is not None
+    assert elapsed < cluster.upstream_takes + 0.5
 
 
 def test_leaves_are_served_like_directors() -> None:
-    room = VirtualRoom(20, directors=4)
-    room.want(room.up()[4:])
-    assert room.run_until_all_have_it() is not None
-    assert room.copies() == 1
+    cluster = VirtualRoom(20, directors=4)
+    cluster.want(cluster.up()[4:])
+    assert cluster.run_until_all_have_it() is not None
+    assert cluster.copies() == 1
 
 
-def test_a_later_claimant_downloads_from_those_who_have_it() -> None:
-    room = VirtualRoom(8)
-    room.want([0])
-    room.run_until_all_have_it()
-    room.network.run(1)
-    room.want(range(1, 8))
-    took = room.run_until_all_have_it()
-    assert took is not None
-    assert took < 1
-    assert room.copies() == 1
+def test_later_claimant_downloads_from_providers() -> None:
+    cluster = VirtualRoom(8)
+    cluster.want([0])
+    cluster.run_until_all_have_it()
+    cluster.network.run(1)
+    cluster.want(range(1, 8))
+    elapsed = cluster.run_until_all_have_it()
+    assert elapsed is not None
+    assert elapsed < 1
+    assert cluster.copies() == 1
 
 
 def test_a_single_node_waits_for_nobody() -> None:
-    room = VirtualRoom(1)
-    burst(room)
-    assert room.run_until_all_have_it() == pytest.approx(room.upstream_takes)
+    cluster = VirtualRoom(1)
+    burst(cluster)
+    assert cluster.run_until_all_have_it() == pytest.approx(cluster.upstream_takes)
 
 
 def test_a_change_of_homes_forgets_neither_holders_nor_fetchers() -> None:
-    room = VirtualRoom(12, directors=3)
-    room.upstream_takes = 30
-    room.want([5])
-    room.want([6], OTHER)
-    room.network.run(1)
-    room.directors = frozenset(member.id for member in room.members[:12])
-    room.tell_all()
-    room.network.run(3)
-    room.want(range(7, 12))
-    room.want(range(7, 12), OTHER)
-    assert room.run_until_all_have_it() is not None
-    assert room.copies() == 2
+    cluster = VirtualRoom(12, directors=3)
+    cluster.upstream_takes = 30
+    cluster.want([5])
+    cluster.want([6], OTHER)
+    cluster.network.run(1)
+    cluster.directors = frozenset(member.id for member in cluster.members[:12])
+    cluster.tell_all()
+    cluster.network.run(3)
+    cluster.want(range(7, 12))
+    cluster.want(range(7, 12), OTHER)
+    assert cluster.run_until_all_have_it() is not None
+    assert cluster.copies() == 2
 
 
 @pytest.mark.parametrize("seed", range(10))
 def test_late_messages_cause_no_second_copy(seed: int) -> None:
-    room = VirtualRoom(20, seed=seed, conditions=Late())
-    burst(room)
-    assert room.run_until_all_have_it() is not None
-    assert room.copies() == 1
+    cluster = VirtualRoom(20, seed=seed, conditions=Late())
+    burst(cluster)
+    assert cluster.run_until_all_have_it() is not None
+    assert cluster.copies() == 1
 
 
 @pytest.mark.parametrize("after", [0.05, 0.1, 0.2, 0.3, 0.5])
 @pytest.mark.parametrize("nodes", [3, 5, 8])
-def test_a_fetcher_that_dies_while_homes_are_asked_is_replaced(nodes: int, after: float) -> None:
-    room = VirtualRoom(nodes, conditions=Conditions(least_delay=0.15, most_delay=0.2))
-    room.link_breaks_after = 0.05
-    room.upstream_takes = 60
-    room.want([0])
-    room.network.run(1.5)
-    fetchers = room.fetchers()
-    lies(room, tuple(fetchers), Lie.SENDS_NOTHING)
-    room.want(range(1, nodes))
-    asking = [room[number] for number in range(1, nodes)]
-    assert room.network.run_until(lambda: any(node.is_asking_again for node in asking), within=10) is not None
-    room.network.run(after)
-    room.kill(fetchers[0])
-    assert room.network.run_until(lambda: bool(room.fetchers()), within=2.5) is not None
-    assert room.copies() == 2
+def test_fetcher_that_dies_while_waiters_query_the_homes_is_replaced(nodes: int, after: float) -> None:
+    cluster = VirtualRoom(nodes, conditions=Conditions(least_delay=0.15, most_delay=0.2))
+    cluster.link_breaks_after = 0.05
+    cluster.upstream_takes = 60
+    cluster.want([0])
+    cluster.network.run(1.5)
+    fetchers = cluster.fetchers()
+    lies(cluster, tuple(fetchers), Lie.SENDS_NOTHING)
+    cluster.want(range(1, nodes))
+    asking = [cluster[number] for number in range(1, nodes)]
+    assert cluster.network.run_until(lambda: any(node.is_asking_again for node in asking), within=10) is not None
+    cluster.network.run(after)
+    cluster.kill(fetchers[0])
+    assert cluster.network.run_until(lambda: bool(cluster.fetchers()), within=2.5) is not None
+    assert cluster.copies() == 2
 
 
 def test_nodes_that_avoid_different_homes_agree_on_one_fetcher() -> None:
-    room = VirtualRoom(12)
-    for number, home in enumerate([*room.homes(), *room.homes()]):
-        room[number].strikes.strike(home, now=0)
-    burst(room)
-    assert room.run_until_all_have_it() is not None
-    assert room.sent() == 1  # two were granted a lease, and one was stopped before its first byte
+    cluster = VirtualRoom(12)
+    for number, home in enumerate([*cluster.homes(), *cluster.homes()]):
+        cluster[number].strikes.strike(home, now=0)
+    burst(cluster)
+    assert cluster.run_until_all_have_it() is not None
+    assert cluster.sent() == 1  # two leases were granted, but one fetcher was stopped before its first byte
 
 
-def test_claims_of_nodes_that_do_not_know_the_best_home_are_passed_on() -> None:
-    room = VirtualRoom(12)
-    best = room.homes()[0]
-    for name in set(room.up()).difference(room.homes()):
-        room.views[name] = room.directors - {best}
-    room.tell_all()
-    burst(room)
-    assert room.run_until_all_have_it() is not None
-    assert room.copies() == 1
+def test_claims_are_forwarded_if_claimants_do_not_know_the_first_home() -> None:
+    cluster = VirtualRoom(12)
+    best = cluster.homes()[0]
+    for name in set(cluster.up()).difference(cluster.homes()):
+        cluster.views[name] = cluster.directors - {best}
+    cluster.tell_all()
+    burst(cluster)
+    assert cluster.run_until_all_have_it() is not None
+    assert cluster.copies() == 1
 
 
-# Fetchers fail.
+# Fetchers that fail.
 
 
 def test_a_killed_fetcher_is_replaced_within_seconds() -> None:
-    room = VirtualRoom(12)
-    burst(room)
-    room.network.run(2)
-    (fetcher,) = room.fetchers()
-    room.kill(fetcher)
-    room.network.run(4)
-    assert len(room.fetchers()) == 1
-    assert room.run_until_all_have_it() is not None
-    assert room.copies() == 2
+    cluster = VirtualRoom(12)
+    burst(cluster)
+    cluster.network.run(2)
+    (fetcher,) = cluster.fetchers()
+    cluster.kill(fetcher)
+    cluster.network.run(4)
+    assert len(cluster.fetchers()) == 1
+    assert cluster.run_until_all_have_it() is not None
+    assert cluster.copies() == 2
 
 
-def test_a_fetcher_that_loses_power_is_missed_after_three_seconds() -> None:
-    room = VirtualRoom(12)
-    room.link_breaks_after = 1000
-    burst(room)
-    room.network.run(2)
-    room.kill(room.fetchers()[0])
-    assert room.network.run_until(lambda: bool(room.fetchers()), within=5) is not None
-    took = room.run_until_all_have_it()
-    assert took is not None
-    assert took < room.upstream_takes + 1
-    assert room.copies() == 2
+def test_fetcher_that_loses_power_is_detected_after_three_seconds() -> None:
+    cluster = VirtualRoom(12)
+    cluster.link_breaks_after = 1000
+    burst(cluster)
+    cluster.network.run(2)
+    cluster.kill(cluster.fetchers()[0])
+    assert cluster.network.run_until(lambda: bool(cluster.fetchers()), within=5) is not None
+    elapsed = cluster.run_until_all_have_it()
+    assert elapsed is not None
+    assert elapsed < cluster.upstream_takes + 1
+    assert cluster.copies() == 2
 
 
 def test_a_stalled_fetcher_is_replaced_and_loses_its_lease() -> None:
-    room = VirtualRoom(12)
-    burst(room)
-    room.network.run(2)
-    (fetcher,) = room.fetchers()
-    room.network.stall(fetcher, 20)
-    assert room.network.run_until(lambda: len(room.fetchers()) == 2, within=6) is not None
-    room.network.run(20)
-    assert room.copies() == 2
-    assert states(room) == {ClaimState.ENDED}
+    cluster = VirtualRoom(12)
+    burst(cluster)
+    cluster.network.run(2)
+    (fetcher,) = cluster.fetchers()
+    cluster.network.stall(fetcher, 20)
+    assert cluster.network.run_until(lambda: len(cluster.fetchers()) == 2, within=6) is not None
+    cluster.network.run(20)
+    assert cluster.copies() == 2
+    assert states(cluster) == {ClaimState.ENDED}
 
 
-def test_a_fetcher_that_renews_and_sends_nothing_is_replaced_by_one() -> None:
-    room = VirtualRoom(12)
-    room.upstream_takes = 40
-    burst(room)
-    room.network.run_until(lambda: bool(room.fetchers()), within=1)
-    (first,) = room.fetchers()
-    lies(room, (first,), Lie.SENDS_NOTHING)
-    room.network.run(12)
-    assert len([name for name in room.fetchers() if name != first]) == 1
-    room.network.run(40)
-    assert room.copies() == 2
-    assert states(room) == {ClaimState.ENDED}
+def test_fetcher_that_renews_but_sends_nothing_gets_one_replacement() -> None:
+    cluster = VirtualRoom(12)
+    cluster.upstream_takes = 40
+    burst(cluster)
+    cluster.network.run_until(lambda: bool(cluster.fetchers()), within=1)
+    (first,) = cluster.fetchers()
+    lies(cluster, (first,), Lie.SENDS_NOTHING)
+    cluster.network.run(12)
+    assert len([name for name in cluster.fetchers() if name != first]) == 1
+    cluster.network.run(40)
+    assert cluster.copies() == 2
+    assert states(cluster) == {ClaimState.ENDED}
 
 
-def test_after_two_failed_fetchers_all_go_alone_at_different_times() -> None:
-    room = VirtualRoom(13)
-    room.upstream_takes = 30
-    room.want([name for name in room.up() if name not in room.homes()])  # the best home sees both failures
+def test_after_two_failed_fetchers_nodes_go_upstream_at_staggered_times() -> None:
+    cluster = VirtualRoom(13)
+    cluster.upstream_takes = 30
+    cluster.want([name for name in cluster.up() if name not in cluster.homes()])  # the first home sees both failures
     for _ in range(2):
-        room.network.run_until(lambda: bool(room.fetchers()), within=10)
-        room.network.run(2.5)
-        room.kill(room.fetchers()[0])
-    room.network.run(12)
-    assert room.fetchers() == []
-    began = sorted(download.fetch.since for download in room.downloads().values() if download.fetch)
-    assert len(began) == 8
-    assert 0.3 < began[-1] - began[0] < MAX_DELAY / 1000 + 1
+        cluster.network.run_until(lambda: bool(cluster.fetchers()), within=10)
+        cluster.network.run(2.5)
+        cluster.kill(cluster.fetchers()[0])
+    cluster.network.run(12)
+    assert cluster.fetchers() == []
+    started = sorted(download.fetch.since for download in cluster.downloads().values() if download.fetch)
+    assert len(started) == 8
+    assert 0.3 < started[-1] - started[0] < MAX_DELAY / 1000 + 1
 
 
 def test_a_killed_fetcher_that_returns_is_served_like_any_node() -> None:
-    room = VirtualRoom(6)
-    burst(room)
-    room.network.run(1)
-    (fetcher,) = room.fetchers()
-    room.kill(fetcher)
-    room.network.run(1)
-    room.network.restart(fetcher)
-    room.want([fetcher])
-    assert room.run_until_all_have_it() is not None
-    assert room.copies() == 2
+    cluster = VirtualRoom(6)
+    burst(cluster)
+    cluster.network.run(1)
+    (fetcher,) = cluster.fetchers()
+    cluster.kill(fetcher)
+    cluster.network.run(1)
+    cluster.network.restart(fetcher)
+    cluster.want([fetcher])
+    assert cluster.run_until_all_have_it() is not None
+    assert cluster.copies() == 2
 
 
-# A fetcher gives nothing before it has all: its mirror wants a password, or is inside the network.
+# Fetchers that cannot share a zip until it is complete, because their upstream needs a password or is internal.
 
 
 def behind_a_password(nodes: int, *, takes: float) -> VirtualRoom:
-    room = VirtualRoom(nodes)
-    room.only_whole, room.upstream_takes = True, takes
-    burst(room)
-    return room
+    cluster = VirtualRoom(nodes)
+    cluster.only_whole, cluster.upstream_takes = True, takes
+    burst(cluster)
+    return cluster
 
 
 @pytest.mark.parametrize("takes", [20, 280])
 @pytest.mark.parametrize("nodes", [2, 8])
-def test_who_waits_for_a_whole_zip_fetches_no_second_copy(nodes: int, takes: float) -> None:
-    room = behind_a_password(nodes, takes=takes)
-    took = room.run_until_all_have_it(within=400)
-    assert took is not None
-    assert took < takes + 1
-    assert room.copies() == 1
+def test_waiting_for_a_zip_that_cannot_be_streamed_causes_no_second_download(nodes: int, takes: float) -> None:
+    cluster = behind_a_password(nodes, takes=takes)
+    elapsed = cluster.run_until_all_have_it(within=400)
+    assert elapsed is not None
+    assert elapsed < takes + 1
+    assert cluster.copies() == 1
 
 
 @pytest.mark.parametrize("loses_power", [True, False])
-def test_a_fetcher_of_a_whole_zip_that_dies_is_replaced_by_one(*, loses_power: bool) -> None:
-    room = behind_a_password(8, takes=60)
-    room.network.run(30)
-    room.link_breaks_after = 1000 if loses_power else 0.3
-    room.kill(room.fetchers()[0])
-    assert room.network.run_until(lambda: bool(room.fetchers()), within=10) is not None
-    assert room.run_until_all_have_it(within=70) is not None
-    assert room.copies() == 2
+def test_non_streaming_fetcher_that_dies_gets_one_replacement(*, loses_power: bool) -> None:
+    cluster = behind_a_password(8, takes=60)
+    cluster.network.run(30)
+    cluster.link_breaks_after = 1000 if loses_power else 0.3
+    cluster.kill(cluster.fetchers()[0])
+    assert cluster.network.run_until(lambda: bool(cluster.fetchers()), within=10) is not None
+    assert cluster.run_until_all_have_it(within=70) is not None
+    assert cluster.copies() == 2
 
 
-def test_a_fetcher_whose_progress_ends_is_replaced_by_one() -> None:
-    room = behind_a_password(8, takes=60)
-    room.network.run(30)
-    (first,) = room.fetchers()
-    room.member(first).download.rate = 0
-    assert room.network.run_until(lambda: len(room.fetchers()) == 2, within=25) is not None
-    room.network.run(70)
-    assert room.copies() == 2
+def test_non_streaming_fetcher_that_stalls_gets_one_replacement() -> None:
+    cluster = behind_a_password(8, takes=60)
+    cluster.network.run(30)
+    (first,) = cluster.fetchers()
+    cluster.member(first).download.rate = 0
+    assert cluster.network.run_until(lambda: len(cluster.fetchers()) == 2, within=25) is not None
+    cluster.network.run(70)
+    assert cluster.copies() == 2
 
 
 @pytest.mark.parametrize("nodes", [2, 8])
-def test_a_fetcher_that_claims_progress_for_ever_holds_nobody_for_ever(nodes: int) -> None:
-    room = behind_a_password(nodes, takes=10)
-    room.network.run_until(lambda: bool(room.fetchers()), within=1)
-    (liar,) = room.fetchers()
-    lies(room, (liar,), Lie.PROMISES)
-    room.member(liar).download.rate = 0
-    honest = [download for name, download in room.downloads().items() if name != liar]
-    room.network.run(PatienceLimits().believed + 30)
-    assert all(download.got == room.size for download in honest)
+def test_fetcher_that_falsely_reports_progress_cannot_block_waiters_forever(nodes: int) -> None:
+    cluster = behind_a_password(nodes, takes=10)
+    cluster.network.run_until(lambda: bool(cluster.fetchers()), within=1)
+    (malicious,) = cluster.fetchers()
+    lies(cluster, (malicious,), Lie.PROMISES)
+    cluster.member(malicious).download.rate = 0
+    honest = [download for name, download in cluster.downloads().items() if name != malicious]
+    cluster.network.run(PatienceLimits().believed + 30)
+    assert all(download.got == cluster.size for download in honest)
     assert sum(download.copies for download in honest) == 1
 
 
-# Homes fail or lie.
+# Homes that fail or are malicious.
 
 
 def test_an_undetected_death_of_a_home_costs_a_second() -> None:
-    room = VirtualRoom(12)
-    room.kill(room.homes()[0])
-    burst(room)
-    took = room.run_until_all_have_it()
-    assert took is not None
-    assert took < room.upstream_takes + 1.5
-    assert room.copies() == 1
+    cluster = VirtualRoom(12)
+    cluster.kill(cluster.homes()[0])
+    burst(cluster)
+    elapsed = cluster.run_until_all_have_it()
+    assert elapsed is not None
+    assert elapsed < cluster.upstream_takes + 1.5
+    assert cluster.copies() == 1
 
 
 def test_a_lease_outlives_the_home_that_granted_it() -> None:
-    room = VirtualRoom(12)
-    home = room.homes()[0]
-    room.want([name for name in room.up() if name != home][:6])
-    room.network.run(1)
-    room.kill(home)
-    room.want([name for name in room.up() if name not in room.downloads()])
-    assert room.run_until_all_have_it() is not None
-    assert room.copies() == 1
+    cluster = VirtualRoom(12)
+    home = cluster.homes()[0]
+    cluster.want([name for name in cluster.up() if name != home][:6])
+    cluster.network.run(1)
+    cluster.kill(home)
+    cluster.want([name for name in cluster.up() if name not in cluster.downloads()])
+    assert cluster.run_until_all_have_it() is not None
+    assert cluster.copies() == 1
 
 
 @pytest.mark.parametrize("lie", [Lie.ALWAYS_WAIT, Lie.DEAF])
-def test_a_lying_home_costs_seconds_once(lie: Lie) -> None:
-    room = VirtualRoom(12)
-    liar = room.homes()[0]
-    lies(room, (liar,), lie)
-    honest = [name for name in room.up() if name != liar]
-    room.want(honest)
-    took = room.run_until_all_have_it()
-    assert took is not None
-    assert took < room.upstream_takes + 5
-    assert room.copies() <= 2
-    again = next(m for m in (f"a.com/m{n}@v1.0.0" for n in range(1000)) if room.homes(m)[0] == liar)
-    room.want(honest, again)
-    took = room.run_until_all_have_it(again)
-    assert took is not None
-    assert took < room.upstream_takes + 1
+def test_malicious_home_costs_a_few_seconds_only_once(lie: Lie) -> None:
+    cluster = VirtualRoom(12)
+    malicious = cluster.homes()[0]
+    lies(cluster, (malicious,), lie)
+    honest = [name for name in cluster.up() if name != malicious]
+    cluster.want(honest)
+    elapsed = cluster.run_until_all_have_it()
+    assert elapsed is not None
+    assert elapsed < cluster.upstream_takes + 5
+    assert cluster.copies() <= 2
+    again = next(m for m in (f"a.com/m{n}@v1.0.0" for n in range(1000)) if cluster.homes(m)[0] == malicious)
+    cluster.want(honest, again)
+    elapsed = cluster.run_until_all_have_it(again)
+    assert elapsed is not None
+    assert elapsed < cluster.upstream_takes + 1
 
 
-def test_two_lying_homes_cost_seconds_and_no_build() -> None:
-    room = VirtualRoom(12)
-    lies(room, room.homes()[:2], Lie.ALWAYS_WAIT)
-    room.want([name for name in room.up() if name not in room.homes()])
-    took = room.run_until_all_have_it()
-    assert took is not None
-    assert took < room.upstream_takes + 12
+def test_two_malicious_homes_delay_the_download_but_do_not_prevent_it() -> None:
+    cluster = VirtualRoom(12)
+    lies(cluster, cluster.homes()[:2], Lie.ALWAYS_WAIT)
+    cluster.want([name for name in cluster.up() if name not in cluster.homes()])
+    elapsed = cluster.run_until_all_have_it()
+    assert elapsed is not None
+    assert elapsed < cluster.upstream_takes + 12
 
 
-def test_when_all_homes_lie_every_node_fetches_alone() -> None:
-    room = VirtualRoom(8)
-    lies(room, tuple(room.up()), Lie.ALWAYS_WAIT)
-    burst(room)
-    assert room.run_until_all_have_it(within=60) is not None
+def test_nodes_still_get_the_zip_if_all_homes_are_malicious() -> None:
+    cluster = VirtualRoom(8)
+    lies(cluster, tuple(cluster.up()), Lie.ALWAYS_WAIT)
+    burst(cluster)
+    assert cluster.run_until_all_have_it(within=60) is not None
 
 
 # Partitions.
 
 
 def test_each_side_of_a_partition_has_one_lease_until_it_heals() -> None:
-    room = VirtualRoom(12)
-    room.upstream_takes = 40
-    names = room.up()
+    cluster = VirtualRoom(12)
+    cluster.upstream_takes = 40
+    names = cluster.up()
     one, other = set(names[:6]), set(names[6:])
-    room.partition(one, other)
-    room.network.run(4)
-    burst(room)
-    room.network.run(8)
-    assert sorted(len(side & set(room.fetchers())) for side in (one, other)) == [1, 1]
-    room.heal()
-    room.network.run(8)
-    assert len(room.fetchers()) == 1
-    assert room.run_until_all_have_it(within=120) is not None
-    assert room.copies() == 2
+    cluster.partition(one, other)
+    cluster.network.run(4)
+    burst(cluster)
+    cluster.network.run(8)
+    assert sorted(len(side & set(cluster.fetchers())) for side in (one, other)) == [1, 1]
+    cluster.heal()
+    cluster.network.run(8)
+    assert len(cluster.fetchers()) == 1
+    assert cluster.run_until_all_have_it(within=120) is not None
+    assert cluster.copies() == 2
 
 
-# Starting, not being able, sleeping.
+# Startup, incapable nodes and sleep.
 
 
 def test_nodes_that_start_together_agree_on_one_fetcher() -> None:
-    room = VirtualRoom(16)
-    room.cold = True
-    room.views = {member.id: frozenset([member.id]) for member in room.members}
-    for number, member in enumerate(room.members):
-        room.network.crash(member.id)
-        room.network.at(0.02 * number, lambda name=member.id: start(room, name))  # type: ignore[misc]
-    room.network.run(0.5)
-    assert room.run_until_all_have_it() is not None
-    assert room.copies() == 1
+    cluster = VirtualRoom(16)
+    cluster.cold = True
+    cluster.views = {member.id: frozenset([member.id]) for member in cluster.members}
+    for number, member in enumerate(cluster.members):
+        cluster.network.crash(member.id)
+        cluster.network.at(0.02 * number, lambda name=member.id: start(cluster, name))  # type: ignore[misc]
+    cluster.network.run(0.5)
+    assert cluster.run_until_all_have_it() is not None
+    assert cluster.copies() == 1
 
 
 def start(room: VirtualRoom, name: str) -> None:
-    """It starts without knowing any node, claims the zip at once, and finds the others within half a second."""
+    """Start a node that knows no peers. It claims the zip immediately, and discovers the others within 0.5 s."""
     room.network.restart(name)
     room.want([name])
     for step in range(1, 6):
@@ -385,67 +385,67 @@ def meet(room: VirtualRoom, name: str, step: int) -> None:
 
 
 def test_an_incapable_node_fetches_only_for_itself() -> None:
-    room = VirtualRoom(5)
-    for member in room.members:
+    cluster = VirtualRoom(5)
+    for member in cluster.members:
         member.ability = UNABLE
-    burst(room)
-    assert room.run_until_all_have_it() is not None
-    assert room.copies() == 5
-    assert room.fetchers() == []
+    burst(cluster)
+    assert cluster.run_until_all_have_it() is not None
+    assert cluster.copies() == 5
+    assert cluster.fetchers() == []
 
 
 def test_an_incapable_node_waits_for_a_capable_one() -> None:
-    room = VirtualRoom(5)
-    for member in room.members[1:]:
+    cluster = VirtualRoom(5)
+    for member in cluster.members[1:]:
         member.ability = UNABLE
-    room.want([0])
-    room.network.run(1)
-    room.want(range(1, 5))
-    assert room.run_until_all_have_it() is not None
-    assert room.copies() == 1
+    cluster.want([0])
+    cluster.network.run(1)
+    cluster.want(range(1, 5))
+    assert cluster.run_until_all_have_it() is not None
+    assert cluster.copies() == 1
 
 
 def test_a_home_that_slept_grants_no_second_lease_after_a_renewal() -> None:
-    room = VirtualRoom(8)
-    room.upstream_takes = 60
-    home = room.homes()[0]
-    others = [name for name in room.up() if name != home]
-    room.want(others[:3])
-    room.network.run(1)
-    room.network.sleep(home, 600)
-    room.network.run(603)
-    room.want(others[3:], OTHER)
-    assert room.copies() <= 3
+    cluster = VirtualRoom(8)
+    cluster.upstream_takes = 60
+    home = cluster.homes()[0]
+    others = [name for name in cluster.up() if name != home]
+    cluster.want(others[:3])
+    cluster.network.run(1)
+    cluster.network.sleep(home, 600)
+    cluster.network.run(603)
+    cluster.want(others[3:], OTHER)
+    assert cluster.copies() <= 3
 
 
 def test_a_fetcher_that_slept_has_lost_its_lease() -> None:
-    room = VirtualRoom(8)
-    room.upstream_takes = 30
-    burst(room)
-    room.network.run(2)
-    (fetcher,) = room.fetchers()
-    room.network.sleep(fetcher, 12)
-    room.network.run(13)
-    assert fetcher not in room.fetchers()
-    assert len(room.fetchers()) == 1
-    assert room.run_until_all_have_it(within=120) is not None
+    cluster = VirtualRoom(8)
+    cluster.upstream_takes = 30
+    burst(cluster)
+    cluster.network.run(2)
+    (fetcher,) = cluster.fetchers()
+    cluster.network.sleep(fetcher, 12)
+    cluster.network.run(13)
+    assert fetcher not in cluster.fetchers()
+    assert len(cluster.fetchers()) == 1
+    assert cluster.run_until_all_have_it(within=120) is not None
 
 
 @pytest.mark.parametrize("jump", [-3600.0, 3600.0])
-def test_a_clock_that_jumps_ends_no_build(jump: float) -> None:
-    room = VirtualRoom(8)
-    burst(room)
-    room.network.run(1)
+def test_clock_jump_does_not_prevent_the_download(jump: float) -> None:
+    cluster = VirtualRoom(8)
+    burst(cluster)
+    cluster.network.run(1)
     for number in (0, 3):
-        room.network.jump_clock(room.members[number].id, jump)
-    assert room.run_until_all_have_it(within=4000) is not None
+        cluster.network.jump_clock(cluster.members[number].id, jump)
+    assert cluster.run_until_all_have_it(within=4000) is not None
 
 
 def test_the_same_seed_gives_the_same_history() -> None:
     def digest() -> str:
-        room = VirtualRoom(6, seed=9, conditions=Late())
-        burst(room)
-        room.network.run(10)
-        return room.network.trace.digest()
+        cluster = VirtualRoom(6, seed=9, conditions=Late())
+        burst(cluster)
+        cluster.network.run(10)
+        return cluster.network.trace.digest()
 
     assert digest() == digest()

@@ -1,4 +1,7 @@
-"""Small parts of the directory: strikes, timers, exclusions, rates, cold start, patience, proofs, addresses."""
+"""Unit tests of the directory's building blocks.
+
+They cover bans, timers, the receive rate, the warm-up, capabilities, lease signatures and the address book.
+"""
 
 from __future__ import annotations
 
@@ -19,108 +22,108 @@ from simulations.virtual.directory_cluster import member
 from tests.protocol.directory.parts import ANN, BOB, FIRST, KEY, SECOND, changed
 
 
-def test_a_strike_counts_for_ten_minutes() -> None:
-    strikes = Strikes("me", grace=GRACE)
-    strikes.strike("ann", now=0)
-    assert strikes.struck(now=599) == {"ann"}
-    assert strikes.struck(now=600) == frozenset()
+def test_ban_lasts_ten_minutes() -> None:
+    bans = Strikes("me", grace=GRACE)
+    bans.strike("ann", now=0)
+    assert bans.struck(now=599) == {"ann"}
+    assert bans.struck(now=600) == frozenset()
 
 
-def test_a_second_strike_restarts_the_ten_minutes() -> None:
-    strikes = Strikes("me", grace=GRACE)
+def test_second_ban_restarts_the_ten_minutes() -> None:
+    bans = Strikes("me", grace=GRACE)
     for at in (0, 300):
-        strikes.strike("ann", now=at)
-    strikes.strike("bob", now=310)
-    assert strikes.struck(now=700) == {"ann", "bob"}
+        bans.strike("ann", now=at)
+    bans.strike("bob", now=310)
+    assert bans.struck(now=700) == {"ann", "bob"}
 
 
-def test_a_first_silence_counts_for_20_seconds_the_next_for_ten_minutes() -> None:
-    strikes = Strikes("me", grace=GRACE)
-    strikes.strike("ann", now=0, is_silence=True)
-    assert strikes.struck(now=19.9) == {"ann"}
-    assert not strikes.struck(now=20)
-    strikes.strike("ann", now=30, is_silence=True)
-    assert strikes.struck(now=629) == {"ann"}
-    strikes.strike("ann", now=1300, is_silence=True)
-    assert not strikes.struck(now=1320)
+def test_first_timeout_bans_for_20_seconds_and_the_next_for_ten_minutes() -> None:
+    bans = Strikes("me", grace=GRACE)
+    bans.strike("ann", now=0, is_silence=True)
+    assert bans.struck(now=19.9) == {"ann"}
+    assert not bans.struck(now=20)
+    bans.strike("ann", now=30, is_silence=True)
+    assert bans.struck(now=629) == {"ann"}
+    bans.strike("ann", now=1300, is_silence=True)
+    assert not bans.struck(now=1320)
 
 
-def test_a_silence_does_not_shorten_a_strike() -> None:
-    strikes = Strikes("me", grace=GRACE)
-    strikes.strike("ann", now=0)
-    strikes.strike("ann", now=1, is_silence=True)
-    assert strikes.struck(now=599) == {"ann"}
+def test_timeout_does_not_shorten_a_ban() -> None:
+    bans = Strikes("me", grace=GRACE)
+    bans.strike("ann", now=0)
+    bans.strike("ann", now=1, is_silence=True)
+    assert bans.struck(now=599) == {"ann"}
 
 
-def test_after_a_pardon_a_silence_is_a_first_one_again() -> None:
-    for pardon in (Strikes.pardon_all, lambda strikes, now: strikes.pardon("ann", now=now)):
-        strikes = Strikes("me", grace=GRACE)
-        strikes.strike("ann", now=0, is_silence=True)
-        pardon(strikes, now=5)
-        strikes.strike("ann", now=50, is_silence=True)
-        assert strikes.struck(now=69) == {"ann"}
-        assert not strikes.struck(now=70)
+def test_unban_resets_the_timeout_history() -> None:
+    for unban in (Strikes.pardon_all, lambda bans, now: bans.pardon("ann", now=now)):
+        bans = Strikes("me", grace=GRACE)
+        bans.strike("ann", now=0, is_silence=True)
+        unban(bans, now=5)
+        bans.strike("ann", now=50, is_silence=True)
+        assert bans.struck(now=69) == {"ann"}
+        assert not bans.struck(now=70)
 
 
-def test_a_short_strike_ends_before_an_older_long_one() -> None:
-    strikes = Strikes("me", grace=GRACE)
-    strikes.strike("ann", now=0)
-    strikes.strike("bob", now=1, is_silence=True)
-    assert strikes.struck(now=30) == {"ann"}
+def test_short_ban_expires_before_an_older_long_one() -> None:
+    bans = Strikes("me", grace=GRACE)
+    bans.strike("ann", now=0)
+    bans.strike("bob", now=1, is_silence=True)
+    assert bans.struck(now=30) == {"ann"}
 
 
-def test_a_node_is_pardoned_once_in_ten_minutes() -> None:
-    strikes = Strikes("me", grace=GRACE)
-    strikes.strike("ann", now=0)
-    strikes.pardon("ann", now=10)
-    assert not strikes.struck(now=10)
-    strikes.strike("ann", now=20)
-    strikes.pardon("ann", now=30)
-    assert strikes.struck(now=30) == {"ann"}
-    strikes.pardon("ann", now=610)
-    assert not strikes.struck(now=610)
+def test_node_is_unbanned_at_most_once_in_ten_minutes() -> None:
+    bans = Strikes("me", grace=GRACE)
+    bans.strike("ann", now=0)
+    bans.pardon("ann", now=10)
+    assert not bans.struck(now=10)
+    bans.strike("ann", now=20)
+    bans.pardon("ann", now=30)
+    assert bans.struck(now=30) == {"ann"}
+    bans.pardon("ann", now=610)
+    assert not bans.struck(now=610)
 
 
-def test_a_pardon_without_a_strike_does_not_count() -> None:
-    strikes = Strikes("me", grace=GRACE)
-    strikes.pardon("ann", now=0)
-    strikes.strike("ann", now=1)
-    strikes.pardon("ann", now=2)
-    assert not strikes.struck(now=2)
+def test_unban_without_a_ban_does_not_count() -> None:
+    bans = Strikes("me", grace=GRACE)
+    bans.pardon("ann", now=0)
+    bans.strike("ann", now=1)
+    bans.pardon("ann", now=2)
+    assert not bans.struck(now=2)
 
 
-def test_pardons_are_bounded() -> None:
-    strikes = Strikes("me", grace=GRACE)
+def test_unban_history_is_bounded() -> None:
+    bans = Strikes("me", grace=GRACE)
     for number in range(1300):
-        strikes.strike(str(number), now=0)
-        strikes.pardon(str(number), now=0)
+        bans.strike(str(number), now=0)
+        bans.pardon(str(number), now=0)
     for again in ("0", "1299"):
-        strikes.strike(again, now=1)
-        strikes.pardon(again, now=1)
-    assert strikes.struck(now=1) == {"1299"}
+        bans.strike(again, now=1)
+        bans.pardon(again, now=1)
+    assert bans.struck(now=1) == {"1299"}
 
 
-def test_a_lie_is_not_pardoned() -> None:
-    strikes = Strikes("me", grace=GRACE)
-    strikes.strike("ann", now=0, is_a_lie=True)
-    strikes.strike("ann", now=1)
-    strikes.pardon("ann", now=2)
-    assert strikes.struck(now=2) == {"ann"}
-    assert strikes.struck(now=601) == frozenset()
+def test_ban_for_bad_data_is_not_lifted() -> None:
+    bans = Strikes("me", grace=GRACE)
+    bans.strike("ann", now=0, is_a_lie=True)
+    bans.strike("ann", now=1)
+    bans.pardon("ann", now=2)
+    assert bans.struck(now=2) == {"ann"}
+    assert bans.struck(now=601) == frozenset()
 
 
-def test_a_node_never_strikes_itself() -> None:
-    strikes = Strikes("me", grace=GRACE)
-    strikes.strike("me", now=0)
-    assert not strikes.struck(now=1)
+def test_node_never_bans_itself() -> None:
+    bans = Strikes("me", grace=GRACE)
+    bans.strike("me", now=0)
+    assert not bans.struck(now=1)
 
 
-def test_strikes_are_bounded() -> None:
-    strikes = Strikes("me", grace=GRACE)
+def test_ban_list_is_bounded() -> None:
+    bans = Strikes("me", grace=GRACE)
     for number in range(2000):
-        strikes.strike(str(number), now=0)
-    assert len(strikes.struck(now=1)) == 1024
-    assert "1999" in strikes.struck(now=1)
+        bans.strike(str(number), now=0)
+    assert len(bans.struck(now=1)) == 1024
+    assert "1999" in bans.struck(now=1)
 
 
 def test_key_timers_fire_once_at_the_earliest_time() -> None:
@@ -135,18 +138,18 @@ def test_key_timers_fire_once_at_the_earliest_time() -> None:
     assert timers.next() == math.inf
 
 
-def test_a_failed_fetcher_is_pardoned_once_in_ten_minutes() -> None:
+def test_failed_fetcher_is_unbanned_at_most_once_in_ten_minutes() -> None:
     failed = Strikes(seconds=EXCLUDED_FOR)
-    failed.pardon("ann", now=0)  # for nothing, which uses up nothing
-    for at, is_pardoned in ((1, True), (2, False), (600, False), (601, True)):
+    failed.pardon("ann", now=0)  # without a ban, this does not use up the one unban
+    for at, is_unbanned in ((1, True), (2, False), (600, False), (601, True)):
         failed.strike("ann", now=at)
         failed.strike("bob", now=at)
         failed.pardon("ann", now=at)
-        assert failed.has("ann", now=at) != is_pardoned
+        assert failed.has("ann", now=at) != is_unbanned
         assert failed.has("bob", now=at)
 
 
-def test_a_failed_fetcher_is_excluded_for_a_minute() -> None:
+def test_failed_fetcher_is_banned_for_a_minute() -> None:
     failed = Strikes(seconds=EXCLUDED_FOR)
     failed.strike("ann", now=0)
     assert failed.has("ann", now=59)
@@ -155,7 +158,7 @@ def test_a_failed_fetcher_is_excluded_for_a_minute() -> None:
     assert len(failed.blamed(now=60)) == 0
 
 
-def test_the_time_since_the_last_failure() -> None:
+def test_since_last_ban_measures_from_the_latest_active_ban() -> None:
     failed = Strikes(seconds=EXCLUDED_FOR)
     assert failed.since_last(now=5) == math.inf
     failed.strike("ann", now=0)
@@ -175,7 +178,7 @@ def fetch_at(rate: int, *, seconds: int) -> ReceiveRate:
     return receive_rate
 
 
-def test_a_slow_line_of_our_own_excuses_others_for_a_minute() -> None:
+def test_uplink_counts_as_slow_for_a_minute() -> None:
     receive_rate = fetch_at(FLOOR // 2, seconds=8)
     assert receive_rate.is_line_slow(now=8)
     assert receive_rate.is_line_slow(now=67)
@@ -183,32 +186,32 @@ def test_a_slow_line_of_our_own_excuses_others_for_a_minute() -> None:
 
 
 @pytest.mark.parametrize(("rate", "seconds"), [(FLOOR // 2, 4), (2 * FLOOR, 60)], ids=["too short", "fast"])
-def test_a_short_or_fast_fetch_does_not_make_the_line_slow(rate: int, seconds: int) -> None:
+def test_short_or_fast_download_does_not_mark_the_uplink_slow(rate: int, seconds: int) -> None:
     assert not fetch_at(rate, seconds=seconds).is_line_slow(now=seconds)
 
 
-def test_a_line_that_became_fast_no_longer_counts_as_slow() -> None:
+def test_uplink_that_became_fast_no_longer_counts_as_slow() -> None:
     receive_rate = fetch_at(FLOOR // 2, seconds=8)
     for second in range(9, 15):
         receive_rate.fetched(2 * FLOOR, is_first=False, now=second)
     assert not receive_rate.is_line_slow(now=15)
 
 
-def test_small_zips_in_a_row_do_not_make_the_line_slow() -> None:
+def test_consecutive_small_zips_do_not_mark_the_uplink_slow() -> None:
     receive_rate = ReceiveRate(PatienceLimits())
     for second in range(60):
         receive_rate.fetched(30_000, is_first=True, now=second)
     assert not receive_rate.is_line_slow(now=60)
 
 
-def test_a_view_settles_half_a_second_after_the_last_newcomer() -> None:
+def test_warmup_ends_half_a_second_after_the_last_new_member() -> None:
     cold = ColdStart(started=10)
     assert cold.settled_at() == 10.5
     cold.newcomer(now=10.4)
     assert cold.settled_at() == 10.9
 
 
-def test_a_view_settles_after_two_seconds_at_most() -> None:
+def test_warmup_lasts_at_most_two_seconds() -> None:
     cold = ColdStart(started=10)
     cold.newcomer(now=11.9)
     assert cold.settled_at() == 12
@@ -224,14 +227,14 @@ def test_after_a_change_of_network_a_node_waits_for_its_first_link() -> None:
     assert cold.settled_at() == 101 + DirectoryLimits().quiet
 
 
-def test_without_a_mesh_there_is_no_wait() -> None:
+def test_no_warmup_without_a_mesh() -> None:
     cold = ColdStart(started=10, may_meet=False)
     assert cold.settled_at() == 10
     cold.moved(now=100, was_alone=True)
     assert cold.settled_at() == 100
 
 
-def test_a_change_of_network_starts_the_wait_again() -> None:
+def test_network_change_restarts_the_warmup() -> None:
     cold = ColdStart(started=10)
     cold.moved(now=100, was_alone=True)
     assert cold.settled_at() == 100.5
@@ -241,39 +244,39 @@ def test_a_change_of_network_starts_the_wait_again() -> None:
     assert cold.settled_at() == 102
 
 
-def test_no_strike_counts_just_after_a_change_of_network() -> None:
-    strikes = Strikes("me", grace=GRACE)
-    strikes.strike("ann", now=0)
-    strikes.strike("liar", now=0, is_a_lie=True)
-    strikes.pardon_all(now=2)
-    strikes.strike("bob", now=11)
-    assert strikes.struck(now=11) == {"liar"}
-    strikes.strike("kim", now=11, is_a_lie=True)
-    strikes.strike("eve", now=12)
-    assert strikes.struck(now=12) == {"liar", "kim", "eve"}
+def test_only_bad_data_causes_a_ban_just_after_a_network_change() -> None:
+    bans = Strikes("me", grace=GRACE)
+    bans.strike("ann", now=0)
+    bans.strike("liar", now=0, is_a_lie=True)
+    bans.pardon_all(now=2)
+    bans.strike("bob", now=11)
+    assert bans.struck(now=11) == {"liar"}
+    bans.strike("kim", now=11, is_a_lie=True)
+    bans.strike("eve", now=12)
+    assert bans.struck(now=12) == {"liar", "kim", "eve"}
 
 
-def test_a_complete_download_is_neither_silent_nor_slow() -> None:
+def test_complete_download_gets_time_for_verification() -> None:
     receive_rate = ReceiveRate(PatienceLimits())
-    patience = Patience(receive_rate, now=0)
-    patience.received(1, now=1)
-    patience.complete(now=2)
-    assert patience.due(now=16) == 17
+    detector = Patience(receive_rate, now=0)
+    detector.received(1, now=1)
+    detector.complete(now=2)
+    assert detector.due(now=16) == 17
 
 
-def test_an_unreachable_node_is_avoided_without_a_strike() -> None:
-    apart: set[str] = {"bob"}
-    strikes = Strikes("ann", lambda: frozenset(apart))
-    strikes.strike("bob", now=0)
-    strikes.strike("eve", now=0)
-    assert strikes.struck(now=1) == {"bob", "eve"}
-    assert strikes.blamed(now=1) == {"eve"}
-    apart.clear()
-    assert strikes.struck(now=1) == {"eve"}
+def test_node_that_needs_a_relay_is_avoided_without_a_ban() -> None:
+    relay_only: set[str] = {"bob"}
+    bans = Strikes("ann", lambda: frozenset(relay_only))
+    bans.strike("bob", now=0)
+    bans.strike("eve", now=0)
+    assert bans.struck(now=1) == {"bob", "eve"}
+    assert bans.blamed(now=1) == {"eve"}
+    relay_only.clear()
+    assert bans.struck(now=1) == {"eve"}
 
 
 @pytest.mark.parametrize("flag", [METERED, CAPTIVE, FAILING])
-def test_a_flag_against_fetching_makes_a_node_incapable(flag: int) -> None:
+def test_metered_captive_or_failing_node_is_not_capable(flag: int) -> None:
     able = DATABASE | UPLOADS
     assert Ability(ORIGIN, able, None).is_capable
     assert not Ability(ORIGIN, able | flag, None).is_capable
@@ -298,7 +301,7 @@ def test_a_proxy_ranks_above_version_control_and_success_above_none() -> None:
     assert ranks == sorted(ranks)
 
 
-def test_terms_are_valid_for_one_key_one_fetcher_one_home() -> None:
+def test_lease_signature_covers_key_fetcher_home_and_token() -> None:
     terms = grant_terms(FIRST.key, KEY, ANN.id, bytes(16))
     assert is_genuine(terms, KEY)
     assert not is_genuine(terms, bytes(16))
@@ -307,7 +310,7 @@ def test_terms_are_valid_for_one_key_one_fetcher_one_home() -> None:
     assert not is_genuine(changed(terms, token=b"\1" * 16), KEY)
 
 
-def test_the_address_book_takes_only_a_nodes_own_record() -> None:
+def test_address_book_accepts_only_a_nodes_own_record() -> None:
     book = AddressBook(DirectoryLimits())
     book.note(ANN.id, ANN.record)
     with pytest.raises(MalformedData):

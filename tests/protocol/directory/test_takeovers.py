@@ -1,4 +1,4 @@
-"""A fetcher disappears halfway, in different ways and networks: its waiters find another, for one more copy."""
+"""Tests that a fetcher that disappears midway costs only one more download, however it fails and on any network."""
 
 from __future__ import annotations
 
@@ -20,55 +20,58 @@ NETWORKS = {
 
 
 class TakeOver:
-    """Some nodes claim a zip within seconds, and then its fetcher goes. `goes` counts how many did."""
+    """A scenario in which several nodes claim a zip and its fetcher then fails. `failures` is 1 if it did."""
 
     def __init__(self, seed: int, conditions: Conditions) -> None:
         self.rng = rng = Random(seed)
-        self.room = room = VirtualRoom(rng.choice([4, 5, 8, 12]), seed=seed, conditions=conditions)
-        room.upstream_takes = rng.choice([4.0, 8.0, 20.0])
-        room.link_breaks_after = rng.choice([0.0, 0.01, 0.3, 1.0])
-        room.detection = rng.choice([0.0, 0.3, 3.0])
-        room.spread = rng.choice([0.0, 0.1, 0.4])
+        self.room = cluster = VirtualRoom(rng.choice([4, 5, 8, 12]), seed=seed, conditions=conditions)
+        cluster.upstream_takes = rng.choice([4.0, 8.0, 20.0])
+        cluster.link_breaks_after = rng.choice([0.0, 0.01, 0.3, 1.0])
+        cluster.detection = rng.choice([0.0, 0.3, 3.0])
+        cluster.spread = rng.choice([0.0, 0.1, 0.4])
         self.goes = 0
-        self.struck = room.homes()[0] if rng.random() < 0.5 else ""
+        self.struck = cluster.homes()[0] if rng.random() < 0.5 else ""
         self.distrust()
         within = rng.choice([0.0, 0.5, 3.0])
-        for name in room.up():
-            room.network.at(rng.uniform(0, within), lambda name=name: self.want(name))  # type: ignore[misc]
+        for name in cluster.up():
+            cluster.network.at(rng.uniform(0, within), lambda name=name: self.want(name))  # type: ignore[misc]
 
     def run(self) -> None:
-        room, rng = self.room, self.rng
-        room.network.run(rng.uniform(0, 3))
-        fetchers = room.fetchers()
+        cluster, rng = self.room, self.rng
+        cluster.network.run(rng.uniform(0, 3))
+        fetchers = cluster.fetchers()
         if fetchers and fetchers[0] != self.struck:
             self.end(fetchers[0])
-        assert room.run_until_all_have_it(within=60) is not None
-        assert room.sent() <= (2.3 if self.goes else 1.02)  # two homes that grant at once settle it within a second
+        assert cluster.run_until_all_have_it(within=60) is not None
+        # If two homes grant a lease at the same time, they resolve that within a second.
+        assert cluster.sent() <= (2.3 if self.goes else 1.02)
 
     def want(self, name: str) -> None:
         if self.room.is_up(name):
             self.room.want([name])
 
     def distrust(self) -> None:
-        """In some histories some nodes have a strike against the best home; no home dies."""
+        """In some histories, make some nodes ban the first home. No home is killed in those histories."""
         for name in self.room.up():
             if self.struck and self.rng.random() < 0.4:
                 self.room[name].strikes.strike(self.struck, now=0)
 
     def end(self, fetcher: str) -> None:
-        room, rng = self.room, self.rng
+        cluster, rng = self.room, self.rng
         how = rng.choice(["is killed", "stops", "stalls and is killed", "stalls and stops", "dies with a home"])
         if how.startswith("stalls"):
-            next(one for one in room.members if one.id == fetcher).lie = Lie.SENDS_NOTHING
-            room.network.run(rng.uniform(0, 5.5))
+            next(one for one in cluster.members if one.id == fetcher).lie = Lie.SENDS_NOTHING
+            cluster.network.run(rng.uniform(0, 5.5))
         self.goes = 1
-        (room.stop if how.endswith("stops") else room.kill)(fetcher)
+        (cluster.stop if how.endswith("stops") else cluster.kill)(fetcher)
         if how == "dies with a home" and not self.struck:
-            room.network.run(rng.uniform(0, 0.5))
-            room.kill(rng.choice([one for one in room.homes() if room.is_up(one) and one not in room.fetchers()]))
+            cluster.network.run(rng.uniform(0, 0.5))
+            cluster.kill(
+                rng.choice([one for one in cluster.homes() if cluster.is_up(one) and one not in cluster.fetchers()])
+            )
 
 
 @pytest.mark.parametrize("network", NETWORKS)
-def test_a_fetcher_that_goes_costs_one_more_copy(network: str) -> None:
+def test_losing_the_fetcher_costs_one_more_download(network: str) -> None:
     for seed in range(40):
         TakeOver(seed, NETWORKS[network]).run()

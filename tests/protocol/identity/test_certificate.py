@@ -1,4 +1,4 @@
-"""Certificates: with standard TLS only members of the swarm connect."""
+"""Tests that standard TLS verification of node certificates admits only members of the swarm."""
 
 from __future__ import annotations
 
@@ -27,19 +27,19 @@ OFFICE = Swarm("office", bytes(32))
 
 
 def context(kind: ssl._SSLMethod, certificate: Certificate, directory: Path) -> ssl.SSLContext:
-    made = ssl.SSLContext(kind)
-    made.check_hostname = False
-    made.verify_mode = ssl.CERT_REQUIRED
-    made.minimum_version = ssl.TLSVersion.TLSv1_3
-    made.load_verify_locations(cadata=certificate.ca_pem.decode())
+    result = ssl.SSLContext(kind)
+    result.check_hostname = False
+    result.verify_mode = ssl.CERT_REQUIRED
+    result.minimum_version = ssl.TLSVersion.TLSv1_3
+    result.load_verify_locations(cadata=certificate.ca_pem.decode())
     path = directory / "pair.pem"
     path.write_bytes(certificate.key_pem + certificate.chain_pem)
-    made.load_cert_chain(path)
-    return made
+    result.load_cert_chain(path)
+    return result
 
 
 def shake(client: ssl.SSLContext, server: ssl.SSLContext) -> tuple[str, str]:
-    """The node ids that client and server read from each other's certificates. Raises ssl.SSLError."""
+    """Run a handshake, and return the node IDs that the client and the server see. Raises ssl.SSLError."""
     up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
     ends = (client.wrap_bio(down, up), server.wrap_bio(up, down, server_side=True))
     waiting = list(ends)
@@ -66,9 +66,9 @@ def test_two_members_see_each_others_node_ids(tmp_path: Path) -> None:
     "other", [PUBLIC, Swarm("office", bytes([9]) * 32), Swarm("lab", bytes(32))], ids=lambda s: s.name
 )
 def test_a_member_of_another_swarm_is_refused_on_both_sides(other: Swarm, tmp_path: Path) -> None:
-    ours = mint(OFFICE, ANN), mint(OFFICE, BOB)
-    stranger = mint(other, BOB)
-    for client, server in ((ours[0], stranger), (stranger, ours[1])):
+    members = mint(OFFICE, ANN), mint(OFFICE, BOB)
+    outsider = mint(other, BOB)
+    for client, server in ((members[0], outsider), (outsider, members[1])):
         with pytest.raises(ssl.SSLError):
             shake(
                 context(ssl.PROTOCOL_TLS_CLIENT, client, tmp_path), context(ssl.PROTOCOL_TLS_SERVER, server, tmp_path)

@@ -1,4 +1,4 @@
-"""The node's key, its node id and its file."""
+"""Tests of the node key, the node ID and the key file."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def test_a_flipped_bit_in_the_key_file_is_detected(bit: int) -> None:
         parse_key(bytes(damaged))
 
 
-def test_a_key_is_made_once_and_kept_private(tmp_path: Path) -> None:
+def test_key_file_is_created_once_with_private_permissions(tmp_path: Path) -> None:
     first = node_id(load_or_create(tmp_path, SEED))
     again = node_id(load_or_create(tmp_path, bytes(32)))
     assert first == again
@@ -50,7 +50,7 @@ def test_a_key_is_made_once_and_kept_private(tmp_path: Path) -> None:
         assert stat.S_IMODE((tmp_path / FILE_NAME).stat().st_mode) == 0o600
 
 
-def test_a_damaged_key_is_refused_with_advice(tmp_path: Path) -> None:
+def test_corrupt_key_file_is_refused_with_a_hint(tmp_path: Path) -> None:
     load_or_create(tmp_path, SEED)
     (tmp_path / FILE_NAME).write_bytes(format_key(SEED)[:-9])
     with pytest.raises(StoreError, match="restore it from a backup"):

@@ -1,4 +1,4 @@
-"""Node records: a node signs only its own."""
+"""Tests of signing, verifying and validating node records."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ RECORD = NodeRecord(
 )
 
 
-def test_a_record_is_read_as_it_was_signed() -> None:
+def test_signed_record_round_trips() -> None:
     signed = sign_record(RECORD, ANN)
     assert open_record(signed.raw) == signed
     assert signed.record.node_id == node_id(ANN)

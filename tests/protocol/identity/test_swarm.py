@@ -1,4 +1,4 @@
-"""Swarms: their keys are derived from name and secret."""
+"""Tests of the keys that are derived from a swarm's name and secret."""
 
 from __future__ import annotations
 

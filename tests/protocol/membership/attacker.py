@@ -1,4 +1,4 @@
-"""An attacker who knows the swarm's secret, as everyone does on a public swarm."""
+"""A simulated attacker that knows the swarm's secret, as everyone does in the public swarm."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def record_of(
 
 
 class Attacker:
-    """Sends any message, from any address, to the nodes of a cluster."""
+    """Injects arbitrary messages, from any address, into a simulated cluster."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
@@ -43,7 +43,7 @@ class Attacker:
         return seal(self.cluster.datagram_key, plain, self.rng.randbytes(12))
 
     def send(self, to: str, message: Any, sender: Address = HERE) -> int:
-        """Send a message; returns the size of the datagram."""
+        """Send a message, and return the size of the datagram."""
         return self.send_plain(to, encode(message), sender)
 
     def send_plain(self, to: str, plain: bytes, sender: Address = HERE) -> int:
@@ -62,6 +62,6 @@ class Attacker:
         return self.send(to, ping, sender)
 
     def accuse(self, name: str, *, key: Ed25519PrivateKey | None = None) -> Accusation:
-        """The present record of `name`."""
+        """Return an accusation against the current record of `name`."""
         record = self.cluster[name].members()[self.cluster.id_of(name)].record
         return accuse(record, key or self.key)

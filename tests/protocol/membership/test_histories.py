@@ -1,4 +1,4 @@
-"""Random faults: in the end every reachable live node is seen alive, and no table exceeds its bound."""
+"""Checks membership under random faults: all reachable nodes end up seen as alive, and tables stay bounded."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ NAMES = ["a", "b", "c", "d", "e", "f"]
 
 @dataclass(frozen=True)
 class Step:
-    """A fault, and the seconds until the next."""
+    """A fault, and the seconds until the next one."""
 
     fault: str
     who: str
@@ -84,11 +84,11 @@ def within_caps(cluster: Cluster) -> None:
 def history(seed: int, weather: Conditions, faults: list[Step], *, hearsay_only: bool) -> Cluster:
     cluster = Cluster(seed, NAMES, weather, hearsay_only=hearsay_only)
 
-    def caps(network: Network) -> None:
+    def check_limits(network: Network) -> None:
         if network.trace.events % 16 == 0:
             within_caps(cluster)
 
-    cluster.network.invariant(caps)
+    cluster.network.invariant(check_limits)
     cluster.run(10)
     for step in faults:
         happen(cluster, step)
