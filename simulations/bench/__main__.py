@@ -38,32 +38,33 @@ if TYPE_CHECKING:
 PARTS: Final = ("cold", "warm", "small", "hash", "start", "mesh", "link", "peer", "zip", "huge", "held", "far")
 GRAPH_PARTS: Final = frozenset(PARTS[:6])
 BUILT_IN_PARTS: Final = frozenset(PARTS[7:10])
-DEFAULT: Final = PARTS[:-2]  # a store of 100,000 versions takes minutes to make, the distances take longer still
+DEFAULT: Final = PARTS[:-2]  # `held` takes minutes to set up, and `far` takes longer still.
 
 
 def main(arguments: list[str]) -> int:
-    """0 when everything was measured, whatever the figures; 1 when something could not be."""
+    """Run the benchmarks. Return 0 if everything was measured, whatever the results, and 1 if not."""
     options = _parser().parse_args(arguments)
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that children and directories are cleared away
+    # Unwind normally, so that child processes and directories are cleaned up.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     started = time.monotonic()
     try:
-        with open_workshop(QUICK if options.quick else FULL) as workshop:
-            facts = _facts()
-            rows = _measure(workshop, options)
-            far = _measure_far(workshop, options) if "far" in options.only else []
+        with open_workshop(QUICK if options.quick else FULL) as workspace:
+            info = _facts()
+            rows = _measure(workspace, options)
+            far = _measure_far(workspace, options) if "far" in options.only else []
     except (BenchFailed, P2pmodsError) as error:
         print(f"bench: {error}", file=sys.stderr)
         return 1
     except KeyboardInterrupt:
         return 130
-    facts["seconds"] = round(time.monotonic() - started)
+    info["seconds"] = round(time.monotonic() - started)
     if rows:
         print(format_table(rows))
     if far:
         print(format_far(far))
-    print("  ".join(f"{name} {value}" for name, value in facts.items()))
+    print("  ".join(f"{name} {value}" for name, value in info.items()))
     if options.json:
-        document = {**facts, "quick": options.quick, "rows": [row.as_json() for row in rows]}
+        document = {**info, "quick": options.quick, "rows": [row.as_json() for row in rows]}
         document["far"] = [row.as_json() for row in far]
         options.json.write_text(json.dumps(document, indent=1) + "\n", encoding="utf-8")
     return 1 if any(row.failed for row in rows) or any(row.failures for row in far) else 0
@@ -123,7 +124,7 @@ def _measure(workshop: Workshop, options: argparse.Namespace) -> list[Row]:
         rows = _graph_rows(workshop, fetch_graph(workshop, options.graph or "prometheus", proxy), proxy, only)
     rows += _lone_rows(workshop, only)
     if only & BUILT_IN_PARTS:
-        with built_in_upstream(workshop) as built_in:  # only now: it takes memory
+        with built_in_upstream(workshop) as built_in:  # Started only now, because it uses a lot of memory.
             rows += _built_in_rows(workshop, built_in, only)
     return rows
 
@@ -141,7 +142,7 @@ def _measure_far(workshop: Workshop, options: argparse.Namespace) -> list[FarRow
 
 
 def _graph_rows(workshop: Workshop, graph: Graph, proxy: Proxy, only: frozenset[str]) -> list[Row]:
-    """What is measured on the store that downloads of the graph fill."""
+    """Measure the parts that use a store filled by downloading the graph."""
     parts = {
         "cold": lambda: cold_rows(workshop, graph, proxy),
         "warm": lambda: warm_rows(workshop, graph, proxy),
@@ -157,12 +158,12 @@ def _graph_rows(workshop: Workshop, graph: Graph, proxy: Proxy, only: frozenset[
 
 
 def _lone_rows(workshop: Workshop, only: frozenset[str]) -> list[Row]:
-    """What needs no upstream."""
+    """Measure the parts that need no upstream."""
     return _rows({"link": lambda: link_rows(workshop), "held": lambda: holding_rows(workshop)}, only)
 
 
 def _built_in_rows(workshop: Workshop, built_in: BuiltIn, only: frozenset[str]) -> list[Row]:
-    """What is measured on small modules that are near, and on large zips."""
+    """Measure the parts that use the built-in upstream's small modules and large zips."""
     parts = {
         "peer": lambda: small_mesh_rows(workshop, built_in),
         "zip": lambda: zip_rows(workshop, built_in.proxy),
@@ -176,7 +177,7 @@ def _rows(parts: dict[str, Callable[[], list[Row]]], only: frozenset[str]) -> li
 
 
 def _run(name: str, part: Callable[[], list[Row]]) -> list[Row]:
-    """The part's rows; one that says why when it could not be measured, so that the others still are."""
+    """Return the rows of one part. If it fails, return a row with the reason, so that the other parts still run."""
     _say(f"measuring {name}")
     try:
         return part()
@@ -190,7 +191,7 @@ def _say(text: str) -> None:
 
 
 def _facts() -> dict[str, Any]:
-    """What the figures depend on."""
+    """Return a description of the machine, on which the results depend."""
     return {
         "system": f"{platform.system()} {platform.machine()}",
         "python": platform.python_version(),

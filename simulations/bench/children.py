@@ -1,4 +1,4 @@
-"""Child processes that cannot outlive their deadline, nor the block that started them."""
+"""Child processes that cannot outlive their deadline or the block that started them."""
 
 from __future__ import annotations
 
@@ -18,15 +18,19 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
     from pathlib import Path
 
-STOP_TIME: Final = 10.0  # seconds between asking a child to stop and killing its process group
+STOP_TIME: Final = 10.0  # Seconds between asking a child to stop and killing its process group.
 
 
 class BenchFailed(Exception):
-    """Something could not be measured; the text says why, in one line."""
+    """Something could not be measured. The message gives the reason in one line."""
 
 
 class Child:
-    """A command in a process group of its own. Leaving the `with` block stops it; `deadline` seconds kill it."""
+    """A command that runs in its own process group.
+
+    Leaving the `with` block stops it, and it is killed after `deadline` seconds. `cores` are the processors that it
+    may run on; empty means all.
+    """
 
     def __init__(
         self,
@@ -37,7 +41,6 @@ class Child:
         deadline: float,
         cores: frozenset[int] = frozenset(),
     ) -> None:
-        """`cores` are the processors it may run on, all when empty."""
         self.arguments = list(arguments)
         self.deadline = deadline
         self._complaints = tempfile.TemporaryFile()  # noqa: SIM115 - closed with the child
@@ -72,7 +75,7 @@ class Child:
         return read_usage(self.pid)
 
     def write_line(self, text: str) -> None:
-        """Raises BenchFailed when it has ended."""
+        """Write a line to the child's input. Raises BenchFailed if it has exited."""
         assert self._process.stdin is not None
         try:
             self._process.stdin.write(f"{text}\n")
@@ -81,7 +84,10 @@ class Child:
             raise BenchFailed(self._reason()) from error
 
     def read_line(self, prefix: str = "") -> str:
-        """The next line of its output that begins with `prefix`, without that. BenchFailed when it ends before."""
+        """Return the next output line that starts with `prefix`, without the prefix.
+
+        Raises BenchFailed if the child exits first.
+        """
         assert self._process.stdout is not None
         for line in self._process.stdout:
             if line.startswith(prefix):
@@ -89,7 +95,7 @@ class Child:
         raise BenchFailed(self._reason())
 
     def finish(self) -> str:
-        """Its output once it has ended by itself. BenchFailed when it failed, or was killed at its deadline."""
+        """Wait for the child to exit and return its output. Raises BenchFailed if it fails or times out."""
         assert self._process.stdin is not None
         assert self._process.stdout is not None
         self._process.stdin.close()
@@ -99,12 +105,12 @@ class Child:
         return output
 
     def kill(self) -> None:
-        """End it at once, and all that it started, without a chance to clean up."""
+        """Kill the child and its descendants at once, without letting them clean up."""
         self._kill()
         self._process.wait()
 
     def stop(self) -> None:
-        """End it and all that it started. Harmless when it has ended."""
+        """Stop the child and its descendants. Safe to call after it has exited."""
         if self._process.poll() is None:
             self._process.terminate()
             with suppress(subprocess.TimeoutExpired):
@@ -114,7 +120,7 @@ class Child:
         self._process.wait()
         for stream in (self._process.stdin, self._process.stdout, self._complaints):
             if stream is not None:
-                with suppress(BrokenPipeError):  # of what was still to be written
+                with suppress(BrokenPipeError):  # Closing flushes any input that is still buffered.
                     stream.close()
 
     def _kill(self) -> None:
@@ -123,7 +129,7 @@ class Child:
                 os.killpg(self.pid, signal.SIGKILL)
             else:
                 self._process.kill()
-        except (ProcessLookupError, PermissionError):  # macOS says the latter of a group of zombies
+        except (ProcessLookupError, PermissionError):  # macOS raises PermissionError for a group of zombies.
             pass
 
     def _reason(self) -> str:
@@ -138,7 +144,7 @@ class Child:
 
 @contextmanager
 def pinned(cores: frozenset[int]) -> Iterator[None]:
-    """What is started in the block runs on these processors only, where the system can do that."""
+    """Restrict processes that start in the block to these processors, where the system supports that."""
     if not cores or not hasattr(os, "sched_setaffinity"):
         yield
         return
@@ -151,7 +157,7 @@ def pinned(cores: frozenset[int]) -> Iterator[None]:
 
 
 def split_cores() -> tuple[frozenset[int], frozenset[int]]:
-    """One processor for the server that is measured, the others for the load; both empty when that cannot be."""
+    """Return one processor for the server under test and the rest for the load, or empty sets if impossible."""
     if not hasattr(os, "sched_getaffinity"):
         return frozenset(), frozenset()
     first, *others = sorted(os.sched_getaffinity(0))

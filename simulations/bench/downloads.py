@@ -1,4 +1,4 @@
-"""`go mod download` through a node: with nothing held against going direct, with all held against `file://`."""
+"""Benchmarks of `go mod download` through a node: cold against a direct download, and warm against `file://`."""
 
 from __future__ import annotations
 
@@ -19,22 +19,22 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class ColdRun:
-    """One download through a node that held nothing."""
+    """One download through a node with an empty cache."""
 
     seconds: float
-    proven_after: float  # seconds from its end until nothing was unproven
-    ready: Usage | None  # the node's before the download
-    answered: Usage | None  # after it
-    proven: Usage | None  # when nothing was unproven
+    proven_after: float  # Seconds from the end of the download until all files were verified.
+    ready: Usage | None  # The node's usage before the download.
+    answered: Usage | None  # Its usage after the download.
+    proven: Usage | None  # Its usage once all files were verified.
 
 
 def store_for(workshop: Workshop) -> Path:
-    """Where the data directory lies that the last cold run leaves behind."""
+    """Return the data directory that the last cold run leaves behind."""
     return workshop.disk / "full"
 
 
 def cold_rows(workshop: Workshop, graph: Graph, proxy: Proxy) -> list[Row]:
-    """Each round both, taking turns in going first."""
+    """Measure cold downloads through a node and directly, alternating which goes first in each round."""
     nodes: list[ColdRun] = []
     direct: list[float] = []
     for number in range(workshop.plan.cold_rounds):
@@ -73,14 +73,14 @@ def _proofs(workshop: Workshop, runs: list[ColdRun]) -> Row:
 
 def _peak(runs: list[ColdRun]) -> list[Row]:
     peaks = tuple(float(run.proven.peak) for run in runs if run.proven is not None)
-    reach = Reach("≤", 130e6)
+    target = Reach("≤", 130e6)
     if not peaks:
-        return [Row("memory, cold download", reach=reach, failed="needs Linux's /proc")]
-    return [Row("memory, cold download", "MB", peaks, (), reach, ("peak RSS, including verification",))]
+        return [Row("memory, cold download", reach=target, failed="needs Linux's /proc")]
+    return [Row("memory, cold download", "MB", peaks, (), target, ("peak RSS, including verification",))]
 
 
 def cold_run(workshop: Workshop, graph: Graph, proxy: Proxy) -> ColdRun:
-    """One, in a fresh data directory, which stays for the warm rows in place of the one before."""
+    """Run one cold download in a fresh data directory, which is kept for the warm benchmarks."""
     data = store_for(workshop)
     if data.exists():
         shutil.rmtree(data)
@@ -93,7 +93,7 @@ def cold_run(workshop: Workshop, graph: Graph, proxy: Proxy) -> ColdRun:
 
 
 def warm_rows(workshop: Workshop, graph: Graph, proxy: Proxy) -> list[Row]:
-    """A new node on the full store; the same files through `file://`. Its memory at rest comes first."""
+    """Measure a new node on the full store: its idle memory, then its downloads against `file://`."""
     with running_node(workshop, store_for(workshop), proxy) as node:
         node.wait_proven(workshop.plan.proof_deadline)
         return [_idle(node), _warm(workshop, graph, proxy, node)]
@@ -104,7 +104,7 @@ def _warm(workshop: Workshop, graph: Graph, proxy: Proxy, node: BenchNode) -> Ro
     through_files = Proxy(node.modules.as_uri(), proxy.gosumdb)
     nodes: list[float] = []
     files: list[float] = []
-    download(workshop, graph, through_files)  # not counted: fills the page cache
+    download(workshop, graph, through_files)  # Not counted: this fills the page cache.
     before = node.usage()
     for _ in range(workshop.plan.warm_rounds):
         nodes.append(download(workshop, graph, through_node))
@@ -116,9 +116,9 @@ def _warm(workshop: Workshop, graph: Graph, proxy: Proxy, node: BenchNode) -> Ro
 
 
 def _idle(node: BenchNode) -> Row:
-    usage, reach = node.usage(), Reach("≤", 90e6)
+    usage, target = node.usage(), Reach("≤", 90e6)
     if usage is None:
-        return Row("memory, idle", reach=reach, failed="needs Linux's /proc")
+        return Row("memory, idle", reach=target, failed="needs Linux's /proc")
     held = node.status()["held"]
     notes = (f"RSS with {held['modules']} module versions cached, peak {amount(usage.peak, 'MB')}",)
-    return Row("memory, idle", "MB", (float(usage.resident),), (), reach, notes)
+    return Row("memory, idle", "MB", (float(usage.resident),), (), target, notes)

@@ -1,8 +1,9 @@
-"""`python -m simulations.bench.event_loop_pauses FILE up …`: p2pmods, with the longest pause of its event loop
-in FILE.
+"""Runs p2pmods and records the longest stall of its event loop in FILE.
 
-While one task works no other gets a turn, and nobody is answered. The time in which the system had given the
-processor to somebody else is left out, where it tells that (Linux).
+Usage: `python -m simulations.bench.event_loop_pauses FILE up …`
+
+While one task runs, no other can, and no client gets a response. Time during which the system had descheduled the
+thread is excluded where the system reports it (Linux).
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ _SECONDS: Final = struct.Struct("d")
 
 
 class Pauses(trio.abc.Instrument):
-    """Notes the longest step of any task. `waited` gives the seconds that this thread was kept off the processor."""
+    """Records the longest step of any task. `waited` returns the seconds that this thread has been descheduled."""
 
     def __init__(self, file: Path, waited: Callable[[], float]) -> None:
         self._shared = _shared(file)
@@ -36,13 +37,13 @@ class Pauses(trio.abc.Instrument):
         self._began = time.monotonic() - self._waited()
 
     def after_task_step(self, task: trio.lowlevel.Task) -> None:
-        took = time.monotonic() - self._waited() - self._began
-        if took > _SECONDS.unpack_from(self._shared)[0]:
-            _SECONDS.pack_into(self._shared, 0, took)
+        duration = time.monotonic() - self._waited() - self._began
+        if duration > _SECONDS.unpack_from(self._shared)[0]:
+            _SECONDS.pack_into(self._shared, 0, duration)
 
 
 def longest_pause(file: Path) -> float:
-    """In seconds, since this was asked before."""
+    """Return the longest stall in seconds since the previous call."""
     shared = _shared(file)
     longest: float = _SECONDS.unpack_from(shared)[0]
     _SECONDS.pack_into(shared, 0, 0.0)

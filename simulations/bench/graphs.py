@@ -1,4 +1,4 @@
-"""What is downloaded: a main module's go.mod and go.sum, and the proxy that has all they name."""
+"""The dependency graphs that are downloaded: a main module's go.mod and go.sum, and a proxy that serves them."""
 
 from __future__ import annotations
 
@@ -21,20 +21,20 @@ KNOWN: Final = {
     "prometheus": "github.com/prometheus/prometheus@v0.307.0",
     "caddy": "github.com/caddyserver/caddy/v2@v2.10.2",
 }
-UPSTREAM_LIFE: Final = 3600.0  # seconds that the built-in upstream may run
-DELAY_MS: Final = 20  # from the built-in upstream to everybody
+UPSTREAM_LIFE: Final = 3600.0  # Seconds that the built-in upstream may run.
+DELAY_MS: Final = 20  # The built-in upstream's response delay.
 
 
 @dataclass(frozen=True, slots=True)
 class Graph:
-    """`directory` holds go.mod and go.sum of `name`."""
+    """A dependency graph. `directory` contains the go.mod and go.sum of the module `name`."""
 
     name: str
     directory: Path
 
 
 def fetch_graph(workshop: Workshop, name: str, proxy: Proxy) -> Graph:
-    """The go.mod and go.sum in the zip of `name` (one of KNOWN, or module@version)."""
+    """Download the go.mod and go.sum of `name`, which is a key of KNOWN_GRAPHS or a module@version."""
     module = KNOWN.get(name, name)
     directory = Path(tempfile.mkdtemp(prefix="graph-", dir=workshop.disk))
     with workshop.module_cache() as cache:
@@ -51,9 +51,9 @@ def fetch_graph(workshop: Workshop, name: str, proxy: Proxy) -> Graph:
 
 
 def download(workshop: Workshop, graph: Graph, proxy: Proxy, through: Sequence[str] = ()) -> float:
-    """Seconds that `go mod download` of the graph takes with an empty module cache in memory.
+    """Return the seconds that `go mod download` takes for the graph, with an empty in-memory module cache.
 
-    `through` is a command that is given go's command line, and counts too.
+    `wrapper` is a command that runs the `go` command. Its time is included.
     """
     with workshop.module_cache() as cache, tempfile.TemporaryDirectory(dir=workshop.memory) as work:
         for file in ("go.mod", "go.sum"):
@@ -69,7 +69,7 @@ def download(workshop: Workshop, graph: Graph, proxy: Proxy, through: Sequence[s
 
 @dataclass(frozen=True, slots=True)
 class BuiltIn:
-    """The upstream of simulations.bench.upstream: its proxy and its graph of small modules."""
+    """The upstream of `simulations.bench.upstream`: its proxy and its graph of small modules."""
 
     proxy: Proxy
     graph: Graph
@@ -77,12 +77,12 @@ class BuiltIn:
 
 @contextmanager
 def built_in_upstream(workshop: Workshop) -> Iterator[BuiltIn]:
-    """Runs for as long as the block lasts."""
+    """Run the built-in upstream for the duration of the block."""
     directory = workshop.disk / "built-in"
     directory.mkdir()
     sizes = (str(workshop.plan.large_mb), str(workshop.plan.huge_mb))
     arguments = python("-m", "simulations.bench.upstream", str(directory), str(DELAY_MS), *sizes)
     with Child(arguments, directory=ROOT, environ=workshop.environ(), deadline=UPSTREAM_LIFE) as child:
-        facts = json.loads(child.read_line())
+        info = json.loads(child.read_line())
         graph = Graph(f"a built-in upstream {DELAY_MS} ms away", directory)
-        yield BuiltIn(Proxy(facts["url"], facts["sumdb"]), graph)
+        yield BuiltIn(Proxy(info["url"], info["sumdb"]), graph)

@@ -1,4 +1,4 @@
-"""The h1 of the store's zips: the node's strict reader against what Go's dirhash does."""
+"""Benchmarks of hashing the store's zips: the node's strict reader against Go's dirhash."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ HASH_LIFE: Final = 600.0
 
 
 def hash_rows(workshop: Workshop) -> list[Row]:
-    """Each zip by all three in turn, in each round; the seconds are sums over all zips."""
+    """Hash every zip with all three implementations in each round. The times are sums over all zips."""
     modules = store_for(workshop) / "modules"
     zips = sorted(modules.rglob("@v/*.zip"))
     if not zips:
@@ -30,28 +30,28 @@ def hash_rows(workshop: Workshop) -> list[Row]:
     arguments = [workshop.tool("gohash")]
     with Child(arguments, directory=ROOT, environ=workshop.environ(), deadline=HASH_LIFE) as go:
         for path in zips:
-            _all_three(go, path)  # not counted: fills the page cache
+            _all_three(go, path)  # Not counted: this fills the page cache.
         for _ in range(workshop.plan.hash_rounds):
             times = [_all_three(go, path) for path in zips]
             rounds.append(tuple(map(sum, zip(*times, strict=True))))
-    fast, exact, gos = zip(*rounds, strict=True)
+    fast, exact, go_times = zip(*rounds, strict=True)
     megabytes = sum(path.stat().st_size for path in zips) / 1e6
     notes = (f"{len(zips)} zips, {megabytes:.0f} MB, identical hashes",)
     return [
-        Row("h1 hash, trusted source", "s", fast, gos, Reach("≤", 0.5), (*notes, "baseline is Go's dirhash")),
-        Row("h1 hash, untrusted source", "s", exact, gos, None, ("the same zips, decompressed with zlib",)),
+        Row("h1 hash, trusted source", "s", fast, go_times, Reach("≤", 0.5), (*notes, "baseline is Go's dirhash")),
+        Row("h1 hash, untrusted source", "s", exact, go_times, None, ("the same zips, decompressed with zlib",)),
     ]
 
 
 def _all_three(go: Child, path: Path) -> tuple[float, float, float]:
-    """Seconds for one zip: the node's reader with either inflater, and Go's."""
+    """Return the seconds to hash one zip with the node's fast and exact inflaters, and with Go."""
     h1, fast = _own_h1(path, FAST)
     exact_h1, exact = _own_h1(path, EXACT)
     go.write_line(str(path))
-    gos_seconds, gos_h1 = go.read_line().split()
-    if not gos_h1 == exact_h1 == h1:
-        raise BenchFailed(f"{path.name}: the fast reader says {h1}, zlib {exact_h1}, Go {gos_h1}")
-    return fast, exact, float(gos_seconds)
+    go_seconds, go_h1 = go.read_line().split()
+    if not go_h1 == exact_h1 == h1:
+        raise BenchFailed(f"{path.name}: the fast reader says {h1}, zlib {exact_h1}, Go {go_h1}")
+    return fast, exact, float(go_seconds)
 
 
 def _own_h1(path: Path, inflater: Inflater) -> tuple[str, float]:

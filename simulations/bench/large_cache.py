@@ -1,4 +1,4 @@
-"""What a node costs that holds many module versions: 1,000, 10,000 and 100,000 of them, a few bytes each."""
+"""Benchmarks of a node with a large cache: 1,000, 10,000 and 100,000 module versions of a few bytes each."""
 
 from __future__ import annotations
 
@@ -34,13 +34,14 @@ if TYPE_CHECKING:
     from simulations.bench.workspace import Workshop
 
 LOG: Final = ForkableLog("sum.example.org", "bench")
-NOBODY: Final = Proxy("off", f"{LOG.verifier_key} http://127.0.0.1:9")  # all is proven: nobody has to be asked
-AGE: Final = 2 * 86400.0  # seconds since all of it came: nothing is news, or has to be read again for long
-OF_ONE: Final = 3_000  # versions of one module at most; every other module has one
-AT_ONCE: Final = 10_000  # files in one `check`, as the command asks
-DEADLINE: Final = 3600.0  # seconds
-QUIET: Final = 0.05  # of a processor: a node that takes less has nothing to do
-PAUSE: Final = 0.05  # seconds that nobody should have to wait for his turn
+# Every file is verified, so the node never needs an upstream.
+NOBODY: Final = Proxy("off", f"{LOG.verifier_key} http://127.0.0.1:9")
+AGE: Final = 2 * 86400.0  # Age of all files in seconds. They are neither new nor due to be read again soon.
+OF_ONE: Final = 3_000  # The most versions of the one large module. Every other module has one.
+AT_ONCE: Final = 10_000  # Files per `check` request, as the command sends them.
+DEADLINE: Final = 3600.0  # Seconds.
+QUIET: Final = 0.05  # A node that uses less than this fraction of a processor is idle.
+PAUSE: Final = 0.05  # Seconds. The target for the longest event loop stall.
 
 
 def holding_rows(workshop: Workshop) -> list[Row]:
@@ -58,12 +59,12 @@ def _rows(workshop: Workshop, count: int) -> list[Row]:
         assert api is not None
 
         def measured(what: str, work: Callable[[], str | None]) -> Row:
-            """The longest pause until the node has worked that off, and what it spent."""
+            """Run `work`, wait until the node is idle, and report its longest stall and its CPU time."""
             longest_pause(pauses)
             before = _spent(node)
-            told = work()
+            extra_note = work()
             _wait_quiet(node)
-            note = f"{_spent(node) - before:.2f} s of node CPU{told or ''}"
+            note = f"{_spent(node) - before:.2f} s of node CPU{extra_note or ''}"
             return Row(f"{count:,} cached: {what}", "ms", (longest_pause(pauses),), (), Reach("≤", PAUSE), (note,))
 
         def check(some: list[list[str]]) -> None:
@@ -89,7 +90,7 @@ def _rows(workshop: Workshop, count: int) -> list[Row]:
             measured("stall while advertising", lambda: None),
             measured("stall when a peer joins", join),
             measured("stall when a peer leaves", others.close),
-            measured("stall in `check` of 100", lambda: check(files[-200:])),  # a go.mod and a zip each
+            measured("stall in `check` of 100", lambda: check(files[-200:])),  # A go.mod and a zip per version.
             measured("stall in `check` of all", lambda: check(files)),
             measured("stall in `verify --all`", verify),
             measured("stall in `get` of all", get),
@@ -101,7 +102,7 @@ def _rows(workshop: Workshop, count: int) -> list[Row]:
 
 
 def _spent(node: BenchNode) -> float:
-    """Processor seconds."""
+    """Return the node's CPU time in seconds."""
     usage = node.usage()
     if usage is None:
         raise BenchFailed("measuring a process's CPU time needs Linux")
@@ -109,7 +110,7 @@ def _spent(node: BenchNode) -> float:
 
 
 def _wait_quiet(node: BenchNode) -> None:
-    """Until the node has worked off what was begun."""
+    """Wait until the node has finished its work."""
     before = -1.0
     while (now := _spent(node)) - before > QUIET:
         before = now
@@ -117,7 +118,7 @@ def _wait_quiet(node: BenchNode) -> None:
 
 
 def make_store(data: Path, count: int, go_sum: Path) -> list[list[str]]:
-    """A store with `count` module versions, all proven, and their go.sum; its files as `check` names them."""
+    """Create a store of `count` verified module versions and their go.sum. Return its files as `check` names them."""
     layout = Layout(data)
     preparing.prepare(layout)
     database = Database(layout.index, lambda _: None)
@@ -127,8 +128,8 @@ def make_store(data: Path, count: int, go_sum: Path) -> list[list[str]]:
         for start in range(0, count, 1000):
             batch = []
             for number in range(start, min(start + 1000, count)):
-                is_of_one = number < min(OF_ONE, count // 3)
-                path, version = ("one", f"v1.{number}.0") if is_of_one else (f"p{number}", "v1.0.0")
+                is_large_module = number < min(OF_ONE, count // 3)
+                path, version = ("one", f"v1.{number}.0") if is_large_module else (f"p{number}", "v1.0.0")
                 module = ModuleVersion(f"example.com/{path}", version)
                 batch += [_put(layout, FileKey(module, kind), number) for kind in FileKind]
                 sums.write(f"{module.path} {version} {batch[-1].h1}\n{module.path} {version}/go.mod {batch[-2].h1}\n")

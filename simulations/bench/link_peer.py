@@ -1,8 +1,11 @@
-"""One end of a link, or of a plain TLS connection, as a process: `linkpeer serve|load node|plain DIRECTORY …`.
+"""One end of a link, or of a plain TLS connection, as a separate process.
 
-`serve` prints `ready PORT` and goes on until killed. `load … PORT MEGABYTES ROUND_TRIPS` prints a JSON object with
-`bytes_per_s` and `requests_per_s` (one after the other) and, of a node, `at_once_per_s` (32 at once).
-Both kinds use the same certificates and cipher; the plain one is blocking sockets of the standard library.
+Usage: `python -m simulations.bench.link_peer serve|load node|plain DIRECTORY …`
+
+`serve` prints `ready PORT` and runs until it is killed. `load … PORT MEGABYTES ROUND_TRIPS` prints a JSON object with
+`bytes_per_s`, `requests_per_s` (sequential) and, for a node, `at_once_per_s` (32 concurrent).
+
+Both kinds use the same certificates and cipher. The plain one uses the standard library's blocking sockets.
 """
 
 from __future__ import annotations
@@ -37,13 +40,13 @@ SERVER: Final = Ed25519PrivateKey.from_private_bytes(b"s" * 32)
 CLIENT: Final = Ed25519PrivateKey.from_private_bytes(b"c" * 32)
 PIECE: Final = bytes(64 << 10)
 READ: Final = 256 << 10
-SMALL: Final = 64  # bytes of a small message
+SMALL: Final = 64  # Bytes of a small message.
 AT_ONCE: Final = 32
 
 
 @message(250)
 class Pull:
-    """`size` bytes of body, a multiple of a piece."""
+    """A request for a body of `size` bytes, which must be a multiple of the piece size."""
 
     size: int
 
@@ -75,12 +78,12 @@ async def serve_node(directory: Path) -> None:
 
 
 async def load_node(directory: Path, port: int, size: int, trips: int) -> dict[str, float]:
-    place = Endpoint("127.0.0.1", port)
-    links = Links(SWARM, CLIENT, listeners=[], addresses=lambda _: [place], directory=directory)
+    endpoint = Endpoint("127.0.0.1", port)
+    links = Links(SWARM, CLIENT, listeners=[], addresses=lambda _: [endpoint], directory=directory)
     peer = node_id(SERVER)
     async with trio.open_nursery() as nursery:
         await nursery.start(links.run)
-        await _pull_from(links, peer, size // 10)  # not counted
+        await _pull_from(links, peer, size // 10)  # A warm-up, which is not counted.
         result = {"bytes_per_s": size / await _pull_from(links, peer, size)}
         result["requests_per_s"] = trips / await _ask(links, peer, trips, 1)
         result["at_once_per_s"] = trips / await _ask(links, peer, trips // AT_ONCE, AT_ONCE)
@@ -90,21 +93,21 @@ async def load_node(directory: Path, port: int, size: int, trips: int) -> dict[s
 
 async def _pull_from(links: Links, peer: str, size: int) -> float:
     start = time.perf_counter()
-    answer = await links.request(peer, Pull(size - size % len(PIECE)), deadline=math.inf)
-    async for _ in answer:
+    response = await links.request(peer, Pull(size - size % len(PIECE)), deadline=math.inf)
+    async for _ in response:
         pass
     return time.perf_counter() - start
 
 
 async def _ask(links: Links, peer: str, trips: int, at_once: int) -> float:
-    async def one_after_the_other() -> None:
+    async def send_sequentially() -> None:
         for _ in range(trips):
             await links.request(peer, SmallRequest(bytes(SMALL)), deadline=trio.current_time() + 10)
 
     start = time.perf_counter()
     async with trio.open_nursery() as nursery:
         for _ in range(at_once):
-            nursery.start_soon(one_after_the_other)
+            nursery.start_soon(send_sequentially)
     return time.perf_counter() - start
 
 
@@ -120,11 +123,11 @@ def serve_plain(directory: Path) -> None:
 
 
 def _serve_plainly(stream: ssl.SSLSocket) -> None:
-    """A number of pieces in 8 bytes brings them; a small message comes back."""
-    while order := stream.recv(SMALL):
-        if len(order) == SMALL:
-            stream.sendall(order)
-        for _ in range(int.from_bytes(order[:8], "big")):
+    """Serve one connection: an 8-byte count requests that many pieces, and a small message is echoed."""
+    while request := stream.recv(SMALL):
+        if len(request) == SMALL:
+            stream.sendall(request)
+        for _ in range(int.from_bytes(request[:8], "big")):
             stream.sendall(PIECE)
 
 
@@ -132,7 +135,7 @@ def load_plain(directory: Path, port: int, size: int, trips: int) -> dict[str, f
     context = contexts(SWARM, CLIENT, directory).client
     with context.wrap_socket(socket.create_connection(("127.0.0.1", port))) as stream:
         stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        _pull_plainly(stream, size // 10)  # not counted
+        _pull_plainly(stream, size // 10)  # A warm-up, which is not counted.
         result = {"bytes_per_s": size / _pull_plainly(stream, size)}
         start = time.perf_counter()
         for _ in range(trips):
@@ -146,15 +149,15 @@ def _pull_plainly(stream: ssl.SSLSocket, size: int) -> float:
     start = time.perf_counter()
     pieces = size // len(PIECE)
     stream.sendall(pieces.to_bytes(8, "big"))
-    left = pieces * len(PIECE)
+    remaining = pieces * len(PIECE)
     buffer = bytearray(READ)
-    while left:
-        left -= stream.recv_into(buffer)
+    while remaining:
+        remaining -= stream.recv_into(buffer)
     return time.perf_counter() - start
 
 
 def main(what: str, kind: str, directory: Path, numbers: list[int]) -> None:
-    configure_logs()  # on stderr
+    configure_logs()  # Logs go to stderr.
     if what == "serve":
         trio.run(serve_node, directory) if kind == "node" else serve_plain(directory)
         return

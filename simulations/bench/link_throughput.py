@@ -1,4 +1,4 @@
-"""A link between two processes against a plain TLS connection between two: bytes a second, and small answers."""
+"""Benchmarks of a link between two processes against a plain TLS connection: throughput and small requests."""
 
 from __future__ import annotations
 
@@ -18,32 +18,32 @@ KINDS: Final = ("node", "plain")
 
 
 def link_rows(workshop: Workshop) -> list[Row]:
-    """Server and load on a processor each, where there are two."""
+    """Measure both kinds, with the server and the load on separate processors where possible."""
     results: dict[str, list[dict[str, float]]] = {kind: [] for kind in KINDS}
     with _serving(workshop, "node") as node, _serving(workshop, "plain") as plain:
         for _ in range(workshop.plan.load_rounds):
             for kind, port in (("node", node), ("plain", plain)):
                 results[kind].append(_load(workshop, kind, port))
-    ours, theirs = (results[kind] for kind in KINDS)
+    link, baseline = (results[kind] for kind in KINDS)
     megabytes, trips = workshop.plan.link_mb, workshop.plan.link_trips
     return [
         Row(
             "link, bytes/s",
             "B/s",
-            _column(ours, "bytes_per_s"),
-            _column(theirs, "bytes_per_s"),
+            _column(link, "bytes_per_s"),
+            _column(baseline, "bytes_per_s"),
             Reach("≥", 0.4),
             (f"{megabytes} MB in one response; baseline is blocking TLS sockets",),
         ),
         Row(
             "link, requests/s",
             "/s",
-            _column(ours, "requests_per_s"),
-            _column(theirs, "requests_per_s"),
+            _column(link, "requests_per_s"),
+            _column(baseline, "requests_per_s"),
             None,
             (f"{trips} sequential requests of 64 bytes",),
         ),
-        Row("link, requests/s, 32 concurrent", "/s", _column(ours, "at_once_per_s")),
+        Row("link, requests/s, 32 concurrent", "/s", _column(link, "at_once_per_s")),
     ]
 
 
@@ -53,7 +53,7 @@ def _column(results: list[dict[str, float]], name: str) -> tuple[float, ...]:
 
 @contextmanager
 def _serving(workshop: Workshop, kind: str) -> Iterator[int]:
-    """The port of the one that serves."""
+    """Run a server of this kind for the duration of the block, and yield its port."""
     arguments = python("-m", "simulations.bench.link_peer", "serve", kind, str(workshop.disk))
     environ, cores = workshop.environ(), workshop.server_cores
     with Child(arguments, directory=ROOT, environ=environ, deadline=LIFE * 2, cores=cores) as child:

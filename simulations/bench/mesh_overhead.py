@@ -1,4 +1,4 @@
-"""What it costs to be in a mesh: against the same node that is in none. All nodes are on this machine."""
+"""Benchmarks of the cost of being in a mesh, against the same node without one. All nodes are on this machine."""
 
 from __future__ import annotations
 
@@ -28,13 +28,13 @@ if TYPE_CHECKING:
     from simulations.bench.graphs import BuiltIn, Graph
     from simulations.bench.workspace import Workshop
 
-MEET: Final = 15.0  # seconds in which two nodes on one machine have met
-REQUEST_DEADLINE: Final = 60.0  # seconds
-KINDS: Final = (FileKind.INFO, FileKind.MOD, FileKind.ZIP)  # as go asks for them
+MEET: Final = 15.0  # Seconds for two nodes on one machine to connect.
+REQUEST_DEADLINE: Final = 60.0  # Seconds.
+KINDS: Final = (FileKind.INFO, FileKind.MOD, FileKind.ZIP)  # In the order in which the `go` command requests them.
 
 
 def cold_mesh_row(workshop: Workshop, graph: Graph, proxy: Proxy) -> Row:
-    """A real graph, nothing held anywhere; the neighbour does nothing but be asked."""
+    """Measure a real graph with all caches empty. The peer only responds to queries."""
     alone: list[float] = []
     meshed: list[float] = []
     for number in range(workshop.plan.cold_rounds):
@@ -46,7 +46,7 @@ def cold_mesh_row(workshop: Workshop, graph: Graph, proxy: Proxy) -> Row:
 
 
 def warm_mesh_row(workshop: Workshop, graph: Graph, proxy: Proxy) -> Row:
-    """All of a real graph held, and served to go."""
+    """Measure a real graph that is fully cached."""
     alone: list[float] = []
     meshed: list[float] = []
     for number in range(workshop.plan.warm_rounds):
@@ -54,13 +54,13 @@ def warm_mesh_row(workshop: Workshop, graph: Graph, proxy: Proxy) -> Row:
             with _pair(workshop, proxy, in_mesh=in_mesh, data=store_for(workshop)) as pair:
                 pair.wait_proven(workshop.plan.proof_deadline)
                 through_node = Proxy(pair.url, proxy.gosumdb)
-                download(workshop, graph, through_node)  # not counted: fills the page cache
+                download(workshop, graph, through_node)  # Not counted: this fills the page cache.
                 (meshed if in_mesh else alone).append(download(workshop, graph, through_node))
     return Row("warm download with a peer / alone", "s", tuple(meshed), tuple(alone), Reach("≤", 1.03))
 
 
 def small_mesh_rows(workshop: Workshop, built_in: BuiltIn) -> list[Row]:
-    """Small modules one after the other, file by file: missed by all, and then held by the neighbour."""
+    """Measure small modules sequentially, file by file: first as a miss everywhere, then cached on the peer."""
     costs: list[float] = []
     hits: list[float] = []
     base: list[float] = []
@@ -73,24 +73,24 @@ def small_mesh_rows(workshop: Workshop, built_in: BuiltIn) -> list[Row]:
         costs.append(median(missed) - median(alone))
         with _neighbour_with_all(workshop, built_in.proxy) as node:
             hits.append(median(_modules(node)))
-    of_three = "p50 of .info, .mod and zip together"
-    without = f"p50 per file; {amount(median(base), 'ms')} without a peer"
+    hit_note = "p50 of .info, .mod and zip together"
+    miss_note = f"p50 per file; {amount(median(base), 'ms')} without a peer"
     return [
-        Row("peer overhead per cache miss", "ms", tuple(costs), (), Reach("≤", 0.010), (without,)),
+        Row("peer overhead per cache miss", "ms", tuple(costs), (), Reach("≤", 0.010), (miss_note,)),
         Row(
             "small module from a peer",
             "ms",
             tuple(hits),
             (),
             Reach("≤", 0.025),
-            (of_three,),
+            (hit_note,),
         ),
     ]
 
 
 @contextmanager
 def _pair(workshop: Workshop, proxy: Proxy, *, in_mesh: bool, data: Path | None = None) -> Iterator[BenchNode]:
-    """A node, on `data` or on nothing, that has met one that holds nothing; or the same node in no mesh."""
+    """Run a node on `data` or an empty directory, either connected to a peer with an empty cache or with no mesh."""
     with ExitStack() as stack:
         fresh = workshop.disk / "meshed"
         if not in_mesh:
@@ -108,7 +108,7 @@ def _pair(workshop: Workshop, proxy: Proxy, *, in_mesh: bool, data: Path | None 
 
 @contextmanager
 def _neighbour_with_all(workshop: Workshop, proxy: Proxy) -> Iterator[BenchNode]:
-    """An empty node whose neighbour has all small modules, proven."""
+    """Run an empty node whose peer has all the small modules cached and verified."""
     with running_node(workshop, _emptied(workshop.disk / "neighbour"), proxy, peers=()) as holder:
         _files(holder)
         holder.wait_proven(workshop.plan.proof_deadline)
@@ -130,17 +130,17 @@ def _wait_met(node: BenchNode) -> None:
         if time.monotonic() - start > MEET:
             raise BenchFailed("the two local nodes did not find each other")
         time.sleep(0.1)
-    time.sleep(2.0)  # until what only a new node waits for is over
+    time.sleep(2.0)  # Wait out the delays that apply only to a new node.
 
 
 @dataclass(slots=True)
 class _Client:
-    """One connection, as go keeps it."""
+    """A client that reuses one connection, as the `go` command does."""
 
     node: BenchNode
 
     def seconds(self, modules: list[ModuleVersion]) -> Iterator[list[float]]:
-        """For each module, what each of its files took."""
+        """Yield, for each module, the seconds that each of its files took."""
         address = urlsplit(self.node.url)
         connection = HTTPConnection(address.hostname or "", address.port, timeout=REQUEST_DEADLINE)
         try:
@@ -152,10 +152,10 @@ class _Client:
     def _one(self, connection: HTTPConnection, path: str, key: FileKey) -> float:
         start = time.monotonic()
         connection.request("GET", f"{path.rstrip('/')}/{key.url_path}")
-        answer = connection.getresponse()
-        answer.read()
-        if answer.status != 200:
-            raise BenchFailed(f"{key}: {answer.status}")
+        response = connection.getresponse()
+        response.read()
+        if response.status != 200:
+            raise BenchFailed(f"{key}: {response.status}")
         return time.monotonic() - start
 
 

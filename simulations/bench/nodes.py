@@ -1,4 +1,4 @@
-"""A node under measurement: `p2pmods up` as a child process, as a user starts it."""
+"""A node under measurement: `p2pmods up` as a child process, started as a user would."""
 
 from __future__ import annotations
 
@@ -20,15 +20,15 @@ if TYPE_CHECKING:
     from p2pmods.cli.client.control_api import RunningNode
     from simulations.bench.process_usage import Usage
 
-NODE_LIFE: Final = 3600.0  # seconds
-SECRET: Final = "be" * 32  # of the swarm that the nodes are in, when they are in one
-JOIN: Final = 10.0  # seconds from `ready` until it is in its swarm
-POLL: Final = 0.1  # seconds between two looks at the status
+NODE_LIFE: Final = 3600.0  # Seconds.
+SECRET: Final = "be" * 32  # The secret of the nodes' swarm, if they are in one.
+JOIN: Final = 10.0  # Seconds from `ready` until the node has joined its swarm.
+POLL: Final = 0.1  # Seconds between status checks.
 
 
 @dataclass(frozen=True, slots=True)
 class BenchNode:
-    """`ready_after` is seconds from the start of the process to its `ready` line."""
+    """A running node. `ready_after` is the seconds from the start of the process to its `ready` line."""
 
     data: Path
     url: str
@@ -37,7 +37,7 @@ class BenchNode:
 
     @property
     def modules(self) -> Path:
-        """Its store, in the layout that `GOPROXY=file://` and any file server can serve."""
+        """The node's store, in the layout that `GOPROXY=file://` and any file server can serve."""
         return self.data / "modules"
 
     def usage(self) -> Usage | None:
@@ -48,12 +48,12 @@ class BenchNode:
         return status
 
     def peers(self) -> list[dict[str, Any]]:
-        """As `p2pmods peers --json` lists them."""
+        """Return the peers as `p2pmods peers --json` lists them."""
         peers: list[dict[str, Any]] = self._running().get("peers")["peers"]
         return peers
 
     def peer_address(self) -> str:
-        """Where other nodes find it, once it is in its swarm."""
+        """Wait until the node has joined its swarm, and return its peer address."""
         start = time.monotonic()
         while (peer := json.loads((self.data / NODE_FILE).read_bytes())["peer"]) is None:
             if time.monotonic() - start > JOIN:
@@ -68,10 +68,10 @@ class BenchNode:
         return running
 
     def wait_proven(self, seconds: float) -> float:
-        """Seconds until nothing was unproven; infinite when some is after `seconds`."""
+        """Return the seconds until all files were verified, or infinity if that takes longer than `seconds`."""
         start = time.monotonic()
         while True:
-            unproven = self.status()["held"]["unproven"]  # None until the first scan has ended
+            unproven = self.status()["held"]["unproven"]  # None until the first scan has finished.
             waited = time.monotonic() - start
             if unproven == 0:
                 return waited
@@ -90,9 +90,9 @@ def running_node(
     peers: tuple[str, ...] | None = None,
     program: tuple[str, ...] = ("-m", "p2pmods"),
 ) -> Iterator[BenchNode]:
-    """A node with this upstream and no module cache; GOPATH and the like it asks of `go env`.
+    """Run a node with this upstream and no module cache. It gets GOPATH and similar settings from `go env`.
 
-    In no swarm when `peers` is None, else in one that begins with these addresses.
+    If `peers` is None, the node has no mesh. Otherwise it joins a swarm through these addresses.
     """
     settings = ["--data", str(data), "--listen", "127.0.0.1:0", "--module-cache", "off"]
     settings += ["--no-mesh"] if peers is None else ["--mesh", "--no-mdns", "--peer-listen", "127.0.0.1:0"]

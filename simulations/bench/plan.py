@@ -1,4 +1,4 @@
-"""How much is done: rounds, sizes, deadlines. Two plans: the full one, and the quick one for CI."""
+"""The rounds, sizes and deadlines of the benchmarks. There is a full plan, and a quick one for CI."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Final
 
 @dataclass(frozen=True, slots=True)
 class Distance:
-    """To an upstream: the round trip in ms, and the Mbit/s that all connections share; measured in so many rounds."""
+    """The path to an upstream: its round trip in ms, its shared bandwidth in Mbit/s, and the rounds to measure."""
 
     round_trip: int
     mbit: int
@@ -17,7 +17,7 @@ class Distance:
 
 @dataclass(frozen=True, slots=True)
 class BenchPlan:
-    """Rounds of each row; sizes in MB (of 10^6 bytes)."""
+    """The number of rounds for each benchmark, and its sizes in MB (10^6 bytes)."""
 
     quick: bool
     cold_rounds: int
@@ -26,13 +26,13 @@ class BenchPlan:
     load_seconds: float
     hash_rounds: int
     start_rounds: int
-    large_mb: int = 40  # the zip of the throughput row, and the one that 64 clients want
+    large_mb: int = 40  # The zip for the throughput benchmark, which 64 clients also request at once.
     huge_mb: int = 400
-    link_mb: int = 1000  # through one link
-    link_trips: int = 5000  # small questions over one link
+    link_mb: int = 1000  # Sent over one link.
+    link_trips: int = 5000  # Small requests over one link.
     download_deadline: float = 600.0
-    proof_deadline: float = 180.0  # until nothing is unproven
-    held: tuple[int, ...] = (1_000, 10_000, 100_000)  # module versions
+    proof_deadline: float = 180.0  # For all files to be verified.
+    held: tuple[int, ...] = (1_000, 10_000, 100_000)  # Cache sizes, in module versions.
     far: tuple[Distance, ...] = (
         Distance(0, 500, rounds=5),
         Distance(20, 500, rounds=5),

@@ -1,4 +1,4 @@
-"""What a process has cost so far, from /proc: CPU seconds and resident memory. Elsewhere than on Linux: None."""
+"""A process's CPU time and resident memory, read from /proc on Linux."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 
 @dataclass(frozen=True, slots=True)
 class Usage:
-    """CPU seconds of all threads since the process began; bytes of resident memory now, and at the worst."""
+    """CPU seconds of all threads since the process started, and its current and peak resident memory in bytes."""
 
     cpu: float
     resident: int
@@ -17,7 +17,7 @@ class Usage:
 
 
 def read_usage(pid: int) -> Usage | None:
-    """None where there is no /proc, and for a process that is gone."""
+    """Return the usage of a process, or None if there is no /proc or the process is gone."""
     directory = Path("/proc") / str(pid)
     try:
         stat = (directory / "stat").read_text(encoding="utf-8", errors="replace")
@@ -28,9 +28,9 @@ def read_usage(pid: int) -> Usage | None:
 
 
 def parse_usage(stat: str, status: str, ticks_per_second: int) -> Usage | None:
-    """From the text of /proc/PID/stat and /proc/PID/status; None for a zombie, which has no memory any more."""
-    after_name = stat.rpartition(")")[2].split()  # the name may hold spaces and parentheses
-    user, system = int(after_name[11]), int(after_name[12])  # utime and stime, fields 14 and 15 of proc(5)
+    """Parse the text of /proc/PID/stat and /proc/PID/status. Return None for a zombie, which has no memory."""
+    after_name = stat.rpartition(")")[2].split()  # The name may contain spaces and parentheses.
+    user, system = int(after_name[11]), int(after_name[12])  # utime and stime, fields 14 and 15 in proc(5).
     sizes = dict(line.split(":", 1) for line in status.splitlines() if ":" in line)
     if "VmRSS" not in sizes or "VmHWM" not in sizes:
         return None

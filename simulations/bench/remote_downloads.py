@@ -1,4 +1,4 @@
-"""`go mod download` from far upstreams: go alone, through a fresh node, and through other proxies."""
+"""Benchmarks of `go mod download` from distant upstreams: directly, through a new node, and through other proxies."""
 
 from __future__ import annotations
 
@@ -35,25 +35,25 @@ if TYPE_CHECKING:
 DIRECT: Final = "direct"
 NODE: Final = "node"
 RUN: Final = "run"
-LISTEN: Final = ("127.0.0.1", 3080)  # of other proxies, in a namespace of their own
-START: Final = 30.0  # seconds until another proxy accepts connections
+LISTEN: Final = ("127.0.0.1", 3080)  # Where other proxies listen, inside the benchmark's own namespace.
+START: Final = 30.0  # Seconds for another proxy to accept connections.
 
 
 @dataclass(frozen=True, slots=True)
 class Bytes:
-    """Of module files: what a node had fetched once all was proven, and what go had asked it for."""
+    """Bytes of module files that a node had downloaded once all were verified, and that `go` had requested."""
 
     fetched: int
     asked: int
 
     def __str__(self) -> str:
-        in_vain = max(0, self.fetched - self.asked)
-        return " / ".join(f"{size / 1e6:.1f}" for size in (self.fetched, self.asked, in_vain))
+        unused = max(0, self.fetched - self.asked)
+        return " / ".join(f"{size / 1e6:.1f}" for size in (self.fetched, self.asked, unused))
 
 
 @dataclass(frozen=True, slots=True)
 class FarRow:
-    """One graph from one distance: by way, the seconds of each round and the node's bytes in the last."""
+    """The results for one graph at one distance: per mode, each round's seconds and the last round's bytes."""
 
     graph: str
     distance: Distance
@@ -62,9 +62,9 @@ class FarRow:
     failures: list[str] = field(default_factory=list)
 
     def ratio(self, way: str) -> float | None:
-        """Median over the median of going direct; None when either could not be measured."""
-        ours, direct = self.seconds[way], self.seconds[DIRECT]
-        return median(ours) / median(direct) if ours and direct else None
+        """Return the median time of `mode` over that of a direct download, or None if either was not measured."""
+        times, direct = self.seconds[way], self.seconds[DIRECT]
+        return median(times) / median(direct) if times and direct else None
 
     def as_json(self) -> dict[str, object]:
         return {
@@ -72,42 +72,42 @@ class FarRow:
             "round_trip_ms": self.distance.round_trip,
             "mbit": self.distance.mbit,
             "seconds": self.seconds,
-            "ratio": {way: self.ratio(way) for way in self.seconds},
-            "bytes": {way: {"fetched": each.fetched, "asked": each.asked} for way, each in self.bytes.items()},
+            "ratio": {mode: self.ratio(mode) for mode in self.seconds},
+            "bytes": {mode: {"fetched": sizes.fetched, "asked": sizes.asked} for mode, sizes in self.bytes.items()},
             "failures": self.failures,
         }
 
 
 def far_rows(workshop: Workshop, graphs: Sequence[Graph], proxy: Proxy, others: Sequence[str]) -> list[FarRow]:
-    """`proxy` is asked once for everything; `others` are commands of other proxies.
+    """Measure every graph at every distance in every mode.
 
-    In each round every graph and distance has its turn, and there every way. One that fails does not keep the others
-    from being measured.
+    Everything is copied from `proxy` once. `others` are commands that start other proxies. Each round covers all
+    combinations, and one failure does not stop the rest.
     """
     for name in TOOLS:
         build_tool(workshop, name)
     copies = {graph.name: copy_upstream(workshop, graph, proxy, has_all_zips=bool(others)) for graph in graphs}
-    ways: dict[str, _Way] = {DIRECT: _direct, NODE: _through_node, RUN: _through_run}
-    ways |= {proxy_name(command): partial(_through_other, command) for command in others}
+    modes: dict[str, _Way] = {DIRECT: _direct, NODE: _through_node, RUN: _through_run}
+    modes |= {proxy_name(command): partial(_through_other, command) for command in others}
     far = Proxy(URL, proxy.gosumdb)
-    turns = [
-        (graph, FarRow(graph.name, distance, {way: [] for way in ways}))
+    cases = [
+        (graph, FarRow(graph.name, distance, {mode: [] for mode in modes}))
         for graph in graphs
         for distance in workshop.plan.far
     ]
     for number in range(max(distance.rounds for distance in workshop.plan.far)):
-        for graph, row in turns:
-            for way, measure in ways.items() if number < row.distance.rounds else ():
+        for graph, row in cases:
+            for mode, measure in modes.items() if number < row.distance.rounds else ():
                 try:
-                    with far_upstream(workshop, copies[graph.name], row.distance) as there:
-                        row.seconds[way].append(measure(there, graph, far, row))
-                    said = amount(row.seconds[way][-1], "s")
+                    with far_upstream(workshop, copies[graph.name], row.distance) as remote:
+                        row.seconds[mode].append(measure(remote, graph, far, row))
+                    outcome = amount(row.seconds[mode][-1], "s")
                 except (BenchFailed, P2pmodsError, OSError) as error:
-                    row.failures.append(f"{way}: {error}")
-                    said = str(error)
+                    row.failures.append(f"{mode}: {error}")
+                    outcome = str(error)
                 where = f"{graph.name}, {row.distance.round_trip} ms, {row.distance.mbit} Mbit/s"
-                print(f"bench: {where}, {way}: {said}", file=sys.stderr, flush=True)  # all of it takes an hour
-    return [row for _, row in turns]
+                print(f"bench: {where}, {mode}: {outcome}", file=sys.stderr, flush=True)  # A full run takes an hour.
+    return [row for _, row in cases]
 
 
 def _direct(workshop: Workshop, graph: Graph, proxy: Proxy, _: FarRow) -> float:
@@ -126,7 +126,7 @@ def _through_run(workshop: Workshop, graph: Graph, proxy: Proxy, row: FarRow) ->
 
 @contextmanager
 def _fresh_node(workshop: Workshop, proxy: Proxy, row: FarRow, way: str) -> Iterator[BenchNode]:
-    """One that holds nothing. What it has fetched once all is proven is noted in the row."""
+    """Run a node with an empty cache. Afterward, record in `row` how much it has downloaded."""
     with (
         tempfile.TemporaryDirectory(dir=workshop.disk) as directory,
         running_node(workshop, Path(directory), proxy) as node,
@@ -134,34 +134,34 @@ def _fresh_node(workshop: Workshop, proxy: Proxy, row: FarRow, way: str) -> Iter
         yield node
         node.wait_proven(workshop.plan.proof_deadline)
         status = node.status()
-        asked = sum(traffic["bytes"] for traffic in status["traffic"].values())
-        row.bytes[way] = Bytes(status["held"]["bytes"], asked)
+        requested = sum(traffic["bytes"] for traffic in status["traffic"].values())
+        row.bytes[way] = Bytes(status["held"]["bytes"], requested)
 
 
 def _through_other(command: str, workshop: Workshop, graph: Graph, proxy: Proxy, _: FarRow) -> float:
-    """Another proxy, which holds nothing."""
+    """Measure another proxy, with an empty cache."""
     host, port = LISTEN
     with tempfile.TemporaryDirectory(dir=workshop.disk) as data:
         for name, value in {"listen": f"{host}:{port}", "upstream": URL, "data": data}.items():
             command = command.replace(f"{{{name}}}", value)
         environ = workshop.environ(proxy, GOMODCACHE=f"{data}/modcache")
-        shell = ["sh", "-c", f"exec >&2; {command}"]  # its output is read only when it fails
+        shell = ["sh", "-c", f"exec >&2; {command}"]  # Its output is read only if it fails.
         with Child(shell, directory=ROOT, environ=environ, deadline=workshop.plan.download_deadline + START) as child:
             _wait_for(child)
-            # Where the proxy does not pass the checksum database on, go asks it at the upstream.
+            # If the proxy does not serve the checksum database, the `go` command gets that from the upstream.
             name = proxy.gosumdb.partition("+")[0]
             return download(workshop, graph, Proxy(f"http://{host}:{port}", f"{proxy.gosumdb} {URL}/sumdb/{name}"))
 
 
 def _wait_for(child: Child) -> None:
-    """Until another proxy accepts connections."""
+    """Wait until another proxy accepts connections."""
     while True:
         try:
             socket.create_connection(LISTEN).close()
         except OSError as error:
             if time.monotonic() - child.started > START:
                 child.kill()
-                child.finish()  # raises with its last words
+                child.finish()  # This raises BenchFailed with the last line of its output.
                 raise BenchFailed(f"the other proxy is not listening on {LISTEN[0]}:{LISTEN[1]}") from error
             time.sleep(POLL)
         else:
@@ -169,24 +169,24 @@ def _wait_for(child: Child) -> None:
 
 
 def proxy_name(command: str) -> str:
-    """The column of another proxy: `goproxy` for `/opt/bin/goproxy server --address {listen}`."""
+    """Return the column name for a proxy: `goproxy` for `/opt/bin/goproxy server --address {listen}`."""
     return Path(shlex.split(command)[0]).name
 
 
 def format_far(rows: Sequence[FarRow]) -> str:
-    """Medians in seconds, each way beside its ratio to going direct; then what failed."""
-    ways = list(rows[0].seconds)
-    heads = ["graph", "round trip", "Mbit/s", *(head for way in ways for head in (way, "ratio"))]
-    heads.remove("ratio")  # of going direct to itself
-    lines = [[*heads, f"MB, {NODE}", f"MB, {RUN}"]]
+    """Format the median seconds of each mode with its ratio to a direct download, followed by any failures."""
+    modes = list(rows[0].seconds)
+    headings = ["graph", "round trip", "Mbit/s", *(head for mode in modes for head in (mode, "ratio"))]
+    headings.remove("ratio")  # A direct download has no ratio to itself.
+    lines = [[*headings, f"MB, {NODE}", f"MB, {RUN}"]]
     for row in rows:
         line = [row.graph, f"{row.distance.round_trip} ms", str(row.distance.mbit)]
-        for way, seconds in row.seconds.items():
+        for mode, seconds in row.seconds.items():
             line.append(amount(median(seconds), "s") if seconds else "failed")
-            if way != DIRECT:
-                ratio = row.ratio(way)
+            if mode != DIRECT:
+                ratio = row.ratio(mode)
                 line.append("" if ratio is None else f"{ratio:.2f}")
-        lines.append([*line, *(str(row.bytes.get(way, "")) for way in (NODE, RUN))])
+        lines.append([*line, *(str(row.bytes.get(mode, "")) for mode in (NODE, RUN))])
     failures = [f"{row.graph}, {row.distance.round_trip} ms, {failure}" for row in rows for failure in row.failures]
     return "\n".join(
         [align(lines), "MB: downloaded by the node / requested by go / prefetched but unused", *failures]

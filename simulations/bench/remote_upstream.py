@@ -1,8 +1,8 @@
-"""A module proxy far away: what a graph needs, on local disk, behind a wire with a delay and a rate.
+"""A distant module proxy: a graph's files on the local disk, behind a link with a delay and a rate limit.
 
     go and node, 192.31.196.10 ── gonetem ── gomodserver, 192.31.196.9
 
-Each end is a network namespace with the system's own TCP, so handshakes, slow start and HTTP/2 cost what they cost
+Each end is a network namespace with the system's own TCP, so handshakes, slow start and HTTP/2 cost what they would
 over a real distance.
 """
 
@@ -31,17 +31,18 @@ if TYPE_CHECKING:
 
 URL: Final = f"https://{UPSTREAM}"
 TOOLS: Final = ("gonetem", "gomodserver")
-LIFE: Final = 3600.0  # seconds that a distance may be open
+LIFE: Final = 3600.0  # Seconds that the tools may run.
 _CLIENT: Final = "192.31.196.10"
 
 
 def copy_upstream(workshop: Workshop, graph: Graph, proxy: Proxy, *, has_all_zips: bool) -> Path:
-    """All that the graph's go.sum names, and the checksum database's records and tiles for it, from `proxy`.
+    """Copy from `proxy` all files that the graph's go.sum lists, with their checksum database records and tiles.
 
-    `has_all_zips`: also of versions of which it names the go.mod only, as some proxies fetch all files of a version.
+    With `has_all_zips`, this includes the zips of versions for which only the go.mod is listed, because some proxies
+    fetch all files of a version.
 
-    go itself fetches them, and its module cache has the layout of a proxy. It asks the database only for what no
-    go.sum lists, so it is not shown the graph's.
+    The `go` command does the download, since its module cache has the layout of a proxy. It queries the database only
+    for files that no go.sum lists, so it is not given the graph's go.sum.
     """
     modules = Path(tempfile.mkdtemp(prefix="upstream-", dir=workshop.disk)) / "modules"
     lines = [line.split() for line in (graph.directory / "go.sum").read_text().splitlines()]
@@ -64,9 +65,9 @@ def copy_upstream(workshop: Workshop, graph: Graph, proxy: Proxy, *, has_all_zip
 
 @contextmanager
 def far_upstream(workshop: Workshop, modules: Path, distance: Distance) -> Iterator[Workshop]:
-    """Within the block this thread and its children reach URL, which serves `modules`, and nothing else.
+    """Within the block, let this thread and its children reach only URL, which serves `modules`.
 
-    Yields the workshop whose children trust its certificate.
+    Yields a workspace whose children trust the server's certificate.
     """
     near, far = (f"p2pbench-{os.getpid()}-{end}" for end in ("near", "far"))
     client, server = Host(near, _CLIENT), Host(far, UPSTREAM)

@@ -1,4 +1,6 @@
-"""Requests and bytes a second of a node against Go's own file server, both on one processor, over the same files."""
+"""Benchmarks of a node's request rate and throughput against Go's file server, on one processor and the same
+files.
+"""
 
 from __future__ import annotations
 
@@ -29,39 +31,39 @@ if TYPE_CHECKING:
 _Results = list[dict[str, float]]
 
 CLIENTS: Final = 64
-MAX_URLS: Final = 200  # on one command line
+MAX_URLS: Final = 200  # URLs on one command line.
 SMALL_CONNECTIONS: Final = 8
 ZIP_CONNECTIONS: Final = 2
-REQUEST_DEADLINE: Final = 120.0  # seconds between two bytes
+REQUEST_DEADLINE: Final = 120.0  # Seconds between two bytes.
 SERVER_LIFE: Final = 600.0
 _CHUNK: Final = 1 << 20
 
 
 @dataclass(frozen=True, slots=True)
 class BenchServer:
-    """What is put under load: its URL and its process."""
+    """A server under load: its URL and its process."""
 
     url: str
     child: Child
 
 
 def small_rows(workshop: Workshop, proxy: Proxy) -> list[Row]:
-    """The `.mod` and `.info` files of the graph."""
+    """Measure the request rate for the graph's `.mod` and `.info` files."""
     with (
         running_node(workshop, store_for(workshop), proxy, cores=workshop.server_cores) as node,
         file_server(workshop, node.modules) as server,
     ):
         node.wait_proven(workshop.plan.proof_deadline)
         targets = small_targets(node.modules)
-        ours, theirs, cpu = _race(
+        node_results, baseline_results, cpu = _race(
             workshop, BenchServer(node.url, node.child), server, targets, ("-connections", str(SMALL_CONNECTIONS))
         )
-    figures = [[result["requests_per_s"] for result in results] for results in (ours, theirs)]
-    return [Row("metadata, requests/s", "/s", tuple(figures[0]), tuple(figures[1]), Reach("≥", 0.62), cpu)]
+    rates = [[result["requests_per_s"] for result in results] for results in (node_results, baseline_results)]
+    return [Row("metadata, requests/s", "/s", tuple(rates[0]), tuple(rates[1]), Reach("≥", 0.62), cpu)]
 
 
 def zip_rows(workshop: Workshop, proxy: Proxy) -> list[Row]:
-    """64 clients want one large zip that the node lacks; then it is served as fast as it can."""
+    """Let 64 clients request one large uncached zip, then measure the throughput for that zip."""
     target = _target(LARGE)
     with (
         running_node(workshop, workshop.disk / "zips", proxy, cores=workshop.server_cores) as node,
@@ -70,45 +72,47 @@ def zip_rows(workshop: Workshop, proxy: Proxy) -> list[Row]:
         rows = [_crowd(node, proxy, target)]
         node.wait_proven(workshop.plan.proof_deadline)
         arguments = ("-discard", "-connections", str(ZIP_CONNECTIONS))
-        ours, theirs, cpu = _race(workshop, BenchServer(node.url, node.child), server, [target], arguments)
-    figures = [[result["bytes_per_s"] for result in results] for results in (ours, theirs)]
-    what = f"{workshop.plan.large_mb} MB zip, bytes/s"
-    return [*rows, Row(what, "B/s", tuple(figures[0]), tuple(figures[1]), Reach("≥", 1.3), cpu)]
+        node_results, baseline_results, cpu = _race(
+            workshop, BenchServer(node.url, node.child), server, [target], arguments
+        )
+    rates = [[result["bytes_per_s"] for result in results] for results in (node_results, baseline_results)]
+    name = f"{workshop.plan.large_mb} MB zip, bytes/s"
+    return [*rows, Row(name, "B/s", tuple(rates[0]), tuple(rates[1]), Reach("≥", 1.3), cpu)]
 
 
 def _crowd(node: BenchNode, proxy: Proxy, target: str) -> Row:
-    """All 64 ask before the upstream has answered the first."""
+    """Count the upstream requests when all 64 clients ask before the upstream has responded."""
     start = time.monotonic()
     with ThreadPoolExecutor(CLIENTS) as pool:
         sizes = set(pool.map(lambda _: read_all(node.url + target), range(CLIENTS)))
-    took = time.monotonic() - start
+    duration = time.monotonic() - start
     if len(sizes) != 1:
         raise BenchFailed(f"clients got {len(sizes)} different lengths of one zip")
-    asked = float(read_text(f"{proxy.goproxy}{COUNT}{target}"))
-    notes = (f"upstream requests; all served after {took:.1f} s",)
-    return Row(f"{CLIENTS} clients, one uncached zip", "", (asked,), (), Reach("=", 1), notes)
+    requests = float(read_text(f"{proxy.goproxy}{COUNT}{target}"))
+    notes = (f"upstream requests; all served after {duration:.1f} s",)
+    return Row(f"{CLIENTS} clients, one uncached zip", "", (requests,), (), Reach("=", 1), notes)
 
 
 def huge_rows(workshop: Workshop, proxy: Proxy) -> list[Row]:
-    """Peak memory while a zip of the largest kind comes in, is checked and is served."""
-    what, reach = f"memory, {workshop.plan.huge_mb} MB zip", Reach("≤", 130e6)
+    """Measure peak memory while a very large zip is downloaded, checked and served."""
+    name, target = f"memory, {workshop.plan.huge_mb} MB zip", Reach("≤", 130e6)
     with running_node(workshop, workshop.disk / "huge", proxy) as node:
         start = time.monotonic()
         size = read_all(node.url + _target(HUGE))
-        took = time.monotonic() - start
+        duration = time.monotonic() - start
         if read_all(node.url + _target(HUGE)) != size:
             raise BenchFailed("the huge zip had a different length the second time")
         node.wait_proven(workshop.plan.proof_deadline)
         usage = node.usage()
     if usage is None:
-        return [Row(what, reach=reach, failed="needs Linux's /proc")]
-    notes = (f"peak RSS; downloaded, checked and served in {took:.1f} s, node CPU {usage.cpu:.1f} s",)
-    return [Row(what, "MB", (float(usage.peak),), (), reach, notes)]
+        return [Row(name, reach=target, failed="needs Linux's /proc")]
+    notes = (f"peak RSS; downloaded, checked and served in {duration:.1f} s, node CPU {usage.cpu:.1f} s",)
+    return [Row(name, "MB", (float(usage.peak),), (), target, notes)]
 
 
 @contextmanager
 def file_server(workshop: Workshop, directory: Path) -> Iterator[BenchServer]:
-    """Go's net/http file server over `directory`."""
+    """Run Go's net/http file server on `directory`."""
     arguments = [workshop.tool("gofileserver"), "-dir", str(directory)]
     environ, cores = workshop.environ(), workshop.server_cores
     with Child(arguments, directory=ROOT, environ=environ, deadline=SERVER_LIFE, cores=cores) as child:
@@ -116,7 +120,7 @@ def file_server(workshop: Workshop, directory: Path) -> Iterator[BenchServer]:
 
 
 def small_targets(modules: Path) -> list[str]:
-    """URL paths of small files in the store, spread evenly over it, percent-encoded as go sends them."""
+    """Return the URL paths of an even sample of the store's metadata files, percent-encoded as `go` sends them."""
     files = sorted(path for kind in ("mod", "info") for path in modules.rglob(f"@v/*.{kind}"))
     if not files:
         raise BenchFailed("the cache has no metadata files: the cold download did not run")
@@ -131,23 +135,23 @@ def _target(module: ModuleVersion) -> str:
 def _race(
     workshop: Workshop, node: BenchServer, other: BenchServer, targets: Sequence[str], arguments: Sequence[str]
 ) -> tuple[_Results, _Results, tuple[str, ...]]:
-    """What goload says of the node and of the other in each round, and notes on the processors' part in it."""
+    """Run goload against both servers. Return each one's results per round, and notes on their CPU use."""
     for server in (node, other):
-        _load(workshop, server, targets, ("-duration", "200ms", *arguments))  # not counted: fills caches
+        _load(workshop, server, targets, ("-duration", "200ms", *arguments))  # Not counted: this fills the caches.
     arguments = ("-duration", f"{workshop.plan.load_seconds}s", *arguments)
-    ours: _Results = []
-    theirs: _Results = []
+    node_results: _Results = []
+    baseline_results: _Results = []
     before = node.child.usage(), other.child.usage()
     for _ in range(workshop.plan.load_rounds):
-        ours.append(_load(workshop, node, targets, arguments))
-        theirs.append(_load(workshop, other, targets, arguments))
-    costs = (_cpu(node, before[0], ours), _cpu(other, before[1], theirs))
+        node_results.append(_load(workshop, node, targets, arguments))
+        baseline_results.append(_load(workshop, other, targets, arguments))
+    costs = (_cpu(node, before[0], node_results), _cpu(other, before[1], baseline_results))
     one_core = "one CPU each for server and client" if workshop.load_cores else "CPUs shared"
-    return ours, theirs, (f"CPU per request: node {costs[0]}, baseline {costs[1]}", one_core)
+    return node_results, baseline_results, (f"CPU per request: node {costs[0]}, baseline {costs[1]}", one_core)
 
 
 def _cpu(server: BenchServer, before: Usage | None, results: _Results) -> str:
-    """CPU time of the server for one request."""
+    """Return the server's CPU time per request, formatted."""
     after = server.child.usage()
     if before is None or after is None:
         return "unknown"
@@ -166,12 +170,12 @@ def _load(
 
 
 def read_text(url: str) -> str:
-    """The body of a small 200 answer."""
+    """Return the body of a small 200 response."""
     return b"".join(_chunks(url)).decode()
 
 
 def read_all(url: str) -> int:
-    """Length of the body of a 200 answer, which is read and thrown away."""
+    """Read and discard the body of a 200 response, and return its length."""
     return sum(map(len, _chunks(url)))
 
 
@@ -180,10 +184,10 @@ def _chunks(url: str) -> Iterator[bytes]:
     connection = HTTPConnection(parts.hostname or "", parts.port, timeout=REQUEST_DEADLINE)
     try:
         connection.request("GET", parts.path)
-        answer = connection.getresponse()
-        if answer.status != 200:
-            raise BenchFailed(f"{url}: {answer.status} {answer.read(200)!r}")
-        while chunk := answer.read(_CHUNK):
+        response = connection.getresponse()
+        if response.status != 200:
+            raise BenchFailed(f"{url}: {response.status} {response.read(200)!r}")
+        while chunk := response.read(_CHUNK):
             yield chunk
     except (OSError, HTTPException) as error:
         raise BenchFailed(f"{url}: {type(error).__name__}: {error}") from error

@@ -1,4 +1,4 @@
-"""How long a person waits for `up` to be ready, and for `--help`."""
+"""Benchmarks of how long `p2pmods up` takes to be ready, and how long `p2pmods --help` takes."""
 
 from __future__ import annotations
 
@@ -18,16 +18,16 @@ HELP_DEADLINE: Final = 30.0
 
 
 def start_rows(workshop: Workshop, proxy: Proxy) -> list[Row]:
-    """On the store that the cold download filled. The first start is not counted: it compiles and fills caches."""
+    """Measure on the store that the cold download filled. The first start warms caches, and is not counted."""
     ready: list[float] = []
-    shown: list[float] = []
+    help_times: list[float] = []
     for _ in range(workshop.plan.start_rounds + 1):
         with running_node(workshop, store_for(workshop), proxy) as node:
             ready.append(node.ready_after)
-        shown.append(_help_seconds(workshop))
+        help_times.append(_help_seconds(workshop))
     return [
         Row("startup time", "ms", tuple(ready[1:]), (), Reach("≤", 1.0)),
-        Row("p2pmods --help", "ms", tuple(shown[1:]), (), Reach("≤", 0.25)),
+        Row("p2pmods --help", "ms", tuple(help_times[1:]), (), Reach("≤", 0.25)),
     ]
 
 

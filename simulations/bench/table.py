@@ -1,4 +1,4 @@
-"""Rows of the benchmark's one table: pure values, their medians, and how they are printed."""
+"""The rows of the benchmark's results table, their medians, and their formatting."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 HEADS: Final = ("benchmark", "node", "baseline", "ratio", "target", "result", "notes")
 
-_SCALES: Final = {  # unit → (divisor, digits, what is printed behind the number)
+_SCALES: Final = {  # Maps a unit to its divisor, decimal digits and suffix.
     "s": (1.0, 2, " s"),
     "ms": (1e-3, 0, " ms"),
     "µs": (1e-6, 0, " µs"),
@@ -25,7 +25,7 @@ _SCALES: Final = {  # unit → (divisor, digits, what is printed behind the numb
 
 @dataclass(frozen=True, slots=True)
 class Reach:
-    """The number to reach, for the ratio if there is one, else for the node's own median; `how` is ≤, ≥ or =."""
+    """A target for a row's ratio if it has one, and otherwise for the node's median. `operator` is ≤, ≥ or =."""
 
     how: str
     value: float
@@ -40,10 +40,10 @@ class Reach:
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """One line: what the node took in each round and, where there is one, what the other took in the same round.
+    """One benchmark: the node's value in each round, and optionally the baseline's in the same rounds.
 
-    Values are seconds, bytes, or counts, as `unit` (a key of the table above) says. A row with `failed` was not
-    measured, and that is why.
+    Values are seconds, bytes or counts, according to `unit`, a key of _SCALES. If `failed` is set, it says why the
+    row could not be measured.
     """
 
     what: str
@@ -62,24 +62,24 @@ class Row:
 
     @property
     def ratio(self) -> float | None:
-        """Median over median; None without a baseline."""
+        """The node's median over the baseline's, or None without a baseline."""
         return median(self.node) / median(self.against) if self.against else None
 
     @property
     def spread(self) -> tuple[float, float] | None:
-        """The smallest and the largest ratio of one round: how far the noise went."""
-        ratios = [ours / theirs for ours, theirs in zip(self.node, self.against, strict=False)]
+        """The smallest and the largest ratio of any round, which shows the noise."""
+        ratios = [node / other for node, other in zip(self.node, self.against, strict=False)]
         return (min(ratios), max(ratios)) if len(ratios) > 1 else None
 
     @property
     def is_reached(self) -> bool | None:
-        """None when nothing is to be reached, or nothing was measured."""
+        """Whether the target is met, or None if there is no target or nothing was measured."""
         if self.reach is None or self.failed:
             return None
         return self.reach.is_met(median(self.node) if self.ratio is None else self.ratio)
 
     def as_json(self) -> dict[str, object]:
-        """Every round; null for one that was never done."""
+        """Return the row with the values of all rounds. An infinite value becomes null."""
         return {
             "what": self.what,
             "unit": self.unit,
@@ -94,18 +94,18 @@ class Row:
 
 
 def amount(value: float, unit: str) -> str:
-    """`value` for a person: `amount(0.25, "ms")` is `250 ms`."""
-    divisor, digits, behind = _SCALES[unit]
-    return f"{value / divisor:,.{digits}f}{behind}" if math.isfinite(value) else "never"
+    """Format `value` for display: `format_amount(0.25, "ms")` is `250 ms`."""
+    divisor, digits, suffix = _SCALES[unit]
+    return f"{value / divisor:,.{digits}f}{suffix}" if math.isfinite(value) else "never"
 
 
 def format_table(rows: Sequence[Row]) -> str:
-    """Aligned text, one line a row, a ruler below the heads."""
+    """Return the rows as aligned text, with a rule below the headings."""
     return align([HEADS, *(_cells(row) for row in rows)])
 
 
 def align(cells: Sequence[Sequence[str]]) -> str:
-    """Lines of as many cells each, the first of them the heads."""
+    """Align lines that have the same number of cells. The first line has the headings."""
     widths = [max(len(line[column]) for line in cells) for column in range(len(cells[0]) - 1)]
     lines = ["  ".join([*map(str.ljust, line[:-1], widths), line[-1]]).rstrip() for line in cells]
     return "\n".join([lines[0], "-" * len(lines[0]), *lines[1:]])
@@ -114,18 +114,18 @@ def align(cells: Sequence[Sequence[str]]) -> str:
 def _cells(row: Row) -> tuple[str, ...]:
     if row.failed:
         return (row.what, "-", "-", "-", "-", "not measured", row.failed)
-    shown = {True: "pass", False: "MISSED", None: ""}[row.is_reached]
-    reach = f"{row.reach.how} {_reach_text(row, row.reach)}" if row.reach else ""
-    against = amount(median(row.against), row.unit) if row.against else ""
+    verdict = {True: "pass", False: "MISSED", None: ""}[row.is_reached]
+    target = f"{row.reach.how} {_reach_text(row, row.reach)}" if row.reach else ""
+    baseline = amount(median(row.against), row.unit) if row.against else ""
     ratio = "" if row.ratio is None else f"{row.ratio:.3f}"
     spread = [f"rounds {row.spread[0]:.2f}-{row.spread[1]:.2f}"] if row.spread else []
     return (
         row.what,
         amount(median(row.node), row.unit),
-        against,
+        baseline,
         ratio,
-        reach,
-        shown,
+        target,
+        verdict,
         "; ".join([*spread, *row.notes]),
     )
 

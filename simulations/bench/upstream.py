@@ -1,8 +1,8 @@
-"""A module proxy with its own checksum database, some milliseconds away, in a process of its own.
+"""A module proxy with its own checksum database and a response delay, as a separate process.
 
-`python -m simulations.bench.upstream DIR DELAY_MS LARGE_MB HUGE_MB` writes a go.mod and go.sum of its small modules
-to DIR, prints one line of JSON (`url`, `sumdb`), and serves until its standard input ends. `/-/count/<path>` answers
-how often `/<path>` was asked for.
+`python -m simulations.bench.upstream DIR DELAY_MS LARGE_MB HUGE_MB` writes a go.mod and go.sum for its small modules
+to DIR, prints one line of JSON (`url`, `sumdb`), and serves until its standard input is closed. `/-/count/<path>`
+returns how often `/<path>` was requested.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ LARGE: Final = ModuleVersion("example.org/bench/large", "v1.0.0")
 HUGE: Final = ModuleVersion("example.org/bench/huge", "v1.0.0")
 MODULES: Final = 40
 COUNT: Final = "/-/count"
-_BLOCK: Final = 8_000_000  # bytes of one file in a large zip
+_BLOCK: Final = 8_000_000  # Bytes of one file in a large zip.
 
 
 class CountingUpstream(FakeUpstream):
-    """Also tells over HTTP how often something was asked of it."""
+    """A FakeUpstream that also reports over HTTP how often a path was requested."""
 
     def answer(self, asked: FakeRequest) -> FakeResponse:
         if not asked.path.startswith(COUNT):
@@ -45,7 +45,7 @@ class CountingUpstream(FakeUpstream):
 
 
 class World:
-    """The upstream, its database, and the go.sum that says what is in it."""
+    """The upstream, its checksum database, and the go.sum lines of what is published there."""
 
     def __init__(self) -> None:
         self.log = ForkableLog("sum.example.org", "bench")
@@ -60,16 +60,16 @@ class World:
         self.sums += [f"{module.path} {module.version} {zip_h1}", f"{module.path} {module.version}/go.mod {mod_h1}"]
 
     def publish_graph(self, directory: Path) -> None:
-        """Small modules, and the main module that needs them all."""
+        """Publish the small modules, and write a main module that requires them all to `directory`."""
         modules = small_modules()
         for number, module in enumerate(modules):
             self.publish(module, go_mod(module.path), _small_zip(module, number))
-        needs = "".join(f"\t{module.path} {module.version}\n" for module in modules)
-        (directory / "go.mod").write_bytes(go_mod("example.org/bench") + f"\nrequire (\n{needs})\n".encode())
+        requires = "".join(f"\t{module.path} {module.version}\n" for module in modules)
+        (directory / "go.mod").write_bytes(go_mod("example.org/bench") + f"\nrequire (\n{requires})\n".encode())
         (directory / "go.sum").write_text("\n".join([*self.sums, ""]), encoding="utf-8")
 
     def publish_large(self, module: ModuleVersion, megabytes: int) -> None:
-        """A zip that deflate cannot make smaller."""
+        """Publish a zip that deflate cannot compress."""
         content = random.Random(megabytes).randbytes(_BLOCK)
         packed = deflate(content)
         names = [f"{module}/data{number}.bin".encode() for number in range(megabytes * 1_000_000 // _BLOCK)]
@@ -79,25 +79,25 @@ class World:
 
 
 def small_modules() -> list[ModuleVersion]:
-    """What it publishes besides the large ones."""
+    """Return the small modules that the upstream publishes."""
     return [ModuleVersion(f"example.org/bench/m{number:02}", f"v1.{number}.0") for number in range(MODULES)]
 
 
 def go_mod(path: str) -> bytes:
-    """Of a module that needs nothing."""
+    """Return the go.mod of a module with no requirements."""
     return f"module {path}\n\ngo 1.21\n".encode()
 
 
 def _small_zip(module: ModuleVersion, seed: int) -> bytes:
-    """Fifty files of 8 kB that deflate to a third."""
+    """Return a zip of fifty 8 kB files that compress to a third of their size."""
     words = [f"word{number}" for number in range(500)]
-    chance = random.Random(seed)
-    files = {f"file{number}.go": " ".join(chance.choices(words, k=1000)).encode() for number in range(50)}
+    rng = random.Random(seed)
+    files = {f"file{number}.go": " ".join(rng.choices(words, k=1000)).encode() for number in range(50)}
     return make_module_zip(module, {"go.mod": go_mod(module.path), **files})
 
 
 def far_away(seconds: float) -> Fault:
-    """Answer honestly, after this long."""
+    """Return a fault that responds normally after a delay."""
 
     async def fault(exchange: Exchange) -> None:
         await trio.sleep(seconds)
@@ -107,13 +107,13 @@ def far_away(seconds: float) -> Fault:
 
 
 async def main(directory: Path, delay_ms: int, *, large_mb: int, huge_mb: int) -> None:
-    world = World()
-    world.publish_graph(directory)
-    world.publish_large(LARGE, large_mb)
-    world.publish_large(HUGE, huge_mb)
-    world.upstream.fault("", far_away(delay_ms / 1000))
-    async with world.upstream.running() as upstream:
-        print(json.dumps({"url": upstream.url, "sumdb": world.log.verifier_key}), flush=True)
+    publisher = World()
+    publisher.publish_graph(directory)
+    publisher.publish_large(LARGE, large_mb)
+    publisher.publish_large(HUGE, huge_mb)
+    publisher.upstream.fault("", far_away(delay_ms / 1000))
+    async with publisher.upstream.running() as upstream:
+        print(json.dumps({"url": upstream.url, "sumdb": publisher.log.verifier_key}), flush=True)
         await trio.to_thread.run_sync(sys.stdin.read, abandon_on_cancel=True)
 
 

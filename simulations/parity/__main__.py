@@ -26,17 +26,17 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
 
-AT_ONCE: Final = 4  # cells
-# Seconds more than go alone takes that are still no worse: machines are busy, and `run` starts a node.
+AT_ONCE: Final = 4  # Cells that run in parallel.
+# Extra seconds over `go` alone that do not count as worse: machines are busy, and `p2pmods run` starts a node.
 PATIENCE: Final = 30.0
-NOTABLE: Final = 5.0  # seconds more that are shown
-NAME: Final = 40  # characters
+NOTABLE: Final = 5.0  # Extra seconds from which the time is shown.
+NAME: Final = 40  # Characters.
 WIDTH: Final = 26
 _NOISE: Final = ("p2pmods: ", "hint: ", "go: downloading ", "go: added ")
 
 
 def is_worse(case: ParityCase, alone: Result, through: Result) -> bool:
-    """Whether go gets less through the node than alone, or what it must not get."""
+    """Return whether `go` does worse through the node than alone, or gets something that it must not."""
     if alone.status != 0:
         return case.denied and through.status == 0
     is_slower = not case.alone and through.seconds > 2 * alone.seconds + PATIENCE
@@ -44,7 +44,7 @@ def is_worse(case: ParityCase, alone: Result, through: Result) -> bool:
 
 
 def describe(alone: Result, through: Result) -> str:
-    """`ok`, the end of the error, or the first line that is not what go alone says."""
+    """Return the text of a cell: `ok`, the end of the error, or the first line that differs from `go` alone."""
     if through.status != 0:
         lines = [line for line in through.complaint.splitlines() if line.strip() and not line.startswith(_NOISE)]
         text = printable(lines[-1].strip() if lines else f"exit status {through.status}", 10_000)
@@ -56,14 +56,14 @@ def describe(alone: Result, through: Result) -> str:
 
 
 def show_row(case: ParityCase, outcomes: Mapping[Way, Result]) -> bool:
-    """Print it, and what was complained of where it is worse; whether it is anywhere."""
+    """Print a case's row, with the errors of any modes that are worse. Return whether there are any."""
     alone = outcomes[ALONE]
-    worse = [way for way in WAYS if is_worse(case, alone, outcomes[way])]
-    _print_cells(case.name, [("* " if way in worse else "") + describe(alone, outcomes[way]) for way in WAYS])
-    for way in worse:
+    worse = [mode for mode in WAYS if is_worse(case, alone, outcomes[mode])]
+    _print_cells(case.name, [("* " if mode in worse else "") + describe(alone, outcomes[mode]) for mode in WAYS])
+    for mode in worse:
         print(
-            f"  * {way.name}, {outcomes[way].seconds:.0f} s: "
-            + outcomes[way].complaint.strip().replace("\n", "\n    ")
+            f"  * {mode.name}, {outcomes[mode].seconds:.0f} s: "
+            + outcomes[mode].complaint.strip().replace("\n", "\n    ")
         )
     return bool(worse)
 
@@ -73,28 +73,28 @@ def _print_cells(name: str, cells: Sequence[str]) -> None:
 
 
 async def compare(sections: Mapping[str, Sequence[ParityCase]], base: Path, at_once: int) -> int:
-    """Run every case in every way and print the rows in order; how many are worse somewhere."""
+    """Run every case in every mode and print the rows in order. Return how many cases are worse in some mode."""
     cases = [case for section in sections.values() for case in section]
     outcomes: dict[ParityCase, dict[Way, Result]] = {case: {} for case in cases}
     done = {case: trio.Event() for case in cases}
-    places, worse = trio.Semaphore(at_once), 0
+    slots, worse = trio.Semaphore(at_once), 0
 
-    async def fill(case: ParityCase, way: Way, home: Path) -> None:
-        outcomes[case][way] = await try_case(case, way, home, authority)
-        places.release()
+    async def fill(case: ParityCase, mode: Way, home: Path) -> None:
+        outcomes[case][mode] = await try_case(case, mode, home, authority)
+        slots.release()
         if len(outcomes[case]) == len(WAYS):
             done[case].set()
 
     async def fill_all() -> None:
         for row, case in enumerate(cases):
-            for column, way in enumerate(WAYS):
-                await places.acquire()
-                nursery.start_soon(fill, case, way, base / f"{row}-{column}")
+            for column, mode in enumerate(WAYS):
+                await slots.acquire()
+                nursery.start_soon(fill, case, mode, base / f"{row}-{column}")
 
     async with open_outside(base) as authority, trio.open_nursery() as nursery:
         nursery.start_soon(fill_all)
         for title, section in sections.items():
-            _print_cells(title.upper(), [way.name for way in WAYS])
+            _print_cells(title.upper(), [mode.name for mode in WAYS])
             for case in section:
                 await done[case].wait()
                 worse += show_row(case, outcomes[case])
@@ -103,7 +103,7 @@ async def compare(sections: Mapping[str, Sequence[ParityCase]], base: Path, at_o
 
 
 def main(arguments: list[str]) -> int:
-    """0 when nothing is worse than go alone, 1 when something is, 2 where this cannot be seen."""
+    """Return 0 if nothing is worse than `go` alone, 1 if something is, and 2 if the check cannot run here."""
     parser = argparse.ArgumentParser(prog="python -m simulations.parity", description=__doc__)
     parser.add_argument(
         "--only", action="append", metavar="TEXT", help="run only sections or cases that contain TEXT"

@@ -1,4 +1,4 @@
-"""What go can do alone, and what must not be worse through the node. A case more is a few lines."""
+"""The parity cases: things that the `go` command can do alone, and that must not be worse through a node."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _ZIPS: Final = sorted((ROOT / "tests" / "gomod" / "zipcorpus" / "tools").glob("*
 
 
 def fails(part: str, fault: Fault, times: float = float("inf")) -> Step:
-    """From now on the proxy answers so what contains `part`."""
+    """Return a step after which the proxy applies `fault` to requests whose path contains `part`."""
     return lambda world: world.fault(part, fault, times)
 
 
@@ -119,7 +119,7 @@ _SSH: Final = (
 def _direct(
     name: str, version: str = "@v1.1.0", module: str = "widget", *, denied: bool = False, **go: str
 ) -> ParityCase:
-    """From version control; where the name says so, over an ssh that is a script."""
+    """Return a case that downloads from version control, through a fake ssh if the name starts with GIT_SSH."""
     files = {
         "ssh": _SSH,
         ".gitconfig": "[safe]\n\tdirectory = *\n",
@@ -204,13 +204,13 @@ _IMPORTS: Final = 'package project\n\nimport _ "example.org/greet/inner"\n'
 
 
 def _firewalled(name: str, *steps: Step, goproxy: str = "{proxy},direct") -> ParityCase:
-    """Only the first proxy answers; every other connection hangs."""
+    """Return a case in which only the first proxy responds and every other connection hangs."""
     go = {"GOPROXY": goproxy, "GOVCS": "*:git"}
     return ParityCase(name, steps, go=go, shell={"HTTPS_PROXY": "{firewall}"}, files={"project/a.go": _IMPORTS})
 
 
 def _partly_mirrored(name: str, mirrored: str, step: str, goproxy: str = "{proxy},direct") -> ParityCase:
-    """The proxy has the module `mirrored`, and only version control has the other modules of that repository."""
+    """Return a case in which the proxy has only the module `mirrored`, and version control has the rest."""
     module = ModuleVersion(f"{CODE}/acme/{mirrored}", "v0.1.0")
     both = f'package project\n\nimport _ "{CODE}/acme/widget"\nimport _ "{CODE}/acme/widget/sub"\n'
     return ParityCase(
@@ -235,7 +235,7 @@ PREFIXES: Final = (
     _partly_mirrored("child only in git: list -m", "widget", f"go list -m {CODE}/acme/widget/sub@latest"),
 )
 
-_SWARM: Final = "p2pmods swarm create team >/dev/null"  # which shares what GOPRIVATE names
+_SWARM: Final = "p2pmods swarm create team >/dev/null"  # The team shares the paths that GOPRIVATE matches.
 _IN_A_SWARM: Final = {"P2PMODS_MESH": "on", "P2PMODS_MDNS": "off"}
 _ASK: Final = "#!/bin/sh\ncase $1 in User*) echo me;; *) echo $TOKEN;; esac\n"
 _NETRC: Final = f"machine {CODE} login me password secret\n"
@@ -244,7 +244,7 @@ _NETRC: Final = f"machine {CODE} login me password secret\n"
 def _private(
     name: str, owner: str = "closed", *, denied: bool = False, files: Mapping[str, str] | None = None, **shell: str
 ) -> ParityCase:
-    """A private module, whose repository wants a login that this shell has, and the node's has not."""
+    """Return a case for a private module whose credentials are in the command's environment but not the node's."""
     scripts = {
         "login": f"#!/bin/sh\necho https://{CODE}\necho\necho 'Authorization: Basic {_LOGIN}'\necho\n",
         "logins": _NETRC,
@@ -308,7 +308,7 @@ _PROGRAM: Final = (
 
 
 def _true(name: str, *steps: Step, says: str, **go: str) -> ParityCase:
-    """What p2pmods `says` of itself, as a test that must succeed."""
+    """Return a case in which the shell command `check` tests what p2pmods reports, and must succeed."""
     return ParityCase(name, (*steps, f"{{ {says}; }} >&2"), go=go, alone="true")
 
 

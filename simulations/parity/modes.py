@@ -1,4 +1,4 @@
-"""A case's commands, run in one of the ways in which go comes to its modules."""
+"""Runs a case's commands in one of the modes in which the `go` command can use a node."""
 
 from __future__ import annotations
 
@@ -23,21 +23,22 @@ from simulations.parity.world import ParityWorld
 if TYPE_CHECKING:
     import trustme
 
-DEADLINE: Final = 300.0  # seconds for one command
+DEADLINE: Final = 300.0  # Seconds for one command.
 _KEPT: Final = ("LANG", "TMPDIR", "SYSTEMROOT")
 _PROXY: Final = re.compile(r"http://127\.0\.0\.1:[0-9]+(/[0-9a-f]{32})?")
 
-_ports: Final = count(20_000)  # of nodes; below those that the system hands out
+_ports: Final = count(20_000)  # Ports for nodes, below the ephemeral range.
 
 Step = str | Callable[[ParityWorld], None]
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class ParityCase:
-    """`steps` are shell commands in the project's directory, and what happens to the world between them.
+    """One case. `steps` are shell commands to run in the project's directory, or functions that change the world.
 
-    `go` is what go's env file says, `shell` are variables of the shell, `files` lie in the home directory. What is in
-    braces in all of them is filled in: see World.fill_in. What is `denied` to go alone must fail everywhere.
+    `go` is the content of Go's env file, `shell` has environment variables, and `files` are written to the home
+    directory. Names in braces are expanded in all of them; see `ParityWorld.fill_in`. If the case is `denied`, it
+    fails for `go` alone and must fail in every mode.
     """
 
     name: str
@@ -45,19 +46,19 @@ class ParityCase:
     go: Mapping[str, str] = field(default_factory=dict)
     shell: Mapping[str, str] = field(default_factory=dict)
     files: Mapping[str, str] = field(default_factory=dict)
-    alone: str = ""  # what go alone does instead of the last step
+    alone: str = ""  # If set, `go` alone runs this instead of the last step.
     slow: bool = False
     denied: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class Way:
-    """`prefix` stands before every command; `setup` are the arguments with which the node is put in front of go."""
+    """A way to use the node. `prefix` precedes every command, and `setup` is the p2pmods command to run first."""
 
     name: str
     prefix: tuple[str, ...] = ()
     setup: tuple[str, ...] = ()
-    is_goproxy: bool = False  # the variable GOPROXY names the node
+    is_goproxy: bool = False  # Whether the GOPROXY variable points to the node.
 
 
 ALONE: Final = Way("go alone")
@@ -72,7 +73,7 @@ WAYS: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """Of the last command: exit status, standard output, and the end of what it complained of."""
+    """The result of a case's last command."""
 
     status: int
     output: str
@@ -81,7 +82,7 @@ class Result:
 
 
 async def try_case(case: ParityCase, way: Way, home: Path, authority: trustme.CA) -> Result:
-    """In a world of its own below `home`, with nothing in any cache."""
+    """Run one case in one mode, in a new world under `home` with empty caches."""
     world = ParityWorld(home, authority)
     async with world.running():
         try:
@@ -116,7 +117,7 @@ def _run(case: ParityCase, way: Way, world: ParityWorld) -> Result:
 
 
 def _environ(case: ParityCase, world: ParityWorld, port: int) -> dict[str, str]:
-    """A shell that knows nothing of whoever runs this; go's settings are where `go env -w` puts them."""
+    """Return an environment that is isolated from the user's. Go's settings go where `go env -w` puts them."""
     settings = {"GOPROXY": "{proxy}", "GOSUMDB": "{sumdb}", "GOTELEMETRY": "off", "GOVCS": "*:off", **case.go}
     file = world.home / ".config" / "go" / "env"
     file.parent.mkdir(parents=True)
@@ -140,7 +141,7 @@ def _environ(case: ParityCase, world: ParityWorld, port: int) -> dict[str, str]:
 def _command(command: list[str], directory: Path, environ: Mapping[str, str]) -> Result:
     started = time.monotonic()
     try:
-        done = subprocess.run(
+        process = subprocess.run(
             command,
             cwd=directory,
             env=dict(environ),
@@ -152,4 +153,4 @@ def _command(command: list[str], directory: Path, environ: Mapping[str, str]) ->
         )
     except subprocess.TimeoutExpired:
         return Result(124, "", f"timed out after {DEADLINE:.0f} s", DEADLINE)
-    return Result(done.returncode, _PROXY.sub("PROXY", done.stdout), done.stderr, time.monotonic() - started)
+    return Result(process.returncode, _PROXY.sub("PROXY", process.stdout), process.stderr, time.monotonic() - started)

@@ -1,6 +1,7 @@
-"""A network namespace in which all of it happens: loopback, two names, and no way to anywhere else.
+"""The network namespace in which the cases run. It has loopback, two host names, and no route to anywhere else.
 
-The checksum database answers at its own name, as go asks it where no proxy does; a code host has git repositories.
+The checksum database responds under its own name, which the `go` command uses if no proxy serves it. The other name
+is a code host with Git repositories.
 """
 
 from __future__ import annotations
@@ -27,20 +28,20 @@ if TYPE_CHECKING:
     from p2pmods.testing.upstream_faults import FakeRequest
 
 CODE: Final = "code.example.org"
-# Reserved (RFC 7535) and yet of global reach: a node asks no code host that is inside its own network.
+# Reserved (RFC 7535) but globally routable, because a node does not contact a code host on an internal address.
 _CODE_ADDRESS: Final = "192.31.196.1"
 _ENTERED: Final = "P2PMODS_PARITY"
-_LIFE: Final = 7200.0  # seconds
+_LIFE: Final = 7200.0  # Seconds.
 
 
 def is_sealed() -> bool:
-    """Whether nothing can leave: there is no route to anywhere."""
+    """Return whether the network is isolated, with no route to anywhere."""
     routes = Path("/proc/net/route")
     return routes.exists() and len(routes.read_text().splitlines()) <= 1
 
 
 def run_sealed(arguments: list[str]) -> int:
-    """Run this program again in a network namespace of its own, and return its exit status."""
+    """Run this program again in a new network namespace, and return its exit status."""
     rights = [] if os.geteuid() == 0 else ["--map-root-user"]
     command = ["unshare", "--net", "--mount", *rights, *python("-m", "simulations.parity", *arguments)]
     if _ENTERED in os.environ:
@@ -52,7 +53,7 @@ def run_sealed(arguments: list[str]) -> int:
 
 
 class _Database(FakeUpstream):
-    """The database itself, not a proxy of it."""
+    """The checksum database itself, rather than a proxy for it."""
 
     def __init__(self, world: ParityWorld) -> None:
         super().__init__(tls=server_context(world.authority, DATABASE))
@@ -65,7 +66,7 @@ class _Database(FakeUpstream):
 
 @asynccontextmanager
 async def open_outside(base: Path) -> AsyncIterator[trustme.CA]:
-    """Both hosts, below `base`, for as long as the block lasts; what signed their certificates."""
+    """Run both hosts under `base` for the duration of the block, and yield their certificate authority."""
     world = ParityWorld(base / "database", authority := trustme.CA())
     (base / "hosts").write_text(f"127.0.0.1 localhost {DATABASE}\n{_CODE_ADDRESS} {CODE}\n")
     (base / "resolv.conf").write_text("nameserver 127.0.0.1\n")

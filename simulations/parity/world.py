@@ -1,4 +1,4 @@
-"""What every cell of the table has for itself: module proxies, a checksum database, a home and a project."""
+"""The private environment of one cell of the table: module proxies, a checksum database, a home and a project."""
 
 from __future__ import annotations
 
@@ -28,20 +28,23 @@ if TYPE_CHECKING:
 
 GREET: Final = ModuleVersion("example.org/greet", "v1.0.0")
 NEWER: Final = ModuleVersion("example.org/greet", "v1.1.0")
-LATER: Final = ModuleVersion("example.org/greet", "v1.2.0")  # not published at the beginning
-SPARE: Final = ModuleVersion("example.org/spare", "v1.0.0")  # only `spare` has it
+LATER: Final = ModuleVersion("example.org/greet", "v1.2.0")  # Not published initially.
+SPARE: Final = ModuleVersion("example.org/spare", "v1.0.0")  # Only `spare` has it.
 DATABASE: Final = "sum.example.org"
 
 
 def server_context(authority: trustme.CA, name: str) -> ssl.SSLContext:
-    """For a server of this name."""
+    """Return a TLS context for a server called `name`."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.issue_cert(name).configure_cert(context)
     return context
 
 
 class ParityWorld:
-    """`proxy` has modules and the database, `secure` is the same over TLS; `spare` has one module more."""
+    """The servers and directories of one cell.
+
+    `proxy` serves the modules and the database, and `secure` serves the same over TLS. `spare` has one extra module.
+    """
 
     def __init__(self, home: Path, authority: trustme.CA) -> None:
         self.authority = authority
@@ -57,13 +60,13 @@ class ParityWorld:
         (self.project / "go.mod").write_bytes(go_mod("example.org/project"))
         (home / "certificates").mkdir()
         authority.cert_pem.write_to_path(str(home / "certificates" / "authority.pem"))
-        self.log.grow(300)  # more than one tile
+        self.log.grow(300)  # More than one tile.
         self.release(GREET)
         self.release(NEWER)
         self.release(SPARE, self.spare)
 
     def release(self, module: ModuleVersion, *servers: FakeUpstream, data: bytes | None = None) -> None:
-        """A version with two packages, or this zip, in the database and on these servers, by default on all."""
+        """Publish a version in the database and on `servers`, by default all. Without `data`, it has two packages."""
         mod = go_mod(module.path)
         code = f'package code\n\nconst Version = "{module.version}"\n'.encode()
         data = data or make_module_zip(module, {"go.mod": mod, "code.go": code, "inner/code.go": code})
@@ -73,29 +76,29 @@ class ParityWorld:
             server.add(module, data, mod=mod)
 
     def withdraw(self, module: ModuleVersion) -> None:
-        """It is deleted everywhere but in the database."""
+        """Delete a version from every proxy. It remains in the database."""
         for server in (self.proxy, self.secure, self.spare):
             server.remove(module)
 
     def fault(self, part: str, fault: Fault, times: float = float("inf")) -> None:
-        """See FakeUpstream.fault: all servers but `spare` have it."""
+        """Inject a fault into all servers except `spare`. See `FakeUpstream.fault`."""
         self.proxy.fault(part, fault, times=times)
         self.secure.fault(part, fault, times=times)
 
     def fill_in(self, text: str) -> str:
-        """`text` with the names of places in braces replaced."""
-        places = {
+        """Return `text` with the names in braces expanded."""
+        values = {
             "proxy": self.proxy.url,
             "secure": self.secure.url,
             "spare": self.spare.url,
             "port": str(self.secure.port),
             "socks": f"127.0.0.1:{self._socks_port}",
-            "firewall": f"http://127.0.0.1:{self._firewall_port}",  # It never answers.
+            "firewall": f"http://127.0.0.1:{self._firewall_port}",  # It never responds.
             "home": str(self.home),
             "outside": str(self.home.parent),
             "sumdb": self.log.verifier_key,
         }
-        for name, value in places.items():
+        for name, value in values.items():
             text = text.replace(f"{{{name}}}", value)
         return text
 
@@ -110,7 +113,7 @@ class ParityWorld:
             nursery.cancel_scope.cancel()
 
     async def _socks(self, client: trio.SocketStream) -> None:
-        """A SOCKS5 proxy to whom every name means `proxy`."""
+        """Serve one SOCKS5 connection, forwarding every host name to `proxy`."""
         await client.receive_some()
         await client.send_all(b"\x05\0")
         await client.receive_some()

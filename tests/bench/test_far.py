@@ -1,4 +1,4 @@
-"""The table of far upstreams: each way beside its ratio to going direct, whatever else failed."""
+"""The table for distant upstreams shows each mode with its ratio to a direct download, even if others failed."""
 
 from __future__ import annotations
 
@@ -20,19 +20,19 @@ ROW = FarRow(
 )
 
 
-def test_a_ratio_is_of_medians_to_going_direct() -> None:
+def test_ratio_compares_medians_with_a_direct_download() -> None:
     assert ROW.ratio("node") == pytest.approx(1.5)
     assert ROW.ratio("run") == pytest.approx(0.5)
 
 
-def test_every_way_has_a_column_and_a_failed_one_says_why() -> None:
-    heads, _, line, _, failure = format_far([ROW]).splitlines()
-    assert re.split("  +", heads)[3:-2] == ["direct", "node", "ratio", "run", "ratio", "other", "ratio"]
+def test_every_mode_has_a_column_and_failures_are_listed() -> None:
+    headings, _, line, _, failure = format_far([ROW]).splitlines()
+    assert re.split("  +", headings)[3:-2] == ["direct", "node", "ratio", "run", "ratio", "other", "ratio"]
     assert re.split("  +", line)[3:-2] == ["4.00 s", "6.00 s", "1.50", "2.00 s", "0.50", "failed"]
     assert failure == "a graph, 20 ms, other: no such file"
 
 
-def test_what_go_did_not_ask_for_was_fetched_in_vain() -> None:
+def test_bytes_that_go_did_not_request_are_shown_as_unused() -> None:
     assert "15.5 / 12.0 / 3.5" in format_far([ROW])
 
 

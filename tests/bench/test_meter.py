@@ -1,4 +1,4 @@
-"""Figures of a process, from the text that Linux gives."""
+"""Tests for parsing a process's usage from Linux's /proc."""
 
 from __future__ import annotations
 
@@ -20,5 +20,5 @@ def test_memory_is_in_bytes() -> None:
     assert (usage.resident, usage.peak) == (1_024_000, 2_048_000)
 
 
-def test_a_zombie_has_no_figures() -> None:
+def test_zombie_has_no_usage() -> None:
     assert parse_usage(STAT, "Name:\tx\nState:\tZ (zombie)\n", 100) is None

@@ -1,4 +1,4 @@
-"""The benchmark's table says what was measured, and neither more nor less."""
+"""Tests for the benchmark's results table."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def test_the_spread_shows_the_bad_round() -> None:
     assert Row("once", "s", (1.0,), (2.0,)).spread is None
 
 
-def test_without_a_baseline_the_median_itself_is_held_against_the_number() -> None:
+def test_target_applies_to_the_median_without_a_baseline() -> None:
     assert MEMORY.ratio is None
     assert MEMORY.is_reached is False
 
@@ -32,30 +32,30 @@ def test_without_a_baseline_the_median_itself_is_held_against_the_number() -> No
     ("how", "value", "expected"),
     [("≤", 1.0, True), ("≤", 1.1, False), ("≥", 0.9, False), ("=", 1.0, True), ("=", 2, False)],
 )
-def test_at_most_at_least_and_exactly(how: str, value: float, expected: bool) -> None:
+def test_target_operators(how: str, value: float, expected: bool) -> None:
     assert Reach(how, 1.0).is_met(value) is expected
 
 
-def test_a_number_that_is_reached_in_no_known_way_is_refused() -> None:
+def test_unknown_target_operator_is_rejected() -> None:
     with pytest.raises(ValueError, match="none of"):
         Reach("<", 1.0)
 
 
-def test_nothing_measured_and_rounds_that_do_not_pair_are_no_rows() -> None:
+def test_empty_or_uneven_rows_are_rejected() -> None:
     with pytest.raises(ValueError, match="nothing was measured"):
         Row("empty")
     with pytest.raises(ValueError, match="not as many rounds"):
         Row("uneven", "s", (1.0, 2.0), (1.0,))
 
 
-def test_what_could_not_be_measured_has_neither_passed_nor_missed() -> None:
+def test_failed_row_neither_passes_nor_misses() -> None:
     row = Row("zip", reach=Reach("≥", 1.3), failed="the node has gone")
     assert row.is_reached is None
     assert "the node has gone" in format_table([row])
     assert "not measured" in format_table([row])
 
 
-def test_what_was_never_reached_is_missed() -> None:
+def test_infinite_value_misses_its_target() -> None:
     row = Row("proven", "s", (float("inf"),), (), Reach("≤", 60))
     assert row.is_reached is False
     assert "never" in format_table([row])
@@ -90,5 +90,5 @@ def test_the_json_has_every_round() -> None:
         (1, "", "1"),
     ],
 )
-def test_amounts_are_for_people(value: float, unit: str, text: str) -> None:
+def test_amounts_are_formatted_with_their_units(value: float, unit: str, text: str) -> None:
     assert amount(value, unit) == text

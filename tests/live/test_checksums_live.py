@@ -1,4 +1,4 @@
-"""The real checksum database, reached as `go env GOPROXY` says, is read, proven and served offline."""
+"""Records of the real checksum database, reached through `go env GOPROXY`, are verified and served offline."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ class Proxy:
 
 
 def proxy_client() -> httpx.AsyncClient:
-    """As patient with the network as the product is: a name that is not resolved for a moment is asked for again."""
+    """Return a client that, like the product, retries connections, for example after a brief DNS failure."""
     connecting = httpx.AsyncHTTPTransport(retries=4, limits=httpx.Limits(max_connections=16))
     return httpx.AsyncClient(timeout=60, transport=connecting)
 
@@ -91,12 +91,12 @@ async def test_real_records_are_proven_and_then_served_offline(tmp_path: Path, p
 
 
 async def modules_of(client: httpx.AsyncClient, url: str) -> set[ModuleVersion]:
-    """Every module version that Prometheus' go.sum names."""
+    """Return every module version in Prometheus's go.sum."""
     response = await client.get(f"{url}/github.com/prometheus/prometheus/@v/v0.304.0.zip")
     with zipfile.ZipFile(io.BytesIO(response.content)) as archive:
         go_sum = archive.read("github.com/prometheus/prometheus@v0.304.0/go.sum").decode()
-    words = [line.split() for line in go_sum.splitlines()]
-    return {ModuleVersion(path, version.removesuffix("/go.mod")) for path, version, _ in words}
+    lines = [line.split() for line in go_sum.splitlines()]
+    return {ModuleVersion(path, version.removesuffix("/go.mod")) for path, version, _ in lines}
 
 
 async def test_the_proofs_of_a_cold_prometheus_build_take_seconds(tmp_path: Path, proxy_url: str) -> None:
@@ -104,12 +104,12 @@ async def test_the_proofs_of_a_cold_prometheus_build_take_seconds(tmp_path: Path
         modules = await modules_of(client, proxy_url)
         source = Proxy(client, proxy_url)
         async with open_node(tmp_path, source, key=KEY) as node:  # type: ignore[arg-type]
-            began, processor = time.monotonic(), time.process_time()
+            started_at, cpu_at_start = time.monotonic(), time.process_time()
             await node.supported()
             async with trio.open_nursery() as nursery:
                 for module in modules:
                     nursery.start_soon(node.prove, module)
-            took, busy = time.monotonic() - began, time.process_time() - processor
-            print(f"{len(modules)} proofs, {source.requests} requests, {took:.1f} s, processor {busy:.1f} s")
-            assert took < 60
+            duration, cpu = time.monotonic() - started_at, time.process_time() - cpu_at_start
+            print(f"{len(modules)} proofs, {source.requests} requests, {duration:.1f} s, processor {cpu:.1f} s")
+            assert duration < 60
             assert all(node.held_proof(module) for module in modules)

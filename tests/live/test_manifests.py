@@ -1,4 +1,4 @@
-"""Go's own note package opens a manifest; go downloads that package for this."""
+"""Go's own note package can verify a manifest. The `go` command downloads that package for the test."""
 
 from __future__ import annotations
 
@@ -22,6 +22,6 @@ def open_with_go(note: bytes, *nodes: str) -> subprocess.CompletedProcess[bytes]
 
 
 def test_a_manifest_opens_for_the_node_that_signed_it() -> None:
-    done = open_with_go(SIGNED.note, node_id(ANN), node_id(BOB))
-    assert done.stdout == f"{node_id(ANN)}\n".encode() + TEXT.text, done.stderr
+    result = open_with_go(SIGNED.note, node_id(ANN), node_id(BOB))
+    assert result.stdout == f"{node_id(ANN)}\n".encode() + TEXT.text, result.stderr
     assert b"note has no verifiable signatures" in open_with_go(SIGNED.note, node_id(BOB)).stderr

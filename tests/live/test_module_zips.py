@@ -1,4 +1,4 @@
-"""Module zips of the real proxy are inside the strict profile, and hash to what the checksum database says."""
+"""Module zips from the real proxy pass the strict reader, and have the hashes that the checksum database lists."""
 
 from __future__ import annotations
 
@@ -28,17 +28,20 @@ MODULES = [
 
 @pytest.fixture(scope="module")
 def downloaded(tmp_path_factory: pytest.TempPathFactory) -> dict[ModuleVersion, tuple[bytes, str]]:
-    """Module → its zip, and the h1 that go computed and the checksum database confirmed."""
+    """Map each module to its zip, and to the hash that `go` computed and the checksum database confirmed."""
     cache = tmp_path_factory.mktemp("modcache")
     environment = os.environ | {"GOMODCACHE": str(cache), "GOFLAGS": "-modcacherw", "GOWORK": "off"}
     command = ["go", "mod", "download", "-json", *map(str, MODULES)]
-    ran = subprocess.run(command, cwd=cache, env=environment, capture_output=True, check=True, text=True)
-    said = json.loads("[" + ran.stdout.replace("}\n{", "},\n{") + "]")
-    return {ModuleVersion(one["Path"], one["Version"]): (Path(one["Zip"]).read_bytes(), one["Sum"]) for one in said}
+    result = subprocess.run(command, cwd=cache, env=environment, capture_output=True, check=True, text=True)
+    modules = json.loads("[" + result.stdout.replace("}\n{", "},\n{") + "]")
+    return {
+        ModuleVersion(info["Path"], info["Version"]): (Path(info["Zip"]).read_bytes(), info["Sum"])
+        for info in modules
+    }
 
 
 @pytest.mark.parametrize("module", MODULES, ids=str)
-def test_real_zips_pass_and_hash_as_go_says(
+def test_real_zips_pass_and_have_the_hash_that_go_computes(
     module: ModuleVersion, downloaded: dict[ModuleVersion, tuple[bytes, str]]
 ) -> None:
     data, h1 = downloaded[module]

@@ -1,4 +1,4 @@
-"""The zip of a directory has the hash that golang.org/x/mod/zip gives it, which go downloads for this."""
+"""A published directory has the hash that golang.org/x/mod/zip gives it. The `go` command downloads that package."""
 
 from __future__ import annotations
 
@@ -42,8 +42,8 @@ def test_the_hash_is_that_of_x_mod_zip(tmp_path: Path, language: str) -> None:
     (tmp_path / "link.go").symlink_to("lib.go")
     command = ["go", "run", ".", "pack", str(tmp_path), "example.com/lib", "v1.2.3"]
     environment = {**os.environ, "GOWORK": "off"}
-    theirs = subprocess.run(command, cwd=GOZIP, env=environment, capture_output=True, check=True, text=True).stdout
+    expected = subprocess.run(command, cwd=GOZIP, env=environment, capture_output=True, check=True, text=True).stdout
     with module_zip(open_tree(tmp_path), "v1.2.3") as (module, file):
         size = os.fstat(file.fileno()).st_size
-        ours = check_module_zip(module, size, lambda at, length: os.pread(file.fileno(), length, at))
-    assert ours.h1 == theirs.strip()
+        summary = check_module_zip(module, size, lambda at, length: os.pread(file.fileno(), length, at))
+    assert summary.h1 == expected.strip()

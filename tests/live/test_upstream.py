@@ -1,4 +1,4 @@
-"""The client against the proxies of `go env GOPROXY`."""
+"""Tests of the upstream client against the proxies in `go env GOPROXY`."""
 
 from __future__ import annotations
 
@@ -31,9 +31,9 @@ async def upstream() -> AsyncIterator[Upstream]:
     if go is None:
         pytest.skip("no go command")
     goproxy = (await trio.run_process([go, "env", "GOPROXY"], capture_stdout=True)).stdout.decode().strip()
-    offline = OfflineState()
-    client = ProxyClient(offline)
-    yield Upstream(parse_goproxy(goproxy), no_proxy=Patterns(), client=client, vcs=None, offline=offline)
+    reachability = OfflineState()
+    client = ProxyClient(reachability)
+    yield Upstream(parse_goproxy(goproxy), no_proxy=Patterns(), client=client, vcs=None, offline=reachability)
     client.close()
 
 

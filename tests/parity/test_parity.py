@@ -1,4 +1,4 @@
-"""A handful of the cases in which go must get as much through the node as alone."""
+"""Runs a few of the parity cases, in which `go` must do as well through a node as alone."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ CASES = ("nothing is wrong", "not found becomes found", "GOPROXY=A,off")
 
 
 def have_namespaces() -> bool:
-    """Whether this user may make network namespaces."""
+    """Return whether this user may create network namespaces."""
     command = ["unshare", "--net", "--mount", "--map-root-user", "ip", "link", "set", "lo", "up"]
     return (
         shutil.which("ip") is not None and subprocess.run(command, capture_output=True, check=False).returncode == 0
@@ -29,11 +29,11 @@ def test_nothing_is_worse_through_the_node() -> None:
     if not have_namespaces():
         pytest.skip("no right to make network namespaces")
     chosen = [part for name in CASES for part in ("--only", name)]
-    done = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-m", "simulations.parity", *chosen], cwd=ROOT, capture_output=True, text=True, check=False
     )
-    assert done.returncode == 0, done.stdout + done.stderr
-    assert all(name in done.stdout for name in CASES)
+    assert result.returncode == 0, result.stdout + result.stderr
+    assert all(name in result.stdout for name in CASES)
 
 
 OK = Result(0, "v1.0.0\n", "", 1.0)
@@ -52,5 +52,5 @@ FAILED = Result(1, "", "not found\n", 1.0)
         (FAILED, FAILED, True, False),
     ],
 )
-def test_what_is_worse(alone: Result, through: Result, is_denied: bool, worse: bool) -> None:
+def test_is_worse(alone: Result, through: Result, is_denied: bool, worse: bool) -> None:
     assert is_worse(ParityCase("", (), denied=is_denied), alone, through) is worse

@@ -1,4 +1,4 @@
-"""What people do on Windows, beside a colleague on Linux. `.ci/windows` runs these tests."""
+"""Common tasks on Windows, with a teammate on Linux. `.ci/windows` runs these tests."""
 
 from __future__ import annotations
 
@@ -37,27 +37,27 @@ async def room(tmp_path, cable):
         yield opened
 
 
-async def test_they_find_each_other_and_each_builds_with_what_the_other_had(room):
+async def test_nodes_discover_each_other_and_build_from_each_others_caches(room):
     windows, linux = room.windows, room.linux
     modules = {machine: room.publish(f"example.com/Of/{machine.name}", 2 << 20) for machine in (windows, linux)}
-    async with windows.up() as said, linux.up():
-        assert windows.path(windows.home / "data") in said
+    async with windows.up() as output, linux.up():
+        assert windows.path(windows.home / "data") in output
         for machine in (windows, linux):
             await machine.run("p2pmods", "setup", "--strict")
             await machine.run("go", "build", "./...", cwd=machine.project(*modules[machine]))
             await machine.status(lambda report: report["peers"])
         room.uplink.cancel()
-        for taker, giver in ((windows, linux), (linux, windows)):
-            await taker.run("go", "build", "./...", cwd=taker.project(*modules[giver]))
-            told = (await taker.run("p2pmods", "status")).out
-            assert re.search(rf"go build \./\.\.\. .*Übung {giver.name} .*1 module from 1 teammate", told)
-            assert re.search(r"2\.1 MB \(\d files\) from peers", told)
+        for receiver, provider in ((windows, linux), (linux, windows)):
+            await receiver.run("go", "build", "./...", cwd=receiver.project(*modules[provider]))
+            status = (await receiver.run("p2pmods", "status")).out
+            assert re.search(rf"go build \./\.\.\. .*Übung {provider.name} .*1 module from 1 teammate", status)
+            assert re.search(r"2\.1 MB \(\d files\) from peers", status)
         await windows.run("p2pmods", "verify", "--all")
         await windows.run("p2pmods", "setup", "--undo")
         assert "127.0.0.1" not in (await windows.run("go", "env", "GOPROXY")).out
 
 
-async def test_what_is_published_on_windows_builds_on_linux(room):
+async def test_module_published_on_windows_builds_on_linux(room):
     windows, linux, module = room.windows, room.linux, ModuleVersion("git.corp.example/lib", "v1.2.3")
     source = windows.write("my lib", {"go.mod": f"module {module.path}\n\ngo 1.21\n", "größe.go": "package lib\n"})
     windows.write("my lib/below", {"below.go": "package below\n"})
@@ -73,20 +73,20 @@ async def test_what_is_published_on_windows_builds_on_linux(room):
     assert (unpacked / "below/below.go").is_file()
 
 
-async def test_a_pupil_on_windows_needs_only_go(room):
-    teacher, pupil = room.linux, room.windows
+async def test_guest_on_windows_needs_only_go(room):
+    teacher, student = room.linux, room.windows
     module, sums = room.publish("example.com/Lesson")
     await teacher.run("p2pmods", "get", ".", cwd=teacher.project(module, sums))
     room.uplink.cancel()
     async with teacher.up(), trio.open_nursery() as nursery:
-        _, board = await teacher.start(nursery, "p2pmods", "share", until="GOPROXY=")
-        project = pupil.project(module)
-        await pupil.run("go", "build", "-mod=mod", cwd=project, GOPROXY=re.search(r"GOPROXY=(\S+)", board)[1])
+        _, output = await teacher.start(nursery, "p2pmods", "share", until="GOPROXY=")
+        project = student.project(module)
+        await student.run("go", "build", "-mod=mod", cwd=project, GOPROXY=re.search(r"GOPROXY=(\S+)", output)[1])
         nursery.cancel_scope.cancel()
     assert (project / "go.sum").read_text() == sums
 
 
-async def test_a_stick_carries_modules_both_ways(room, tmp_path):
+async def test_export_and_import_work_in_both_directions(room, tmp_path):
     windows, linux = room.windows, room.linux
     modules = {machine: room.publish(f"example.com/Of/{machine.name}") for machine in (windows, linux)}
     for machine in (windows, linux):
@@ -94,21 +94,21 @@ async def test_a_stick_carries_modules_both_ways(room, tmp_path):
         stick.mkdir()
         await machine.run("p2pmods", "export", stick, ".", cwd=machine.project(*modules[machine]))
     room.uplink.cancel()
-    for taker, giver in ((windows, linux), (linux, windows)):
-        await taker.run("p2pmods", "import", tmp_path / f"Stick für {giver.name}")
-        project = taker.project(*modules[giver])
-        (project / "go.bat").write_text("@exit /b 66\n")  # of a cloned repository
-        built = await taker.run("p2pmods", "run", "--", "go", "build", "./...", cwd=project)
+    for receiver, provider in ((windows, linux), (linux, windows)):
+        await receiver.run("p2pmods", "import", tmp_path / f"Stick für {provider.name}")
+        project = receiver.project(*modules[provider])
+        (project / "go.bat").write_text("@exit /b 66\n")  # As a cloned repository might contain.
+        built = await receiver.run("p2pmods", "run", "--", "go", "build", "./...", cwd=project)
         assert re.search("1 module from the local cache.*all verified", built.err)
 
 
 async def test_a_node_runs_on_a_console_until_ctrl_c(room):
-    ours, its = os.openpty()
+    controller, replica = os.openpty()
     windows, shown = room.windows, b""
     command = ["setsid", "--ctty", "--wait", *windows.command("p2pmods", "up")]
-    options = {"stdin": its, "stdout": its, "stderr": its, "env": windows.env | {"TERM": "xterm"}}
-    with trio.fail_after(DEADLINE), open(its, "rb") as terminal:
-        async with trio.lowlevel.FdStream(ours) as console, trio.open_nursery() as nursery:
+    options = {"stdin": replica, "stdout": replica, "stderr": replica, "env": windows.env | {"TERM": "xterm"}}
+    with trio.fail_after(DEADLINE), open(replica, "rb") as terminal:
+        async with trio.lowlevel.FdStream(controller) as console, trio.open_nursery() as nursery:
             await nursery.start(partial(trio.run_process, command, **options))
             terminal.close()
             while b"ready" not in shown:

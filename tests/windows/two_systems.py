@@ -1,4 +1,4 @@
-"""A Windows machine and one of Linux on one cable. The first has the network of `.ci/windows`, the other its own."""
+"""A Windows and a Linux machine on one LAN. The first uses the network of `.ci/windows`, and the second its own."""
 
 from __future__ import annotations
 
@@ -24,24 +24,24 @@ from tests.cli.runner import Ended
 
 ROOT = Path(__file__).parents[2]
 WINDOWS, LINUX = "10.77.0.1", "10.77.0.2"
-DEADLINE = 120  # seconds for one command
+DEADLINE = 120  # Seconds for one command.
 
 
 class Machine:
-    """Its user has an umlaut and a space in his name. On Windows his editor ends lines with CRLF."""
+    """A machine whose user name has an umlaut and a space. On Windows, its files have CRLF line endings."""
 
     def __init__(self, name, root, enter, settings):
         self.name, self._enter, self.is_windows = name, enter, enter == ["wine"]
         self.home = root / name / "Jürgen Müller"
         self.home.mkdir(parents=True)
-        places = {"P2PMODS_DATA": "data", "GOPATH": "go", "GOCACHE": "built", "GOENV": "go env", "HOME": ""}
+        directories = {"P2PMODS_DATA": "data", "GOPATH": "go", "GOCACHE": "built", "GOENV": "go env", "HOME": ""}
         self.env = {key: value for key, value in os.environ.items() if not key.startswith(("GO", "P2PMODS_", "XDG_"))}
-        self.env |= {key: self.path(self.home / place) for key, place in places.items()}
+        self.env |= {key: self.path(self.home / directory) for key, directory in directories.items()}
         self.env |= {"PYTHONPATH": self.path(ROOT), "P2PMODS_NAME": name, **settings}
         self.python = "python" if self.is_windows else sys.executable
 
     def path(self, path):
-        """As this machine spells it."""
+        """Return `path` as this machine writes it."""
         return f"Z:{path}".replace("/", "\\") if self.is_windows else str(path)
 
     def write(self, name, files):
@@ -52,49 +52,55 @@ class Machine:
         return directory
 
     def project(self, module, sums=""):
-        """One that imports `module`."""
+        """Create a project that imports `module`, and return its directory."""
         mod = f"module example.com/main\n\ngo 1.21\n\nrequire {module.path} {module.version}\n"
         files = {"go.mod": mod, "go.sum": sums, "use.go": f'package use\n\nimport _ "{module.path}"\n'}
         return self.write(f"Übung {module.path.rpartition('/')[2]}", files)
 
     def command(self, program, *arguments):
         start = [self.python, "-m", "p2pmods"] if program == "p2pmods" else [program]
-        return [*self._enter, *start, *(self.path(one) if isinstance(one, Path) else one for one in arguments)]
+        return [
+            *self._enter,
+            *start,
+            *(self.path(argument) if isinstance(argument, Path) else argument for argument in arguments),
+        ]
 
     async def run(self, *words, cwd=None, status=0, **env):
-        """`pytest -s` shows what was typed and said."""
+        """Run a command and check its exit status. `pytest -s` shows the command and its output."""
         outputs = {"capture_stdout": True, "capture_stderr": True, "check": False}
         with trio.fail_after(DEADLINE):
-            done = await trio.run_process(self.command(*words), cwd=cwd or self.home, env=self.env | env, **outputs)
-        ended = Ended(done.returncode, *(text.decode().replace("\r\n", "\n") for text in (done.stdout, done.stderr)))
+            result = await trio.run_process(self.command(*words), cwd=cwd or self.home, env=self.env | env, **outputs)
+        ended = Ended(
+            result.returncode, *(text.decode().replace("\r\n", "\n") for text in (result.stdout, result.stderr))
+        )
         if "--json" not in words:
             print(f"{self.name}$", *words, f"\n{ended.out}{ended.err}".rstrip())
         assert ended.status == status, ended
         return ended
 
     async def start(self, nursery, *words, until):
-        """A command that goes on, and what it has said when the line with `until` is complete."""
+        """Start a long-running command. Return it and its output up to the end of the line that contains `until`."""
         options = {"cwd": self.home, "env": self.env, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
         process = await nursery.start(partial(trio.run_process, self.command(*words), check=False, **options))
-        said = b""
+        output = b""
         with trio.fail_after(DEADLINE):
-            while b"\n" not in said.partition(until.encode())[2]:
-                said += (more := await process.stdout.receive_some())
-                assert more, said
-        return process, said.decode()
+            while b"\n" not in output.partition(until.encode())[2]:
+                output += (chunk := await process.stdout.receive_some())
+                assert chunk, output
+        return process, output.decode()
 
     @asynccontextmanager
     async def up(self):
-        """Its node, which has to end well and without a fault."""
+        """Run the machine's node, which must exit cleanly and log no error."""
         async with trio.open_nursery() as nursery:
-            process, said = await self.start(nursery, "p2pmods", "up", until="ready http")
-            yield said
+            process, output = await self.start(nursery, "p2pmods", "up", until="ready http")
+            yield output
             await self.run("p2pmods", "stop")
             assert await process.wait() == 0
             assert b'"level": "error"' not in await process.stdout.receive_some()
 
     async def status(self, condition=lambda _: True):
-        """That of its node, once it meets the condition."""
+        """Return the node's status once it satisfies `condition`."""
         with trio.fail_after(DEADLINE):
             while not condition(report := json.loads((await self.run("p2pmods", "status", "--json")).out)):
                 pass
@@ -103,6 +109,8 @@ class Machine:
 
 @dataclass
 class Room:
+    """The two machines and their upstream. Cancel `uplink` to take them offline."""
+
     windows: Machine
     linux: Machine
     upstream: FakeUpstream
@@ -110,7 +118,7 @@ class Room:
     uplink: trio.CancelScope
 
     def publish(self, path, size=100):
-        """A module at the upstream, and its lines of go.sum."""
+        """Publish a module at the upstream, and return it with its go.sum lines."""
         module, mod = ModuleVersion(path, "v1.0.0"), f"module {path}\n\ngo 1.21\n".encode()
         files = {"go.mod": mod, "lib.go": b"package lib\n", "größe.bin": random.Random(path).randbytes(size)}
         data = make_module_zip(module, files)
@@ -122,7 +130,7 @@ class Room:
 
 @asynccontextmanager
 async def open_room(root, other):
-    """`other` is the process that holds the network of the Linux machine."""
+    """Yield the two machines. `other` is the PID of the process that owns the Linux machine's network namespace."""
     log = ForkableLog("sum.test.example")
     upstream = FakeUpstream(sumdb=log.answer)
     async with trio.open_nursery() as nursery:

@@ -1,7 +1,7 @@
 // Command gohash computes the h1 of module zips as golang.org/x/mod/sumdb/dirhash does: the baseline of the benchmarks.
 //
-// Reads one path a line on standard input and prints "SECONDS h1:…" for each. What dirhash.HashZip and Hash1 do is
-// written out here over the same standard library, so that building this needs no network.
+// It reads one path per line from standard input and prints "SECONDS h1:…" for each. It reimplements dirhash.HashZip
+// and Hash1 with the same standard library calls, so that building it needs no network.
 package main
 
 import (

@@ -4,5 +4,5 @@ package main
 
 import "net"
 
-// discard reads: only Linux throws bytes away unread.
+// discard reads the bytes, because only Linux can drop them without copying.
 func discard(conn *net.TCPConn, p []byte) (int, error) { return conn.Read(p) }

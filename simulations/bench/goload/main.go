@@ -1,13 +1,12 @@
-// Command goload asks a server for URLs over keep-alive connections, one request at a time on each, and prints what it
-// measured as one JSON object.
+// Command goload requests URLs from a server over keep-alive connections, one request at a time on each, and prints
+// its measurements as one JSON object.
 //
 //	goload [-connections 8] [-duration 5s] [-requests 0] [-discard] URL...
 //
-// Every connection walks the list of URLs in turn, each starting at another one. Any answer but a 200 with a
-// Content-Length counts as an error and ends the run with status 1. It writes and reads HTTP/1.1 by itself, with the
-// headers of the go command: net/http's client would cost more than the servers that are measured. With -discard the
-// kernel throws the bodies away instead of copying them out (Linux only), so that what is measured of a large file is
-// the server and not this client.
+// Each connection cycles through the URLs from a different starting point. Any response other than a 200 with a
+// Content-Length is an error and ends the run with status 1. It implements HTTP/1.1 itself, with the headers of the
+// go command, because net/http's client would cost more than the servers under test. With -discard, the kernel drops
+// the bodies instead of copying them (Linux only), so that a large file measures the server and not this client.
 package main
 
 import (
@@ -32,7 +31,7 @@ type result struct {
 	Seconds        float64 `json:"seconds"`
 	Requests       int     `json:"requests"`
 	RequestsPerS   float64 `json:"requests_per_s"`
-	BytesPerS      float64 `json:"bytes_per_s"` // of bodies
+	BytesPerS      float64 `json:"bytes_per_s"` // bodies only
 	P50Ms          float64 `json:"p50_ms"`
 	P99Ms          float64 `json:"p99_ms"`
 	MaxMs          float64 `json:"max_ms"`
@@ -136,7 +135,7 @@ func (w *worker) run(end time.Time, left *atomic.Int64, limited bool) error {
 	}
 }
 
-// readAnswer reads one whole answer and returns the length of its body.
+// readAnswer reads one whole response and returns the length of its body.
 func readAnswer(reader *bufio.Reader, read func([]byte) (int, error), scratch []byte) (int64, error) {
 	length := int64(-1)
 	for first := true; ; first = false {

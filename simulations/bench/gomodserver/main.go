@@ -2,8 +2,8 @@
 //
 //	gomodserver -dir DIR -tls FILE.pem -listen HOST:PORT
 //
-// Over HTTPS, with HTTP/2 for those who speak it, as public proxies do. Prints "ready". A tile of the database is served
-// at any width up to the one that is held: which one a client asks for depends on the tree that it knows.
+// It serves HTTPS and offers HTTP/2, as public proxies do, and prints "ready" once it is listening. A tile is served at
+// any width up to the stored one, because the width that a client requests depends on its tree head.
 package main
 
 import (

@@ -1,9 +1,9 @@
-// Command gonetem is a long wire between two network interfaces: what `tc netem` does, for kernels without it.
+// Command gonetem emulates a slow link between two network interfaces, like `tc netem`, for kernels without it.
 //
 //	gonetem -delay 10ms -mbit 500 NAME NAME
 //
-// Makes two tun interfaces and prints "ready". Each packet that is routed into one leaves the other after the delay,
-// and each direction carries so many Mbit/s. Either may then be moved to another network namespace. Linux only.
+// It creates two tun interfaces and prints "ready". Each packet that is routed into one leaves the other after the delay,
+// and each direction is limited to -mbit. Either interface may be moved to another network namespace. Linux only.
 package main
 
 import (
@@ -21,8 +21,8 @@ const (
 	offloads      = 0x01 | 0x02 | 0x04 // TUN_F_CSUM, TUN_F_TSO4, TUN_F_TSO6: TCP hands over up to 64 kB at once
 	vnetHeader    = 10                 // bytes of struct virtio_net_hdr before each packet
 	maxPacket     = vnetHeader + 65535
-	queued        = 4096                 // packets under way; more wait in the interface, which drops them when it is full
-	burst         = 5 * time.Millisecond // of sending that may be made up for, so that late wake-ups do not lower the rate
+	queued        = 4096                 // packets in flight; more wait in the interface, which drops them when full
+	burst         = 5 * time.Millisecond // sending time that may be caught up, so that late wake-ups keep the rate
 	patience      = 200 * time.Microsecond
 )
 
@@ -67,7 +67,7 @@ func control(tun int, request, argument uintptr) {
 	}
 }
 
-// carry moves packets one way, for ever.
+// carry forwards packets in one direction, forever.
 func carry(from, to int, delay time.Duration, mbit float64) {
 	wire := make(chan packet, queued)
 	go deliver(to, wire)
@@ -96,7 +96,7 @@ func deliver(to int, wire <-chan packet) {
 	}
 }
 
-// sleepUntil is exact to some 0.1 ms; time.Sleep may take a millisecond longer.
+// sleepUntil is accurate to about 0.1 ms; time.Sleep may take a millisecond longer.
 func sleepUntil(due time.Time) {
 	if left := time.Until(due); left > patience {
 		span := syscall.NsecToTimespec(int64(left))
