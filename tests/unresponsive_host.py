@@ -12,7 +12,9 @@ import pytest
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-on_linux = pytest.mark.skipif(sys.platform != "linux", reason="other systems refuse connections when the backlog is full")
+on_linux = pytest.mark.skipif(
+    sys.platform != "linux", reason="other systems refuse connections when the backlog is full"
+)
 
 
 @contextmanager

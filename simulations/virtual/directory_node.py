@@ -16,8 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from p2pmods.protocol.directory.actions import Ask, Refuse, Reply, Tell
 from p2pmods.protocol.directory.adverts import Advertiser
 from p2pmods.protocol.directory.bans import EXCLUDED_FOR, Strikes
-from p2pmods.protocol.directory.claim_states import ClaimState
-from p2pmods.protocol.directory.claimant import Claimant, FetchFrom, GoUpstream, Relay, Settle
+from p2pmods.protocol.directory.claimant import Claimant, ClaimState, FetchFrom, GoUpstream, Relay, Settle
 from p2pmods.protocol.directory.home import LeaseHome
 from p2pmods.protocol.directory.home_query import ClaimContext, ColdStart, WantedZip
 from p2pmods.protocol.directory.lease import ADVANCING

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, Protocol
 
-from p2pmods.protocol.directory.claim_states import UNDECIDED
+from p2pmods.protocol.directory.claimant import UNDECIDED
 from p2pmods.protocol.directory.lease import UNTAKEN_LIFE
 from p2pmods.protocol.membership.table import MAX_MEMBERS
 
