@@ -1,4 +1,4 @@
-"""A little world to tell stories in: an upstream with a signed checksum database, and real nodes before it."""
+"""The shared test environment: a fake upstream with a signed checksum database, and real nodes that use it."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import json
 import zlib
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
+from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any
 
@@ -23,6 +24,7 @@ from p2pmods.protocol.identity.swarm import Swarm
 from p2pmods.testing.modzips import Crafted, craft_zip
 from p2pmods.testing.sumdb import ForkableLog
 from p2pmods.testing.upstream import FakeUpstream
+from tests.polling import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping
@@ -30,6 +32,7 @@ if TYPE_CHECKING:
 
 WIDGET = ModuleVersion("example.org/acme/widget", "v1.0.0")
 SWARM = Swarm("tests", b"\x5a" * 32)
+POLL_INTERVAL = 0.02  # seconds; each poll sends a request to a node
 
 
 def zip_h1(module: ModuleVersion, data: bytes) -> str:
@@ -37,12 +40,12 @@ def zip_h1(module: ModuleVersion, data: bytes) -> str:
 
 
 def noise(size: int) -> bytes:
-    """A Go file of `size` bytes that hardly gets smaller in a zip."""
+    """Return a Go source file of about `size` bytes that compresses poorly."""
     return b"package widget\n\n// %s\n" % Random(size).randbytes(size // 2).hex().encode()
 
 
 def quick_zip(module: ModuleVersion, files: Mapping[str, bytes]) -> bytes:
-    """As make_module_zip, five times as quick for `noise`: text that repeats itself gets no shorter."""
+    """Like `make_module_zip`, but five times as fast for `noise`. Repeated text is not compressed."""
 
     def entry(name: str, content: bytes) -> Crafted:
         stream = zlib.compressobj(1, wbits=-zlib.MAX_WBITS, strategy=zlib.Z_RLE)
@@ -53,7 +56,7 @@ def quick_zip(module: ModuleVersion, files: Mapping[str, bytes]) -> bytes:
 
 @dataclass
 class Client:
-    """Speaks to one node as go and the p2pmods commands do."""
+    """An HTTP client that talks to one node the way `go` and the p2pmods commands do."""
 
     node: Node
     http: httpx.AsyncClient
@@ -65,9 +68,9 @@ class Client:
 
     @property
     def peer(self) -> str:
-        """Where other nodes find it."""
-        facts = json.loads((self.node.config.data / "node.json").read_text())
-        return str(facts["peer"])
+        """The address at which peers reach the node."""
+        node_file = json.loads((self.node.config.data / "node.json").read_text())
+        return str(node_file["peer"])
 
     async def get(self, what: FileKey | str, **headers: str) -> httpx.Response:
         path = what if isinstance(what, str) else f"/{what.url_path}"
@@ -77,11 +80,11 @@ class Client:
         return await self.get(FileKey(module, FileKind(kind)), **headers)
 
     async def control(self, method: str, name: str, body: Any = None) -> Any:
-        answer = await self.http.request(
+        response = await self.http.request(
             method, f"/-/api/v1/{name}", json=body, headers={"Authorization": f"Bearer {self.secret}"}
         )
-        assert answer.status_code == 200, answer.text
-        return answer.json()
+        assert response.status_code == 200, response.text
+        return response.json()
 
     async def status(self) -> Any:
         return await self.control("GET", "status")
@@ -90,26 +93,28 @@ class Client:
         return await self.control("GET", f"why?module={module.path}&version={module.version}")
 
     async def alive(self) -> set[str]:
-        """The ids of the other directors that this node knows."""
+        """Return the IDs of the other directors that this node considers alive."""
         return {peer["node_id"] for peer in (await self.status())["peers"] if peer["state"] == "alive"}
 
     async def wait_proven(self) -> None:
-        """Until nothing is unproven."""
-        with trio.fail_after(20):
-            while (await self.status())["held"]["unproven"] != 0:  # noqa: ASYNC110 - HTTP brings no event
-                await trio.sleep(0.02)
+        """Wait until the node has no unverified files."""
+
+        async def is_all_verified() -> bool:
+            return bool((await self.status())["held"]["unproven"] == 0)
+
+        await wait_until(is_all_verified, interval=POLL_INTERVAL)
 
 
 @dataclass
 class World:
-    """The upstream is up and honest until told otherwise."""
+    """A fake upstream and checksum database, which work correctly until a test injects a fault."""
 
     directory: Path
     log: ForkableLog = field(default_factory=lambda: ForkableLog("sum.example.org", "tests"))
     upstream: FakeUpstream = field(init=False)
     zips: dict[ModuleVersion, bytes] = field(default_factory=dict)
-    limits: NodeLimits = field(default_factory=NodeLimits)  # of the nodes that start from now on
-    internet: set[str] = field(default_factory=lambda: {"127.0.0.1"})  # addresses that everybody reaches
+    limits: NodeLimits = field(default_factory=NodeLimits)  # for the nodes that are started from now on
+    internet: set[str] = field(default_factory=lambda: {"127.0.0.1"})  # addresses that every node can reach
 
     def __post_init__(self) -> None:
         self.upstream = FakeUpstream(sumdb=self.log.answer)
@@ -122,7 +127,10 @@ class World:
         mod: bytes = b"",
         recorded: bool = True,
     ) -> ModuleVersion:
-        """A new version upstream, and (`recorded`) in the checksum database. `mod` is its go.mod, else one line."""
+        """Add a version to the upstream and, if `recorded`, to the checksum database.
+
+        `mod` is its go.mod, which by default has only the module line.
+        """
         mod = mod or f"module {module.path}\n".encode()
         data = quick_zip(module, {"go.mod": mod, "widget.go": text})
         self.zips[module] = data
@@ -132,11 +140,11 @@ class World:
         return module
 
     def asked(self, part: str) -> int:
-        """How often the upstream was asked for a path that contains `part`."""
+        """Return how many upstream requests had a path that contains `part`."""
         return sum(part in path for path in self.upstream.requests)
 
     def meshed(self, *others: Client, name: str = SWARM.name) -> dict[str, Any]:
-        """Settings of a node in a swarm of this test, that knows where those others are."""
+        """Return the settings for a node in the test swarm, with `others` as its initial peers."""
         return {
             "mesh": True,
             "swarm": f"{name}:{SWARM.secret.hex()}",
@@ -149,7 +157,7 @@ class World:
     async def node(
         self, name: str = "node", /, *, environ: Mapping[str, str] | None = None, **settings: Any
     ) -> AsyncIterator[Client]:
-        """A node before this upstream; `settings` are config keys, `environ` its environment (nothing)."""
+        """Run a node that uses this upstream. `settings` are config keys; its environment is empty by default."""
         environ = environ or {}
         flags: dict[str, object] = {
             "data": str(self.directory / name),
@@ -169,7 +177,7 @@ class World:
                 lambda task_status: run_node(config, environ=environ, limits=self.limits, task_status=task_status)
             )
             secret = (config.data / "node.json").read_text().split('"token": "')[1].split('"')[0]
-            # `verify` would read all root certificates first, for plain HTTP too.
+            # Without verify=False, httpx would load all root certificates, even for plain HTTP.
             async with httpx.AsyncClient(base_url=node.url, trust_env=False, verify=False, timeout=30) as http:
                 yield Client(node, http, secret)
             nursery.cancel_scope.cancel()
@@ -177,31 +185,31 @@ class World:
 
 @dataclass
 class Room:
-    """Nodes that come and go in any order, each in a task of its own."""
+    """A group of nodes that can start and stop in any order, each in its own task."""
 
     world: World
     nursery: trio.Nursery
     _ends: dict[str, tuple[trio.CancelScope, trio.Event]] = field(default_factory=dict)
 
     async def start(self, name: str, /, *others: Client, **settings: Any) -> Client:
-        """A node that knows where those others are."""
+        """Start a node with `others` as its initial peers."""
         client: Client = await self.nursery.start(self._run, name, {**self.world.meshed(*others), **settings})
         return client
 
     async def _run(self, name: str, settings: dict[str, Any], *, task_status: trio.TaskStatus[Client]) -> None:
-        over = trio.Event()
+        stopped = trio.Event()
         with trio.CancelScope() as scope:
             async with self.world.node(name, **settings) as client:
-                self._ends[client.node.node_id] = scope, over
+                self._ends[client.node.node_id] = scope, stopped
                 task_status.started(client)
                 await trio.sleep_forever()
-        over.set()
+        stopped.set()
 
     async def stop(self, client: Client) -> None:
-        """The node stops as on SIGTERM; returns when it has."""
-        scope, over = self._ends[client.node.node_id]
+        """Stop a node as SIGTERM would, and wait until it has exited."""
+        scope, stopped = self._ends[client.node.node_id]
         scope.cancel()
-        await over.wait()
+        await stopped.wait()
 
 
 @asynccontextmanager
@@ -212,22 +220,21 @@ async def open_room(world: World) -> AsyncIterator[Room]:
 
 
 async def wait_offered(client: Client, module: ModuleVersion = WIDGET) -> None:
-    """Until the directory names this node somebody who holds the module's `.mod` and zip."""
+    """Wait until the client's node finds providers of the module's `.mod` file and zip in the directory."""
     assert client.node.mesh is not None
-    with trio.fail_after(20):
-        for kind in (FileKind.MOD, FileKind.ZIP):
-            while not await client.node.mesh.peers.locate(FileKey(module, kind)):  # noqa: ASYNC110
-                await trio.sleep(0.02)  # no event tells of an advert elsewhere
+    for kind in (FileKind.MOD, FileKind.ZIP):
+        await wait_until(partial(client.node.mesh.peers.locate, FileKey(module, kind)), interval=POLL_INTERVAL)
 
 
 async def wait_met(*clients: Client) -> None:
-    """Until each of these nodes takes every other one for alive."""
+    """Wait until each of these nodes considers all the others alive."""
     ids = {client.node.node_id for client in clients}
-    with trio.fail_after(20):
-        for client in clients:
-            others = ids - {client.node.node_id}
-            while not others <= await client.alive():  # noqa: ASYNC110 - HTTP brings no event
-                await trio.sleep(0.02)
+
+    async def sees_all_others(client: Client) -> bool:
+        return ids - {client.node.node_id} <= await client.alive()
+
+    for client in clients:
+        await wait_until(partial(sees_all_others, client), interval=POLL_INTERVAL)
 
 
 @asynccontextmanager
@@ -238,6 +245,6 @@ async def open_world(directory: Path, **limits: Any) -> AsyncIterator[World]:
 
 
 def limits_of(request: Any) -> dict[str, Any]:
-    """What the test's mark `limits` says."""
+    """Return the keyword arguments of the test's `limits` mark."""
     mark = request.node.get_closest_marker("limits")
     return mark.kwargs if mark else {}

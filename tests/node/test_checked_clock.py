@@ -1,4 +1,4 @@
-"""A wrong clock makes no version older: the upstream tells the time too."""
+"""A wrong local clock must not make a version look older, so the node also uses the upstream's clock."""
 
 from __future__ import annotations
 
@@ -22,7 +22,9 @@ YEAR = 31_557_600
     ("errors", "earliest", "latest"),
     [([], 0, 0), ([None], 0, 0), ([YEAR], -YEAR, 0), ([-YEAR], 0, YEAR), ([YEAR, None, 1], -1, 0)],
 )
-def test_of_two_clocks_each_can_be_asked_for(errors: list[int | None], earliest: float, latest: float) -> None:
+def test_earliest_and_latest_account_for_the_upstream_clock(
+    errors: list[int | None], earliest: float, latest: float
+) -> None:
     hosts = [SimpleNamespace(clock_error=error) for error in errors]
     clock = CheckedClock(cast("Callable[[], UpstreamStatistics]", lambda: SimpleNamespace(hosts=hosts)))
     now = time.time()

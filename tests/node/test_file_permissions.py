@@ -1,4 +1,4 @@
-"""Other users of this machine: they read nothing of a node, wherever its data lies."""
+"""Other users of the machine cannot read a node's files, wherever its data directory is."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ def common_umask() -> Iterator[None]:
 
 
 def open_to_others(data: Path) -> set[str]:
-    """What others may read or enter directly below `data`; nobody comes deeper."""
+    """Return the entries of `data` that other users can access. They cannot reach anything below the others."""
     return {path.name for path in data.iterdir() if stat.S_IMODE(path.lstat().st_mode) & 0o077}
 
 
 pytestmark = pytest.mark.posix("POSIX permissions")
 
 
-async def test_a_data_directory_that_a_copy_opened_to_others_is_closed_again(world: World, tmp_path: Path) -> None:
+async def test_data_directory_with_loose_permissions_is_made_private_again(world: World, tmp_path: Path) -> None:
     world.publish()
     for _ in range(2):
         async with world.node(**world.meshed()) as node:
@@ -40,9 +40,7 @@ async def test_a_data_directory_that_a_copy_opened_to_others_is_closed_again(wor
         (tmp_path / "node").chmod(0o755)
 
 
-async def test_in_a_directory_that_others_use_too_all_of_the_nodes_files_are_private(
-    world: World, tmp_path: Path, common_umask: None
-) -> None:
+async def test_node_files_are_private_in_a_shared_directory(world: World, tmp_path: Path, common_umask: None) -> None:
     world.publish()
     data = tmp_path / "node"
     data.mkdir()
@@ -54,5 +52,5 @@ async def test_in_a_directory_that_others_use_too_all_of_the_nodes_files_are_pri
             await node.wait_proven()
             assert {"node.json", "identity.key", "index.sqlite-wal", "sumdb"} < {path.name for path in data.iterdir()}
             assert open_to_others(data) == {"holiday.jpg"}
-        (data / "index.sqlite").chmod(0o644)  # as an older p2pmods made them
+        (data / "index.sqlite").chmod(0o644)  # the permissions that older versions used
         (data / "sumdb").chmod(0o755)

@@ -1,5 +1,4 @@
-"""A machine that wakes, or gets other addresses, has no connections to upstreams left, whether it is in a swarm or
-not."""
+"""After sleep or an address change, the node drops its upstream connections, with or without a mesh."""
 
 from __future__ import annotations
 
@@ -16,17 +15,17 @@ if TYPE_CHECKING:
 
 @pytest.mark.parametrize("has_mesh", [False, True])
 @pytest.mark.parametrize("event", ["_on_wake", "_on_change"])
-async def test_connections_of_another_network_are_not_used(
+async def test_connections_are_not_reused_after_a_network_change(
     world: World, monkeypatch: pytest.MonkeyPatch, event: str, *, has_mesh: bool
 ) -> None:
     watches = []
     run = MachineWatch.run
 
-    async def run_and_be_seen(self: MachineWatch, **started: object) -> None:
+    async def recording_run(self: MachineWatch, **started: object) -> None:
         watches.append(self)
         await run(self, **started)  # type: ignore[arg-type]
 
-    monkeypatch.setattr(MachineWatch, "run", run_and_be_seen)
+    monkeypatch.setattr(MachineWatch, "run", recording_run)
     world.publish()
     async with world.node(**(world.meshed() if has_mesh else {})) as node:
         assert (await node.file(WIDGET, "mod")).status_code == 200

@@ -1,4 +1,4 @@
-"""A node takes as many open files as it may have, and no more connections than fit into them."""
+"""A node raises its limit on open files, and accepts no more connections than fit within it."""
 
 from __future__ import annotations
 
@@ -20,18 +20,18 @@ assert raise_limit() == hard == resource.getrlimit(resource.RLIMIT_NOFILE)[0]
 
 
 @pytest.mark.posix("Windows has no such limit")
-def test_the_soft_limit_is_raised_to_the_hard_one() -> None:
+def test_soft_limit_is_raised_to_the_hard_limit() -> None:
     subprocess.run([sys.executable, "-c", RAISE], check=True)
 
 
 @pytest.mark.parametrize("files", [128, 256, 1024])
-def test_connections_and_commits_fit_into_few_files(files: int) -> None:
+def test_connections_and_commits_fit_within_a_low_limit(files: int) -> None:
     limits = limits_for(files)
     idle = limits.connections + limits.leaving + commits_for(files, 96) * A_COMMIT + APART
-    assert idle + limits.connections <= files  # half of the connections may fetch at once, with two files each
+    assert idle + limits.connections <= files  # half of the connections may be downloading, with two more files each
     assert limits.connections >= 8
 
 
-def test_where_there_are_enough_files_nothing_is_held_back() -> None:
+def test_high_limit_leaves_the_defaults_unchanged() -> None:
     assert limits_for(20_000) == ServerLimits()
     assert commits_for(20_000, 96) == 96

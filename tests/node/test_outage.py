@@ -1,4 +1,4 @@
-"""A node says in one line why nothing comes from outside."""
+"""A node explains in one line why the upstream is unreachable."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from tests.world import World
 
 
-async def test_a_login_page_is_called_one_and_not_a_missing_network(world: World) -> None:
+async def test_captive_portal_is_reported_until_the_upstream_is_back(world: World) -> None:
     world.publish()
     async with world.node() as client:
         world.upstream.fault("", faults.login_page())

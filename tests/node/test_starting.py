@@ -1,4 +1,4 @@
-"""A node can be told to stop at any moment, also while it starts."""
+"""A node can be stopped at any moment, even while it is starting."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ if TYPE_CHECKING:
 
     from p2pmods.config import Config
 
-MANY = 10_000  # steps, more than any start has
-HANGS = 20.0  # seconds
+MANY = 10_000  # more task steps than any startup takes
+HANGS = 20.0  # seconds after which the node counts as hung
 
 
 class StopAt(trio.abc.Instrument):
-    """Cancels `scope` before the step of that number; `steps` counts on."""
+    """Cancels `scope` just before task step `number`. `steps` keeps counting after that."""
 
     def __init__(self, number: int) -> None:
         self.scope = trio.CancelScope()
@@ -51,8 +51,8 @@ def config_of(place: Path, *, mesh: bool) -> Config:
 
 
 def start_and_stop(config: Config, stop: StopAt) -> list[BaseException | None]:
-    """What came of it: an error or None, and nothing at all when it did not end."""
-    ends: list[BaseException | None] = []
+    """Run a node and return a list with its exception or None. The list is empty if the node hangs."""
+    outcomes: list[BaseException | None] = []
 
     async def main() -> None:
         with stop.scope:
@@ -64,18 +64,19 @@ def start_and_stop(config: Config, stop: StopAt) -> list[BaseException | None]:
         try:
             trio.run(main, instruments=[stop])
         except BaseException as error:
-            ends.append(error)
+            outcomes.append(error)
         else:
-            ends.append(None)
+            outcomes.append(None)
 
-    thread = threading.Thread(target=run, daemon=True)  # what is shielded for ever no deadline ends
+    # a trio deadline could not end a task that is shielded forever
+    thread = threading.Thread(target=run, daemon=True)
     thread.start()
     thread.join(HANGS)
-    return ends
+    return outcomes
 
 
 @pytest.mark.parametrize("mesh", [False, True], ids=["alone", "in a mesh"])
-def test_it_can_be_told_to_stop_at_any_moment_of_its_start(tmp_path: Path, mesh: bool) -> None:
+def test_node_stops_cleanly_at_every_step_of_its_startup(tmp_path: Path, mesh: bool) -> None:
     config = config_of(tmp_path, mesh=mesh)
     for number in range(1, MANY):
         stop = StopAt(number)

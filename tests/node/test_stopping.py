@@ -1,4 +1,4 @@
-"""A node that is told to stop uploads to its peers for two more seconds, releases its leases, and exits."""
+"""A stopping node keeps uploading to its peers for up to two seconds, releases its leases, and exits."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from p2pmods.protocol.directory.messages import LEFT, Release
 from p2pmods.testing import upstream_faults as faults
 from tests.mesh.test_two_nodes import download
 from tests.mesh.transfer.test_pieces import received
+from tests.polling import wait_until
 from tests.world import WIDGET, Client, Room, World, noise, open_room, wait_met, wait_offered
 
 if TYPE_CHECKING:
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
 
     from trio.testing import MockClock
 
-STILL = 0.2  # real seconds in which nothing happens, after which the clock goes on to what happens next
+STILL = 0.2  # Real seconds of inactivity after which the mock clock jumps to the next deadline.
 
 
 @pytest.fixture
@@ -34,22 +35,22 @@ async def ask_in_vain(node: Client) -> None:
         await node.file(WIDGET, "zip")
 
 
-async def test_a_download_whose_client_is_gone_is_abandoned_and_its_lease_released(
+async def test_stopping_node_abandons_its_download_and_releases_the_lease(
     mock_clock: MockClock, world: World, room: Room, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     mock_clock.rate = 1.0
-    told: list[tuple[str, int]] = []
+    releases: list[tuple[str, int]] = []
 
-    def hear(_home: LeaseHome, peer: str, release: Release, *, now: float) -> list[object]:
-        told.append((peer, release.how))
+    def record_release(_home: LeaseHome, peer: str, release: Release, *, now: float) -> list[object]:
+        releases.append((peer, release.how))
         return []
 
-    monkeypatch.setattr(LeaseHome, "release", hear)
+    monkeypatch.setattr(LeaseHome, "release", record_release)
     world.publish(text=noise(400_000))
-    begun = trio.Event()
+    download_started = trio.Event()
 
     async def stall(exchange: faults.Exchange) -> None:
-        begun.set()
+        download_started.set()
         await faults.stall(100_000)(exchange)
 
     world.upstream.fault("v1.0.0.zip", stall)
@@ -58,43 +59,43 @@ async def test_a_download_whose_client_is_gone_is_abandoned_and_its_lease_releas
     await wait_met(ann, bob)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(ask_in_vain, ann)
-        await begun.wait()
+        await download_started.wait()
         mock_clock.rate = 0.0
         mock_clock.autojump_threshold = STILL
-        began = trio.current_time()
+        started = trio.current_time()
         await room.stop(ann)
-        assert trio.current_time() - began <= 2.5
+        assert trio.current_time() - started <= 2.5
         mock_clock.autojump_threshold = float("inf")
         mock_clock.rate = 1.0
-    assert told == [(ann.node_id, LEFT)] * 2  # at her own home, and at bob's
+    assert releases == [(ann.node_id, LEFT)] * 2  # one release to ann's own home, and one to bob's
 
 
-async def test_who_has_nothing_to_give_stops_at_once(mock_clock: MockClock, world: World, room: Room) -> None:
+async def test_node_without_uploads_stops_immediately(mock_clock: MockClock, world: World, room: Room) -> None:
     mock_clock.rate = 1.0
     ann = await room.start("ann")
     mock_clock.rate = 0.0
     mock_clock.autojump_threshold = STILL
-    began = trio.current_time()
+    started = trio.current_time()
     await room.stop(ann)
-    assert trio.current_time() - began < 0.5
+    assert trio.current_time() - started < 0.5
     mock_clock.autojump_threshold = float("inf")
 
 
-async def test_a_peer_that_takes_its_time_keeps_it_no_longer(mock_clock: MockClock, room: Room) -> None:
+async def test_slow_peer_delays_shutdown_by_two_seconds_at_most(mock_clock: MockClock, room: Room) -> None:
     mock_clock.rate = 1.0
     ann = await room.start("ann")
     assert ann.node.mesh is not None
     mock_clock.rate = 0.0
     mock_clock.autojump_threshold = STILL
-    began = trio.current_time()
+    started = trio.current_time()
     with ann.node.mesh.sender.busy():
         await room.stop(ann)
-    assert 2.0 <= trio.current_time() - began <= 2.5
+    assert 2.0 <= trio.current_time() - started <= 2.5
     mock_clock.autojump_threshold = float("inf")
 
 
 @pytest.mark.parametrize(("size", "rate"), [(1_200_000, 300 << 10), (3_000_000, 700 << 10)], ids=["whole", "pieces"])
-async def test_who_is_being_given_a_zip_is_given_the_rest_first(
+async def test_upload_in_flight_is_finished_before_shutdown(
     mock_clock: MockClock, world: World, room: Room, size: int, rate: int
 ) -> None:
     mock_clock.rate = 1.0
@@ -109,13 +110,12 @@ async def test_who_is_being_given_a_zip_is_given_the_rest_first(
     ann.node.mesh.sender.rate_cap.rate = rate
     async with trio.open_nursery() as nursery:
         nursery.start_soon(bob.file, WIDGET, "zip")
-        while not received(bob):  # noqa: ASYNC110 - bytes ring no bell
-            await trio.sleep(0.01)
+        await wait_until(lambda: received(bob))
         mock_clock.rate = 0.0
         mock_clock.autojump_threshold = STILL
-        began = trio.current_time()
+        started = trio.current_time()
         await room.stop(ann)
-        assert 0.2 < trio.current_time() - began < 1.9
+        assert 0.2 < trio.current_time() - started < 1.9
         mock_clock.autojump_threshold = float("inf")
         mock_clock.rate = 1.0
     assert (await bob.file(WIDGET, "zip")).content == world.zips[WIDGET]

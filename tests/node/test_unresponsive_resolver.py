@@ -1,4 +1,4 @@
-"""A resolver that does not answer keeps nothing from the rest of the node."""
+"""An unresponsive DNS resolver does not block the rest of the node."""
 
 from __future__ import annotations
 
@@ -15,16 +15,18 @@ if TYPE_CHECKING:
     from tests.world import World
 
 
-async def test_a_silent_resolver_leaves_the_store_its_threads(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    ask, is_over = socket.getaddrinfo, threading.Event()
+async def test_unresponsive_resolver_does_not_exhaust_the_default_thread_pool(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    real_getaddrinfo, finished = socket.getaddrinfo, threading.Event()
 
     def getaddrinfo(host: Any, *question: Any) -> Any:
-        if host == "silent.example.com":  # trio looks first whether it is an address
+        if host == "silent.example.com":  # trio first checks whether the host is an IP address
             raise socket.gaierror(socket.EAI_NONAME, "not an address")
         if host == b"silent.example.com":
-            is_over.wait(20)
-            return ask("127.0.0.1", *question)
-        return ask(host, *question)
+            finished.wait(20)
+            return real_getaddrinfo("127.0.0.1", *question)
+        return real_getaddrinfo(host, *question)
 
     monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
     threads = trio.to_thread.current_default_thread_limiter()
@@ -33,5 +35,5 @@ async def test_a_silent_resolver_leaves_the_store_its_threads(world: World, monk
             nursery.start_soon(trio.socket.getaddrinfo, "silent.example.com", 443)
         await trio.testing.wait_all_tasks_blocked()
         has_threads = threads.available_tokens > 0
-        is_over.set()
+        finished.set()
     assert has_threads
