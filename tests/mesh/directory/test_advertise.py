@@ -1,4 +1,4 @@
-"""Proven files are advertised to their homes, and withdrawn when they are gone."""
+"""Verified files are advertised to their homes, and withdrawn when they are gone."""
 
 from __future__ import annotations
 
@@ -24,16 +24,16 @@ KINDS = (FileKind.MOD, FileKind.ZIP)
 
 
 def told(scene: Scene) -> dict[bytes, Holding]:
-    """The files that Ann has advertised to Eve, who is a home of all keys."""
-    believed: dict[bytes, Holding] = {}
+    """Return the files that Ann has advertised to Eve, who is a home for every key."""
+    holdings: dict[bytes, Holding] = {}
     for message in scene.eve.heard:
         if isinstance(message, Advert):
             if message.begins:
-                believed.clear()
+                holdings.clear()
             for key in message.removed:
-                believed.pop(key, None)
-            believed.update({holding.key: holding for holding in message.added})
-    return believed
+                holdings.pop(key, None)
+            holdings.update({holding.key: holding for holding in message.added})
+    return holdings
 
 
 async def wait_told(scene: Scene, expected: set[bytes]) -> None:
@@ -51,7 +51,7 @@ async def hold(scene: Scene, module: ModuleVersion) -> None:
         assert (await scene.ann.get(FileKey(module, kind))).status_code == 200
 
 
-async def test_proven_files_are_advertised(scene: Scene) -> None:
+async def test_verified_files_are_advertised(scene: Scene) -> None:
     module, unlisted = scene.next_version(), scene.world.publish(scene.versions(), recorded=False)
     await hold(scene, module)
     await hold(scene, unlisted)
@@ -93,7 +93,7 @@ async def test_evicted_zip_is_advertised_again_once_refetched(scene: Scene) -> N
     await wait_told(scene, keys(module) | keys(other))
     store = scene.ann.node.store
     store.flush()
-    [found] = [one for one in store.zips_page(None)[0] if one.key.module == module]
+    [found] = [candidate for candidate in store.zips_page(None)[0] if candidate.key.module == module]
     assert await trio.to_thread.run_sync(store.evict, found, "a test") > 0
     await wait_told(scene, keys(module, FileKind.MOD) | keys(other))
     assert FileKey(module, FileKind.ZIP) not in scene.mesh.offers.offered()

@@ -1,4 +1,4 @@
-"""Names and keys of the directory."""
+"""The names and keys under which the directory indexes files."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from p2pmods.mesh.directory.keys import key_of_file, key_of_name, name_of
 from tests.world import SWARM, WIDGET
 
 
-def test_small_files_share_a_name_and_the_zip_has_its_own() -> None:
+def test_metadata_files_share_a_name_and_the_zip_has_its_own() -> None:
     names = {kind: name_of(FileKey(WIDGET, kind)) for kind in FileKind}
     assert names[FileKind.ZIP] == "example.org/acme/widget@v1.0.0"
     assert names[FileKind.MOD] == names[FileKind.INFO] == "example.org/acme/widget@v1.0.0/go.mod"

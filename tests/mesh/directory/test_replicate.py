@@ -1,4 +1,4 @@
-"""Naming fetched files to seeds, and retries when these do not accept them."""
+"""A node announces the files that it downloads to seeds, and retries if they do not accept them."""
 
 from __future__ import annotations
 
@@ -36,15 +36,18 @@ def zip_of(number: int) -> FileKey:
 
 @dataclass
 class Case:
-    """Ann, who names files to seeds. All are directors. `rooms`: how many names each seed accepts."""
+    """Ann's replication, with fake links. Every node is a director.
+
+    `capacity` is the number of names that each seed accepts.
+    """
 
     nursery: trio.Nursery
     is_public: bool = False
     hosts: dict[str, str] = field(default_factory=dict)
-    dials: dict[str, str] = field(default_factory=dict)  # where a link goes that is made
+    dials: dict[str, str] = field(default_factory=dict)  # the address that a new link to each node would have
     rooms: dict[str, int] = field(default_factory=dict)
     deaf: set[str] = field(default_factory=set)
-    slow: dict[str, float] = field(default_factory=dict)  # seconds until each answers
+    slow: dict[str, float] = field(default_factory=dict)  # seconds until each node responds
     asked: list[tuple[str, tuple[str, ...]]] = field(default_factory=list)
     answer: Any = None
     limits: SeedLimits | None = None
@@ -71,10 +74,10 @@ class Case:
         if node in self.deaf:
             raise PeerError(node, "does not answer")
         self.hosts.setdefault(node, self.dials.get(node, LAN))
-        taken = min(len(message.files), self.rooms.get(node, MAX_ENTRUSTED))
+        accepted = min(len(message.files), self.rooms.get(node, MAX_ENTRUSTED))
         if node in self.rooms:
-            self.rooms[node] -= taken
-        return SimpleNamespace(message=self.answer or Entrusted(taken), discard=trio.lowlevel.checkpoint)
+            self.rooms[node] -= accepted
+        return SimpleNamespace(message=self.answer or Entrusted(accepted), discard=trio.lowlevel.checkpoint)
 
     def told(self, node: str) -> list[str]:
         return [name for to, names in self.asked if to == node for name in names]
@@ -87,7 +90,7 @@ async def case() -> AsyncIterator[Case]:
         nursery.cancel_scope.cancel()
 
 
-async def test_files_are_named_once_in_bounded_messages(autojump_clock: MockClock, case: Case) -> None:
+async def test_files_are_announced_once_in_bounded_messages(autojump_clock: MockClock, case: Case) -> None:
     for number in range(150):
         case.replication.fetched(zip_of(number))
         case.replication.fetched(zip_of(number))
@@ -101,7 +104,7 @@ async def test_files_are_named_once_in_bounded_messages(autojump_clock: MockCloc
     assert case.told(BOB)[150:] == [name_of(zip_of(150))]
 
 
-async def test_each_file_is_named_to_two_seeds(autojump_clock: MockClock, case: Case) -> None:
+async def test_each_file_is_announced_to_two_seeds(autojump_clock: MockClock, case: Case) -> None:
     seeds = [ANN, BOB, EVE, DAN]
     case.begin(*seeds)
     for number in range(40):
@@ -110,8 +113,8 @@ async def test_each_file_is_named_to_two_seeds(autojump_clock: MockClock, case: 
     assert case.told(ANN) == case.told(FAY) == []
     for number in range(40):
         key = key_of_file(SWARM, zip_of(number))
-        heard = {node for node in seeds if name_of(zip_of(number)) in case.told(node)}
-        assert heard == set(homes(key, [BOB, EVE, DAN], SEEDS))
+        notified = {node for node in seeds if name_of(zip_of(number)) in case.told(node)}
+        assert notified == set(homes(key, [BOB, EVE, DAN], SEEDS))
 
 
 async def test_late_seed_learns_of_earlier_files(autojump_clock: MockClock, case: Case) -> None:
@@ -149,7 +152,7 @@ async def test_too_long_names_are_skipped(autojump_clock: MockClock, case: Case)
     assert case.told(BOB) == [name_of(zip_of(1))]
 
 
-async def test_silent_seed_is_retried_later(autojump_clock: MockClock, case: Case) -> None:
+async def test_unresponsive_seed_is_retried_later(autojump_clock: MockClock, case: Case) -> None:
     case.deaf.add(BOB)
     case.replication.fetched(zip_of(1))
     case.begin(BOB, EVE)
@@ -191,7 +194,7 @@ async def test_full_seed_gets_the_rest_later(autojump_clock: MockClock, case: Ca
 
 
 @pytest.mark.parametrize("answer", [Entrusted(2), Advertised(bytes(8), None)], ids=["too-many", "another"])
-async def test_malformed_answer_delays_the_next_try(autojump_clock: MockClock, case: Case, answer: object) -> None:
+async def test_malformed_response_delays_the_next_try(autojump_clock: MockClock, case: Case, answer: object) -> None:
     case.answer = answer
     case.replication.fetched(zip_of(1))
     case.begin(BOB)
@@ -203,7 +206,7 @@ async def test_malformed_answer_delays_the_next_try(autojump_clock: MockClock, c
 
 
 @pytest.mark.parametrize("is_linked", [True, False])
-async def test_public_swarm_names_nothing_to_foreign_seeds(autojump_clock: MockClock, is_linked: bool) -> None:
+async def test_public_swarm_announces_nothing_to_remote_seeds(autojump_clock: MockClock, is_linked: bool) -> None:
     async with trio.open_nursery() as nursery:
         case = Case(nursery, is_public=True)
         case.dials[EVE] = WAN
@@ -217,7 +220,7 @@ async def test_public_swarm_names_nothing_to_foreign_seeds(autojump_clock: MockC
         nursery.cancel_scope.cancel()
 
 
-async def test_foreign_seeds_are_not_ranked_on_the_public_swarm(
+async def test_remote_seeds_are_not_ranked_in_the_public_swarm(
     autojump_clock: MockClock,
 ) -> None:
     async with trio.open_nursery() as nursery:

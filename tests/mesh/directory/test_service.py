@@ -66,7 +66,7 @@ def record_of(number: int) -> bytes:
 
 
 class FakeLinks:
-    """Ann's links. `says` is what every other node answers: a message, an exception, or None for silence."""
+    """Ann's links. Every other node responds with `response`: a message, an exception, or None for a timeout."""
 
     def __init__(self) -> None:
         self.handlers: dict[type, Any] = {}
@@ -115,7 +115,7 @@ class FakeCall:
 
 
 class Case:
-    """Ann's directory. She and Bob are the directors."""
+    """Ann's directory client and server, with fake links."""
 
     def __init__(self, directors: tuple[str, ...] = (ANN,), limits: DirectoryLimits | None = None) -> None:
         self.links = FakeLinks()
@@ -156,7 +156,7 @@ class Case:
         )
 
     async def ask(self, message: object, peer: str = EVE) -> Any:
-        """Ann's answer."""
+        """Deliver `message` from `peer`, and return Ann's response."""
         call = FakeCall(peer, message)
         await self.links.handlers[type(message)](call)
         return call.answer
@@ -164,9 +164,9 @@ class Case:
 
 @pytest.fixture
 async def case(nursery: trio.Nursery) -> Case:
-    made = Case()
-    await nursery.start(made.client.run)
-    return made
+    harness = Case()
+    await nursery.start(harness.client.run)
+    return harness
 
 
 def claim(number: int = 2, **more: Any) -> Claim:
@@ -185,14 +185,14 @@ async def test_invalid_claim_is_refused(autojump_clock: MockClock, case: Case) -
     code, reason = await case.ask(Claim("../etc@v1", ABLE, record_of(2)))
     assert code == REFUSED
     assert "malformed" in reason
-    assert (await case.ask(Claim(MODULE, ABLE, record_of(1))))[0] == REFUSED  # another's record
-    assert (await case.ask(claim(1, claimant=BOB)))[0] == REFUSED  # Eve is no home
+    assert (await case.ask(Claim(MODULE, ABLE, record_of(1))))[0] == REFUSED  # The record is another node's.
+    assert (await case.ask(claim(1, claimant=BOB)))[0] == REFUSED  # Eve is not a home.
     assert not case.server._pending
 
 
 async def test_waiting_claims_are_limited(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     case = Case((ANN, BOB), DirectoryLimits(claims=2))
-    case.links.says = None  # Bob does not say whether Ann may grant
+    case.links.says = None  # Bob never says whether Ann may grant the lease.
     await nursery.start(case.client.run)
     modules = [f"example.org/acme/widget@v1.0.{number}" for number in range(3)]
     answers: list[Any] = []
@@ -240,7 +240,7 @@ async def test_release_by_another_node_is_ignored(autojump_clock: MockClock, cas
     await case.ask(Renew(KEY, grant.terms, 100, False, record_of(2)))
     await case.ask(Release(KEY, grant.terms.token, FAILED), BOB)
     await case.ask(Renew(KEY, grant_terms(KEYS[5], KEY, BOB, bytes(16)), 1 << 20, False, record_of(1)), BOB)
-    await case.ask(Renew(KEY, grant.terms, 1 << 20, False, b"\xc1"))  # a record that is none
+    await case.ask(Renew(KEY, grant.terms, 1 << 20, False, b"\xc1"))  # an invalid record
     found = await case.ask(Lookup((MODULE,)), BOB)
     assert found.locations[0].growing == BeingFetched(EVE, grant.terms.token, 100)
     assert case.server._home._renewals.forged == 1
@@ -264,12 +264,12 @@ async def test_requests_to_itself_need_no_link(autojump_clock: MockClock, case: 
     assert case.links.told == []
 
 
-async def test_missing_answer_is_none(autojump_clock: MockClock, case: Case) -> None:
+async def test_missing_response_is_none(autojump_clock: MockClock, case: Case) -> None:
     assert await case.client.ask(Ask(1, BOB, Lookup((MODULE,)), 1.0)) is None
     case.links.says = None
     start = trio.current_time()
     assert await case.client.ask(Ask(1, BOB, Lookup((MODULE,)), 1.0)) is None
-    assert trio.current_time() - start == pytest.approx(2.0)  # one for the link
+    assert trio.current_time() - start == pytest.approx(2.0)  # One extra second is allowed for the link.
     case.links.says = "an answer"
     assert await case.client.ask(Ask(1, BOB, Lookup((MODULE,)), 1.0)) == "an answer"
 
@@ -284,7 +284,7 @@ async def test_rejected_advert_is_repeated(autojump_clock: MockClock, nursery: t
     case.links.says = Advertised(bytes(8), 1)
     await trio.sleep(10)
     assert [node for node, _ in case.links.asked] == [BOB, BOB]
-    assert [holder.node for holder in case.server.holders(KEY)] == [ANN]  # of itself it knows without a link
+    assert [holder.node for holder in case.server.holders(KEY)] == [ANN]  # Advertising to itself needs no link.
 
 
 async def test_new_home_gets_adverts_when_directors_change(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
@@ -309,7 +309,7 @@ async def test_waiting_claims_end_after_a_sleep(autojump_clock: MockClock, nurse
     answers: list[Any] = []
 
     async def ask() -> None:
-        answers.append(await case.ask(claim(avoid=(ANN,))))  # so it is passed on to Bob
+        answers.append(await case.ask(claim(avoid=(ANN,))))  # This makes Ann forward it to Bob.
 
     async with trio.open_nursery() as asking:
         asking.start_soon(ask)

@@ -1,4 +1,4 @@
-"""A claim follows its machine's latest decision, and cancels earlier ones."""
+"""A claim carries out its state machine's latest decision, and cancels earlier ones."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ NOTICE = Tell("home", "notice")
 
 
 class Machine:
-    """Returns prepared actions. `heard` are the calls to it."""
+    """A fake state machine. `actions` has the prepared result of each method, and `calls` records the calls."""
 
     def __init__(self) -> None:
         self.held_lease = None
@@ -37,11 +37,11 @@ class Machine:
         self.says: dict[str, list[Any]] = {}
 
     def __getattr__(self, name: str) -> Callable[..., list[Any]]:
-        def say(*args: object, now: float | None = None, **_: object) -> list[Any]:
+        def method(*args: object, now: float | None = None, **_: object) -> list[Any]:
             self.heard.append(name)
             return self.says.pop(name, [])
 
-        return say
+        return method
 
     def next_timer(self, *, now: float) -> float:
         timer, self.timer = self.timer, math.inf
@@ -49,7 +49,7 @@ class Machine:
 
 
 class FakeDirectory:
-    """Answers with `answer`, and records notices."""
+    """A fake directory that responds with `answer` and records notifications."""
 
     def __init__(self) -> None:
         self.told: list[object] = []
@@ -79,7 +79,10 @@ class Case:
         self.nursery.start_soon(self.claim.run)
 
     async def obtain(self, outcomes: dict[bytes, object]) -> object:
-        """Each FetchFrom ends with the outcome of its record, or never without one. The upstream delivers."""
+        """Try sources until one succeeds.
+
+        Each FetchFrom ends with the outcome for its record, or hangs if there is none. The upstream always succeeds.
+        """
         while True:
             source = await self.claim.next_source()
             self.begun.append(source)
@@ -145,7 +148,7 @@ async def test_latest_of_two_decisions_counts(autojump_clock: MockClock, case: C
     assert case.begun == [SECOND]
 
 
-async def test_settling_cancels_the_download(autojump_clock: MockClock, case: Case) -> None:
+async def test_cancel_transfers_cancels_the_download(autojump_clock: MockClock, case: Case) -> None:
     case.machine.says["handle_timer"] = [FIRST]
     case.run()
 
@@ -164,7 +167,7 @@ async def test_settling_cancels_the_download(autojump_clock: MockClock, case: Ca
     assert case.directory.told == [NOTICE]
 
 
-async def test_settling_drops_a_pending_decision(autojump_clock: MockClock, case: Case) -> None:
+async def test_cancel_transfers_drops_a_pending_decision(autojump_clock: MockClock, case: Case) -> None:
     case.machine.says["moved"] = [FIRST, Settle()]
     case.claim.moved()
     case.machine.says["handle_timer"] = [ALONE]
@@ -173,15 +176,15 @@ async def test_settling_drops_a_pending_decision(autojump_clock: MockClock, case
     assert case.begun == [ALONE]
 
 
-async def test_look_checks_the_timers_early(autojump_clock: MockClock, case: Case) -> None:
+async def test_polling_checks_the_timers_early(autojump_clock: MockClock, case: Case) -> None:
     case.run()
 
-    async def come() -> None:
+    async def poll_later() -> None:
         await wait_all_tasks_blocked()
         case.machine.says["handle_timer"] = [ALONE]
         case.claim.look()
 
-    case.nursery.start_soon(come)
+    case.nursery.start_soon(poll_later)
     with trio.fail_after(1):
         assert await case.obtain({}) == "upstream"
 
@@ -195,7 +198,7 @@ async def test_other_errors_are_final(autojump_clock: MockClock, case: Case) -> 
 
 
 @pytest.mark.parametrize(("answer", "heard"), [("an answer", "answered"), (None, "unanswered")])
-async def test_questions_are_sent_and_answers_returned(case: Case, answer: object, heard: str) -> None:
+async def test_requests_are_sent_and_responses_returned(case: Case, answer: object, heard: str) -> None:
     case.machine.says["handle_timer"] = [Ask(7, "home", "claim", 1.0)]
     case.machine.says[heard] = [FIRST]
     case.directory.answer = answer
@@ -249,7 +252,7 @@ async def test_bytes_and_stops_reach_the_machine(autojump_clock: MockClock, case
     assert case.machine.heard == ["received", "progress", "stopped"]
 
 
-async def test_a_source_that_fails_just_as_it_is_replaced_does_not_discredit_the_next() -> None:
+async def test_failure_of_a_replaced_source_is_not_blamed_on_the_next() -> None:
     first, second, lost = FetchFrom((), (b"first",)), FetchFrom((), (b"second",)), []
     machine = SimpleNamespace(lost=lambda now: lost.append(now) or [])
     claim = ClaimDriver("m", machine, SimpleNamespace(tell_soon=lambda _: None), None)

@@ -1,4 +1,4 @@
-"""A peer that serves a large zip in pieces, with faults on request."""
+"""A fake peer that serves a large zip in pieces, optionally with tampered data."""
 
 from __future__ import annotations
 
@@ -21,7 +21,10 @@ if TYPE_CHECKING:
 
 
 class FakePieceServer:
-    """Serves `data`. The list is made of `listed` if given, and `bodies` replace single pieces, by number."""
+    """Serves `data` in pieces.
+
+    The piece hashes are computed from `listed`, if given. `bodies` replaces individual pieces by number.
+    """
 
     def __init__(self, data: bytes, listed: bytes | None = None, bodies: dict[int, bytes] | None = None) -> None:
         self.data = data
@@ -30,7 +33,7 @@ class FakePieceServer:
         self.asked: list[int] = []
 
     def give(self, eve: Eve) -> None:
-        """Make Eve answer like this from now on."""
+        """Make `eve` handle Follow and GetPieces requests with this server."""
         eve.answers[Follow] = self.following(eve.key)
         eve.answers[GetPieces] = self.get
 
@@ -43,14 +46,14 @@ class FakePieceServer:
         return follow
 
     def list(self, name: ObjectName, key: Ed25519PrivateKey) -> PieceList:
-        made = PieceList(name, public_bytes(key))
+        piece_list = PieceList(name, public_bytes(key))
         for at in range(0, len(self.listed), PIECE):
-            made.append(hashlib.sha256(self.listed[at : at + PIECE]).digest())
-        made.finish(len(self.listed))
-        return made
+            piece_list.append(hashlib.sha256(self.listed[at : at + PIECE]).digest())
+        piece_list.finish(len(self.listed))
+        return piece_list
 
     def news(self, name: ObjectName, key: Ed25519PrivateKey) -> bytes:
-        """The complete list, and a Have for all pieces."""
+        """Return the announcements of the complete piece list and of having every piece."""
         part = self.list(name, key).part(0, key)
         assert part is not None
         count = count_of(len(self.listed))

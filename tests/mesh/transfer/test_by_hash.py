@@ -1,4 +1,4 @@
-"""In a swarm of the user's own, colleagues give the file whose hash a go.sum names, though nothing proves it."""
+"""Teammates serve a file by the hash in a go.sum, even without a checksum database proof."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def go_sum(world: World, module: ModuleVersion = WIDGET) -> str:
 
 
 def fill_module_cache(world: World, directory: Path, module: ModuleVersion = WIDGET) -> Path:
-    """A GOMODCACHE as plain go leaves it, without a record of the checksum database."""
+    """Fill a GOMODCACHE as the `go` command would, but without any checksum database record."""
     for kind, data in (
         (FileKind.INFO, f'{{"Version":"{module.version}"}}'.encode()),
         (FileKind.MOD, f"module {module.path}\n".encode()),
@@ -65,7 +65,7 @@ def fill_module_cache(world: World, directory: Path, module: ModuleVersion = WID
 
 
 async def command(node: Client, sums: str | None) -> Any:
-    """Opens a session as `p2pmods run` does; returns a function that gets a file in it."""
+    """Open a session as `p2pmods run` does, and return a function that requests a file in it."""
     session = await node.control("POST", "sessions", {"go_sum": sums, "origin": "go.sum", "strict": True})
 
     async def get(module: ModuleVersion, kind: str) -> httpx.Response:
@@ -75,7 +75,7 @@ async def command(node: Client, sums: str | None) -> Any:
 
 
 async def start_pair(world: World, room: Room) -> tuple[Client, Client]:
-    """Ann, whose module cache has WIDGET, and Bob, with an empty machine. Nothing outside can be reached."""
+    """Start two offline nodes: Ann, whose module cache has WIDGET, and Bob, who has nothing."""
     world.publish()
     cache = fill_module_cache(world, world.directory / "ann-cache")
     ann = await room.start("ann", module_cache=str(cache), offline=True)
@@ -84,28 +84,28 @@ async def start_pair(world: World, room: Room) -> tuple[Client, Client]:
     return ann, bob
 
 
-async def test_a_module_cache_builds_what_a_go_sum_names(world: World, room: Room) -> None:
+async def test_files_in_go_sum_come_from_a_teammates_module_cache(world: World, room: Room) -> None:
     _ann, bob = await start_pair(world, room)
     get = await command(bob, go_sum(world))
     for kind, source in (("mod", "peer"), ("zip", "peer"), ("info", "store")):
-        answer = await get(WIDGET, kind)
-        assert (answer.status_code, answer.headers.get("P2pmods-Source")) == (200, source), answer.text
+        response = await get(WIDGET, kind)
+        assert (response.status_code, response.headers.get("P2pmods-Source")) == (200, source), response.text
     assert (await get(WIDGET, "zip")).content == world.zips[WIDGET]
 
 
-async def test_a_failing_upstream_is_asked_first(world: World, room: Room) -> None:
+async def test_upstream_is_tried_before_requesting_by_hash(world: World, room: Room) -> None:
     world.publish()
     cache = fill_module_cache(world, world.directory / "ann-cache")
     ann = await room.start("ann", module_cache=str(cache), offline=True)
     bob = await room.start("bob", ann)
     await wait_met(ann, bob)
     world.upstream.fault("", faults.status(404))
-    answer = await (await command(bob, go_sum(world)))(WIDGET, "zip")
-    assert (answer.content, answer.headers["P2pmods-Source"]) == (world.zips[WIDGET], "peer")
+    response = await (await command(bob, go_sum(world)))(WIDGET, "zip")
+    assert (response.content, response.headers["P2pmods-Source"]) == (world.zips[WIDGET], "peer")
     assert files_asked(world)
 
 
-async def test_such_a_file_answers_only_commands_whose_go_sum_names_it(world: World, room: Room) -> None:
+async def test_pinned_file_is_served_only_to_commands_whose_go_sum_lists_it(world: World, room: Room) -> None:
     ann, bob = await start_pair(world, room)
     assert (await (await command(bob, go_sum(world)))(WIDGET, "zip")).status_code == 200
     await room.stop(ann)
@@ -119,7 +119,7 @@ async def test_such_a_file_answers_only_commands_whose_go_sum_names_it(world: Wo
 RUN_ADVICE = "`p2pmods run -- go build ./...`"
 
 
-async def test_a_build_without_go_sum_is_told_the_command_that_brings_it(world: World, room: Room) -> None:
+async def test_build_without_a_go_sum_is_advised_to_use_run(world: World, room: Room) -> None:
     ann, bob = await start_pair(world, room)
     assert RUN_ADVICE in (await bob.file(WIDGET, "zip")).text.splitlines()[-1]
     assert [RUN_ADVICE in failure["advice"] for failure in (await bob.status())["failures"]] == [True]
@@ -135,23 +135,23 @@ async def test_a_build_without_go_sum_is_told_the_command_that_brings_it(world: 
     assert RUN_ADVICE not in (await bob.file(WIDGET, "zip")).text, "nobody is there"
 
 
-async def test_why_tells_who_gave_it(world: World, room: Room) -> None:
+async def test_why_reports_the_provider_of_a_pinned_file(world: World, room: Room) -> None:
     ann, bob = await start_pair(world, room)
     assert (await (await command(bob, go_sum(world)))(WIDGET, "zip")).status_code == 200
     report = await bob.control("GET", f"why?module={WIDGET.path}&version={WIDGET.version}")
-    [kept] = report["pinned"]
-    assert (report["files"], kept["name"], kept["h1"]) == ([], "zip", zip_h1(WIDGET, world.zips[WIDGET]))
-    assert (kept["source"]["kind"], kept["source"]["id"]) == ("peer", ann.node_id)
+    [pinned] = report["pinned"]
+    assert (report["files"], pinned["name"], pinned["h1"]) == ([], "zip", zip_h1(WIDGET, world.zips[WIDGET]))
+    assert (pinned["source"]["kind"], pinned["source"]["id"]) == ("peer", ann.node_id)
 
 
-async def test_another_hash_in_the_go_sum_gets_nothing(world: World, room: Room) -> None:
+async def test_different_hash_in_go_sum_gets_nothing(world: World, room: Room) -> None:
     _ann, bob = await start_pair(world, room)
     wrong = go_sum(world).replace(zip_h1(WIDGET, world.zips[WIDGET]), hash_go_mod(b"other"))
-    answer = await (await command(bob, wrong))(WIDGET, "zip")
-    assert answer.status_code == 503
+    response = await (await command(bob, wrong))(WIDGET, "zip")
+    assert response.status_code == 503
 
 
-async def test_a_toolchain_needs_its_proof_all_the_same(world: World, room: Room) -> None:
+async def test_toolchain_still_requires_a_proof(world: World, room: Room) -> None:
     toolchain = world.publish(ModuleVersion("golang.org/toolchain", "v0.0.1-go1.25.0.linux-amd64"))
     fill_module_cache(world, world.directory / "ann-cache", toolchain)
     _ann, bob = await start_pair(world, room)
@@ -160,12 +160,12 @@ async def test_a_toolchain_needs_its_proof_all_the_same(world: World, room: Room
     assert (await get(toolchain, "mod")).status_code == 503
 
 
-async def test_a_stranger_is_asked_only_for_what_a_proof_states(world: World, room: Room) -> None:
-    """A cloned project can have any go.sum, and who runs the network can keep the checksum database away."""
+async def test_public_peer_is_asked_only_for_hashes_with_a_proof(world: World, room: Room) -> None:
+    """A cloned project can have any go.sum, and a network operator can block the checksum database."""
     ann, bob = await start_pair(world, room)
     assert ann.node.mesh is not None
     assert bob.node.mesh is not None
-    bob.node.mesh.policy.is_public = True  # Ann is a stranger, and gives what nothing proves
+    bob.node.mesh.policy.is_public = True  # Ann now counts as a public peer, and her copy has no proof.
     get = await command(bob, go_sum(world))
     assert [(await get(WIDGET, kind)).status_code for kind in ("mod", "zip")] == [503, 503]
     assert not list((bob.node.config.data / "pinned").iterdir())
@@ -173,10 +173,8 @@ async def test_a_stranger_is_asked_only_for_what_a_proof_states(world: World, ro
 
 
 @pytest.mark.parametrize("holder", ["ann", "bob"])
-async def test_without_a_network_strangers_give_what_a_held_record_proves(
-    world: World, room: Room, holder: str
-) -> None:
-    """Whoever holds the record, the one who asks or the one who gives."""
+async def test_offline_public_peers_serve_a_file_with_a_cached_record(world: World, room: Room, holder: str) -> None:
+    """The record may be on either the requester or the provider."""
     world.publish()
     cache = fill_module_cache(world, world.directory / "ann-cache")
     ann = await room.start("ann", module_cache=str(cache))
@@ -194,17 +192,17 @@ async def test_without_a_network_strangers_give_what_a_held_record_proves(
     for node in (ann, bob):
         assert node.node.mesh is not None
         node.node.mesh.policy.is_public = True
-    answer = await (await command(bob, go_sum(world)))(WIDGET, "zip")
-    assert answer.content == world.zips[WIDGET]
+    response = await (await command(bob, go_sum(world)))(WIDGET, "zip")
+    assert response.content == world.zips[WIDGET]
 
 
-async def test_what_came_in_an_outage_serves_everybody_once_it_is_proven(world: World, room: Room) -> None:
-    """Then it is offered, too."""
+async def test_pinned_file_is_served_to_all_clients_once_verified(world: World, room: Room) -> None:
+    """The node then also offers it to peers."""
     _ann, bob = await start_pair(world, room)
     get = await command(bob, go_sum(world))
     assert [(await get(WIDGET, kind)).status_code for kind in ("mod", "zip")] == [200, 200]
     await room.stop(bob)
-    bob = await room.start("bob")  # the database is reached again
+    bob = await room.start("bob")  # The checksum database is reachable again.
     with trio.fail_after(20):
         while len((await bob.control("GET", "offered"))["files"]) < 2:  # noqa: ASYNC110 - HTTP brings no event
             await trio.sleep(0.02)
@@ -213,9 +211,9 @@ async def test_what_came_in_an_outage_serves_everybody_once_it_is_proven(world: 
     assert (await bob.why(WIDGET))["pinned"] == []
 
 
-async def test_what_came_in_an_outage_serves_nobody_once_it_is_disproven(world: World, room: Room) -> None:
+async def test_pinned_file_is_deleted_once_the_database_contradicts_it(world: World, room: Room) -> None:
     world.publish()
-    right = world.zips[WIDGET]
+    genuine = world.zips[WIDGET]
     world.publish(text=b"package widget // forged\n", recorded=False)
     forged = go_sum(world)
     cache = fill_module_cache(world, world.directory / "ann-cache")
@@ -223,67 +221,67 @@ async def test_what_came_in_an_outage_serves_nobody_once_it_is_disproven(world: 
     bob = await room.start("bob", ann, offline=True)
     await wait_met(ann, bob)
     assert (await (await command(bob, forged))(WIDGET, "zip")).status_code == 200
-    world.upstream.files[f"/{FileKey(WIDGET, FileKind.ZIP).url_path}"] = right
+    world.upstream.files[f"/{FileKey(WIDGET, FileKind.ZIP).url_path}"] = genuine
     await room.stop(bob)
     bob = await room.start("bob")
     assert (await (await command(bob, forged))(WIDGET, "zip")).status_code == 403
     with trio.fail_after(20):
         while list((bob.node.config.data / "pinned").iterdir()):  # noqa: ASYNC110 - a disk brings no event
             await trio.sleep(0.02)
-    assert (await bob.file(WIDGET, "zip")).content == right
+    assert (await bob.file(WIDGET, "zip")).content == genuine
 
 
-async def test_a_stranger_gets_by_a_hash_only_what_is_offered(world: World, room: Room) -> None:
-    """Even a file whose proof is fetched for that."""
+async def test_public_peer_gets_only_offered_files_by_hash(world: World, room: Room) -> None:
+    """A file whose proof is fetched because of the request becomes offered too."""
     ann, bob = await start_pair(world, room)
     assert (await (await command(bob, go_sum(world)))(WIDGET, "zip")).status_code == 200
     await room.stop(bob)
     bob = await room.start("bob", ann)
     await wait_met(ann, bob)
     assert bob.node.mesh is not None
-    bob.node.mesh.policy.is_public = True  # and Ann counts as a stranger
+    bob.node.mesh.policy.is_public = True  # Ann now counts as a public peer.
     digest = h1_digest(zip_h1(WIDGET, world.zips[WIDGET]))
     assert digest is not None
-    question = GetByHash(WIDGET.path, WIDGET.version, ZIP, digest)
+    request = GetByHash(WIDGET.path, WIDGET.version, ZIP, digest)
     assert ann.node.mesh is not None
-    answer = await ann.node.mesh.links.request(bob.node_id, question, deadline=trio.current_time() + 20)
-    assert b"".join([piece async for piece in answer]) == world.zips[WIDGET]
+    response = await ann.node.mesh.links.request(bob.node_id, request, deadline=trio.current_time() + 20)
+    assert b"".join([piece async for piece in response]) == world.zips[WIDGET]
     with trio.fail_after(5):
         while not (files := (await bob.control("GET", "offered"))["files"]):  # noqa: ASYNC110 - as above
             await trio.sleep(0.02)
     assert [file["kind"] for file in files] == ["zip"]
 
 
-async def test_a_damaged_copy_is_fetched_again(world: World, room: Room) -> None:
+async def test_corrupt_pinned_file_is_downloaded_again(world: World, room: Room) -> None:
     _ann, bob = await start_pair(world, room)
     get = await command(bob, go_sum(world))
     await get(WIDGET, "zip")
-    (kept,) = (bob.node.config.data / "pinned").glob("*.zip")
-    kept.write_bytes(kept.read_bytes()[:-1] + b"x")
-    answer = await get(WIDGET, "zip")
-    assert (answer.content, answer.headers["P2pmods-Source"]) == (world.zips[WIDGET], "peer")
+    (pinned,) = (bob.node.config.data / "pinned").glob("*.zip")
+    pinned.write_bytes(pinned.read_bytes()[:-1] + b"x")
+    response = await get(WIDGET, "zip")
+    assert (response.content, response.headers["P2pmods-Source"]) == (world.zips[WIDGET], "peer")
 
 
 async def check(node: Client, sums: str) -> dict[str, list[Any]]:
-    """As `p2pmods check` asks, for the zip and the `.mod` of WIDGET."""
+    """Check WIDGET's zip and `.mod` as `p2pmods check` does."""
     session = await node.control("POST", "sessions", {"go_sum": sums, "origin": "go.sum", "strict": True})
     keys = [[WIDGET.path, WIDGET.version, kind] for kind in ("mod", "zip")]
     body = {"keys": keys, "toolchain": None, "session": session["token"]}
-    answer: dict[str, list[Any]] = await node.control("POST", "check", body)
-    return answer
+    response: dict[str, list[Any]] = await node.control("POST", "check", body)
+    return response
 
 
-async def test_check_names_who_has_what_go_sum_lists(world: World, room: Room) -> None:
+async def test_check_lists_the_peers_that_have_the_go_sum_hashes(world: World, room: Room) -> None:
     ann, bob = await start_pair(world, room)
-    right = go_sum(world)
+    genuine = go_sum(world)
     files = [[WIDGET.path, WIDGET.version, kind, [ann.node_id]] for kind in ("mod", "zip")]
-    assert (await check(bob, right))["peer"] == files
-    wrong = right.replace(zip_h1(WIDGET, world.zips[WIDGET]), hash_go_mod(b"other"))
+    assert (await check(bob, genuine))["peer"] == files
+    wrong = genuine.replace(zip_h1(WIDGET, world.zips[WIDGET]), hash_go_mod(b"other"))
     assert (await check(bob, wrong))["peer"] == files[:1]
-    assert (await check(ann, right))["here"], "a file of one's own is asked of nobody"
+    assert (await check(ann, genuine))["here"], "a file of one's own is asked of nobody"
     assert ann.node.mesh is not None
     ann.node.mesh.policy.is_public = True
-    assert (await check(bob, right))["peer"] == []
+    assert (await check(bob, genuine))["peer"] == []
 
 
 def by_hash(scene: Scene, module: ModuleVersion, kind: int = ZIP) -> GetByHash:
@@ -301,10 +299,10 @@ async def hold_unproven(scene: Scene, module: ModuleVersion) -> ModuleVersion:
 
 
 @pytest.mark.parametrize("kind", [MOD, ZIP])
-async def test_a_member_gets_exactly_the_file_with_the_hash(scene: Scene, kind: int) -> None:
+async def test_teammate_gets_only_the_file_with_the_requested_hash(scene: Scene, kind: int) -> None:
     module = await hold_unproven(scene, WIDGET)
-    answer = await scene.eve.ask(scene.ann, by_hash(scene, module, kind))
-    body = b"".join([piece async for piece in answer])
+    response = await scene.eve.ask(scene.ann, by_hash(scene, module, kind))
+    body = b"".join([piece async for piece in response])
     assert body == (scene.world.zips[module] if kind == ZIP else f"module {module.path}\n".encode())
     other = GetByHash(module.path, module.version, kind, bytes(32))
     with pytest.raises(PeerRefused) as refusal:
@@ -312,7 +310,7 @@ async def test_a_member_gets_exactly_the_file_with_the_hash(scene: Scene, kind: 
     assert refusal.value.code == NOT_HELD
 
 
-async def test_in_the_public_swarm_nothing_unproven_is_given(scene: Scene) -> None:
+async def test_unverified_file_is_not_served_in_the_public_swarm(scene: Scene) -> None:
     module = await hold_unproven(scene, WIDGET)
     assert scene.ann.node.mesh is not None
     scene.ann.node.mesh.policy.is_public = True
@@ -321,7 +319,7 @@ async def test_in_the_public_swarm_nothing_unproven_is_given(scene: Scene) -> No
 
 
 @pytest.mark.limits(mesh=MeshLimits(patience=PatienceLimits(still=0.3)))
-async def test_a_neighbour_that_trickles_is_given_up(scene: Scene) -> None:
+async def test_neighbor_that_trickles_is_abandoned(scene: Scene) -> None:
     async def drip(call: PeerRequest) -> None:
         await call.reply_stream(FileHead(None, None))
         while True:
@@ -336,10 +334,10 @@ async def test_a_neighbour_that_trickles_is_given_up(scene: Scene) -> None:
 
 
 @pytest.mark.limits(mesh=MeshLimits(receiving=ReceivingLimits(finding=0.1)))
-async def test_a_silent_neighbour_is_waited_for_once(scene: Scene) -> None:
+async def test_unresponsive_neighbor_is_waited_for_only_once(scene: Scene) -> None:
     scene.world.publish(recorded=False)
-    for question in (GetByHash, FindFor):
-        scene.eve.links.on(question, scene.eve._recorded(question, silent))
+    for request in (GetByHash, FindFor):
+        scene.eve.links.on(request, scene.eve._recorded(request, silent))
     wanted = by_hash(scene, WIDGET)
     with trio.fail_after(20):
         for _ in range(2):
@@ -348,9 +346,9 @@ async def test_a_silent_neighbour_is_waited_for_once(scene: Scene) -> None:
     assert scene.eve.count(GetByHash) == 1
 
 
-async def test_who_is_asked_for_strange_names_has_none(scene: Scene) -> None:
+async def test_invalid_names_in_a_query_are_reported_as_missing(scene: Scene) -> None:
     module = await hold_unproven(scene, WIDGET)
-    await scene.ann.status()  # once all is written
+    await scene.ann.status()  # Wait until everything is written.
     known = by_hash(scene, module)
     files = [evolve(known, path="../../etc"), known, evolve(known, version="master"), evolve(known, h1=bytes(32))]
     assert (await scene.eve.ask(scene.ann, WhichByHash(tuple(files)))).message == Have(b"\2")
@@ -358,20 +356,20 @@ async def test_who_is_asked_for_strange_names_has_none(scene: Scene) -> None:
 
 
 @pytest.mark.parametrize("answer", [Have(b"\xff" * 9), FileHead(None, None)], ids=["more than asked", "another"])
-async def test_a_senseless_answer_names_no_holder(scene: Scene, answer: object) -> None:
+async def test_malformed_response_yields_no_provider(scene: Scene, answer: object) -> None:
     scene.world.publish(recorded=False)
     wanted = by_hash(scene, WIDGET)
     answers = iter([answer, Have(b"\1")])
 
-    async def say(call: PeerRequest) -> None:
+    async def respond(call: PeerRequest) -> None:
         await call.reply(next(answers))
 
-    scene.eve.links.on(WhichByHash, say)
+    scene.eve.links.on(WhichByHash, respond)
     assert await scene.mesh.by_hash.locate([wanted]) == {}
     assert await scene.mesh.by_hash.locate([wanted]) == {wanted.key: [scene.eve.node_id]}
 
 
-def test_the_longest_question_fits_and_a_longer_one_is_refused() -> None:
+def test_largest_query_fits_and_a_larger_one_is_rejected() -> None:
     longest = GetByHash("a" * MAX_PATH, "v" * MAX_VERSION, ZIP, bytes(32))
     encode(WhichByHash((longest,) * MAX_NAMED))
     with pytest.raises(ValueError, match="files"):

@@ -1,4 +1,4 @@
-"""Following a peer's news about its pieces: bad news end it, and a flood blocks no other task."""
+"""Following a peer's piece announcements stops at an invalid one, and a flood of them blocks no other task."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ WANTED = Follow(ObjectName("example.com/m", "v1.0.0", None, bytes(16)), 0, b"")
 
 
 class FakeAnswer:
-    """An answer with the head `message` and all of `data` in one read."""
+    """A response with the head `message` that returns all of `data` in one read. It also stands in for Links."""
 
     def __init__(self, message: object, data: bytes) -> None:
         self.message = message
@@ -47,52 +47,52 @@ class FakeAnswer:
 
 
 def saying(count: int, message: object = Followed()) -> tuple[FakeAnswer, Links]:
-    answer = FakeAnswer(message, count * pack_news(Have(b"\x01")))
-    return answer, cast("Links", answer)
+    response = FakeAnswer(message, count * pack_news(Have(b"\x01")))
+    return response, cast("Links", response)
 
 
 async def test_flood_of_updates_does_not_block_other_tasks() -> None:
     _, links = saying(1_000)
-    heard: list[object] = []
-    most = 0
+    announcements: list[object] = []
+    longest_run = 0
 
     async def do_something_else() -> None:
-        nonlocal most
-        while len(heard) < 1_000:
-            before = len(heard)
+        nonlocal longest_run
+        while len(announcements) < 1_000:
+            before = len(announcements)
             await trio.lowlevel.checkpoint()
-            most = max(most, len(heard) - before)
+            longest_run = max(longest_run, len(announcements) - before)
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(do_something_else)
-        await follow(links, "eve", WANTED, heard.append, ReceivingLimits())
-    assert len(heard) == 1_000
-    assert most < 10
+        await follow(links, "eve", WANTED, announcements.append, ReceivingLimits())
+    assert len(announcements) == 1_000
+    assert longest_run < 10
 
 
 async def test_malformed_update_ends_following() -> None:
-    answer, links = saying(1)
+    response, links = saying(1)
 
-    def hear(_news: object) -> None:
+    def reject(_news: object) -> None:
         raise MalformedData("news", "nonsense")
 
     with pytest.raises(MalformedData):
-        await follow(links, "eve", WANTED, hear, ReceivingLimits())
-    assert answer.is_discarded
+        await follow(links, "eve", WANTED, reject, ReceivingLimits())
+    assert response.is_discarded
 
 
-async def test_wrong_answer_type_ends_following() -> None:
-    answer, links = saying(1, Have(b""))
-    heard: list[object] = []
+async def test_wrong_response_type_ends_following() -> None:
+    response, links = saying(1, Have(b""))
+    announcements: list[object] = []
     with pytest.raises(MalformedData):
-        await follow(links, "eve", WANTED, heard.append, ReceivingLimits())
-    assert answer.is_discarded
-    assert heard == []
+        await follow(links, "eve", WANTED, announcements.append, ReceivingLimits())
+    assert response.is_discarded
+    assert announcements == []
 
 
-async def test_cancelled_follow_discards_the_rest() -> None:
-    answer, links = saying(1_000)
+async def test_canceled_follow_discards_the_rest() -> None:
+    response, links = saying(1_000)
     with trio.CancelScope() as scope:
         await follow(links, "eve", WANTED, lambda _news: scope.cancel(), ReceivingLimits())
     assert scope.cancelled_caught
-    assert answer.is_discarded
+    assert response.is_discarded

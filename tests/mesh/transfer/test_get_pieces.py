@@ -1,4 +1,4 @@
-"""A request for pieces returns exactly these, or raises an error that names the sender."""
+"""A request for pieces returns exactly those pieces, or raises an error that names the provider."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ ONE, TWO, THREE = (bytes([number]) * PIECE for number in (1, 2, 3))
 
 @dataclass
 class Links:
-    """Answers one request with a body of these slices."""
+    """Fake links that answer one request with a body made of `slices`."""
 
     slices: list[bytes]
     message: object = Pieces()
@@ -50,12 +50,12 @@ class Links:
 
 
 async def get(links: Links, first: int = 4, count: int = 2, length: int | None = None) -> dict[int, bytes]:
-    came: dict[int, bytes] = {}
-    given: Any = links
+    pieces: dict[int, bytes] = {}
+    untyped_links: Any = links
     await get_pieces(
-        given, NAME, PieceRequest(GIVER, first, count), length, came.__setitem__, ReceivingLimits(request=7)
+        untyped_links, NAME, PieceRequest(GIVER, first, count), length, pieces.__setitem__, ReceivingLimits(request=7)
     )
-    return came
+    return pieces
 
 
 async def test_body_is_split_at_piece_boundaries() -> None:
@@ -70,9 +70,9 @@ async def test_request_has_a_deadline() -> None:
     links = Links([ONE, TWO])
     before = trio.current_time()
     await get(links)
-    (asked,) = links.asked
-    assert (asked["node"], asked["message"]) == (GIVER, GetPieces(NAME, 4, 2))
-    assert before + 7 <= asked["deadline"] <= trio.current_time() + 7
+    (request,) = links.asked
+    assert (request["node"], request["message"]) == (GIVER, GetPieces(NAME, 4, 2))
+    assert before + 7 <= request["deadline"] <= trio.current_time() + 7
 
 
 async def test_last_piece_may_be_shorter() -> None:
@@ -98,7 +98,7 @@ async def test_wrong_body_length_is_an_error(slices: list[bytes], length: int | 
     assert links.discarded == 1
 
 
-async def test_wrong_answer_type_is_an_error() -> None:
+async def test_wrong_response_type_is_an_error() -> None:
     links = Links([ONE, TWO], message=Followed())
     with pytest.raises(PeerError):
         await get(links)

@@ -1,4 +1,4 @@
-"""Reading files while they are received: a reader gets all bytes of one source, or an error."""
+"""A reader of a file that is still downloading gets all the bytes from one source, or an error."""
 
 from __future__ import annotations
 
@@ -31,13 +31,13 @@ SERVER = "192.0.2.1"
 
 @pytest.fixture
 def receiver(tmp_path: Path) -> Iterator[Spool]:
-    made = Spool(lambda: TempFile(tmp_path))
-    yield made
-    made.discard()
+    spool = Spool(lambda: TempFile(tmp_path))
+    yield spool
+    spool.discard()
 
 
 class Reading:
-    """A reader in its own task: the bytes that it got, and how it ended."""
+    """A reader in its own task, which records the bytes that it got and how it ended."""
 
     def __init__(self, nursery: trio.Nursery, incoming: IncomingFile, offset: int = 0) -> None:
         self.data = b""
@@ -56,8 +56,8 @@ class Reading:
 
 
 def incoming_file(receiver: Spool, sizes: list[int] | None = None) -> IncomingFile:
-    told = sizes if sizes is not None else []
-    return IncomingFile(receiver, open_gate(), lambda size, _shown, _limited: told.append(size))
+    reports = sizes if sizes is not None else []
+    return IncomingFile(receiver, open_gate(), lambda size, _shown, _limited: reports.append(size))
 
 
 async def test_readers_can_start_at_any_offset(receiver: Spool) -> None:
@@ -75,7 +75,7 @@ async def test_readers_can_start_at_any_offset(receiver: Spool) -> None:
         late = Reading(nursery, incoming)
     assert (early.data, middle.data, ahead.data, late.data) == (b"abcdef", b"bcdef", b"ef", b"abcdef")
     assert {reading.end for reading in (early, middle, ahead, late)} == {"complete"}
-    assert sizes == [3, 6, 6]  # the last when it is complete
+    assert sizes == [3, 6, 6]  # The last report is for completion.
 
 
 async def test_readers_continue_when_memory_moves_to_a_file(receiver: Spool) -> None:
@@ -121,17 +121,17 @@ async def test_reader_without_bytes_survives_a_restart(receiver: Spool) -> None:
 
 
 async def test_record_does_not_end_a_rate_limit_pause(receiver: Spool) -> None:
-    told: list[float] = []
+    reports: list[float] = []
     gate = open_gate()
-    incoming = IncomingFile(receiver, gate, lambda _size, _shown, limited: told.append(limited))
+    incoming = IncomingFile(receiver, gate, lambda _size, _shown, limited: reports.append(limited))
     incoming.limited()
     gate.comes_from_peer()
     incoming.write(b"PK")
-    assert told == [math.inf, math.inf, 0]
+    assert reports == [math.inf, math.inf, 0]
 
 
 async def test_unnamed_source_does_not_inherit_trust(receiver: Spool) -> None:
-    """For example a directory or version control, after a proxy on the internet failed."""
+    """An example is a directory or version control, used after a proxy on the internet failed."""
     incoming = incoming_file(receiver)
     incoming.write(b"public")
     assert incoming.shown == 6
@@ -167,13 +167,13 @@ async def test_restart_during_a_read_is_detected(
     incoming = incoming_file(receiver)
     incoming.write(b"old")
 
-    async def begin_again() -> None:
+    async def restart() -> None:
         incoming.restart()
         incoming.comes_from([SERVER])
         incoming.write(again)
 
     with incoming.reader(0) as reader:
-        monkeypatch.setattr(trio.lowlevel, "checkpoint", begin_again)  # others run while one waits
+        monkeypatch.setattr(trio.lowlevel, "checkpoint", restart)  # Other tasks run while the reader waits.
         with pytest.raises(FetchStopped, match="restarted"):
             await anext(reader)
 
@@ -247,7 +247,7 @@ async def test_upload_cap_allows_a_burst_of_one_second(autojump_clock: MockClock
     assert trio.current_time() - start == pytest.approx(0.5)
     await trio.sleep(60)
     start = trio.current_time()
-    await rate_cap.take(1000)  # silence earns no more than one second
+    await rate_cap.take(1000)  # An idle period earns at most one second of burst.
     assert trio.current_time() == start
     await rate_cap.take(2000)
     assert trio.current_time() - start == pytest.approx(2.0)
@@ -260,7 +260,7 @@ async def test_without_upload_cap_nothing_waits(autojump_clock: MockClock) -> No
 
 
 @pytest.mark.parametrize(("length", "is_large"), [(LARGE, True), (LARGE - 1, False), (None, False)])
-async def test_size_is_known_from_the_answers_head(receiver: Spool, length: int | None, is_large: bool) -> None:
+async def test_size_is_known_from_the_response_head(receiver: Spool, length: int | None, is_large: bool) -> None:
     incoming = incoming_file(receiver)
     incoming.expects(length)
     incoming.write(b"PK")

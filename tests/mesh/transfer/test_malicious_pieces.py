@@ -1,4 +1,4 @@
-"""Hostile peers lie about large zips: a lie costs a piece or a provider, and go still gets the right zip."""
+"""Malicious peers tamper with large zips. That costs a piece or a provider, and `go` still gets the right zip."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ if TYPE_CHECKING:
     from tests.mesh.hostile_peer import Eve
     from tests.mesh.hostile_setup import Scene
 
-COUNT = 20  # pieces of the zips here
+COUNT = 20  # approximate number of pieces in each zip
 
 
 def publish_large(scene: Scene, module: ModuleVersion | None = None) -> ModuleVersion:
@@ -66,16 +66,16 @@ def struck(scene: Scene, eve: Eve) -> bool:
 
 async def check_from_peer(scene: Scene, module: ModuleVersion) -> None:
     with trio.fail_after(15):
-        answer = await scene.ann.file(module, "zip")
-    assert answer.status_code == 200, answer.text
-    assert answer.headers["P2pmods-Source"] == "peer"
-    assert answer.content == scene.world.zips[module]
+        response = await scene.ann.file(module, "zip")
+    assert response.status_code == 200, response.text
+    assert response.headers["P2pmods-Source"] == "peer"
+    assert response.content == scene.world.zips[module]
     await scene.ann.wait_proven()
     await scene.check_kept()
 
 
 def holding(scene: Scene, module: ModuleVersion) -> bytes:
-    """Make Eve a provider of the zip. Returns its bytes."""
+    """Make Eve a provider of the zip, and return its contents."""
     good = scene.world.zips[module]
     scene.eve.says_that_she_holds(good, digest(good))
     return good
@@ -83,38 +83,38 @@ def holding(scene: Scene, module: ModuleVersion) -> bytes:
 
 async def test_honest_provider_works(scene: Scene) -> None:
     module = publish_large(scene)
-    giver = FakePieceServer(holding(scene, module))
-    giver.give(scene.eve)
+    server = FakePieceServer(holding(scene, module))
+    server.give(scene.eve)
     await check_from_peer(scene, module)
-    assert sorted(giver.asked) == list(range(len(giver.data) // PIECE + 1))
+    assert sorted(server.asked) == list(range(len(server.data) // PIECE + 1))
     assert scene.eve.count(GetFile) == 0
 
 
-async def test_list_of_wrong_bytes_costs_its_signer_a_strike(scene: Scene) -> None:
+async def test_signer_of_a_wrong_piece_list_is_banned(scene: Scene) -> None:
     module = publish_large(scene)
     good = holding(scene, module)
     FakePieceServer(good[:100] + b"!" + good[101:]).give(scene.eve)
     await scene.check_served_from_upstream(module)
     assert struck(scene, scene.eve)
-    asked = scene.eve.count(Follow)
+    requested = scene.eve.count(Follow)
     other = publish_large(scene)
     holding(scene, other)
     await scene.check_served_from_upstream(other)
-    assert scene.eve.count(Follow) == asked
+    assert scene.eve.count(Follow) == requested
 
 
-async def test_list_by_unknown_signer_costs_its_sender_a_strike(scene: Scene) -> None:
-    """A new key for each list costs Eve nothing."""
+async def test_sender_of_a_list_with_an_unknown_signer_is_banned(scene: Scene) -> None:
+    """Banning the signer would be useless, because Eve can make a new key for each list."""
     module = publish_large(scene)
     good = holding(scene, module)
-    giver = FakePieceServer(good[:100] + b"!" + good[101:])
-    scene.eve.answers[Follow] = giver.following(Ed25519PrivateKey.generate())
-    scene.eve.answers[GetPieces] = giver.get
+    server = FakePieceServer(good[:100] + b"!" + good[101:])
+    scene.eve.answers[Follow] = server.following(Ed25519PrivateKey.generate())
+    scene.eve.answers[GetPieces] = server.get
     await scene.check_served_from_upstream(module)
     assert struck(scene, scene.eve)
 
 
-async def test_pieces_not_matching_the_list_cost_a_strike(scene: Scene) -> None:
+async def test_provider_whose_pieces_do_not_match_the_list_is_banned(scene: Scene) -> None:
     module = publish_large(scene)
     good = holding(scene, module)
     FakePieceServer(bytes(len(good)), listed=good).give(scene.eve)
@@ -123,7 +123,7 @@ async def test_pieces_not_matching_the_list_cost_a_strike(scene: Scene) -> None:
 
 
 async def test_one_bad_piece_is_refetched_alone(scene: Scene, tmp_path: Path) -> None:
-    """Eve and Dan are providers, and one of Eve's pieces is wrong: her other pieces are kept."""
+    """Eve and Dan are providers, and one of Eve's pieces is wrong. Her other pieces are kept."""
     async with open_eve(tmp_path / "dan", scene.ann, 2) as dan:
         module = publish_large(
             scene, versions_at(dan.node_id, scene.ann.node.node_id, iter(lambda: scene.versions().version, ""))()
@@ -140,25 +140,25 @@ async def test_one_bad_piece_is_refetched_alone(scene: Scene, tmp_path: Path) ->
         await check_from_peer(scene, module)
         assert struck(scene, scene.eve)
         assert not struck(scene, dan)
-        came_twice = [piece for piece in wrong.asked if piece in right.asked]
-        assert 3 in came_twice
-        assert len(set(right.asked)) < COUNT  # what Eve gave before was kept
+        requested_twice = [piece for piece in wrong.asked if piece in right.asked]
+        assert 3 in requested_twice
+        assert len(set(right.asked)) < COUNT  # Eve's earlier pieces were kept.
 
 
 def let_others_begin(giver: FakePieceServer, dan: Eve, eve: Eve) -> None:
-    """Let Dan offer nothing until Eve was asked for the bad piece."""
+    """Make Dan offer nothing until the bad piece has been requested from Eve."""
     follow = giver.following(dan.key)
 
     get = eve.answers[GetPieces]
-    asked = trio.Event()
+    requested = trio.Event()
 
     async def note(call: PeerRequest) -> None:
         if call.message.first <= 3 < call.message.first + call.message.count:
-            asked.set()
+            requested.set()
         await get(call)
 
     async def later(call: PeerRequest) -> None:
-        await asked.wait()
+        await requested.wait()
         await follow(call)
 
     eve.answers[GetPieces] = note
@@ -166,13 +166,13 @@ def let_others_begin(giver: FakePieceServer, dan: Eve, eve: Eve) -> None:
 
 
 def follow_ways(eve: Eve, giver: FakePieceServer) -> dict[str, Handler]:
-    """Ways in which a Follow fails at once."""
+    """Return handlers, by name, that make a Follow fail immediately."""
 
     def news(*all_of_them: object, end: bool = True) -> Handler:
         async def handler(call: PeerRequest) -> None:
             await call.reply_stream(Followed())
-            for one in all_of_them:
-                await call.send(one if isinstance(one, bytes) else pack_news(one))
+            for item in all_of_them:
+                await call.send(item if isinstance(item, bytes) else pack_news(item))
             if end:
                 await call.end()
             else:
@@ -208,22 +208,22 @@ NONSENSE = {
 @HASTY
 @pytest.mark.parametrize("role", ["holder", "fetcher"])
 @pytest.mark.parametrize("way", list(follow_ways(None, None)))  # type: ignore[arg-type]
-async def test_provider_that_cannot_be_followed(scene: Scene, way: str, role: str) -> None:
+async def test_upstream_is_used_when_following_the_provider_fails(scene: Scene, way: str, role: str) -> None:
     module = publish_large(scene)
-    giver = FakePieceServer(scene.world.zips[module])
+    server = FakePieceServer(scene.world.zips[module])
     if role == "holder":
         holding(scene, module)
     else:
         fetching_large(scene)
-    scene.eve.answers[Follow] = follow_ways(scene.eve, giver)[way]
+    scene.eve.answers[Follow] = follow_ways(scene.eve, server)[way]
     await scene.check_served_from_upstream(module)
     assert scene.eve.count(Follow) >= 1
-    if way in NONSENSE or role == "holder":  # a fetcher of whom nothing came is given up for other reasons
+    if way in NONSENSE or role == "holder":  # A fetcher that sends nothing is abandoned for other reasons.
         assert struck(scene, scene.eve) == (way in NONSENSE)
 
 
 def fetching_large(scene: Scene) -> None:
-    """Make Eve claim to be the fetcher, with many bytes received."""
+    """Make Eve claim to be the fetcher and to have received many bytes."""
     growing = BeingFetched(scene.eve.node_id, TOKEN, 4 << 20)
     scene.eve.answers[Claim] = replying(Wait(growing, limited=False, record=scene.eve.record))
 
@@ -256,7 +256,7 @@ def get_ways() -> dict[str, Handler]:
 
 @HASTY
 @pytest.mark.parametrize("way", list(get_ways()))
-async def test_provider_that_withholds_pieces(scene: Scene, way: str) -> None:
+async def test_upstream_is_used_when_the_provider_withholds_pieces(scene: Scene, way: str) -> None:
     module = publish_large(scene)
     FakePieceServer(holding(scene, module)).give(scene.eve)
     scene.eve.answers[GetPieces] = get_ways()[way]
@@ -265,7 +265,7 @@ async def test_provider_that_withholds_pieces(scene: Scene, way: str) -> None:
 
 
 @HASTY
-async def test_stalled_fetcher_is_given_up(scene: Scene) -> None:
+async def test_stalled_fetcher_is_abandoned(scene: Scene) -> None:
     module = publish_large(scene)
     holding(scene, module)
 
@@ -282,43 +282,43 @@ async def test_fetchers_list_must_be_its_own(scene: Scene, tmp_path: Path) -> No
     module = publish_large(scene)
     fetching_large(scene)
     async with open_eve(tmp_path / "dan", scene.ann, 2) as dan:
-        giver = FakePieceServer(scene.world.zips[module])
-        scene.eve.answers[Follow], scene.eve.answers[GetPieces] = giver.following(dan.key), giver.get
+        server = FakePieceServer(scene.world.zips[module])
+        scene.eve.answers[Follow], scene.eve.answers[GetPieces] = server.following(dan.key), server.get
         await scene.check_served_from_upstream(module)
-        assert giver.asked == []
+        assert server.asked == []
 
 
 @HASTY
 async def test_list_of_another_object_is_rejected(scene: Scene) -> None:
-    """A valid zip of the module, but not the object that Eve advertised."""
+    """Eve sends a valid zip of the module, but not the object that she advertised."""
     module = publish_large(scene)
     good = scene.world.zips[module]
     scene.eve.says_that_she_holds(good, digest(b"another"))
     FakePieceServer(good).give(scene.eve)
     with trio.fail_after(15):
-        answer = await scene.ann.file(module, "zip")
-    assert answer.content == good
+        response = await scene.ann.file(module, "zip")
+    assert response.content == good
 
 
-# What a stranger may ask of Ann.
+# Requests that an untrusted peer sends to Ann
 
 
 async def read_until_whole(answer: PeerResponse) -> list[object]:
-    """Read the news of a Follow until the list is complete and all pieces are there."""
-    reader, heard = NewsReader(), list[object]()
+    """Read the announcements of a Follow until the list is complete and all pieces are available."""
+    reader, announcements = NewsReader(), list[object]()
     have, count = 0, None
     while count is None or have != first_bits(count):
         for news in reader.feed(await anext(answer)):
-            heard.append(news)
+            announcements.append(news)
             if isinstance(news, Have):
                 have |= unpack(news.pieces, MAX_PIECES)
             elif isinstance(news, ListGrew) and news.length is not None:
                 count = count_of(news.length)
-    return heard
+    return announcements
 
 
 async def kept_object(scene: Scene) -> ObjectName:
-    """A large proven zip in Ann's store."""
+    """Put a large verified zip in Ann's store, and return its object name."""
     module = publish_large(scene)
     await scene.ann.file(module, "zip")
     await scene.ann.wait_proven()
@@ -329,29 +329,29 @@ async def test_only_followers_get_pieces(scene: Scene) -> None:
     name = await kept_object(scene)
     with pytest.raises(PeerRefused):
         await scene.eve.ask(scene.ann, GetPieces(name, 0, 1))
-    answer = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))
-    news = await read_until_whole(answer)
-    assert sum(isinstance(one, ListGrew) and one.length is not None for one in news) == 1
+    response = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))
+    news = await read_until_whole(response)
+    assert sum(isinstance(item, ListGrew) and item.length is not None for item in news) == 1
     got = await scene.eve.ask(scene.ann, GetPieces(name, 0, 16))
     good = scene.world.zips[next(iter(scene.world.zips))]
     assert b"".join([data async for data in got]) == good[: 16 * PIECE]
     for first, count in ((MAX_PIECES - 1, 1), (COUNT, 16)):
         with pytest.raises(PeerRefused):
             await scene.eve.ask(scene.ann, GetPieces(name, first, count))
-    await answer.discard()
+    await response.discard()
     with pytest.raises(PeerRefused):
         await ask_until_refused(scene, GetPieces(name, 0, 1))
 
 
 async def ask_until_refused(scene: Scene, question: GetPieces) -> None:
-    """Repeat the request until Ann has noticed that Eve follows no more."""
+    """Repeat the request until Ann notices that Eve has stopped following."""
     while True:
         await (await scene.eve.ask(scene.ann, question)).discard()
 
 
 @contextmanager
 def fetched_by_ann(scene: Scene) -> Iterator[tuple[ObjectName, IncomingFile]]:
-    """A zip that Ann is receiving, without any bytes yet."""
+    """Simulate a zip that Ann has started to download but has no bytes of yet."""
     module = scene.versions()
     growing = IncomingFile(InMemory(), open_gate())
     with scene.mesh.incoming_files.share(FileKey(module, FileKind.ZIP), TOKEN, growing):
@@ -359,85 +359,85 @@ def fetched_by_ann(scene: Scene) -> Iterator[tuple[ObjectName, IncomingFile]]:
 
 
 @pytest.mark.parametrize("way", ["not a message", "another message"])
-async def test_malformed_have_costs_a_strike(scene: Scene, way: str) -> None:
+async def test_follower_that_sends_a_malformed_announcement_is_banned(scene: Scene, way: str) -> None:
     scene.eve.answers[Follow] = follow_ways(scene.eve, FakePieceServer(b""))[way]
     with fetched_by_ann(scene) as (name, _), trio.fail_after(5):
-        answer = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))
+        response = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))
         while not struck(scene, scene.eve):  # noqa: ASYNC110 - a strike rings no bell
             await trio.sleep(0.01)
-        await answer.discard()
+        await response.discard()
 
 
 @pytest.mark.parametrize("way", ["refused", "no news", "an end in the middle", "more pieces than there can be"])
 async def test_silent_follower_gets_all_pieces(scene: Scene, way: str) -> None:
-    """It is offered more pieces each time it has taken the last ones."""
+    """The follower is offered more pieces each time it has downloaded the previous ones."""
     scene.eve.answers[Follow] = follow_ways(scene.eve, FakePieceServer(b""))[way]
     with fetched_by_ann(scene) as (name, growing), trio.fail_after(10):
-        answer = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))
+        response = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))
         growing.write(bytes(3 * HAND * PIECE))
         growing.finish()
         reader, have = NewsReader(), 0
         while have != first_bits(3 * HAND):
-            for news in reader.feed(await anext(answer)):
+            for news in reader.feed(await anext(response)):
                 for piece in pieces_of(unpack(news.pieces, MAX_PIECES)) if isinstance(news, Have) else ():
                     got = await scene.eve.ask(scene.ann, GetPieces(name, piece, 1))
                     assert b"".join([data async for data in got]) == bytes(PIECE)
                     have |= 1 << piece
-        await answer.discard()
+        await response.discard()
 
 
 async def test_follower_is_offered_what_it_lacks(scene: Scene) -> None:
-    """It is offered more pieces even though it requests none."""
-    said = trio.Event()
+    """The follower is offered more pieces even though it requests none."""
+    announced = trio.Event()
 
-    async def say(call: PeerRequest) -> None:
+    async def announce(call: PeerRequest) -> None:
         await call.reply_stream(Followed())
         await call.send(pack_news(Have(pack(first_bits(HAND), HAND))))
-        said.set()
+        announced.set()
         await trio.sleep_forever()
 
-    scene.eve.answers[Follow] = say
+    scene.eve.answers[Follow] = announce
     with fetched_by_ann(scene) as (name, growing), trio.fail_after(10):
-        answer = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))
-        await said.wait()
+        response = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))
+        await announced.wait()
         growing.write(bytes(2 * HAND * PIECE))
         growing.finish()
-        await read_until_whole(answer)
-        await answer.discard()
+        await read_until_whole(response)
+        await response.discard()
 
 
 async def test_piece_offered_to_another_is_refused(scene: Scene, tmp_path: Path) -> None:
     """Each of two followers is offered one of two pieces, and gets only that one."""
     with fetched_by_ann(scene) as (name, growing), trio.fail_after(10):
         async with open_eve(tmp_path / "dan", scene.ann, 2) as dan:
-            answers = [await eve.ask(scene.ann, Follow(name, 0, eve.record)) for eve in (scene.eve, dan)]
+            responses = [await eve.ask(scene.ann, Follow(name, 0, eve.record)) for eve in (scene.eve, dan)]
             growing.write(bytes(2 * PIECE))
-            told = [await first_pieces(answer) for answer in answers]
-            assert sorted(told) == [0b01, 0b10]
-            mine, others = (piece.bit_length() - 1 for piece in told)
+            offered = [await first_pieces(response) for response in responses]
+            assert sorted(offered) == [0b01, 0b10]
+            mine, others = (piece.bit_length() - 1 for piece in offered)
             with pytest.raises(PeerRefused):
                 await scene.eve.ask(scene.ann, GetPieces(name, others, 1))
             got = await scene.eve.ask(scene.ann, GetPieces(name, mine, 1))
             assert b"".join([data async for data in got]) == bytes(PIECE)
-            for answer in answers:
-                await answer.discard()
+            for response in responses:
+                await response.discard()
 
 
 async def test_pieces_stop_when_the_link_proves_to_be_a_vpn(scene: Scene) -> None:
-    """The tunnel and its link came up before this node had read its addresses again."""
+    """The tunnel and its link came up before this node had refreshed its addresses."""
     with fetched_by_ann(scene) as (name, growing), trio.fail_after(10):
-        answer = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))
+        response = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))
         growing.write(bytes(2 * PIECE))
-        await first_pieces(answer)
+        await first_pieces(response)
         scene.mesh.policy.tunnels = frozenset({"127.0.0.1"})
         with pytest.raises(PeerRefused) as caught:
             await scene.eve.ask(scene.ann, GetPieces(name, 0, 1))
         assert caught.value.code == NOT_HELD
-        await answer.discard()
+        await response.discard()
 
 
 async def first_pieces(answer: PeerResponse) -> int:
-    """The pieces in the first Have."""
+    """Return the pieces in the first Have announcement."""
     reader = NewsReader()
     while True:
         for news in reader.feed(await anext(answer)):
@@ -457,7 +457,7 @@ async def test_missing_object_cannot_be_followed(scene: Scene) -> None:
 
 
 async def test_follow_needs_the_followers_own_record(scene: Scene, tmp_path: Path) -> None:
-    """With another node's record a follower could direct others to any node."""
+    """With another node's record, a follower could direct peers to any node."""
     name = await kept_object(scene)
     async with open_eve(tmp_path / "dan", scene.ann, 2) as dan:
         for record in (dan.record, b"", b"x" * 100):
@@ -472,8 +472,8 @@ async def test_extra_followers_only_learn_of_the_others(scene: Scene, tmp_path: 
         first = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))
         second = await dan.ask(scene.ann, Follow(name, 0, dan.record))
         reader = NewsReader()
-        heard = [news async for data in second for news in reader.feed(data)]
-        assert heard == [Others((scene.eve.record,))]
+        announcements = [news async for data in second for news in reader.feed(data)]
+        assert announcements == [Others((scene.eve.record,))]
         with pytest.raises(PeerRefused):
             await dan.ask(scene.ann, GetPieces(name, 0, 1))
         await first.discard()

@@ -1,4 +1,4 @@
-"""A hostile provider sends bad zips: go gets the right bytes from upstream, and nothing else is stored."""
+"""When a malicious provider sends a bad zip, `go` gets the right one from the upstream and nothing else is stored."""
 
 from __future__ import annotations
 
@@ -37,29 +37,29 @@ def good_files(module: ModuleVersion) -> dict[str, bytes]:
 
 
 def poisoned(module: ModuleVersion) -> bytes:
-    """A zip of this module with the right size but other code."""
+    """Return a zip of this module that has the right size but different code."""
     return make_module_zip(module, {**good_files(module), "widget.go": b"package wigdet\n"})
 
 
 def ambiguous(module: ModuleVersion) -> bytes:
-    """The right files, preceded by a zip that other readers may find."""
+    """Return a zip with the right files, preceded by another zip that some readers would find instead."""
     return craft_zip(entries(module), Ending(before=poisoned(module)))
 
 
 def doubled(module: ModuleVersion) -> bytes:
-    """One name twice; readers differ in which file they take."""
+    """Return a zip that has one name twice. Readers differ in which entry they use."""
     crafted = entries(module)
     return craft_zip([*crafted, Crafted(crafted[1].name, b"package evil\n")])
 
 
 def bomb(module: ModuleVersion) -> bytes:
-    """All headers are right, but the content inflates to 64 MiB."""
+    """Return a zip whose headers are right but whose content inflates to 64 MiB."""
     first, second = entries(module)
     return craft_zip([first, Crafted(second.name, second.content, raw=deflate(second.content + bytes(64 << 20)))])
 
 
 def vast(module: ModuleVersion) -> bytes:
-    """Its declared size is larger than any module may be."""
+    """Return a zip whose declared size is larger than any module may be."""
     first, second = entries(module)
     return craft_zip([first, Crafted(second.name, second.content, central={"size": 600 << 20})])
 
@@ -69,20 +69,20 @@ def entries(module: ModuleVersion) -> list[Crafted]:
 
 
 def unreadable(module: ModuleVersion) -> bytes:
-    """The hash is right, but Go's reader rejects the stream, which a faster reader accepts."""
+    """Return a zip with the right hash whose stream Go's reader rejects but a faster reader accepts."""
     first, second = entries(module)
     return craft_zip([first, Crafted(second.name, second.content, raw=loose(second.content))])
 
 
 def loose(content: bytes) -> bytes:
-    """`content` deflated with an incomplete set of Huffman codes: each symbol has five bits."""
+    """Deflate `content` with an incomplete set of Huffman codes, in which each symbol has five bits."""
     symbols = sorted({*content, 256})
-    bits = [1, 0, 1]  # the last block, with codes of its own
+    bits = [1, 0, 1]  # the final block, with dynamic Huffman codes
 
     def put(value: int, count: int) -> None:
         bits.extend(value >> i & 1 for i in range(count))
 
-    for value, count in ((0, 5), (0, 5), (6, 4)):  # 257 symbols, one distance, ten lengths of code lengths
+    for value, count in ((0, 5), (0, 5), (6, 4)):  # 257 symbols, one distance code, ten code length codes
         put(value, count)
     for length in (16, 17, 18, 0, 8, 7, 9, 6, 10, 5):
         put(length in (0, 5), 3)
@@ -107,7 +107,9 @@ BAD_ZIPS = [poisoned, ambiguous, doubled, bomb, vast, unreadable, nonsense, empt
 
 
 @pytest.mark.parametrize("make", BAD_ZIPS, ids=lambda make: make.__name__)
-async def test_bad_zip_from_a_provider(scene: Scene, make: Callable[[ModuleVersion], bytes]) -> None:
+async def test_bad_zip_from_a_provider_is_rejected_and_the_provider_banned(
+    scene: Scene, make: Callable[[ModuleVersion], bytes]
+) -> None:
     module, other = scene.next_version(), scene.next_version()
     bad = make(module)
     scene.eve.says_that_she_holds(bad, digest(bad))
@@ -115,10 +117,10 @@ async def test_bad_zip_from_a_provider(scene: Scene, make: Callable[[ModuleVersi
     await scene.check_served_from_upstream(module)
     assert scene.eve.count(GetFile) == 1
     await scene.check_served_from_upstream(other)
-    assert scene.eve.count(GetFile) == 1  # the strike
+    assert scene.eve.count(GetFile) == 1  # Eve is banned, so she is not asked again.
 
 
-async def test_fetcher_offers_pieces_it_does_not_have(scene: Scene) -> None:
+async def test_upstream_is_used_when_the_fetcher_offers_pieces_it_lacks(scene: Scene) -> None:
     module = scene.next_version()
     scene.eve.says_that_she_fetches()
     scene.eve.answers[GetFile] = refusing(IN_PIECES)
@@ -128,19 +130,21 @@ async def test_fetcher_offers_pieces_it_does_not_have(scene: Scene) -> None:
 
 
 @pytest.mark.parametrize("make", BAD_ZIPS, ids=lambda make: make.__name__)
-async def test_bad_zip_from_a_fetcher(scene: Scene, make: Callable[[ModuleVersion], bytes]) -> None:
+async def test_bad_zip_from_a_fetcher_is_rejected_and_the_fetcher_banned(
+    scene: Scene, make: Callable[[ModuleVersion], bytes]
+) -> None:
     module, other = scene.next_version(), scene.next_version()
     scene.eve.says_that_she_fetches()
     scene.eve.answers[GetFile] = sending(FileHead(None, None), make(module))
     await scene.check_served_from_upstream(module)
-    asked = scene.eve.count(GetFile)
-    assert asked >= 1
+    requests = scene.eve.count(GetFile)
+    assert requests >= 1
     await scene.check_served_from_upstream(other)
-    assert scene.eve.count(GetFile) == asked
+    assert scene.eve.count(GetFile) == requests
 
 
 def handlers(data: bytes) -> dict[str, Handler]:
-    """Answers to a GetFile for `data` that fail at once."""
+    """Return handlers, by name, that make a GetFile for `data` fail immediately."""
     size, sha256 = len(data), digest(data)
 
     async def die(call: PeerRequest) -> None:
@@ -166,7 +170,7 @@ def handlers(data: bytes) -> dict[str, Handler]:
 
 @HASTY
 @pytest.mark.parametrize("way", list(handlers(b"x")))
-async def test_provider_does_not_deliver(scene: Scene, way: str) -> None:
+async def test_upstream_is_used_when_the_provider_does_not_deliver(scene: Scene, way: str) -> None:
     module = scene.next_version()
     good = scene.world.zips[module]
     scene.eve.says_that_she_holds(good, digest(good))
@@ -176,7 +180,7 @@ async def test_provider_does_not_deliver(scene: Scene, way: str) -> None:
 
 
 async def drip(call: PeerRequest) -> None:
-    """Send one byte, and the next when it is too late."""
+    """Send one byte at a time, too slowly."""
     await call.reply_stream(FileHead(None, None))
     while True:
         await call.send(b"P")
@@ -184,7 +188,7 @@ async def drip(call: PeerRequest) -> None:
 
 
 async def pour(call: PeerRequest) -> None:
-    """Send endless bytes."""
+    """Send an endless body."""
     await call.reply_stream(FileHead(None, None))
     while True:
         await call.send(bytes(1 << 16))
@@ -195,7 +199,7 @@ SLOW = {"silent": silent, "a head and no more": sending(FileHead(None, None)), "
 
 @HASTY
 @pytest.mark.parametrize("way", list(SLOW))
-async def test_fetcher_is_too_slow(scene: Scene, way: str) -> None:
+async def test_upstream_is_used_when_the_fetcher_is_too_slow(scene: Scene, way: str) -> None:
     module, other = scene.next_version(), scene.next_version()
     scene.eve.says_that_she_fetches()
     scene.eve.answers[GetFile] = SLOW[way]
@@ -221,7 +225,7 @@ async def test_broken_transfer_does_not_blame_the_next_provider(scene: Scene, tm
         await sending(head, data[call.message.offset :], length=len(data) - call.message.offset)(call)
 
     def wanted_by(call: PeerRequest) -> ModuleVersion:
-        return next(one for one in (module, other) if one.version == call.message.version)
+        return next(candidate for candidate in (module, other) if candidate.version == call.message.version)
 
     async with open_eve(tmp_path / "dan", scene.ann, 2) as dan:
         both = versions_at(dan.node_id, scene.ann.node.node_id, iter(lambda: scene.versions().version, ""))
@@ -229,15 +233,17 @@ async def test_broken_transfer_does_not_blame_the_next_provider(scene: Scene, tm
         scene.eve.answers[GetFile], dan.answers[GetFile] = break_off, honest
 
         async def name_both(call: PeerRequest) -> None:
-            data = scene.world.zips[next(one for one in (module, other) if str(one) == call.message.module)]
+            data = scene.world.zips[
+                next(candidate for candidate in (module, other) if str(candidate) == call.message.module)
+            ]
             holders = (scene.eve.holder(data, digest(data)), dan.holder(data, digest(data)))
             await call.reply(Providers(holders, (scene.eve.record, dan.record)))
 
         scene.eve.answers[Claim] = dan.answers[Claim] = name_both
-        for one in (module, other):
-            answer = await scene.ann.file(one, "zip")
-            assert answer.headers["P2pmods-Source"] == "peer"
-            assert answer.content == scene.world.zips[one]
+        for candidate in (module, other):
+            response = await scene.ann.file(candidate, "zip")
+            assert response.headers["P2pmods-Source"] == "peer"
+            assert response.content == scene.world.zips[candidate]
         assert scene.eve.count(GetFile) == 1
         assert [message.offset for message in dan.heard if isinstance(message, GetFile)] == [100, 0, 0]
 
@@ -262,6 +268,6 @@ async def test_short_transfer_resumes_at_the_next_provider(scene: Scene, tmp_pat
         scene.eve.answers[GetFile], dan.answers[GetFile] = half, rest
         providers = replying(Providers(holders, (scene.eve.record, dan.record)))
         scene.eve.answers[Claim] = dan.answers[Claim] = providers
-        answer = await scene.ann.file(module, "zip")
-        assert answer.headers["P2pmods-Source"] == "peer"
+        response = await scene.ann.file(module, "zip")
+        assert response.headers["P2pmods-Source"] == "peer"
         assert [message.offset for message in dan.heard if isinstance(message, GetFile)] == [100]

@@ -78,7 +78,7 @@ class FakeAnswer:
 
 @dataclass
 class FakeLinks:
-    """Every provider has the only piece, and sends it just when another one is asked for it."""
+    """Fake links on which every provider has the only piece, and sends it just as it is requested from another."""
 
     node_id: str = field(default_factory=lambda: node_id(ME))
     asked: list[str] = field(default_factory=list)
@@ -98,22 +98,22 @@ async def test_piece_arrives_while_another_request_starts(
 ) -> None:
     links: Any = FakeLinks()
     own_record: Any = SimpleNamespace(know=None, record=SimpleNamespace(raw=b"record"))
-    struck: list[str] = []
-    piece_client = PieceClient(links, PieceSources(), own_record, Random(_round), struck.append)
-    room = Spool(lambda: TempFile(tmp_path))
+    banned: list[str] = []
+    piece_client = PieceClient(links, PieceSources(), own_record, Random(_round), banned.append)
+    spool = Spool(lambda: TempFile(tmp_path))
     try:
-        came: list[int] = []
+        received: list[int] = []
         with trio.fail_after(10):
             await piece_client.gather(
-                NAME, [node_id(key) for key in GIVERS], PieceBuffer(room, open_gate()), came.append
+                NAME, [node_id(key) for key in GIVERS], PieceBuffer(spool, open_gate()), received.append
             )
-        assert room.read(0, PIECE) == DATA
-        assert came == [PIECE]
+        assert spool.read(0, PIECE) == DATA
+        assert received == [PIECE]
         assert links.asked
-        assert struck == []
+        assert banned == []
     finally:
         piece_client.piece_sources.close()
-        room.discard()
+        spool.discard()
 
 
 LARGE = Random(2).randbytes(20 * PIECE)
@@ -121,16 +121,16 @@ TOKEN = b"t" * 16
 
 
 class Room:
-    """Links to scripted providers: their news, and their reactions to requests for pieces."""
+    """Fake links to providers with scripted announcements and scripted responses to piece requests."""
 
     def __init__(self, data: bytes, **named: bytes | None) -> None:
         self.node_id = node_id(ME)
         self.name = ObjectName("example.org/acme/widget", "v1.0.0", named.get("sha256"), named.get("token"))
         self.honest = FakePieceServer(data)
         self.news: dict[str, bytes] = {}
-        self.busy: dict[str, int] = {}  # how often each is busy before it gives
-        self.gone: dict[str, float] = {}  # after how many seconds each has no more to say
-        self.late: dict[str, float] = {}  # seconds until each has anything to say
+        self.busy: dict[str, int] = {}  # how many requests each provider refuses as busy before it serves
+        self.gone: dict[str, float] = {}  # seconds after which each provider's announcements end
+        self.late: dict[str, float] = {}  # seconds before each provider's first announcement
         self.followed: list[str] = []
         self.asked: list[str] = []
         self.blamed_first = ""
@@ -141,8 +141,8 @@ class Room:
             self.followed.append(node)
             if node not in self.news:
                 raise PeerError(node, "not there")
-            lasts, delay = self.gone.get(node, math.inf), self.late.get(node, 0.0)
-            return FakeAnswer(node, Followed(), self.news[node], delay, ends=False, lasts=lasts)
+            duration, delay = self.gone.get(node, math.inf), self.late.get(node, 0.0)
+            return FakeAnswer(node, Followed(), self.news[node], delay, ends=False, lasts=duration)
         self.asked.append(node)
         if self.busy.get(node, 0):
             self.busy[node] -= 1
@@ -156,104 +156,107 @@ class Room:
     async def gather(
         self, directory: Path, *sources: Ed25519PrivateKey, signer: Ed25519PrivateKey | None = None
     ) -> tuple[bytes, list[str]]:
-        """Returns the downloaded bytes, and the peers with strikes."""
+        """Download the object, and return its contents and the peers that were banned."""
         links, own_record = (
             self,
             SimpleNamespace(record=SimpleNamespace(raw=b"record"), know=lambda _record: None),
         )
-        struck: list[str] = []
-        piece_client = PieceClient(links, PieceSources(), own_record, Random(1), struck.append)  # type: ignore[arg-type]
-        room = Spool(lambda: TempFile(directory))
+        banned: list[str] = []
+        piece_client = PieceClient(links, PieceSources(), own_record, Random(1), banned.append)  # type: ignore[arg-type]
+        spool = Spool(lambda: TempFile(directory))
         try:
-            made = None if signer is None else public_bytes(signer)
+            signer_key = None if signer is None else public_bytes(signer)
             nodes = [node_id(key) for key in sources]
             with trio.fail_after(60):
                 self.blamed_first = (
                     await piece_client.gather(
-                        self.name, nodes, PieceBuffer(room, open_gate()), lambda _count: None, signer=made
+                        self.name, nodes, PieceBuffer(spool, open_gate()), lambda _count: None, signer=signer_key
                     )
                 )[0]
-            return room.read(0, len(self.honest.data) + 1), struck
+            return spool.read(0, len(self.honest.data) + 1), banned
         finally:
             piece_client.piece_sources.close()
-            room.discard()
+            spool.discard()
 
 
 async def test_busy_provider_is_asked_again(tmp_path: Path, autojump_clock: MockClock) -> None:
-    room = Room(LARGE, sha256=hashlib.sha256(LARGE).digest())
-    room.says(GIVERS[0])
-    room.busy = {node_id(GIVERS[0]): 9}
-    assert await room.gather(tmp_path, GIVERS[0]) == (LARGE, [])
+    peers = Room(LARGE, sha256=hashlib.sha256(LARGE).digest())
+    peers.says(GIVERS[0])
+    peers.busy = {node_id(GIVERS[0]): 9}
+    assert await peers.gather(tmp_path, GIVERS[0]) == (LARGE, [])
 
 
-async def test_provider_with_another_list_gets_no_strike(tmp_path: Path, autojump_clock: MockClock) -> None:
+async def test_provider_with_a_different_list_is_not_banned(tmp_path: Path, autojump_clock: MockClock) -> None:
     """Both may be honest, but pieces of two lists cannot be mixed."""
-    room = Room(LARGE, sha256=hashlib.sha256(LARGE).digest())
-    room.says(GIVERS[0])
-    room.says(GIVERS[1], FakePieceServer(bytes(len(LARGE))))
-    room.late = {node_id(GIVERS[1]): 0.005}
-    assert await room.gather(tmp_path, *GIVERS[:2]) == (LARGE, [])
-    assert set(room.asked) == {node_id(GIVERS[0])}
+    peers = Room(LARGE, sha256=hashlib.sha256(LARGE).digest())
+    peers.says(GIVERS[0])
+    peers.says(GIVERS[1], FakePieceServer(bytes(len(LARGE))))
+    peers.late = {node_id(GIVERS[1]): 0.005}
+    assert await peers.gather(tmp_path, *GIVERS[:2]) == (LARGE, [])
+    assert set(peers.asked) == {node_id(GIVERS[0])}
 
 
 async def test_followed_peers_are_limited(tmp_path: Path, autojump_clock: MockClock) -> None:
     keys = [Ed25519PrivateKey.from_private_bytes(bytes([number]) * 32) for number in range(100, 140)]
-    room = Room(LARGE, sha256=hashlib.sha256(LARGE).digest())
+    peers = Room(LARGE, sha256=hashlib.sha256(LARGE).digest())
     for key in keys:
-        room.says(key)
+        peers.says(key)
     records = [sign_record(NodeRecord(public_bytes(key), bytes(8), 1, (), 0), key).raw for key in keys[1:]]
     named = b"".join(
         pack_news(Others(tuple(records[at : at + MAX_OTHERS]))) for at in range(0, len(records), MAX_OTHERS)
     )
-    room.news[node_id(keys[0])] = named + room.news[node_id(keys[0])]
-    assert await room.gather(tmp_path, keys[0]) == (LARGE, [])
-    assert len(room.followed) == len(set(room.followed)) == ReceivingLimits().neighbours
+    peers.news[node_id(keys[0])] = named + peers.news[node_id(keys[0])]
+    assert await peers.gather(tmp_path, keys[0]) == (LARGE, [])
+    assert len(peers.followed) == len(set(peers.followed)) == ReceivingLimits().neighbours
 
 
 async def test_download_fails_when_fetcher_and_progress_stop(tmp_path: Path, autojump_clock: MockClock) -> None:
-    """The other provider follows the fetcher too, and has half of the zip."""
+    """The other provider also follows the fetcher, and has half of the zip."""
     fetcher, other = GIVERS[:2]
-    room = Room(LARGE, token=TOKEN)
+    peers = Room(LARGE, token=TOKEN)
     whole = FakePieceServer(LARGE)
-    part = whole.list(room.name, fetcher).part(0, fetcher)
+    part = whole.list(peers.name, fetcher).part(0, fetcher)
     record = sign_record(NodeRecord(public_bytes(other), bytes(8), 1, (), 0), other).raw
     assert part is not None
     half = pack_news(Have(pack(first_bits(10), 10)))
-    room.news[node_id(fetcher)] = pack_news(part) + half + pack_news(Others((record,)))
-    room.news[node_id(other)] = pack_news(part) + half
-    room.gone = {node_id(fetcher): 2.0}
-    began = trio.current_time()
+    peers.news[node_id(fetcher)] = pack_news(part) + half + pack_news(Others((record,)))
+    peers.news[node_id(other)] = pack_news(part) + half
+    peers.gone = {node_id(fetcher): 2.0}
+    started = trio.current_time()
     with pytest.raises(PeerError, match="no remaining peer"):
-        await room.gather(tmp_path, fetcher, signer=fetcher)
-    assert 1 <= (trio.current_time() - began - 2.0) / ReceivingLimits().last_pieces < 2
-    assert set(room.followed) == {node_id(fetcher), node_id(other)}
+        await peers.gather(tmp_path, fetcher, signer=fetcher)
+    assert 1 <= (trio.current_time() - started - 2.0) / ReceivingLimits().last_pieces < 2
+    assert set(peers.followed) == {node_id(fetcher), node_id(other)}
 
 
-async def test_a_full_fetcher_is_not_taken_for_gone(tmp_path: Path, autojump_clock: MockClock) -> None:
-    """It only names a follower, and its upstream is slow."""
+async def test_fetcher_without_free_slots_is_not_treated_as_gone(tmp_path: Path, autojump_clock: MockClock) -> None:
+    """The fetcher has no free slot and only names a follower, and its upstream is slow."""
     fetcher, other = GIVERS[:2]
-    room = Room(LARGE, token=TOKEN)
+    peers = Room(LARGE, token=TOKEN)
     record = sign_record(NodeRecord(public_bytes(other), bytes(8), 1, (), 0), other).raw
-    room.news = {node_id(fetcher): pack_news(Others((record,))), node_id(other): room.honest.news(room.name, fetcher)}
-    room.gone, room.late = {node_id(fetcher): 0.0}, {node_id(other): 5.0}
-    assert await room.gather(tmp_path, fetcher, signer=fetcher) == (LARGE, [])
+    peers.news = {
+        node_id(fetcher): pack_news(Others((record,))),
+        node_id(other): peers.honest.news(peers.name, fetcher),
+    }
+    peers.gone, peers.late = {node_id(fetcher): 0.0}, {node_id(other): 5.0}
+    assert await peers.gather(tmp_path, fetcher, signer=fetcher) == (LARGE, [])
 
 
 async def test_wrong_list_end_is_blamed_on_its_sender(tmp_path: Path, autojump_clock: MockClock) -> None:
-    """The honest provider has sent only the start of its list when the other sends an end."""
-    honest, liar = GIVERS[:2]
-    nobody = Ed25519PrivateKey.generate()
+    """The honest provider has sent only the start of its list when the other sends the end of one."""
+    honest, malicious = GIVERS[:2]
+    unknown_key = Ed25519PrivateKey.generate()
     half = 10 * PIECE
     wrong = LARGE[:half] + bytes(len(LARGE) - half)
-    room = Room(wrong, sha256=hashlib.sha256(LARGE).digest())
-    begun = PieceList(room.name, public_bytes(honest))
+    peers = Room(wrong, sha256=hashlib.sha256(LARGE).digest())
+    begun = PieceList(peers.name, public_bytes(honest))
     for at in range(0, half, PIECE):
         begun.append(hashlib.sha256(LARGE[at : at + PIECE]).digest())
-    beginning, end = begun.part(0, honest), room.honest.list(room.name, nobody).part(10, nobody)
+    beginning, end = begun.part(0, honest), peers.honest.list(peers.name, unknown_key).part(10, unknown_key)
     assert beginning is not None
     assert end is not None
-    room.news[node_id(honest)] = pack_news(beginning) + pack_news(Have(pack(first_bits(10), 10)))
-    room.news[node_id(liar)] = pack_news(end) + pack_news(Have(pack(first_bits(20), 20)))
-    room.late = {node_id(liar): 0.005}
-    assert await room.gather(tmp_path, honest, liar) == (wrong, [])
-    assert room.blamed_first == node_id(liar)
+    peers.news[node_id(honest)] = pack_news(beginning) + pack_news(Have(pack(first_bits(10), 10)))
+    peers.news[node_id(malicious)] = pack_news(end) + pack_news(Have(pack(first_bits(20), 20)))
+    peers.late = {node_id(malicious): 0.005}
+    assert await peers.gather(tmp_path, honest, malicious) == (wrong, [])
+    assert peers.blamed_first == node_id(malicious)

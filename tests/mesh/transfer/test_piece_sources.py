@@ -27,7 +27,7 @@ async def test_closed_gate_hides_pieces_and_hashes() -> None:
     assert list(map(type, source.news(ANN))) == [ListGrew, Have, Others]
     assert source.has_shown(ANN, GetPieces(name, 0, 1))
     assert source.read(0) == bytes(PIECE)
-    gate.begin()  # from a source of which nothing is known yet
+    gate.begin()  # Restart from a source that is still unknown.
     assert list(map(type, source.news(BOB))) == [Others]
     assert not source.has_shown(ANN, GetPieces(name, 0, 1))
     with pytest.raises(PieceSourceStopped):

@@ -1,4 +1,4 @@
-"""Real nodes share a large zip in pieces while it still arrives."""
+"""Real nodes share a large zip in pieces while it is still downloading."""
 
 from __future__ import annotations
 
@@ -9,16 +9,16 @@ from p2pmods.testing import upstream_faults as faults
 from tests.mesh.test_two_nodes import ask_in_vain, check_taken_over, download, fetch_all, files_asked, start_room
 from tests.world import WIDGET, Client, Room, World, noise, wait_met, wait_offered
 
-SIZE = 6 << 20  # bytes of text; the zip has half of it and a little
+SIZE = 6 << 20  # approximate size of the zip in bytes
 
 
 def publish_large(world: World) -> int:
-    """Publish WIDGET with a large zip. Returns its size."""
+    """Publish WIDGET with a large zip, and return the zip's size."""
     return len(world.zips[world.publish(text=noise(2 * SIZE))])
 
 
 def given(client: Client) -> int:
-    """Bytes sent to all peers."""
+    """Return the number of bytes that `client` has sent to peers."""
     assert client.node.mesh is not None
     return client.node.mesh.sender.statistics().bytes
 
@@ -31,11 +31,11 @@ async def test_large_zip_comes_from_its_provider(world: World, room: Room) -> No
     bob = await room.start("bob", ann)
     await wait_met(ann, bob)
     await wait_offered(bob)
-    asked = files_asked(world)
-    answer = await bob.file(WIDGET, "zip")
-    assert answer.headers["P2pmods-Source"] == "peer"
-    assert answer.content == world.zips[WIDGET]
-    assert files_asked(world) == asked
+    upstream_requests = files_asked(world)
+    response = await bob.file(WIDGET, "zip")
+    assert response.headers["P2pmods-Source"] == "peer"
+    assert response.content == world.zips[WIDGET]
+    assert files_asked(world) == upstream_requests
     why = await bob.why(WIDGET)
     assert {file["source"]["id"] for file in why["files"]} == {ann.node.node_id}
     await bob.wait_proven()
@@ -57,7 +57,7 @@ async def test_waiting_nodes_share_pieces(world: World, room: Room) -> None:
 
 
 async def test_pieces_survive_a_change_of_fetcher(world: World, room: Room) -> None:
-    """Of the new fetcher the others take only what they lack."""
+    """The other nodes download only the pieces that they lack from the new fetcher."""
     size = publish_large(world)
     nodes = await start_room(room, 4)
     begun, half = trio.Event(), trio.Event()
@@ -100,6 +100,6 @@ async def test_pieces_survive_a_change_of_fetcher(world: World, room: Room) -> N
 
 
 def received(client: Client) -> int:
-    """Bytes received from all peers."""
+    """Return the number of bytes that `client` has received from peers."""
     assert client.node.mesh is not None
     return client.node.mesh.receiving.by_peer.total.bytes

@@ -60,7 +60,10 @@ class FakeCall:
 
 @dataclass
 class Case:
-    """Dan, a director, with a link to Bob. Downloads finish when `come` is set, or fail with `failure`."""
+    """The relay of Dan, a director with a link to Bob.
+
+    Downloads finish when `download_done` is set, or fail with `failure`.
+    """
 
     nursery: trio.Nursery
     near: set[str] = field(default_factory=lambda: {BOB})
@@ -162,8 +165,8 @@ async def test_requests_for_one_zip_share_a_job(case: Case) -> None:
 @pytest.mark.parametrize(
     ("message", "peer"),
     [
-        (question(node=ANN), EVE),  # no link to Ann
-        (question(), BOB),  # from itself
+        (question(node=ANN), EVE),  # There is no link to Ann.
+        (question(), BOB),  # The requester names itself.
         (question(module=ModuleVersion("example.org/private/thing", "v1.0.0")), EVE),
         (FetchFor(BOB, "../etc", "v1.0.0", 0, SHA, None), EVE),
     ],
@@ -222,7 +225,7 @@ def test_request_needs_exactly_one_object_name(sha256: bytes | None, token: byte
         decode(good.replace(b"\xc4\x20" + SHA, b"\xc0"))
 
 
-# As the one who asks.
+# The requesting side
 
 WANTED = GetFile(WIDGET.path, WIDGET.version, ZIP, 7, SHA)
 
@@ -257,7 +260,7 @@ class FakeAnswer:
 
 @dataclass
 class Ways:
-    """Bob cannot be reached; Dan relays for him."""
+    """Fake links and a fake relay: Bob is unreachable, and Dan relays for him."""
 
     direct: Any = field(default_factory=lambda: PeerNotReached(BOB, "unreachable"))
     through: Any = field(default_factory=lambda: FakeAnswer(DAN, FileHead(None, None)))
@@ -295,22 +298,22 @@ def _no_temp() -> Any:
 
 
 async def test_relaying_director_counts_as_the_sender() -> None:
-    ways = Ways()
-    assert await ways.receive() == [DAN]
-    assert ways.tried == ["direct", "through"]
+    routes = Ways()
+    assert await routes.receive() == [DAN]
+    assert routes.tried == ["direct", "through"]
 
 
-async def test_unreachable_node_is_not_dialled_again() -> None:
-    ways = Ways(is_known=True)
-    assert await ways.receive() == [DAN]
-    assert ways.tried == ["through"]
+async def test_unreachable_node_is_not_dialed_again() -> None:
+    routes = Ways(is_known=True)
+    assert await routes.receive() == [DAN]
+    assert routes.tried == ["through"]
 
 
 async def test_direct_download_uses_no_relay() -> None:
-    ways = Ways(is_known=True)
+    routes = Ways(is_known=True)
     with pytest.raises(PeerNotReached):
-        await ways.receiving.whole(KEY, Holder(BOB, SHA, 3, 0), BytesSink())
-    assert ways.tried == ["direct"]
+        await routes.receiving.whole(KEY, Holder(BOB, SHA, 3, 0), BytesSink())
+    assert routes.tried == ["direct"]
 
 
 class Dripping(FakeAnswer):
@@ -320,7 +323,7 @@ class Dripping(FakeAnswer):
             yield b"P"
 
 
-async def test_a_provider_that_trickles_holds_up_no_relay_and_no_seed(autojump_clock: MockClock) -> None:
+async def test_trickling_provider_times_out_for_relays_and_seeds(autojump_clock: MockClock) -> None:
     receiving, holder = Ways(direct=Dripping(BOB, FileHead(1000, SHA))).receiving, Holder(BOB, SHA, 1000, 0)
     with trio.fail_after(16), pytest.raises(PeerError, match="too slow"):
         await receiving.whole(KEY, holder, BytesSink())
@@ -329,18 +332,18 @@ async def test_a_provider_that_trickles_holds_up_no_relay_and_no_seed(autojump_c
 
 
 async def test_provider_must_name_the_object() -> None:
-    ways = Ways(direct=FakeAnswer(BOB, FileHead(None, None)))
+    routes = Ways(direct=FakeAnswer(BOB, FileHead(None, None)))
     with pytest.raises(PeerError, match="different file"):
-        await ways.receive()
+        await routes.receive()
 
 
 async def test_director_must_not_name_another_object() -> None:
-    ways = Ways(through=FakeAnswer(DAN, FileHead(3, bytes(32))))
+    routes = Ways(through=FakeAnswer(DAN, FileHead(3, bytes(32))))
     with pytest.raises(PeerError, match="different file"):
-        await ways.receive()
+        await routes.receive()
 
 
-# A real node, and a member that gives what is wrong.
+# A real node, and a peer that sends a tampered zip
 
 
 async def test_relayed_zip_is_verified_before_it_is_stored(scene: Scene) -> None:
@@ -359,13 +362,13 @@ async def test_relayed_zip_is_verified_before_it_is_stored(scene: Scene) -> None
         nursery.start_soon(find)
         with pytest.raises(PeerError):
             await bring(key, holder, job)
-    assert seen[0].size == len(bad)  # who asked had it to read, and verifies it too
+    assert seen[0].size == len(bad)  # The requester could read it, and does its own verification.
     assert len(scene.mesh.incoming_files) == 0
     assert scene.mesh.blame.is_struck(scene.eve.node_id)
     await scene.check_kept()
 
 
-async def test_what_many_want_by_hash_is_got_once(case: Case) -> None:
+async def test_concurrent_requests_by_hash_share_one_download(case: Case) -> None:
     case.policy.is_public = False
     wanted = FindFor(WIDGET.path, WIDGET.version, ZIP, SHA)
     async with trio.open_nursery() as nursery:
@@ -375,7 +378,7 @@ async def test_what_many_want_by_hash_is_got_once(case: Case) -> None:
 
 
 @pytest.mark.parametrize("why", ["public", "private", "paused", "no name"])
-async def test_by_hash_nobody_is_asked_for_what_is_not_shared(case: Case, why: str) -> None:
+async def test_request_by_hash_is_not_forwarded_for_unshared_files(case: Case, why: str) -> None:
     case.policy.is_public, case.policy.paused = why == "public", why == "paused"
     path = {"private": case.private, "no name": "../etc"}.get(why, WIDGET.path)
     await case.receive(FindFor(path, WIDGET.version, ZIP, SHA))

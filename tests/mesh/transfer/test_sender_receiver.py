@@ -52,7 +52,7 @@ def test_open_file_reads_exactly_or_fails(tmp_path: Path) -> None:
 
 @dataclass
 class Call:
-    """Records what is sent. `order` is shared with the upload cap."""
+    """A fake request that records what is sent. `order` is shared with the upload limiter."""
 
     message: object
     order: list[object]
@@ -88,29 +88,29 @@ async def test_every_chunk_waits_for_the_upload_cap() -> None:
             await trio.lowlevel.checkpoint()
             order.append(count)
 
-    class Shelf:
+    class FakePeerFiles:
         async def look_again(self, module: object) -> bool:
             raise AssertionError
 
         def open_file(self, key: FileKey, sha256: str | None) -> OpenFile:
             return OpenFile(len(body), "00" * 32, None, body)
 
-    given: list[tuple[str, FileKey, int, int]] = []
-    peer_files, cap = Shelf(), Cap()
+    uploads: list[tuple[str, FileKey, int, int]] = []
+    peer_files, cap = FakePeerFiles(), Cap()
     sender = FileSender(
         IncomingFiles(),
         peer_files,  # type: ignore[arg-type]
         SharingPolicy("sum.example.org", lambda _path: False, is_public=True),
         cap,  # type: ignore[arg-type]
-        lambda *one: given.append(one),
+        lambda *one: uploads.append(one),
     )
     call: Any = Call(GetFile(WIDGET.path, WIDGET.version, ZIP, 4), order)
     await sender.file(call)
     head = FileHead(len(body), bytes(32))
     assert order == [(head, len(body) - 4), WINDOW, "send", 6, "send", "end"]
     assert b"".join(call.sent) == body[4:]
-    assert {(node, key) for node, key, _, _ in given} == {(BOB, KEY)}
-    assert (sum(size for *_, size, _ in given), [files for *_, files in given]) == (len(body) - 4, [0, 0, 1])
+    assert {(node, key) for node, key, _, _ in uploads} == {(BOB, KEY)}
+    assert (sum(size for *_, size, _ in uploads), [files for *_, files in uploads]) == (len(body) - 4, [0, 0, 1])
     assert (sender.statistics().files, sender.statistics().bytes) == (1, len(body) - 4)
 
 

@@ -1,4 +1,4 @@
-"""A transfer that has no claim, by hash, relayed or for a seed, ends too when its peer is too slow."""
+"""Transfers without a claim (by hash, relayed, or for a seed) are also aborted when the peer is too slow."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from trio.testing import MockClock
 
 FLOOR = PatienceLimits().floor
-WHOLE = 100  # seconds
+WHOLE = 100  # seconds that a complete transfer takes
 
 
 @pytest.mark.parametrize(
@@ -34,13 +34,13 @@ WHOLE = 100  # seconds
     ],
     ids=["at the floor", "in bursts", "among others", "half", "trickles", "silent", "grows", "does not grow"],
 )
-async def test_how_long_a_peer_is_borne(
+async def test_transfer_is_aborted_only_when_the_peer_is_too_slow(
     autojump_clock: MockClock, count: int, every: float, others: int, is_growing: bool, lasts: float
 ) -> None:
-    rate, began = ReceiveRate(PatienceLimits()), trio.current_time()
+    rate, started = ReceiveRate(PatienceLimits()), trio.current_time()
     with suppress(PeerError), unclaimed(rate, "eve", is_growing=is_growing) as received:
-        while trio.current_time() < began + WHOLE:
+        while trio.current_time() < started + WHOLE:
             await trio.sleep(every)
             rate.received(others, now=trio.current_time())
             received(count)
-    assert trio.current_time() - began == pytest.approx(lasts, abs=1)
+    assert trio.current_time() - started == pytest.approx(lasts, abs=1)

@@ -1,4 +1,4 @@
-"""When peers may get a zip that is still being received."""
+"""The conditions under which peers may stream a zip that is still downloading."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def test_gate_opens_with_record_and_public_source() -> None:
     assert gate.is_open
     gate = new_gate()
     gate.state(RECORD)
-    assert not gate.is_open  # nobody has said yet where it comes from
+    assert not gate.is_open  # The source is not known yet.
 
 
 @pytest.mark.parametrize("servers", [None, [], [INSIDE], [PUBLIC, INSIDE], [INSIDE, PUBLIC]])
@@ -90,18 +90,18 @@ def test_private_pattern_closes_it_at_any_time() -> None:
 
 async def test_waiters_wake_when_it_opens_or_closes_for_good() -> None:
     for end, is_open in (("state", True), ("close", False)):
-        gate, told = new_gate(), []
+        gate, decisions = new_gate(), []
         gate.comes_from([PUBLIC])
 
-        async def wait(gate: Gate = gate, told: list[bool] = told) -> None:
-            told.append(await gate.wait_decided())
+        async def wait(gate: Gate = gate, decisions: list[bool] = decisions) -> None:
+            decisions.append(await gate.wait_decided())
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(wait)
             await wait_all_tasks_blocked()
-            assert told == []
+            assert decisions == []
             getattr(gate, end)(RECORD if is_open else "gone")
-        assert told == [is_open]
+        assert decisions == [is_open]
 
 
 @pytest.mark.parametrize(
@@ -119,14 +119,12 @@ async def test_waiters_wake_when_it_opens_or_closes_for_good() -> None:
         ("::ffff:127.0.0.1", False, False),
         ("fe80::1", False, False),
         ("169.254.1.1", False, False),
-        ("198.18.0.7", False, False),  # made up by a local proxy
+        ("198.18.0.7", False, False),  # a fake address from a local proxy
         ("0.0.0.0", False, False),
         ("", False, False),
     ],
 )
-def test_members_of_an_own_swarm_could_ask_what_is_inside_their_network(
-    server: str, *, own: bool, public: bool
-) -> None:
+def test_internal_servers_count_as_shared_only_within_a_team(server: str, *, own: bool, public: bool) -> None:
     address = ipaddress.ip_interface("9.9.9.9/24")
     here = presence([Interface("eth0", 1, InterfaceKind.WIRED, (address,), True)], "", 4000)
     policies = [SharingPolicy("sum.example", lambda _: False, is_public=is_public) for is_public in (False, True)]
@@ -146,10 +144,10 @@ def test_members_of_an_own_swarm_could_ask_what_is_inside_their_network(
         ("fd00::1", False),
         ("fe80::1%eth0", False),
         ("::ffff:10.1.2.3", False),
-        ("9.9.9.7", False),  # a neighbour, though its address is of the internet
+        ("9.9.9.7", False),  # on the local subnet, although the address is public
     ],
 )
-def test_outside_means_not_in_own_or_private_networks(server: str, *, outside: bool) -> None:
+def test_internet_server_is_in_neither_a_local_nor_a_private_network(server: str, *, outside: bool) -> None:
     address = ipaddress.ip_interface("9.9.9.9/24")
     here = presence([Interface("eth0", 1, InterfaceKind.WIRED, (address,), True)], "", 4000)
     assert is_outside(server, here) == outside

@@ -1,4 +1,4 @@
-"""What peers learn of a zip while a node receives it: only what is public anyway."""
+"""While a node downloads a zip, peers learn only what is public anyway."""
 
 from __future__ import annotations
 
@@ -41,18 +41,18 @@ if TYPE_CHECKING:
     from tests.mesh.hostile_setup import Scene
     from tests.world import Room, World
 
-SMALL, LARGE = 300_000, 2 << 20  # bytes of the zips, about: read along, and in pieces
+SMALL, LARGE = 300_000, 2 << 20  # approximate zip sizes in bytes: one is streamed whole, the other in pieces
 
 
 @dataclass
 class Halfway:
-    """A source that stops in the middle of a zip until `go_on` is set."""
+    """A source that pauses in the middle of a zip until `resume` is set."""
 
     reached: trio.Event = field(default_factory=trio.Event)
     go_on: trio.Event = field(default_factory=trio.Event)
 
     async def __call__(self, exchange: faults.Exchange) -> None:
-        """Can be used as a fault of the upstream."""
+        """Send the response in two halves. This makes the object usable as an upstream fault."""
         await exchange.head(exchange.answer)
         await self.send(exchange.answer.body, exchange.stream.send_all)
 
@@ -65,7 +65,7 @@ class Halfway:
 
 @dataclass
 class Spy:
-    """Eve tries every way to get the zip that Ann is fetching, and records what she learns."""
+    """Eve, who tries every way to get the zip that Ann is downloading and records what she learns."""
 
     scene: Scene
     module: ModuleVersion
@@ -73,24 +73,24 @@ class Spy:
     news: bytes = b""
     pieces: bytes = b""
     name: ObjectName | None = None
-    ends: list[str] = field(default_factory=list)  # of the ways that came to one
+    ends: list[str] = field(default_factory=list)  # how each finished attempt ended
 
     async def run(self) -> None:
         token = (await self._growing()).token
         name = self.name = ObjectName(self.module.path, self.module.version, None, token)
-        ways = [
+        requests = [
             GetFile(self.module.path, self.module.version, ZIP, 0, None, token, in_pieces)
             for in_pieces in (False, True)
         ]
         async with trio.open_nursery() as nursery:
-            for wanted in ways:
+            for wanted in requests:
                 nursery.start_soon(self._take, "whole", wanted)
             nursery.start_soon(self._take, "news", Follow(name, 0, self.scene.eve.record))
-            while len(self.ends) < len(ways):
+            while len(self.ends) < len(requests):
                 await self._take("pieces", GetPieces(name, 0, 1))
                 self.ends.pop()
                 await trio.sleep(0.05)
-            nursery.cancel_scope.cancel()  # news of a whole file has no end
+            nursery.cancel_scope.cancel()  # The announcements of a complete file never end.
 
     async def _growing(self) -> BeingFetched:
         while True:
@@ -100,22 +100,22 @@ class Spy:
             await trio.sleep(0.01)
 
     async def _take(self, what: str, wanted: object) -> None:
-        came, end = b"", "complete"
+        data, end = b"", "complete"
         try:
             async for piece in await self.scene.eve.ask(self.scene.ann, wanted):
-                came += piece
-                setattr(self, what, max(getattr(self, what), came, key=len))
+                data += piece
+                setattr(self, what, max(getattr(self, what), data, key=len))
         except PeerError as error:
             end = error.reason
         self.ends.append(end)
 
     async def learn(self, size: int) -> None:
-        """Wait until she has this many bytes of the zip in each way."""
+        """Wait until Eve has `size` bytes of the stream, an announcement and a piece."""
         while len(self.whole) < size or not self.news or not self.pieces:  # noqa: ASYNC110 - bytes ring no bell
             await trio.sleep(0.01)
 
     async def sizes_told(self) -> set[int]:
-        """The number of bytes that the next renewal of the lease reports to the homes."""
+        """Wait for the next lease renewal, and return the byte counts that renewals have reported to the homes."""
         before = self.scene.eve.count(Renew)
         while self.scene.eve.count(Renew) == before:  # noqa: ASYNC110 - a notice comes when it comes
             await trio.sleep(0.02)
@@ -126,7 +126,7 @@ class Spy:
         assert (self.whole, self.news, self.pieces, self.ends) == (b"", b"", b"", [])
 
     async def released(self) -> Release:
-        """The release of the lease, as sent to the homes."""
+        """Wait for the release of the lease that is sent to the homes, and return it."""
         while True:
             for message in self.scene.eve.heard:
                 if isinstance(message, Release):
@@ -136,11 +136,11 @@ class Spy:
 
 @asynccontextmanager
 async def fetching(spy: Spy, halfway: Halfway, status: int = 200) -> AsyncIterator[Spy]:
-    """Ann has half of the zip while the block runs, and all of it afterwards. Eve tries to read it."""
-    answers = []
+    """Run the block while Ann has half of the zip and Eve tries to read it. Then let the download finish."""
+    responses = []
 
     async def fetch() -> None:
-        answers.append(await spy.scene.ann.file(spy.module, "zip"))
+        responses.append(await spy.scene.ann.file(spy.module, "zip"))
 
     with trio.fail_after(40):
         async with trio.open_nursery() as nursery:
@@ -149,8 +149,8 @@ async def fetching(spy: Spy, halfway: Halfway, status: int = 200) -> AsyncIterat
             await halfway.reached.wait()
             yield spy
             halfway.go_on.set()
-    assert answers[0].status_code == status
-    assert status != 200 or answers[0].content == spy.scene.world.zips[spy.module]
+    assert responses[0].status_code == status
+    assert status != 200 or responses[0].content == spy.scene.world.zips[spy.module]
 
 
 def publish(scene: Scene, size: int = SMALL, *, recorded: bool = True) -> ModuleVersion:
@@ -177,12 +177,12 @@ async def test_public_zip_is_shared_while_it_arrives(scene: Scene, size: int) ->
     assert spy.whole == data
 
 
-# Where others learn nothing before all is here, because not everybody would get it there.
+# Sources that not every peer could use: peers learn nothing until the zip is complete
 
 
 @dataclass
 class Where:
-    """Builds sources. `intranet` is the URL of the same upstream at a private address."""
+    """The context for setting up a source. `intranet` is the URL of the same upstream at a private address."""
 
     scene: Scene
     module: ModuleVersion
@@ -195,7 +195,7 @@ class Where:
         return self.scene.world.zips[self.module]
 
     def use(self, goproxy: str) -> None:
-        """Set Ann's upstreams. Records still come from the world's upstream."""
+        """Set Ann's upstreams. Checksum records still come from the world's upstream."""
         upstream = self.scene.ann.node.upstream
         self.monkeypatch.setattr(upstream, "_steps", parse_goproxy(goproxy))
 
@@ -229,7 +229,7 @@ def redirect_inside(where: Where) -> Halfway:
 
 
 def second_upstream_inside(where: Where) -> Halfway:
-    """Used after the first has sent a part and failed."""
+    """Use an internal upstream after the first one has failed."""
     where.use(f"{where.scene.world.upstream.url},{where.intranet}")
     where.scene.world.upstream.fault(".zip", faults.status(404), times=1)
     return stop_halfway(where.scene)
@@ -251,13 +251,13 @@ def version_control(where: Where) -> Halfway:
     upstream = where.scene.ann.node.upstream
     where.monkeypatch.setattr(upstream, "_vcs", Repository())
     where.monkeypatch.setattr(upstream, "_no_proxy", Patterns(where.module.path))
-    # The record comes through the proxy all the same: no test asks a database on the internet.
+    # The record still comes through the proxy, so that the test never contacts a database on the internet.
     where.monkeypatch.setattr(upstream, "_is_for_version_control_alone", lambda _endpoint: False)
     return halfway
 
 
 def directory(where: Where) -> Halfway:
-    """A `file://` proxy, read in two parts."""
+    """Use a `file://` proxy that is read in two parts."""
     halfway, token = Halfway(), trio.lowlevel.current_trio_token()
     path = where.directory / FileKey(where.module, FileKind.ZIP).url_path
     path.parent.mkdir(parents=True)
@@ -282,7 +282,7 @@ def directory(where: Where) -> Halfway:
 @pytest.mark.parametrize(
     "source", [server_inside, credentials, redirect_inside, second_upstream_inside, version_control, directory]
 )
-async def test_non_public_zip_is_shared_once_proven(
+async def test_non_public_zip_is_shared_once_verified(
     scene: Scene, intranet: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, source: Any, size: int
 ) -> None:
     module = publish(scene, size)
@@ -297,19 +297,19 @@ async def test_non_public_zip_is_shared_once_proven(
 
 
 @pytest.mark.parametrize("is_public", [False, True])
-async def test_members_of_an_own_swarm_read_along_what_comes_from_inside_their_network(
+async def test_teammates_stream_a_zip_from_an_internal_server(
     scene: Scene, intranet: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, is_public: bool
 ) -> None:
     monkeypatch.setattr(streaming_gate, "is_for_this_machine", lambda _server: False)
     scene.mesh.policy.is_public = is_public
     module = publish(scene)
-    where = Where(scene, module, intranet, tmp_path, monkeypatch)
-    async with fetching(Spy(scene, module), server_inside(where)) as spy:
+    context = Where(scene, module, intranet, tmp_path, monkeypatch)
+    async with fetching(Spy(scene, module), server_inside(context)) as spy:
         if is_public:
             await spy.check_nothing_learnt()
         else:
-            await spy.learn(len(where.data) // 2)
-    assert spy.whole == where.data
+            await spy.learn(len(context.data) // 2)
+    assert spy.whole == context.data
 
 
 async def test_restart_from_a_local_source_is_hidden(
@@ -333,7 +333,7 @@ async def test_restart_from_a_local_source_is_hidden(
     assert spy.whole == data[:first]
 
 
-# Where others learn nothing at all.
+# Cases in which peers learn nothing at all
 
 
 @pytest.mark.usefixtures("only_asked")
@@ -349,7 +349,7 @@ async def test_new_private_pattern_applies_at_once(scene: Scene, monkeypatch: py
 
 
 async def test_private_zip_is_not_shared_while_it_is_stored(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(BurstDetector, "wait", lambda _burst, *, now: 60.0)  # no commit before the end of the test
+    monkeypatch.setattr(BurstDetector, "wait", lambda _burst, *, now: 60.0)  # Prevent the commit until the test ends.
     module = scene.next_version()
     wanted = GetFile(module.path, module.version, ZIP, 0)
     assert (await scene.ann.file(module, "zip")).status_code == 200
@@ -360,7 +360,7 @@ async def test_private_zip_is_not_shared_while_it_is_stored(scene: Scene, monkey
 
 
 def unrecorded(scene: Scene, _module: ModuleVersion, _data: bytes) -> None:
-    """The database does not list it: it may be a company's module without a private pattern."""
+    """The database does not list the zip, so it may be a corporate module that lacks a private pattern."""
 
 
 def record_of_the_mod_alone(scene: Scene, module: ModuleVersion, _data: bytes) -> None:
@@ -377,13 +377,13 @@ async def test_zip_without_record_is_not_shared(scene: Scene, database: Any, siz
     module = publish(scene, size, recorded=False)
     database(scene, module, scene.world.zips[module])
     async with fetching(Spy(scene, module), stop_halfway(scene)) as spy:
-        release = await spy.released()  # while half of the zip is still to come
+        release = await spy.released()  # Half of the zip is still missing.
         assert (release.how, release.holding) == (FAILED, None)
     assert (spy.whole, spy.news, spy.pieces) == (b"", b"", b"")
     assert {message.received for message in scene.eve.heard if isinstance(message, Renew)} <= {0}
 
 
-async def test_nobody_is_asked_to_wait_for_a_zip_whose_record_may_never_come(scene: Scene) -> None:
+async def test_peers_are_not_told_to_wait_for_a_zip_without_a_record(scene: Scene) -> None:
     scene.world.upstream.fault("/sumdb/", faults.hang())
     async with fetching(Spy(scene, publish(scene)), stop_halfway(scene)) as spy:
         await spy.check_nothing_learnt()
@@ -425,17 +425,17 @@ async def test_zip_with_wrong_hash_is_not_shared(scene: Scene) -> None:
 
 @pytest.mark.parametrize("recorded", [True, False])
 async def test_peers_zip_is_passed_on_only_with_its_record(scene: Scene, tmp_path: Path, *, recorded: bool) -> None:
-    """Eve fetches it and sends it to Ann without proof, as older nodes do. Dan asks Ann for it."""
+    """Eve downloads the zip and sends it to Ann without a proof, as older nodes do. Dan requests it from Ann."""
     module = scene.world.publish(scene.versions(), text=noise(2 * LARGE), recorded=recorded)
-    giver, half = FakePieceServer(scene.world.zips[module]), trio.Event()
+    server, half = FakePieceServer(scene.world.zips[module]), trio.Event()
 
     async def get_half(call: PeerRequest) -> None:
-        if len(giver.asked) * PIECE > LARGE // 2:
+        if len(server.asked) * PIECE > LARGE // 2:
             half.set()
             await trio.sleep_forever()
-        await giver.get(call)
+        await server.get(call)
 
-    giver.give(scene.eve)
+    server.give(scene.eve)
     scene.eve.answers[GetPieces] = get_half
     growing = BeingFetched(scene.eve.node_id, TOKEN, 4 << 20)
     scene.eve.answers[Claim] = replying(Wait(growing, limited=False, record=scene.eve.record))
@@ -452,7 +452,7 @@ async def test_peers_zip_is_passed_on_only_with_its_record(scene: Scene, tmp_pat
     assert bool(news) == recorded
 
 
-# Those who wait.
+# Nodes that wait for the fetcher
 
 
 async def test_mirror_with_credentials_is_asked_once(
@@ -465,14 +465,15 @@ async def test_mirror_with_credentials_is_asked_once(
     assert sorted(await fetch_all(nodes)) == ["peer", "peer", "upstream"]
     assert world.asked("v1.0.0.zip") == 1
     outcomes = [node.node.mesh.zip_claims.outcomes for node in nodes if node.node.mesh is not None]
-    assert sum(outcome[FETCHER] for outcome in outcomes) == 2  # they waited for it, and asked nobody again
+    # They waited for the fetcher, and made no other request.
+    assert sum(outcome[FETCHER] for outcome in outcomes) == 2
 
 
 @pytest.mark.limits(mesh=MeshLimits(patience=PatienceLimits(grace=1.0, renewal=0.5, excuse=2.0)))
-async def test_who_waits_for_a_slow_mirror_with_credentials_does_not_ask_it(
+async def test_waiting_nodes_do_not_request_from_a_slow_mirror_with_credentials(
     world: World, room: Room, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Another copy on the same line would help nobody. A source without progress would be given up after 3 s here."""
+    """A second copy on the same uplink would help nobody. A stalled source would be abandoned after 3 s here."""
     monkeypatch.setattr(ProxyClient, "is_anonymous", lambda *_: False)
     monkeypatch.setattr(claimant, "RENEWED_EVERY", 0.5)
     world.publish(text=noise(2 * SMALL))
@@ -483,8 +484,10 @@ async def test_who_waits_for_a_slow_mirror_with_credentials_does_not_ask_it(
 
 
 @pytest.mark.usefixtures("only_asked")
-async def test_who_gives_a_zip_gives_its_record(world: World, room: Room, monkeypatch: pytest.MonkeyPatch) -> None:
-    """No home may ask a mirror with credentials for others: without that each node would ask it for all records."""
+async def test_provider_of_a_zip_also_sends_its_record(
+    world: World, room: Room, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A home may not use its mirror credentials for peers, so otherwise each node would request every record."""
     monkeypatch.setattr(ProxyClient, "is_anonymous", lambda *_: False)
     world.publish(text=noise(2 * SMALL))
     nodes = await start_room(room, 4)
