@@ -77,7 +77,7 @@ ZIPS = st.lists(
         st.booleans(),
     ),
     max_size=40,
-    unique_by=lambda one: one.key,
+    unique_by=lambda one: candidate.key,
 )
 
 

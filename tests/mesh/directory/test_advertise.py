@@ -11,6 +11,7 @@ from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.mesh.directory.keys import key_of_file
 from p2pmods.protocol.directory.messages import Advert, Holding
 from tests.mesh.hostile_peer import digest
+from tests.polling import wait_until
 from tests.world import SWARM
 
 if TYPE_CHECKING:
@@ -37,9 +38,7 @@ def told(scene: Scene) -> dict[bytes, Holding]:
 
 
 async def wait_told(scene: Scene, expected: set[bytes]) -> None:
-    with trio.fail_after(10):
-        while set(told(scene)) != expected:  # noqa: ASYNC110 - adverts come when they come
-            await trio.sleep(0.02)
+    await wait_until(lambda: set(told(scene)) == expected)
 
 
 def keys(module: ModuleVersion, *kinds: FileKind) -> set[bytes]:

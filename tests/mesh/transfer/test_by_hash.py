@@ -31,6 +31,7 @@ from p2pmods.testing import upstream_faults as faults
 from p2pmods.upstream.sink import BytesSink
 from tests.mesh.hostile_peer import silent
 from tests.mesh.test_two_nodes import files_asked
+from tests.polling import wait_until
 from tests.world import WIDGET, Client, Room, World, wait_met, zip_h1
 
 if TYPE_CHECKING:
@@ -123,16 +124,18 @@ async def test_build_without_a_go_sum_is_advised_to_use_run(world: World, room: 
     ann, bob = await start_pair(world, room)
     assert RUN_ADVICE in (await bob.file(WIDGET, "zip")).text.splitlines()[-1]
     assert [RUN_ADVICE in failure["advice"] for failure in (await bob.status())["failures"]] == [True]
-    assert RUN_ADVICE not in (await (await command(bob, None))(WIDGET, "zip")).text, "it is that command"
+    assert RUN_ADVICE not in (await (await command(bob, None))(WIDGET, "zip")).text, "the client already uses `run`"
     assert bob.node.mesh is not None
     bob.node.mesh.policy.is_public = True
     assert RUN_ADVICE not in (await bob.file(WIDGET, "zip")).text
     bob.node.mesh.policy.is_public = False
     await room.stop(ann)
-    with trio.fail_after(20):
-        while await bob.alive():  # noqa: ASYNC110 - HTTP brings no event
-            await trio.sleep(0.02)
-    assert RUN_ADVICE not in (await bob.file(WIDGET, "zip")).text, "nobody is there"
+
+    async def has_no_peers() -> bool:
+        return not await bob.alive()
+
+    await wait_until(has_no_peers)
+    assert RUN_ADVICE not in (await bob.file(WIDGET, "zip")).text, "no teammate is online"
 
 
 async def test_why_reports_the_provider_of_a_pinned_file(world: World, room: Room) -> None:
@@ -203,9 +206,11 @@ async def test_pinned_file_is_served_to_all_clients_once_verified(world: World, 
     assert [(await get(WIDGET, kind)).status_code for kind in ("mod", "zip")] == [200, 200]
     await room.stop(bob)
     bob = await room.start("bob")  # The checksum database is reachable again.
-    with trio.fail_after(20):
-        while len((await bob.control("GET", "offered"))["files"]) < 2:  # noqa: ASYNC110 - HTTP brings no event
-            await trio.sleep(0.02)
+
+    async def offers_both() -> bool:
+        return len((await bob.control("GET", "offered"))["files"]) >= 2
+
+    await wait_until(offers_both)
     assert (await bob.file(WIDGET, "zip")).headers["P2pmods-Source"] == "store"
     assert not list((bob.node.config.data / "pinned").iterdir())
     assert (await bob.why(WIDGET))["pinned"] == []
@@ -225,9 +230,7 @@ async def test_pinned_file_is_deleted_once_the_database_contradicts_it(world: Wo
     await room.stop(bob)
     bob = await room.start("bob")
     assert (await (await command(bob, forged))(WIDGET, "zip")).status_code == 403
-    with trio.fail_after(20):
-        while list((bob.node.config.data / "pinned").iterdir()):  # noqa: ASYNC110 - a disk brings no event
-            await trio.sleep(0.02)
+    await wait_until(lambda: not list((bob.node.config.data / "pinned").iterdir()))
     assert (await bob.file(WIDGET, "zip")).content == genuine
 
 
@@ -246,9 +249,11 @@ async def test_public_peer_gets_only_offered_files_by_hash(world: World, room: R
     assert ann.node.mesh is not None
     response = await ann.node.mesh.links.request(bob.node_id, request, deadline=trio.current_time() + 20)
     assert b"".join([piece async for piece in response]) == world.zips[WIDGET]
-    with trio.fail_after(5):
-        while not (files := (await bob.control("GET", "offered"))["files"]):  # noqa: ASYNC110 - as above
-            await trio.sleep(0.02)
+
+    async def offered_files() -> list[Any]:
+        return list((await bob.control("GET", "offered"))["files"])
+
+    files = await wait_until(offered_files)
     assert [file["kind"] for file in files] == ["zip"]
 
 
@@ -278,7 +283,7 @@ async def test_check_lists_the_peers_that_have_the_go_sum_hashes(world: World, r
     assert (await check(bob, genuine))["peer"] == files
     wrong = genuine.replace(zip_h1(WIDGET, world.zips[WIDGET]), hash_go_mod(b"other"))
     assert (await check(bob, wrong))["peer"] == files[:1]
-    assert (await check(ann, genuine))["here"], "a file of one's own is asked of nobody"
+    assert (await check(ann, genuine))["here"], "a local file needs no peer"
     assert ann.node.mesh is not None
     ann.node.mesh.policy.is_public = True
     assert (await check(bob, genuine))["peer"] == []

@@ -41,6 +41,7 @@ from tests.mesh.fakes import InMemory, open_gate
 from tests.mesh.hostile_peer import TOKEN, digest, open_eve, refusing, replying, sending, silent, versions_at
 from tests.mesh.hostile_setup import HASTY
 from tests.mesh.transfer.fake_piece_server import FakePieceServer
+from tests.polling import wait_until
 from tests.world import noise
 
 if TYPE_CHECKING:
@@ -363,8 +364,7 @@ async def test_follower_that_sends_a_malformed_announcement_is_banned(scene: Sce
     scene.eve.answers[Follow] = follow_ways(scene.eve, FakePieceServer(b""))[way]
     with fetched_by_ann(scene) as (name, _), trio.fail_after(5):
         response = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))
-        while not struck(scene, scene.eve):  # noqa: ASYNC110 - a strike rings no bell
-            await trio.sleep(0.01)
+        await wait_until(lambda: struck(scene, scene.eve))
         await response.discard()
 
 

@@ -22,6 +22,7 @@ from p2pmods.protocol.transfer.messages import (
 from p2pmods.testing.modzips import Crafted, Ending, craft_zip, deflate, make_module_zip
 from tests.mesh.hostile_peer import digest, open_eve, refusing, replying, sending, silent, versions_at
 from tests.mesh.hostile_setup import HASTY
+from tests.polling import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -205,9 +206,7 @@ async def test_upstream_is_used_when_the_fetcher_is_too_slow(scene: Scene, way: 
     scene.eve.answers[GetFile] = SLOW[way]
     await scene.check_served_from_upstream(module)
     await scene.check_served_from_upstream(other)
-    with trio.fail_after(10):
-        while scene.mesh.links.statistics().held:  # noqa: ASYNC110 - other questions are under way
-            await trio.sleep(0.01)
+    await wait_until(lambda: not scene.mesh.links.statistics().held, timeout=10)
 
 
 async def test_broken_transfer_does_not_blame_the_next_provider(scene: Scene, tmp_path: Path) -> None:

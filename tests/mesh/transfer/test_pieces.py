@@ -7,6 +7,7 @@ import trio
 from p2pmods.protocol.transfer.messages import PIECE
 from p2pmods.testing import upstream_faults as faults
 from tests.mesh.test_two_nodes import ask_in_vain, check_taken_over, download, fetch_all, files_asked, start_room
+from tests.polling import wait_until
 from tests.world import WIDGET, Client, Room, World, noise, wait_met, wait_offered
 
 SIZE = 6 << 20  # approximate size of the zip in bytes
@@ -88,8 +89,7 @@ async def test_pieces_survive_a_change_of_fetcher(world: World, room: Room) -> N
         nursery.start_soon(fetch_rest)
         await half.wait()
         enough = size // 2 - 3 * PIECE
-        while min(received(node) for node in nodes[1:]) < enough:  # noqa: ASYNC110 - pieces ring no bell
-            await trio.sleep(0.01)
+        await wait_until(lambda: min(received(node) for node in nodes[1:]) >= enough)
         nursery.start_soon(room.stop, first)
     check_taken_over(world, sources)
     for node in nodes[1:]:

@@ -32,6 +32,7 @@ from p2pmods.upstream.proxy.client import ProxyClient
 from tests.mesh.hostile_peer import TOKEN, open_eve, replying, versions_at
 from tests.mesh.test_two_nodes import fetch_all, start_room
 from tests.mesh.transfer.fake_piece_server import FakePieceServer
+from tests.polling import wait_until
 from tests.world import noise, zip_h1
 
 if TYPE_CHECKING:
@@ -93,11 +94,12 @@ class Spy:
             nursery.cancel_scope.cancel()  # The announcements of a complete file never end.
 
     async def _growing(self) -> BeingFetched:
-        while True:
+        async def lookup() -> BeingFetched | None:
             found = (await self.scene.eve.ask(self.scene.ann, Lookup((str(self.module),)))).message
-            if found.locations[0].growing is not None:
-                return found.locations[0].growing
-            await trio.sleep(0.01)
+            return found.locations[0].growing
+
+        growing: BeingFetched = await wait_until(lookup, timeout=40)
+        return growing
 
     async def _take(self, what: str, wanted: object) -> None:
         data, end = b"", "complete"
@@ -111,14 +113,12 @@ class Spy:
 
     async def learn(self, size: int) -> None:
         """Wait until Eve has `size` bytes of the stream, an announcement and a piece."""
-        while len(self.whole) < size or not self.news or not self.pieces:  # noqa: ASYNC110 - bytes ring no bell
-            await trio.sleep(0.01)
+        await wait_until(lambda: len(self.whole) >= size and self.news and self.pieces, timeout=40)
 
     async def sizes_told(self) -> set[int]:
         """Wait for the next lease renewal, and return the byte counts that renewals have reported to the homes."""
         before = self.scene.eve.count(Renew)
-        while self.scene.eve.count(Renew) == before:  # noqa: ASYNC110 - a notice comes when it comes
-            await trio.sleep(0.02)
+        await wait_until(lambda: self.scene.eve.count(Renew) != before, timeout=40)
         return {message.received for message in self.scene.eve.heard if isinstance(message, Renew)}
 
     async def check_nothing_learnt(self) -> None:
@@ -127,11 +127,11 @@ class Spy:
 
     async def released(self) -> Release:
         """Wait for the release of the lease that is sent to the homes, and return it."""
-        while True:
-            for message in self.scene.eve.heard:
-                if isinstance(message, Release):
-                    return message
-            await trio.sleep(0.02)
+        heard = self.scene.eve.heard
+        release: Release = await wait_until(
+            lambda: next((message for message in heard if isinstance(message, Release)), None), timeout=40
+        )
+        return release
 
 
 @asynccontextmanager

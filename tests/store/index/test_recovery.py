@@ -61,14 +61,14 @@ def cut(data: Path) -> None:
     os.truncate(data / "index.sqlite", 5000)
 
 
-@pytest.mark.parametrize("harm", [lose, zero, cut])
+@pytest.mark.parametrize("corrupt", [lose, zero, cut])
 async def test_files_evidence_marks_and_alarms_survive_the_loss_of_the_index(
-    data: Path, harm: Callable[[Path], None]
+    data: Path, corrupt: Callable[[Path], None]
 ) -> None:
     store = Store.open(data)
     fill(store)
     store.close()
-    harm(data)
+    corrupt(data)
     reopened = Store.open(data)
     assert [stored_file.version for stored_file in reopened.versions(WIDGET.path)] == ["v1.2.3"]
     for kind in FileKind:
