@@ -86,7 +86,8 @@ def build_core(context: NodeContext) -> CoreParts:
         limits=context.limits.api,
     )
     go_settings = GoSettings(context.environ)
-    privacy = Privacy(config, go_settings, sessions.private)
+    privacy = Privacy(config, go_settings)
+    privacy.sessions = sessions.private
     unproven_deliveries = Receivers(time.time)
     return CoreParts(
         key=key,
