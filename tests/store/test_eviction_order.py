@@ -77,7 +77,7 @@ ZIPS = st.lists(
         st.booleans(),
     ),
     max_size=40,
-    unique_by=lambda one: candidate.key,
+    unique_by=lambda candidate: candidate.key,
 )
 
 
